@@ -5,6 +5,8 @@
 //!  user data of an entry:   63      56 55      48 47                 0
 //!                           [ kind  ] [ slot   ] [ expected bytes    ]
 //! ```
+//! The slot of a write is the index of its run.
+//!
 //! The ring belongs to the thread that made it. Writes are waited for, and small ones don't go through it;
 //! reads go on meanwhile and are picked up whenever the ring is entered.
 //!
@@ -24,7 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use common::disk::{DiskCompletion, DiskOpId, DiskOutput, File, padded};
+use common::disk::{DiskCompletion, DiskOpId, DiskOutput, File, PAGE_BYTES, padded};
 use io_uring::types::Fd;
 use io_uring::{IoUring, Probe, opcode, squeue};
 use rustix::event::PollFlags;
@@ -35,7 +37,7 @@ use super::buffers::{Buffer, Buffers};
 use super::directory::{Handle, io_error};
 use super::handoff::WakeSignal;
 use super::plain;
-use super::staging::{Feed, RUNS_MAX, Staging, Write};
+use super::staging::{Feed, RUNS_MAX, Run, Staging, Write};
 
 /// Reads in flight.
 pub(super) const READS_MAX: usize = 8;
@@ -78,6 +80,11 @@ pub(super) struct Ring {
     registered: bool,
     writes_outstanding: usize,
     write_error: Option<io::Error>,
+    /// The parts of runs that short writes have left.
+    unwritten: Vec<Run>,
+    /// Shortens each write entry, so that the kernel completes only part of a run.
+    #[cfg(test)]
+    entry_bytes_max: u32,
     broken: bool,
     /// When, and how many bytes.
     last_write: Option<(Instant, u64)>,
@@ -170,7 +177,7 @@ enum Kind {
 }
 
 fn tag(kind: Kind, slot: usize, expected: usize) -> u64 {
-    assert!(slot < READS_MAX && expected >> 48 == 0, "slot {slot}, {expected} bytes: out of range");
+    assert!(slot >> 8 == 0 && expected >> 48 == 0, "slot {slot}, {expected} bytes: out of range");
     (kind as u64) << 56 | (slot as u64) << 48 | expected as u64
 }
 
@@ -201,6 +208,9 @@ impl Ring {
             registered,
             writes_outstanding: 0,
             write_error: None,
+            unwritten: Vec::new(),
+            #[cfg(test)]
+            entry_bytes_max: u32::MAX,
             broken: false,
             last_write: None,
             reads: Default::default(),
@@ -234,8 +244,13 @@ impl Ring {
             self.push_runs(fd, dsync);
             kernel_writes += self.writes_outstanding as u64;
             self.finish_writes().inspect_err(|_| self.broken = true)?;
+            let unwritten = mem::take(&mut self.unwritten);
             if let Some(error) = self.write_error.take() {
                 return Err(error);
+            }
+            // Short writes are rare. A system call finishes them, or reports the cause, such as a full disk.
+            for run in unwritten {
+                kernel_writes += plain::write_run(&self.staging, run, handle, dsync)?;
             }
         }
         Ok(kernel_writes)
@@ -321,13 +336,15 @@ impl Ring {
             let run = self.staging.runs()[index];
             let bytes = self.staging.run_bytes(run);
             let (start, len) = (bytes.as_ptr(), entry_bytes(run.bytes));
+            #[cfg(test)]
+            let len = len.min(self.entry_bytes_max);
             let entry = if self.registered {
                 let write = opcode::WriteFixed::new(Fd(fd), start, len, 0);
                 write.offset(run.offset).rw_flags(flags).build()
             } else {
                 opcode::Write::new(Fd(fd), start, len).offset(run.offset).rw_flags(flags).build()
             };
-            self.push(&entry.user_data(tag(Kind::Write, 0, run.bytes)));
+            self.push(&entry.user_data(tag(Kind::Write, index, run.bytes)));
             self.writes_outstanding += 1;
         }
     }
@@ -390,15 +407,31 @@ impl Ring {
     fn reap(&mut self) {
         while let Some(entry) = { self.ring.completion().next() } {
             let (kind, slot, expected) = untag(entry.user_data());
-            let outcome = outcome(entry.result(), expected);
             match kind {
-                Kind::Write => {
-                    assert!(self.writes_outstanding > 0, "a completion of no write");
-                    self.writes_outstanding -= 1;
-                    self.write_error = self.write_error.take().or(outcome.err());
-                }
-                Kind::Read => self.reap_read(slot, outcome),
+                Kind::Write => self.reap_write(slot, entry.result()),
+                Kind::Read => self.reap_read(slot, outcome(entry.result(), expected)),
                 Kind::Bell => self.bell = Bell::Rang,
+            }
+        }
+    }
+
+    fn reap_write(&mut self, index: usize, result: i32) {
+        assert!(self.writes_outstanding > 0, "a completion of no write");
+        self.writes_outstanding -= 1;
+        let run = self.staging.runs()[index];
+        match usize::try_from(result) {
+            Ok(written) if written >= run.bytes => {}
+            Ok(written) => {
+                // O_DIRECT needs an aligned start, so a partly written page is written again.
+                let done = written - written % PAGE_BYTES as usize;
+                self.unwritten.push(Run {
+                    start: run.start + done,
+                    bytes: run.bytes - done,
+                    offset: run.offset + done as u64,
+                });
+            }
+            Err(_) => {
+                self.write_error.get_or_insert_with(|| io::Error::from_raw_os_error(-result));
             }
         }
     }
@@ -435,8 +468,7 @@ impl Drop for Ring {
     }
 }
 
-/// The outcome of an entry that should have moved `expected` bytes. A short write to a file of written zeros
-/// and a short read inside a file must not happen.
+/// The outcome of a read of `expected` bytes. A short read inside a file is an error.
 fn outcome(result: i32, expected: usize) -> io::Result<()> {
     match usize::try_from(result) {
         Ok(moved) if moved >= expected => Ok(()),
@@ -496,6 +528,9 @@ fn register(ring: &IoUring, staging: &Staging) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::Options;
+    use crate::driver::directory::Directory;
+    use crate::driver::staging::Pages;
 
     #[test]
     fn tags_round_trip() {
@@ -507,7 +542,34 @@ mod tests {
     }
 
     #[test]
-    fn short_transfers_are_errors() {
+    fn short_writes_are_resumed() {
+        const BYTES: usize = 32 << 10;
+        // Where the kernel refuses io_uring, this engine is never used.
+        let Ok(mut ring) = Ring::new() else { return };
+        let data: Vec<u8> = (0..4 * BYTES).map(|n| (n % 251) as u8).collect();
+        let mut expected = vec![0; data.len()];
+        let writes = [0, 2 * BYTES].map(|start| {
+            let part = &data[start..start + BYTES];
+            expected[start..start + BYTES].copy_from_slice(part);
+            let data = Bytes::copy_from_slice(part).into();
+            Write { id: DiskOpId(start as u64), offset: start as u64, data }
+        });
+        for (limit, buffered, dsync) in [(0, true, false), (5000, true, true), (8192, false, true)]
+        {
+            let path = tempfile::tempdir().unwrap();
+            let options = Options { buffered, ..Options::default() };
+            let directory = Directory::open(path.path(), &options).unwrap();
+            let handle = directory.scratch(data.len() as u64).unwrap();
+            ring.entry_bytes_max = limit;
+            assert_eq!(ring.write(&handle, &writes, dsync).unwrap(), 4, "two for each run");
+            let mut found = Pages::zeroed(data.len());
+            rustix::io::pread(&handle, found.bytes_mut(), 0).unwrap();
+            assert!(found.bytes() == expected, "after {limit} bytes");
+        }
+    }
+
+    #[test]
+    fn short_reads_are_errors() {
         assert!(outcome(4096, 4096).is_ok());
         assert!(outcome(8192, 4096).is_ok());
         assert!(outcome(0, 0).is_ok());
