@@ -15,6 +15,7 @@
 //!  cover                           sets of keys; a proxy's own writes
 //!  shares                          which resolver owns which keys, and when
 //!  pool                            large pieces of memory, used again
+//!  durable                         directory creation with fsync (shell code)
 //!  quic                            frames between processes (feature `quic`, shell code)
 //! ```
 #![forbid(unsafe_code)]
@@ -23,6 +24,7 @@ mod backoff;
 pub mod catalog;
 mod cover;
 pub mod disk;
+pub mod durable;
 pub mod error;
 mod filter;
 mod gather;

@@ -66,7 +66,8 @@ impl MemberLock {
     /// # Errors
     /// When another process has it, or the directory can't be written.
     pub(crate) fn take(directory: &Path) -> Result<Self> {
-        fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+        common::durable::create_dir_all(directory)
+            .with_context(|| directory.display().to_string())?;
         let file = File::create(directory.join("member.lock"))?;
         match file.try_lock() {
             Ok(()) => Ok(Self(Arc::new(file))),

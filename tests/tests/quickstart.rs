@@ -21,7 +21,12 @@ fn expected_sum(rows: &str, table: &str) -> i64 {
 #[test]
 fn the_sample_ends_with_the_databases_own_rows_and_four_equal_sums() {
     let report = millrace(&["quickstart", "-o", "json"]).with_code(0);
-    assert_eq!(report.stderr, "");
+    // The temporary directory may be on tmpfs.
+    assert!(
+        report.stderr.lines().all(|line| line.contains("volatile_storage")),
+        "{}",
+        report.stderr
+    );
     let report = report.one_json();
     assert_eq!(report["right"], true);
     let rows = fs::read_to_string(format!("{DATA}/tpcb-1000.rows.csv")).unwrap();

@@ -34,6 +34,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::PROTOCOL_PROBE;
+use crate::durable;
 
 mod nodes;
 mod pinned;
@@ -185,8 +186,9 @@ fn make(directory: &Path, names: &[String]) -> Result<(), TlsError> {
         write(&beside.join(KEY_FILE), &key, 0o600)
     });
     match made {
-        // Another process was faster: its files are as good.
-        Err(_) if directory.join(KEY_FILE).exists() => Ok(()),
+        // Another process was faster: its files are as good, once its rename is durable.
+        Err(_) if directory.join(KEY_FILE).exists() => durable::sync_parent(directory)
+            .map_err(|source| TlsError::Directory { path: directory.to_owned(), source }),
         other => other,
     }
 }
@@ -202,9 +204,12 @@ fn write_directory_at_once(
     beside.push(format!(".new-{}", std::process::id()));
     let beside = PathBuf::from(beside);
     let written = (|| {
+        beside.parent().map_or(Ok(()), durable::create_dir_all)?;
         fs::DirBuilder::new().recursive(true).mode(0o755).create(&beside)?;
         write_files(&beside)?;
-        fs::rename(&beside, directory)
+        fs::File::open(&beside)?.sync_all()?;
+        fs::rename(&beside, directory)?;
+        durable::sync_parent(directory)
     })();
     if written.is_err() {
         // The first error counts; what stays behind is named after this process.

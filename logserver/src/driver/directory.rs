@@ -176,7 +176,7 @@ impl Directory {
     /// Makes the directory if need be, locks it, sweeps what a crash left, and makes its names durable.
     pub(super) fn open(path: &Path, options: &Options) -> Result<Self, OpenError> {
         let failed = |call| move |error: io::Error| OpenError::Io { call, source: error };
-        std::fs::create_dir_all(path).map_err(failed("create the directory"))?;
+        common::durable::create_dir_all(path).map_err(failed("create the directory"))?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let fd = rustix::fs::open(path, flags, Mode::empty())
             .map_err(|errno| failed("open the directory")(errno.into()))?;

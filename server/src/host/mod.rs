@@ -11,6 +11,7 @@
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
 //! one burst is in one batch. The outputs of a step are carried out in their order at once.
 
+mod directory;
 mod identity;
 mod idle;
 mod keeper;
@@ -142,7 +143,7 @@ impl Host {
     pub fn open(options: &HostOptions) -> Result<Self> {
         options.knobs.check().map_err(anyhow::Error::msg)?;
         let directory = &options.directory;
-        std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+        directory::prepare(directory).with_context(|| directory.display().to_string())?;
         let disk_wake = Arc::new(Notify::new());
         let wake = Arc::clone(&disk_wake);
         // The driver's lock on its directory is the lock on the whole node: it comes first.

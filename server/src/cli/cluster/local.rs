@@ -110,7 +110,7 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
     };
     let given = args.dir.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
     let directory = given.context("one of the two")?;
-    fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    common::durable::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     let directory = directory.canonicalize()?;
     let definition = make(args, &directory)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -305,10 +305,11 @@ pub(crate) fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition
         fs::write(&beside, text)?;
         File::open(&beside)?.sync_all()?;
         fs::rename(&beside, &file)?;
+        common::durable::sync_parent(&file)?;
     }
     let definition = Definition::read(&file).map_err(|error| wrong(error.to_string()))?;
     for node in &definition.nodes {
-        fs::create_dir_all(node_directory(directory, node.id.0))?;
+        common::durable::create_dir_all(&node_directory(directory, node.id.0))?;
     }
     let there = definition.nodes.len() as u64;
     if there != args.nodes {

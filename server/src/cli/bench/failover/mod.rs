@@ -153,7 +153,7 @@ pub(super) fn run(args: &FailoverArgs, output: Output) -> Result<Exit> {
     };
     let directory = args.scratch.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
     let directory = directory.context("one of the two")?;
-    std::fs::create_dir_all(directory)?;
+    common::durable::create_dir_all(directory)?;
     let directory = directory.canonicalize()?;
     let roles: Vec<Role> =
         if args.role.contains(&Role::All) { EACH.to_vec() } else { args.role.clone() };

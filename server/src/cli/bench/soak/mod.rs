@@ -116,7 +116,7 @@ pub(super) fn run(args: &SoakArgs, output: Output) -> Result<Exit> {
     };
     let directory = args.scratch.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
     let directory = directory.context("one of the two")?;
-    std::fs::create_dir_all(directory)?;
+    common::durable::create_dir_all(directory)?;
     if std::fs::read_dir(directory)?.next().is_some() {
         return Err(Failure::usage("--scratch names a directory that is not empty").into());
     }
