@@ -33,10 +33,10 @@ use super::{RegisterOptions, RegisterSetupError, ServerUrl, describe};
 const ATTEMPTS_MIN: usize = 2;
 /// What etcd says where it has not carried a request out and never will. Its other answers, above all
 /// "request timed out", leave that open; so does whatever a connection or something between says.
-const REFUSALS: [&str; 8] = [
+/// "database space exceeded" is no refusal: etcd also reports it for a write that it has applied.
+const REFUSALS: [&str; 7] = [
     "etcdserver: request is too large",
     "etcdserver: too many requests",
-    "etcdserver: mvcc: database space exceeded",
     "etcdserver: no leader",
     "etcdserver: permission denied",
     "etcdserver: invalid auth token",
