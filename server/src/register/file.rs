@@ -1,7 +1,7 @@
-//! The register in a file of two alternating checksummed slots: of a single node, or of all on one machine.
+//! The register in a file of two checksummed slots: of a single node, or of all on one machine.
 //!
 //! ```text
-//! off        size   field                                slot n of revision r: n = r mod 2
+//! off        size   field                                home slot of revision r: r mod 2
 //!   0           8   magic  "MRREGST1"
 //!   8           8   revision, from 1
 //!  16           4   value length
@@ -9,19 +9,25 @@
 //!  24           -   value
 //! ```
 //!
-//! A write goes to the slot that does not hold the newest value, then fdatasync: a torn write leaves the
-//! other slot, and the writer never gets an answer. The directory's lock (held by the log's driver) keeps a
-//! second process out, so a compare-and-set is a compare and a write.
+//! A write goes to its home slot and is then mirrored to the other, with an fdatasync after each. A torn
+//! write leaves one slot intact, and a completed write survives damage to either. The highest intact
+//! revision counts. Reads never change the slots. Builds without mirroring take the mirror for a torn write,
+//! since it is not in its home slot, so they can share the file.
+//!
+//! The directory's lock (held by the log's driver) keeps a second process out, so a compare-and-set is a
+//! compare and a write.
 //!
 //! A shared file has no such lock around it: each operation takes one on the file itself, reads both slots
 //! anew, and only then compares and writes. It works for processes of one machine, on a local file system.
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::os::unix::fs::FileExt;
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::durable::sync_parent;
 use common::register::{REGISTER_BYTES_MAX, RegisterOp, RegisterOutcome, Revision};
 use thiserror::Error;
 
@@ -29,6 +35,9 @@ const MAGIC: &[u8; 8] = b"MRREGST1";
 const HEADER_BYTES: usize = 24;
 /// Bytes of a slot; a value is smaller by the header.
 const SLOT_BYTES: usize = 256 << 10;
+const FILE_BYTES: u64 = 2 * SLOT_BYTES as u64;
+/// Replaced files that may be kept beside a register.
+const KEPT_MAX: usize = 1000;
 const _: () = assert!(HEADER_BYTES + REGISTER_BYTES_MAX <= SLOT_BYTES, "every value fits a slot");
 
 /// Why a register file can't be used.
@@ -40,10 +49,10 @@ pub enum RegisterError {
         /// The file.
         path: PathBuf,
         /// The system's answer.
-        source: std::io::Error,
+        source: io::Error,
     },
-    /// Neither slot is whole though the file was written before.
-    #[error("register {}: neither slot is whole", path.display())]
+    /// Both slots are damaged, or a truncation has removed one.
+    #[error("corrupt_register: {}: neither slot is whole, or the file is truncated", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -57,6 +66,7 @@ pub struct FileRegister {
     newest: (Revision, Bytes),
 }
 
+#[derive(PartialEq, Eq)]
 enum Slot {
     Empty,
     Broken,
@@ -88,7 +98,6 @@ const LOCK_PAUSE: Duration = Duration::from_millis(2);
 /// A register file that the processes of one machine share.
 #[derive(Debug)]
 pub struct SharedFileRegister {
-    file: File,
     path: PathBuf,
 }
 
@@ -98,42 +107,98 @@ impl SharedFileRegister {
     /// # Errors
     /// See [`RegisterError`].
     pub fn open(path: &Path) -> Result<Self, RegisterError> {
-        Ok(Self { file: open_or_make(path)?, path: path.to_owned() })
+        open_or_make(path)?;
+        Ok(Self { path: path.to_owned() })
     }
 
     /// Carries out one operation, under a lock that ends with it or with the process.
     pub async fn apply(&mut self, op: RegisterOp) -> RegisterOutcome {
-        let waited = tokio::time::timeout(LOCK_PATIENCE, self.lock()).await;
-        let locked = waited.unwrap_or_else(|_| Err("another process holds its lock".to_owned()));
-        if let Err(what) = locked {
-            return RegisterOutcome::Unavailable(what);
-        }
-        let outcome = self.apply_locked(op);
-        // A lock that can't be given back goes with the process.
-        let _ = self.file.unlock();
-        outcome
+        self.try_apply(op)
+            .await
+            .unwrap_or_else(|error| RegisterOutcome::Unavailable(error.to_string()))
     }
 
-    async fn lock(&self) -> Result<(), String> {
-        loop {
-            match self.file.try_lock() {
-                Ok(()) => return Ok(()),
-                Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
-                Err(TryLockError::Error(error)) => return Err(error.to_string()),
+    async fn try_apply(&self, op: RegisterOp) -> Result<RegisterOutcome, RegisterError> {
+        // Opened each time: after a deletion or a rename, a kept handle would be a second register.
+        let file = Locked::open(&self.path).await.map_err(io_error(&self.path))?;
+        Ok(carry_out(&file.0, &mut newest(&file.0, &self.path)?, op))
+    }
+}
+
+/// An existing file, locked exclusively.
+struct Locked(File);
+
+impl Locked {
+    async fn open(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().read(true).write(true).open(path)?;
+        let lock = async {
+            loop {
+                match file.try_lock() {
+                    Ok(()) => return Ok(Self(file)),
+                    Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
+                    Err(TryLockError::Error(error)) => return Err(error),
+                }
             }
-        }
+        };
+        let waited = tokio::time::timeout(LOCK_PATIENCE, lock).await;
+        waited.unwrap_or_else(|_| Err(io::Error::other("another process holds its lock")))
     }
+}
 
-    fn apply_locked(&self, op: RegisterOp) -> RegisterOutcome {
-        // What a writer left that was killed before its own sync must be durable before anybody acts on it.
-        let synced = self.file.sync_data().map_err(|error| error.to_string());
-        let newest =
-            synced.and_then(|()| newest(&self.file, &self.path).map_err(|error| error.to_string()));
-        match newest {
-            Ok(mut newest) => carry_out(&self.file, &mut newest, op),
-            Err(what) => RegisterOutcome::Unavailable(what),
-        }
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing is not enough while a forked child still has the descriptor.
+        let _ = self.0.unlock();
     }
+}
+
+/// Stores `value` whatever the file holds. Also returns where the previous file was kept.
+pub(super) async fn replace(
+    path: &Path,
+    value: Bytes,
+) -> Result<(RegisterOutcome, Option<PathBuf>), RegisterError> {
+    let io = io_error(path);
+    let existed = path.try_exists().map_err(io)?;
+    if !existed {
+        open_or_make(path)?;
+    }
+    let path = &fs::canonicalize(path).map_err(io)?;
+    let old = Locked::open(path).await.map_err(io)?;
+    let kept = (1..=KEPT_MAX)
+        .map(|number| path.with_added_extension(format!("replaced-{number}")))
+        .find(|name| name.symlink_metadata().is_err())
+        .ok_or_else(|| io(io::Error::other(format!("{KEPT_MAX} replaced files exist already"))))?;
+    let outcome = match newest(&old.0, path) {
+        // In place, so that a process that has the file open cannot continue from the old value.
+        Ok(mut newest) if newest.0.0 < u64::MAX => {
+            if existed {
+                fs::copy(path, &kept).and_then(|_| File::open(&kept)?.sync_all()).map_err(io)?;
+                sync_parent(&kept).map_err(io)?;
+            }
+            let expect = newest.0;
+            carry_out(&old.0, &mut newest, RegisterOp::Cas { expect, value })
+        }
+        _ => RegisterOutcome::Written(swap(&old.0, path, &kept, &value).map_err(io)?),
+    };
+    Ok((outcome, existed.then_some(kept)))
+}
+
+/// Puts a new file in the place of an unreadable one. `path` exists throughout, since a missing file would
+/// open as an empty register.
+fn swap(old: &File, path: &Path, kept: &Path, value: &[u8]) -> io::Result<Revision> {
+    let new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    let (file, metadata) = (new.as_file(), old.metadata()?);
+    // Only root may change the owner, and must, or the node could not open the file.
+    let _ = fchown(file, Some(metadata.uid()), Some(metadata.gid()));
+    file.set_permissions(metadata.permissions())?;
+    file.set_len(FILE_BYTES)?;
+    write(file, Revision(1), value)?;
+    file.sync_all()?;
+    fs::hard_link(path, kept)?;
+    sync_parent(kept)?;
+    new.persist(path)?;
+    sync_parent(path)?;
+    Ok(Revision(1))
 }
 
 /// Answers out of the newest value, or replaces it: in the file first.
@@ -142,7 +207,13 @@ fn carry_out(file: &File, newest: &mut (Revision, Bytes), op: RegisterOp) -> Reg
         RegisterOp::Read => RegisterOutcome::Value(newest.0, newest.1.clone()),
         RegisterOp::Cas { expect, .. } if expect != newest.0 => RegisterOutcome::Lost,
         RegisterOp::Cas { expect, value } => {
-            let revision = Revision(expect.0 + 1);
+            let Some(revision) = expect.0.checked_add(1).map(Revision) else {
+                let what = "corrupt_register: the revision is at its maximum";
+                return RegisterOutcome::Unavailable(what.to_owned());
+            };
+            if let Err(error) = repair(file, expect, &newest.1) {
+                return RegisterOutcome::Unavailable(error.to_string());
+            }
             match write(file, revision, &value) {
                 Ok(()) => {
                     *newest = (revision, value);
@@ -154,42 +225,64 @@ fn carry_out(file: &File, newest: &mut (Revision, Bytes), op: RegisterOp) -> Reg
     }
 }
 
+fn io_error(path: &Path) -> impl Fn(io::Error) -> RegisterError + Copy {
+    move |source| RegisterError::Io { path: path.to_owned(), source }
+}
+
 fn open_or_make(path: &Path) -> Result<File, RegisterError> {
-    let io = |source| RegisterError::Io { path: path.to_owned(), source };
+    let io = io_error(path);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     let file = options.open(path).map_err(io)?;
-    let bytes = 2 * SLOT_BYTES as u64;
-    if file.metadata().map_err(io)?.len() < bytes {
+    // Any other short length is a truncation, which extending the file would hide.
+    if file.metadata().map_err(io)?.len() == 0 {
+        // The name first, so that a file with a length has a durable name.
+        sync_parent(path).map_err(io)?;
         // Two processes that make it at once do the same.
-        file.set_len(bytes).map_err(io)?;
+        file.set_len(FILE_BYTES).map_err(io)?;
         file.sync_all().map_err(io)?;
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let directory = directory.unwrap_or(Path::new("."));
-        File::open(directory).and_then(|opened| opened.sync_all()).map_err(io)?;
     }
     Ok(file)
 }
 
 fn newest(file: &File, path: &Path) -> Result<(Revision, Bytes), RegisterError> {
-    let io = |source| RegisterError::Io { path: path.to_owned(), source };
-    let mut newest = (Revision(0), Bytes::new());
-    let mut broken = 0;
-    for place in 0..2 {
-        match read_slot(file, place).map_err(io)? {
-            Slot::Whole(revision, value) if revision > newest.0 => newest = (revision, value),
-            Slot::Broken => broken += 1,
-            Slot::Empty | Slot::Whole(..) => {}
+    let io = io_error(path);
+    // A writer may have been killed before its sync: persist the value before anything acts on it.
+    file.sync_data().map_err(io)?;
+    let is_complete = file.metadata().map_err(io)?.len() >= FILE_BYTES;
+    match (read_slot(file, 0).map_err(io)?, read_slot(file, 1).map_err(io)?) {
+        (Slot::Whole(one, first), Slot::Whole(two, second)) => {
+            Ok(if one > two { (one, first) } else { (two, second) })
         }
+        (Slot::Whole(revision, value), _) | (_, Slot::Whole(revision, value)) if is_complete => {
+            Ok((revision, value))
+        }
+        // The first write starts with slot 1, so it has not completed while slot 0 is untouched.
+        (Slot::Empty, _) if is_complete => Ok((Revision(0), Bytes::new())),
+        _ => Err(RegisterError::Corrupt { path: path.to_owned() }),
     }
-    // One broken slot is a write that was cut off, and was never answered.
-    if broken == 2 || (broken == 1 && newest.0 == Revision(0) && !is_first_write_torn(file)) {
-        return Err(RegisterError::Corrupt { path: path.to_owned() });
-    }
-    Ok(newest)
 }
 
-fn write(file: &File, revision: Revision, value: &[u8]) -> std::io::Result<()> {
+/// Restores the current value's home slot: it is the only copy while the next write replaces the mirror.
+fn repair(file: &File, revision: Revision, value: &Bytes) -> io::Result<()> {
+    let home = revision.0 % 2;
+    if revision.0 > 0 && read_slot(file, home)? != Slot::Whole(revision, value.clone()) {
+        write_slot(file, home, revision, value)?;
+    }
+    if file.metadata()?.len() < FILE_BYTES {
+        file.set_len(FILE_BYTES)?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+fn write(file: &File, revision: Revision, value: &[u8]) -> io::Result<()> {
+    let home = revision.0 % 2;
+    write_slot(file, home, revision, value)?;
+    write_slot(file, 1 - home, revision, value)
+}
+
+fn write_slot(file: &File, place: u64, revision: Revision, value: &[u8]) -> io::Result<()> {
     assert!(
         value.len() + HEADER_BYTES <= SLOT_BYTES,
         "{} bytes are too many for a register",
@@ -202,7 +295,7 @@ fn write(file: &File, revision: Revision, value: &[u8]) -> std::io::Result<()> {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&slot[8..20]), value);
     slot.extend_from_slice(&checksum.to_le_bytes());
     slot.extend_from_slice(value);
-    file.write_all_at(&slot, slot_offset(revision.0 % 2))?;
+    file.write_all_at(&slot, slot_offset(place))?;
     // Persist before anybody hears of it.
     file.sync_data()
 }
@@ -211,12 +304,7 @@ const fn slot_offset(place: u64) -> u64 {
     place * SLOT_BYTES as u64
 }
 
-/// Revision 1 goes to slot 1: when slot 0 is untouched and slot 1 is broken, nothing was ever answered.
-fn is_first_write_torn(file: &File) -> bool {
-    matches!(read_slot(file, 0), Ok(Slot::Empty))
-}
-
-fn read_slot(file: &File, place: u64) -> std::io::Result<Slot> {
+fn read_slot(file: &File, place: u64) -> io::Result<Slot> {
     let mut slot = vec![0; SLOT_BYTES];
     let mut filled = 0;
     while filled < SLOT_BYTES {
@@ -237,7 +325,7 @@ fn read_slot(file: &File, place: u64) -> std::io::Result<Slot> {
     }
     let value = &slot[HEADER_BYTES..HEADER_BYTES + length];
     let computed = crc32c::crc32c_append(crc32c::crc32c(&slot[8..20]), value);
-    if u64::from(computed) != stored || revision % 2 != place {
+    if u64::from(computed) != stored {
         return Ok(Slot::Broken);
     }
     Ok(Slot::Whole(Revision(revision), Bytes::copy_from_slice(value)))
@@ -273,16 +361,15 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_leaves_the_value_before_and_two_broken_slots_are_refused() {
+    fn a_write_torn_after_a_repair_leaves_the_previous_value() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("register");
         let mut register = FileRegister::open(&path).unwrap();
         let _ = cas(&mut register, 0, b"one");
-        let _ = cas(&mut register, 1, b"two");
-        let break_slot = |place: u64| {
-            let file = OpenOptions::new().write(true).open(&path).unwrap();
-            file.write_all_at(b"garbage", slot_offset(place) + 20).unwrap();
-        };
+        let break_slot =
+            |place| register.file.write_all_at(b"garbage", slot_offset(place) + 20).unwrap();
+        break_slot(1);
+        repair(&register.file, Revision(1), &register.newest.1).unwrap();
         break_slot(0);
         assert_eq!(value(&mut FileRegister::open(&path).unwrap()), (1, Bytes::from_static(b"one")));
         break_slot(1);
