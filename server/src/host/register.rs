@@ -81,6 +81,10 @@ impl RegisterThread {
     /// Opens the register and starts its thread.
     pub(super) fn start(options: &RegisterOptions, directory: &Path) -> Result<Self> {
         let register = Register::open(options, directory)?;
+        let place = match &register {
+            Register::Postgres(postgres) => postgres.url().to_string(),
+            _ => options.url.to_string(),
+        };
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (answered, answers) = mpsc::channel(ANSWERS_MAX);
         let (stop, stopped) = oneshot::channel();
@@ -110,7 +114,7 @@ impl RegisterThread {
             stop: Some(stop),
             thread: Some(thread),
             kind: options.url.kind(),
-            place: options.url.to_string(),
+            place,
             history,
         })
     }

@@ -20,7 +20,9 @@
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
+mod libpq;
 mod postgres;
+mod replace;
 mod url;
 
 use std::path::{Path, PathBuf};
@@ -33,6 +35,7 @@ use thiserror::Error;
 pub use etcd::EtcdRegister;
 pub use file::{FileRegister, RegisterError, SharedFileRegister};
 pub use postgres::PostgresRegister;
+pub use replace::{ReplaceError, Replaced, replace};
 pub use url::{ANSWER_TIMEOUT, RegisterUrl, RegisterUrlError, Secret, ServerUrl};
 
 /// Which register a cluster uses.
@@ -44,7 +47,7 @@ pub struct RegisterOptions {
     pub cluster: String,
     /// What proves the URL's user; wins over a password in the URL.
     pub password: Option<Secret>,
-    /// How its server is verified; without it there is no TLS.
+    /// How its server is verified; without it etcd has no TLS, and PostgreSQL follows `sslmode`.
     pub tls: Option<RegisterTls>,
 }
 
@@ -67,7 +70,7 @@ impl Default for RegisterOptions {
 }
 
 impl RegisterOptions {
-    /// A register without TLS, by the default name.
+    /// A register without TLS files, by the default name.
     #[must_use]
     pub fn new(url: RegisterUrl) -> Self {
         Self { url, cluster: CLUSTER_NAME.to_owned(), password: None, tls: None }

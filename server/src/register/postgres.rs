@@ -13,25 +13,31 @@
 //! which tokio-postgres waits for, makes the count a fact. A statement that the server refuses with an
 //! ERROR was rolled back; a FATAL may come after the commit. A server that is read-only (a standby would be
 //! behind) is not connected to.
+//!
+//! With synchronous replication, a commit waits for the standby and keeps its row lock meanwhile. If that
+//! wait is cut short, the row becomes visible without being replicated. So a read proves nothing about the
+//! standby; *written* does, for this write and all earlier ones.
 
-use std::fmt;
+use std::error::Error as _;
+use std::ffi::OsString;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use std::{env, fmt};
 
 use bytes::Bytes;
-use common::quic::tls::{self, TlsError};
 use common::register::{RegisterOp, RegisterOutcome, Revision};
-use rustls::ClientConfig;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::LoadBalanceHosts;
 use tokio_postgres::error::{Severity, SqlState};
-use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Config, Error, NoTls};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{AsyncMessage, Client, Error, NoTls, Row};
 
-use super::url::RegisterUrlError;
-use super::{RegisterOptions, RegisterSetupError, RegisterTls, ServerUrl, describe};
+use super::libpq::Settings;
+use super::{RegisterOptions, RegisterSetupError, RegisterUrl, ServerUrl, describe};
 
 /// How often a read is tried: the first connection may have been dead for long.
 const READ_ATTEMPTS: usize = 2;
@@ -39,21 +45,32 @@ const READ_ATTEMPTS: usize = 2;
 const FIND_TABLE: &str = "SELECT to_regclass('millrace_register') IS NOT NULL";
 const MAKE_TABLE: &str = "CREATE TABLE IF NOT EXISTS millrace_register \
      (name text PRIMARY KEY, revision bigint NOT NULL, value bytea NOT NULL)";
-/// What was acknowledged must survive a crash, whatever the role's or database's default. A time-out of the
-/// server's would only blur what became of a statement.
-const SETTINGS: &str = "SELECT set_config('statement_timeout', '0', false), CASE \
-     current_setting('synchronous_commit') WHEN 'off' THEN \
-     set_config('synchronous_commit', 'on', false) END";
+/// Session settings, which override the server's, the role's and `options`:
+///
+/// - `synchronous_commit` is at least `on`. It is always set, so that a reload cannot weaken it.
+/// - `lock_timeout` ends a backend's wait for a commit that is stuck on the standby. A waiting backend does
+///   not notice that its client has left, so each retry would use up a connection slot.
+/// - `statement_timeout` is off: it would leave the outcome of a write open.
+/// - `client_min_messages` lets the warning about a canceled replication wait through.
+const SETTINGS: &str = "SELECT set_config('statement_timeout', '0', false), \
+     set_config('lock_timeout', $1, false), set_config('client_min_messages', 'warning', false), \
+     set_config('synchronous_commit', CASE current_setting('synchronous_commit') \
+     WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, false)";
 const READ: &str = "SELECT revision, value FROM millrace_register WHERE name = $1";
 const FIRST_WRITE: &str = "INSERT INTO millrace_register (name, revision, value) \
-     VALUES ($1, $2, $3) ON CONFLICT (name) DO NOTHING";
+     VALUES ($1, $2, $3) ON CONFLICT (name) DO NOTHING RETURNING revision";
 const WRITE: &str = "UPDATE millrace_register SET revision = $2, value = $3 \
-     WHERE name = $1 AND revision = $2 - 1";
+     WHERE name = $1 AND revision = $2 - 1 RETURNING revision";
+const REPLACE: &str = "INSERT INTO millrace_register AS stored (name, revision, value) \
+     VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET value = $3, revision = CASE \
+     WHEN stored.revision BETWEEN 1 AND (1::bigint << 62) THEN stored.revision + 1 ELSE $2 END \
+     RETURNING revision";
 
 /// A register in PostgreSQL.
 pub struct PostgresRegister {
-    config: Config,
-    tls: Option<MakeRustlsConnect>,
+    settings: Settings,
+    /// Index of the server to try first.
+    first: usize,
     name: String,
     timeout: Duration,
     link: Option<Link>,
@@ -63,6 +80,8 @@ pub struct PostgresRegister {
 struct Link {
     client: Client,
     driver: JoinHandle<()>,
+    /// The server has stopped waiting for the standby. It reports that commit as a success, with a warning.
+    is_unreplicated: Arc<AtomicBool>,
 }
 
 impl Drop for Link {
@@ -78,40 +97,38 @@ impl fmt::Debug for PostgresRegister {
 }
 
 impl PostgresRegister {
-    /// Reads the certificates. Connects at the first question.
+    /// Reads libpq's environment variables and files. Connects at the first request.
     ///
     /// # Errors
     /// See [`RegisterSetupError`].
     pub fn new(url: &ServerUrl, own: &RegisterOptions) -> Result<Self, RegisterSetupError> {
-        check_sslmode(url.options.get("sslmode").map(String::as_str), own.tls.is_some())?;
-        let tls = own.tls.as_ref().map(make_tls).transpose()?;
-        let mut config = Config::new();
-        for (host, port) in &url.hosts {
-            config.host(host).port(*port);
-        }
-        if let Some(directory) = url.options.get("host").filter(|_| url.hosts.is_empty()) {
-            config.host(directory);
-        }
-        if let Some(user) = &url.user {
-            config.user(user);
-        }
-        if let Some(password) = own.password.as_ref().or(url.password.as_ref()) {
-            config.password(password.reveal());
-        }
-        if !url.path.is_empty() {
-            config.dbname(&url.path);
-        }
-        let application = url.options.get("application_name").map_or("millrace", String::as_str);
-        config
-            .application_name(application)
-            .ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable })
-            .target_session_attrs(TargetSessionAttrs::ReadWrite);
-        let timeout = url.timeout()?;
-        let hosts = u32::try_from(url.hosts.len().max(1)).expect("a few hosts");
-        // One that takes no connection leaves time for the others. One that takes it and then says nothing
-        // does not: then another goes first the next time.
-        config.connect_timeout(timeout / hosts).load_balance_hosts(LoadBalanceHosts::Random);
-        Ok(Self { config, tls, name: own.cluster.clone(), timeout, link: None })
+        Self::with_environment(url, own, &|name| match name {
+            "HOME" => env::home_dir().map(OsString::from),
+            _ => env::var_os(name),
+        })
+    }
+
+    /// Like [`Self::new`], but looks variables up in `environment` instead of the process's.
+    ///
+    /// # Errors
+    /// See [`RegisterSetupError`].
+    pub fn with_environment(
+        url: &ServerUrl,
+        own: &RegisterOptions,
+        environment: &dyn Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, RegisterSetupError> {
+        let settings = Settings::resolve(url, own, environment)?;
+        let first = match settings.servers[0].config.get_load_balance_hosts() {
+            LoadBalanceHosts::Disable => 0,
+            _ => std::process::id() as usize % settings.servers.len(),
+        };
+        Ok(Self { settings, first, name: own.cluster.clone(), timeout: url.timeout()?, link: None })
+    }
+
+    /// The URL in effect, with the parts that came from the environment.
+    #[must_use]
+    pub fn url(&self) -> RegisterUrl {
+        RegisterUrl::Postgres(self.settings.url.clone())
     }
 
     /// Carries out one operation.
@@ -128,7 +145,7 @@ impl PostgresRegister {
         for _ in 0..READ_ATTEMPTS {
             match timeout_at(deadline, self.read_once()).await {
                 Ok(Ok((revision, value))) => return RegisterOutcome::Value(revision, value),
-                Ok(Err(error)) => failure = describe(&error),
+                Ok(Err(error)) => failure = error,
                 Err(_) => failure = self.silence(),
             }
             self.link = None;
@@ -136,14 +153,14 @@ impl PostgresRegister {
         RegisterOutcome::Unavailable(failure)
     }
 
-    async fn read_once(&mut self) -> Result<(Revision, Bytes), Error> {
+    async fn read_once(&mut self) -> Result<(Revision, Bytes), String> {
         let name = self.name.clone();
-        let client = self.connect().await?;
-        let rows = client.query_typed(READ, &[(&name, Type::TEXT)]).await?;
+        let client = &self.connect().await?.client;
+        let rows = client.query_typed(READ, &[(&name, Type::TEXT)]).await;
+        let rows = rows.map_err(|error| describe(&error))?;
         let Some(row) = rows.first() else { return Ok((Revision(0), Bytes::new())) };
-        let (revision, value): (i64, &[u8]) = (row.try_get(0)?, row.try_get(1)?);
-        let revision = u64::try_from(revision).unwrap_or_default();
-        Ok((Revision(revision), Bytes::copy_from_slice(value)))
+        let value: &[u8] = row.try_get(1).map_err(|error| describe(&error))?;
+        Ok((revision_of(row)?, Bytes::copy_from_slice(value)))
     }
 
     async fn write(
@@ -157,20 +174,49 @@ impl PostgresRegister {
         else {
             return RegisterOutcome::Lost;
         };
+        let statement = if expect == Revision(0) { FIRST_WRITE } else { WRITE };
+        self.commit(deadline, statement, next, value).await
+    }
+
+    /// Writes the row whatever its revision is.
+    pub(super) async fn replace(&mut self, value: &[u8]) -> RegisterOutcome {
+        self.commit(Instant::now() + self.timeout, REPLACE, 1, value).await
+    }
+
+    async fn commit(
+        &mut self,
+        deadline: Instant,
+        statement: &str,
+        next: i64,
+        value: &[u8],
+    ) -> RegisterOutcome {
         let (name, silence) = (self.name.clone(), self.silence());
-        let client = match timeout_at(deadline, self.connect()).await {
-            Ok(Ok(client)) => client,
-            Ok(Err(error)) => return RegisterOutcome::Unavailable(describe(&error)),
+        let link = match timeout_at(deadline, self.connect()).await {
+            Ok(Ok(link)) => link,
+            Ok(Err(error)) => return RegisterOutcome::Unavailable(error),
             Err(_) => return RegisterOutcome::Unavailable(silence),
         };
         // From here on the statement may be on its way.
-        let statement = if expect == Revision(0) { FIRST_WRITE } else { WRITE };
-        let values: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
+        let values: [(&(dyn ToSql + Sync), Type); 3] =
             [(&name, Type::TEXT), (&next, Type::INT8), (&value, Type::BYTEA)];
-        let outcome = match timeout_at(deadline, client.execute_typed(statement, &values)).await {
-            Ok(Ok(0)) => return RegisterOutcome::Lost,
-            Ok(Ok(1)) => return RegisterOutcome::Written(Revision(expect.0 + 1)),
-            Ok(Ok(rows)) => RegisterOutcome::Indeterminate(format!("{rows} rows have one name")),
+        let outcome = match timeout_at(deadline, link.client.query_typed(statement, &values)).await
+        {
+            Ok(Ok(_)) if link.is_unreplicated.load(Ordering::Acquire) => {
+                let what = "the wait for the synchronous standby was canceled";
+                RegisterOutcome::Indeterminate(what.to_owned())
+            }
+            Ok(Ok(rows)) => match rows.as_slice() {
+                [] => return RegisterOutcome::Lost,
+                [row] => match revision_of(row) {
+                    Ok(revision) => return RegisterOutcome::Written(revision),
+                    Err(what) => RegisterOutcome::Indeterminate(what),
+                },
+                _ => RegisterOutcome::Indeterminate(format!("{} rows have one name", rows.len())),
+            },
+            Ok(Err(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                let hint = "an earlier write may be waiting for a synchronous standby";
+                RegisterOutcome::Unavailable(format!("{} ({hint})", describe(&error)))
+            }
             Ok(Err(error)) if is_rolled_back(&error) => {
                 RegisterOutcome::Unavailable(describe(&error))
             }
@@ -182,19 +228,49 @@ impl PostgresRegister {
     }
 
     /// A connection that was alive a moment ago, with the table in place.
-    async fn connect(&mut self) -> Result<&Client, Error> {
+    async fn connect(&mut self) -> Result<&Link, String> {
         let link = match self.link.take().filter(|link| !link.client.is_closed()) {
             Some(link) => link,
             None => {
-                let link = match self.tls.clone() {
-                    Some(tls) => Link::drive(self.config.connect(tls).await?),
-                    None => Link::drive(self.config.connect(NoTls).await?),
-                };
-                prepare(&link.client).await?;
+                let link = self.dial().await?;
+                // Half, so that the server's definite refusal arrives before the deadline.
+                prepare(&link.client, self.timeout / 2).await.map_err(|error| describe(&error))?;
                 link
             }
         };
-        Ok(&self.link.insert(link).client)
+        Ok(self.link.insert(link))
+    }
+
+    /// Tries each server in turn until one accepts writes.
+    async fn dial(&mut self) -> Result<Link, String> {
+        let Settings { servers, tls, .. } = &self.settings;
+        let mut failures = Vec::new();
+        for _ in servers {
+            let index = self.first;
+            // Advanced beforehand: if this server hangs, the next request starts with another.
+            self.first = (index + 1) % servers.len();
+            let mut config = servers[index].config.clone();
+            for &mode in servers[index].attempts {
+                config.ssl_mode(mode);
+                let connected = match tls.clone() {
+                    Some(tls) => config.connect(tls).await.map(Link::drive),
+                    None => config.connect(NoTls).await.map(Link::drive),
+                };
+                let error = match connected {
+                    Ok(link) => {
+                        self.first = index;
+                        return Ok(link);
+                    }
+                    Err(error) => error,
+                };
+                failures.push(describe(&error));
+                if !may_depend_on_tls(&error) {
+                    break;
+                }
+            }
+        }
+        failures.dedup();
+        Err(failures.join("; "))
     }
 
     fn silence(&self) -> String {
@@ -202,58 +278,54 @@ impl PostgresRegister {
     }
 }
 
-/// `sslmode` comes along with URLs that are made for other clients. It may say again what is so anyway.
-fn check_sslmode(mode: Option<&str>, has_tls: bool) -> Result<(), RegisterUrlError> {
-    let rule = match (mode, has_tls) {
-        (None, _) | (Some("disable"), false) | (Some("require" | "verify-full"), true) => {
-            return Ok(());
-        }
-        (Some("require" | "verify-full"), false) => "needs --register-tls-ca",
-        (Some("disable"), true) => "contradicts --register-tls-ca",
-        (Some(_), _) => "disable, or require or verify-full, which are the same here",
-    };
-    Err(RegisterUrlError::Value { name: "sslmode", rule })
+fn revision_of(row: &Row) -> Result<Revision, String> {
+    match row.try_get::<_, i64>(0).map_err(|error| describe(&error))? {
+        revision @ 1.. => Ok(Revision(revision.cast_unsigned())),
+        other => Err(format!("corrupt_register: the row's revision ({other}) must be at least 1")),
+    }
 }
 
-/// rustls with ring, as everywhere else; the server's certificate is always verified, its name included.
-fn make_tls(files: &RegisterTls) -> Result<MakeRustlsConnect, TlsError> {
-    let path = files.identity.as_ref().map_or(&files.ca, |identity| &identity.certificate);
-    let unusable =
-        |error: rustls::Error| TlsError::Unusable { path: path.clone(), why: error.to_string() };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(unusable)?
-        .with_root_certificates(tls::roots(&files.ca)?);
-    let config = match &files.identity {
-        None => builder.with_no_client_auth(),
-        Some(identity) => builder
-            .with_client_auth_cert(
-                tls::certificates(&identity.certificate)?,
-                tls::key(&identity.key)?,
-            )
-            .map_err(unusable)?,
-    };
-    Ok(MakeRustlsConnect::new(config))
+/// Whether the handshake or the login failed, as opposed to the server being unreachable or read-only.
+fn may_depend_on_tls(error: &Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_none_or(|cause| {
+        matches!(
+            cause.kind(),
+            ErrorKind::InvalidData
+                | ErrorKind::InvalidInput
+                | ErrorKind::UnexpectedEof
+                | ErrorKind::ConnectionReset
+                | ErrorKind::BrokenPipe
+        )
+    })
 }
 
 impl Link {
     fn drive<T>(
-        (client, connection): (Client, tokio_postgres::Connection<tokio_postgres::Socket, T>),
+        (client, mut connection): (Client, tokio_postgres::Connection<tokio_postgres::Socket, T>),
     ) -> Self
     where
         T: tokio_postgres::tls::TlsStream + Unpin + Send + 'static,
     {
+        let is_unreplicated = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_unreplicated);
         // How the connection ends is told to whoever waits for an answer.
         let driver = tokio::spawn(async move {
-            let _ = connection.await;
+            while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
+                // The warning has no SQLSTATE of its own and its text is localized. It precedes the response.
+                if let AsyncMessage::Notice(notice) = message
+                    && notice.routine() == Some("SyncRepWaitForLSN")
+                {
+                    flag.store(true, Ordering::Release);
+                }
+            }
         });
-        Self { client, driver }
+        Self { client, driver, is_unreplicated }
     }
 }
 
-async fn prepare(client: &Client) -> Result<(), Error> {
-    client.query_typed(SETTINGS, &[]).await?;
+async fn prepare(client: &Client, lock_timeout: Duration) -> Result<(), Error> {
+    client.query_typed(SETTINGS, &[(&lock_timeout.as_millis().to_string(), Type::TEXT)]).await?;
     let has_table: bool = client.query_typed_one(FIND_TABLE, &[]).await?.try_get(0)?;
     if has_table {
         return Ok(());

@@ -19,8 +19,10 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use super::libpq;
+
 /// Servers that one URL may name.
-const HOSTS_MAX: usize = 16;
+pub(super) const HOSTS_MAX: usize = 16;
 /// The time that a question may take, if the URL does not say: see [`ServerUrl::timeout`].
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT_MS: core::ops::RangeInclusive<u64> = 50..=60_000;
@@ -70,11 +72,12 @@ pub struct ServerUrl {
     pub user: Option<String>,
     /// What proves it.
     pub password: Option<Secret>,
-    /// Servers in the order in which they are tried. None if the socket's directory is an option.
+    /// Servers in the order in which they are tried. Empty if an option or `PGHOST` names them.
     pub hosts: Vec<(String, u16)>,
     /// What follows the servers, without its slash: a database, a prefix of keys.
     pub path: String,
-    /// `name=value` after the question mark; only names that the register knows.
+    /// `name=value` after the question mark; only names that the register knows. A PostgreSQL URL with
+    /// one host and no port has an empty `port` here, which lets `PGPORT` apply.
     pub options: BTreeMap<String, String>,
 }
 
@@ -108,12 +111,10 @@ pub enum RegisterUrlError {
 
 /// What both kinds have.
 const COMMON_OPTIONS: &[&str] = &["timeout_ms"];
-/// PostgreSQL's own names.
-const POSTGRES_OPTIONS: &[&str] = &["application_name", "host", "sslmode"];
 /// What a server's certificate is for, where it is not for its host.
 const ETCD_OPTIONS: &[&str] = &["servername"];
 
-const POSTGRES_PORT: u16 = 5432;
+pub(super) const POSTGRES_PORT: u16 = 5432;
 const ETCD_PORT: u16 = 2379;
 
 impl FromStr for RegisterUrl {
@@ -130,9 +131,15 @@ impl FromStr for RegisterUrl {
             }
             "file" => Err(RegisterUrlError::Path),
             "postgres" | "postgresql" => {
-                ServerUrl::parse(rest, POSTGRES_PORT, POSTGRES_OPTIONS).map(Self::Postgres)
+                ServerUrl::parse(rest, POSTGRES_PORT, libpq::is_parameter).map(Self::Postgres)
             }
-            "etcd" => ServerUrl::parse(rest, ETCD_PORT, ETCD_OPTIONS).map(Self::Etcd),
+            "etcd" => {
+                let url = ServerUrl::parse(rest, ETCD_PORT, |name| ETCD_OPTIONS.contains(&name))?;
+                if url.hosts.is_empty() || url.hosts.iter().any(|(host, _)| host.starts_with('/')) {
+                    return Err(RegisterUrlError::Hosts);
+                }
+                Ok(Self::Etcd(url))
+            }
             _ => Err(RegisterUrlError::Scheme),
         }
     }
@@ -163,7 +170,7 @@ impl fmt::Display for RegisterUrl {
 }
 
 impl ServerUrl {
-    fn parse(rest: &str, port: u16, known: &[&str]) -> Result<Self, RegisterUrlError> {
+    fn parse(rest: &str, port: u16, is_known: fn(&str) -> bool) -> Result<Self, RegisterUrlError> {
         let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = place.split_once('/').unwrap_or((place, ""));
         // An @ or # out here means that the authority was cut off within a password.
@@ -186,16 +193,28 @@ impl ServerUrl {
         let mut options = BTreeMap::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if !known.contains(&name) && !COMMON_OPTIONS.contains(&name) {
+            if !is_known(name) && !COMMON_OPTIONS.contains(&name) {
+                if options.contains_key("password") {
+                    // The name may be the rest of a password with an unencoded ampersand.
+                    let rule = "is followed by an unknown option; write & in a password as %26";
+                    return Err(RegisterUrlError::Value { name: "password", rule });
+                }
                 return Err(RegisterUrlError::Option(name.to_owned()));
             }
             options.insert(name.to_owned(), decode(value)?);
         }
-        let url =
-            Self { user, password, hosts: parse_hosts(hosts, port)?, path: decode(path)?, options };
-        if url.hosts.is_empty() && !url.options.contains_key("host") {
-            return Err(RegisterUrlError::Hosts);
+        let has_port = hosts.contains(':') && !hosts.ends_with(']');
+        let hosts = parse_hosts(hosts, port)?;
+        if is_known("port") && hosts.len() == 1 && !has_port {
+            options.entry("port".to_owned()).or_default();
         }
+        let url = Self {
+            user: options.remove("user").or(user),
+            password: options.remove("password").map(Secret).or(password),
+            hosts,
+            path: options.remove("dbname").unwrap_or(decode(path)?),
+            options,
+        };
         url.timeout()?;
         Ok(url)
     }
@@ -256,14 +275,15 @@ fn parse_host(text: &str, default_port: u16) -> Option<(String, u16)> {
         None => text.split_at(text.find(':').unwrap_or(text.len())),
     };
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
-    if host.is_empty() || !host.bytes().all(is_name) {
+    let socket_directory = decode(host).ok().filter(|path| path.starts_with('/'));
+    if socket_directory.is_none() && (host.is_empty() || !host.bytes().all(is_name)) {
         return None;
     }
     let port = match port {
         "" => default_port,
         port => port.strip_prefix(':')?.parse().ok()?,
     };
-    Some((host.to_owned(), port))
+    Some((socket_directory.unwrap_or_else(|| host.to_owned()), port))
 }
 
 fn decode(text: &str) -> Result<String, RegisterUrlError> {
@@ -324,6 +344,7 @@ mod tests {
         let url: RegisterUrl = text.parse().unwrap();
         assert_eq!(url.to_string(), "postgres://me@db:5/logs");
         assert_eq!(format!("{:?}", server("etcd://me:hunter2@db").password), "Some(***)");
+        assert!(!format!("{:?}", server("postgres://db?password=hunter2")).contains("ter2"));
         // However wrong the URL is, its error repeats nothing of it but an option's name.
         for wrong in [
             "hunter2",
@@ -335,7 +356,9 @@ mod tests {
             "postgres://me:hun%ter2@db",
             "postgres://me:x@db:hunter2",
             "postgres://me:x@hunter2 db",
-            "postgres://me:x@/hunter2",
+            "etcd://me:x@/hunter2",
+            "postgres://db?password=hun&ter2",
+            "postgres://db?sslpassword=hunter2",
             "etcd://db?timeout_ms=hunter2",
             "etcd://db?timeout_ms=10",
             "etcd://a@b/hun?@ter2",
