@@ -68,7 +68,7 @@ impl RegisterServer {
     /// When etcd is not installed or does not start.
     #[must_use]
     pub fn etcd() -> Self {
-        start_etcd(false)
+        start_etcd(false, 0)
     }
 
     /// One that takes TLS connections only, and only with a certificate of its CA.
@@ -77,7 +77,47 @@ impl RegisterServer {
     /// As [`Self::etcd`].
     #[must_use]
     pub fn etcd_with_tls() -> Self {
-        start_etcd(true)
+        start_etcd(true, 0)
+    }
+
+    /// An etcd whose database is full at this size.
+    ///
+    /// # Panics
+    /// As [`Self::etcd`].
+    #[must_use]
+    pub fn etcd_with_quota(quota_bytes: u64) -> Self {
+        start_etcd(false, quota_bytes)
+    }
+
+    /// A streaming standby of this PostgreSQL, which must be ready and without TLS.
+    ///
+    /// # Panics
+    /// When the base backup fails or the standby does not start.
+    #[must_use]
+    pub fn postgres_standby(&self) -> Self {
+        let owner = Owner::of_postgres();
+        let directory = tempfile::tempdir().unwrap();
+        owner.give(directory.path());
+        let backup = Command::new("setpriv")
+            .args(["--pdeathsig", "INT"])
+            .args(owner.arguments())
+            .arg(program("pg_basebackup"))
+            .args(["--no-sync", "--checkpoint=fast", "--write-recovery-conf"])
+            .args(["--host=127.0.0.1", "--username=millrace"])
+            .arg(format!("--port={}", self.port))
+            .arg("--pgdata")
+            .arg(directory.path().join("data"))
+            .env("PGPASSWORD", POSTGRES_PASSWORD)
+            .output()
+            .unwrap();
+        assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
+        run_postgres(&owner, directory, None)
+    }
+
+    /// The server's private directory, which holds PostgreSQL's Unix socket.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Where it listens on 127.0.0.1.
@@ -206,7 +246,7 @@ fn start_postgres(with_tls: bool) -> RegisterServer {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     initialise(&owner, directory.path(), &data);
-    let mut settings = "fsync = off\nunix_socket_directories = ''\nshared_buffers = 8MB\n\
+    let mut settings = "fsync = off\nshared_buffers = 8MB\n\
         listen_addresses = '127.0.0.1'\n"
         .to_owned();
     let certificates = with_tls.then(|| Certificates::new(directory.path()));
@@ -226,6 +266,15 @@ fn start_postgres(with_tls: bool) -> RegisterServer {
     }
     let file = File::options().append(true).open(data.join("postgresql.conf"));
     std::io::Write::write_all(&mut file.unwrap(), settings.as_bytes()).unwrap();
+    run_postgres(&owner, directory, certificates)
+}
+
+fn run_postgres(
+    owner: &Owner,
+    directory: TempDir,
+    certificates: Option<Certificates>,
+) -> RegisterServer {
+    let (data, sockets) = (directory.path().join("data"), directory.path().display().to_string());
     let mut server = RegisterServer {
         directory,
         port: 0,
@@ -240,7 +289,7 @@ fn start_postgres(with_tls: bool) -> RegisterServer {
         let mut arguments = owner.arguments();
         arguments.push(program("postgres").display().to_string());
         arguments.extend(["-D".to_owned(), data.display().to_string()]);
-        arguments.extend(["-p".to_owned(), port.to_string()]);
+        arguments.extend(["-p".to_owned(), port.to_string(), "-k".to_owned(), sockets.clone()]);
         arguments
     });
     server
@@ -265,7 +314,8 @@ fn initialise(owner: &Owner, directory: &Path, data: &Path) {
     assert!(initdb.status.success(), "{}", String::from_utf8_lossy(&initdb.stderr));
 }
 
-fn start_etcd(with_tls: bool) -> RegisterServer {
+/// A quota of 0 is etcd's default.
+fn start_etcd(with_tls: bool, quota_bytes: u64) -> RegisterServer {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let certificates = with_tls.then(|| Certificates::new(directory.path()));
@@ -305,6 +355,7 @@ fn start_etcd(with_tls: bool) -> RegisterServer {
             // Alone, it has nobody to wait for.
             ("--heartbeat-interval", "20"),
             ("--election-timeout", "200"),
+            ("--quota-backend-bytes", &quota_bytes.to_string()),
             ("--bcrypt-cost", "4"),
             ("--log-level", "error"),
         ] {

@@ -3,17 +3,35 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use common::register::{REGISTER_BYTES_MAX, RegisterOutcome};
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
 use millrace::register::{Register, RegisterOptions, RegisterTls};
 use tests::{RegisterServer, run};
 
-use super::servers::{HASTY_MS, PATIENT_MS, is_refused, keeps_the_contract, options};
+use super::servers::{HASTY_MS, PATIENT_MS, is_refused, keeps_the_contract, open, options};
 use super::{cas, read, read_patiently, written};
 
 #[test]
 fn etcd_keeps_the_contract() {
     let mut server = RegisterServer::etcd();
     run(keeps_the_contract(&mut server));
+}
+
+#[test]
+fn a_write_to_a_full_etcd_is_indeterminate() {
+    let server = RegisterServer::etcd_with_quota(1 << 20);
+    run(async {
+        let mut register = open(&server, "full", PATIENT_MS);
+        read_patiently(&mut register).await;
+        let value = vec![7; REGISTER_BYTES_MAX];
+        for revision in 0..1000 {
+            match cas(&mut register, revision, &value).await {
+                RegisterOutcome::Indeterminate(what) if what.contains("space exceeded") => return,
+                other => assert_eq!(other, written(revision + 1)),
+            }
+        }
+        panic!("the quota was never reached");
+    });
 }
 
 /// A client of the test's own.

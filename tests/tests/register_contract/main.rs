@@ -16,6 +16,11 @@
 #[cfg(feature = "etcd")]
 #[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod etcd;
+#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+mod file;
+#[cfg(feature = "postgres")]
+#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+mod libpq;
 #[cfg(feature = "postgres")]
 #[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod postgres;
@@ -23,6 +28,9 @@ mod postgres;
 #[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod servers;
 mod simulated;
+#[cfg(feature = "postgres")]
+#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+mod standby;
 
 use std::path::Path;
 use std::time::Duration;

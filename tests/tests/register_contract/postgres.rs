@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::register::{RegisterOutcome, Revision};
-use millrace::register::{Register, RegisterOptions, RegisterTls};
+use common::register::{RegisterOp, RegisterOutcome};
+use millrace::register::{Register, RegisterOptions, RegisterTls, replace};
 use tests::{POSTGRES_PASSWORD, RegisterServer, run};
 
-use super::servers::{HASTY_MS, PATIENT_MS, is_refused, keeps_the_contract, open, options};
+use super::servers::{PATIENT_MS, is_refused, keeps_the_contract, open, options};
 use super::{cas, read, read_patiently, written};
 
 #[test]
@@ -18,7 +18,7 @@ fn postgres_keeps_the_contract() {
 }
 
 /// A session of the test's own.
-async fn connect(server: &RegisterServer) -> tokio_postgres::Client {
+pub(super) async fn connect(server: &RegisterServer) -> tokio_postgres::Client {
     let mut config = tokio_postgres::Config::new();
     config.host("127.0.0.1").port(server.port()).user("millrace").password(POSTGRES_PASSWORD);
     config.dbname("postgres");
@@ -67,40 +67,38 @@ fn a_session_that_postgres_ends_leaves_doubt() {
 }
 
 #[test]
-fn a_write_may_happen_long_after_it_was_given_up() {
+fn synchronous_commit_is_raised_to_on_and_never_lowered() {
     let server = RegisterServer::postgres();
     run(async {
-        let mut register = open(&server, "late", PATIENT_MS);
-        assert_eq!(read_patiently(&mut register).await.0, 0);
-        assert_eq!(cas(&mut register, 0, b"one").await, written(1));
-        let (holder, watcher) = (connect(&server).await, connect(&server).await);
-        holder.batch_execute(LOCK_ROW).await.unwrap();
-        let mut hasty = open(&server, "late", HASTY_MS);
-        let outcome = loop {
-            match cas(&mut hasty, 1, b"late").await {
-                RegisterOutcome::Unavailable(_) => {}
-                other => break other,
-            }
-        };
-        assert!(matches!(outcome, RegisterOutcome::Indeterminate(_)), "{outcome:?}");
-        wait_until_blocked(&watcher).await;
-        assert_eq!(read(&mut register).await, (1, Bytes::from_static(b"one")), "not yet");
-        let release = async { holder.batch_execute("COMMIT").await.unwrap() };
-        let (outcome, ()) = tokio::join!(cas(&mut register, 1, b"rival"), release);
-        let (revision, value) = loop {
-            let seen = read(&mut register).await;
-            if seen.0 > 1 {
-                break seen;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        };
-        // Both stood at the same revision: one of them it is, and the rival knows which.
-        assert_eq!(revision, 2);
-        match outcome {
-            RegisterOutcome::Written(Revision(2)) => assert_eq!(value, b"rival"[..]),
-            RegisterOutcome::Lost => assert_eq!(value, b"late"[..]),
-            other => panic!("{other:?}"),
+        read_patiently(&mut open(&server, "ready", PATIENT_MS)).await;
+        let admin = connect(&server).await;
+        let record = "ALTER TABLE millrace_register \
+            ADD mode text DEFAULT current_setting('synchronous_commit')";
+        admin.batch_execute(record).await.unwrap();
+        for default in ["off", "local", "remote_write", "on", "remote_apply"] {
+            let set = format!("ALTER ROLE millrace SET synchronous_commit = '{default}'");
+            admin.batch_execute(&set).await.unwrap();
+            assert_eq!(cas(&mut open(&server, default, PATIENT_MS), 0, b"one").await, written(1));
+            let query = "SELECT mode FROM millrace_register WHERE name = $1";
+            let used: String = admin.query_one(query, &[&default]).await.unwrap().get(0);
+            assert_eq!(used, if default == "remote_apply" { default } else { "on" });
         }
+    });
+}
+
+#[test]
+fn a_row_with_an_invalid_revision_is_refused_by_name_and_can_be_replaced() {
+    let server = RegisterServer::postgres();
+    run(async {
+        let mut register = open(&server, "bad", PATIENT_MS);
+        read_patiently(&mut register).await;
+        let insert = "INSERT INTO millrace_register VALUES ('bad', -7, 'x')";
+        connect(&server).await.batch_execute(insert).await.unwrap();
+        let outcome = format!("{:?}", register.apply(RegisterOp::Read).await);
+        assert!(outcome.contains("corrupt_register: "), "{outcome}");
+        let options = options(&server, server.port(), "bad", PATIENT_MS);
+        replace(&options, Path::new(""), "new".into()).await.unwrap();
+        assert_eq!(read(&mut register).await, (1, "new".into()));
     });
 }
 

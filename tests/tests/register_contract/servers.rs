@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::register::{RegisterOp, RegisterOutcome};
-use millrace::register::{Register, RegisterOptions, RegisterTls};
+use millrace::register::{Register, RegisterOptions, RegisterTls, replace};
 use tests::{Cutter, Harm, POSTGRES_PASSWORD, RegisterServer};
 
 use super::{
@@ -58,6 +58,7 @@ pub(super) async fn keeps_the_contract(server: &mut RegisterServer) {
     );
     keeps_values(&|cluster| open(server, cluster, PATIENT_MS)).await;
     has_one_winner(&mut registers).await;
+    can_be_replaced(server).await;
     admits_doubt(server).await;
     lets_a_read_decide(server).await;
     let mut register = open(server, "outage", PATIENT_MS);
@@ -67,6 +68,15 @@ pub(super) async fn keeps_the_contract(server: &mut RegisterServer) {
         false => server.stop(),
     })
     .await;
+}
+
+async fn can_be_replaced(server: &RegisterServer) {
+    let options = options(server, server.port(), "replaced", PATIENT_MS);
+    for (revision, value) in [(1, "one"), (2, "two")] {
+        let replaced = replace(&options, Path::new(""), value.into()).await.unwrap();
+        assert_eq!((replaced.revision.0, replaced.kept), (revision, None));
+        assert_eq!(read(&mut open(server, "replaced", PATIENT_MS)).await, (revision, value.into()));
+    }
 }
 
 async fn admits_doubt(server: &RegisterServer) {
