@@ -7,7 +7,7 @@
 //! off  size  field
 //!   0     4  length        of the whole frame, this field included
 //!   4     4  checksum      crc32c over bytes 8..length, or up to the payload: see flags
-//!   8     2  protocol      PROTOCOL of the sender
+//!   8     2  protocol      the version that introduced the message type
 //!  10     2  type          number of the message type
 //!  12     2  header bytes  40; a larger header is skipped to its end
 //!  14     2  from          role kind, role index
@@ -28,8 +28,10 @@ use thiserror::Error;
 use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
-/// The protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 1;
+/// The highest protocol version of this build; the major number is in the ALPN.
+pub const PROTOCOL: u16 = 2;
+/// The highest version that a client announces: protocol 2 only adds messages between nodes.
+pub const CLIENT_PROTOCOL: u16 = 1;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -42,6 +44,28 @@ const CHECKED_FROM: usize = 8;
 const PAYLOAD_HAS_CHECKSUMS: u16 = 1;
 /// What most headers with their bodies fit into.
 const HEAD_BYTES_USUAL: usize = 256;
+
+/// Message types from this number on belong to protocol 2.
+const PROTOCOL_2_FIRST_NUMBER: u16 = 100;
+
+/// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
+#[must_use]
+pub fn negotiate(peer_min: u16, peer_max: u16) -> Option<u16> {
+    let highest = peer_max.min(PROTOCOL);
+    (highest >= peer_min.max(PROTOCOL_MIN)).then_some(highest)
+}
+
+impl Message {
+    /// The protocol version that introduced this type. A link with a lower version does not carry it.
+    #[must_use]
+    pub const fn protocol(&self) -> u16 {
+        protocol_of(self.number())
+    }
+}
+
+const fn protocol_of(number: u16) -> u16 {
+    if number >= PROTOCOL_2_FIRST_NUMBER { 2 } else { 1 }
+}
 
 /// A frame to be written: the pieces one after the other.
 #[derive(Clone, Debug)]
@@ -143,7 +167,7 @@ pub fn encode(envelope: &Envelope) -> Frame {
     let mut header = &mut head[..FRAME_HEADER_BYTES];
     header.put_u32_le(u32::try_from(total).expect("below the frame limit"));
     header.put_u32_le(0);
-    header.put_u16_le(PROTOCOL);
+    header.put_u16_le(envelope.message.protocol());
     header.put_u16_le(envelope.message.number());
     header.put_u16_le(FRAME_HEADER_BYTES as u16);
     header.put_slice(&encode_role(envelope.from.role));
@@ -306,6 +330,14 @@ mod tests {
                 assert!(bytes.as_ptr_range().contains(&piece.as_ptr()), "shares the frame's bytes");
             }
         }
+    }
+
+    #[test]
+    fn peers_agree_on_the_highest_common_version() {
+        let ranges = [(1, 1), (1, 2), (2, 9), (3, 9), (0, 0), (2, 1)];
+        let agreed = ranges.map(|(min, max)| negotiate(min, max));
+        assert_eq!(agreed, [Some(1), Some(2), Some(2), None, None, None]);
+        assert_eq!([1, 99, 100, 101].map(protocol_of), [1, 1, 2, 2]);
     }
 
     #[test]
@@ -497,7 +529,7 @@ mod tests {
     proptest! {
         #[test]
         fn hostile_bodies_with_good_checksums_never_panic(
-            number in 0_u16..100,
+            number in 0_u16..128,
             body in prop::collection::vec(any::<u8>(), 0..200),
             split in any::<prop::sample::Index>(),
         ) {

@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use common::message::{Hello, MessageLane, NodeAddress};
 use common::quic::{CloseCode, Connection, ConnectionId, Lane, QuicEndpoint};
-use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN, WireError};
+use common::wire::{self, CLIENT_PROTOCOL, Envelope, PROTOCOL_MIN, WireError};
 use common::{Backoff, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Prng, Role};
 
 /// Waiting between dials, ms, at most.
@@ -159,7 +159,7 @@ impl Links {
                 let hello = Hello {
                     peer,
                     protocol_min: PROTOCOL_MIN,
-                    protocol_max: PROTOCOL,
+                    protocol_max: CLIENT_PROTOCOL,
                     is_client: true,
                 };
                 let nobody = Peer { node: NodeId::ZERO, incarnation: Incarnation::ZERO };
@@ -237,7 +237,10 @@ impl Links {
     }
 
     fn link(&mut self, place: usize, connection: Connection, me: Endpoint, hello: Hello) -> Heard {
-        if hello.is_client || hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > PROTOCOL {
+        if hello.is_client
+            || hello.protocol_max < PROTOCOL_MIN
+            || hello.protocol_min > CLIENT_PROTOCOL
+        {
             connection.close(CloseCode::PROTOCOL_MISMATCH, "no common protocol");
             return Heard::Nothing;
         }

@@ -29,7 +29,7 @@ use common::joined::{JoinedNode, JoinedNodes, NodeCard};
 use common::message::NodeHello;
 use common::quic::tls::{TlsError, Voucher};
 use common::quic::{CloseReason, ConnectError, ConnectFailure};
-use common::wire::{FRAME_BYTES_MAX, PROTOCOL, PROTOCOL_MIN};
+use common::wire::{FRAME_BYTES_MAX, PROTOCOL, PROTOCOL_MIN, negotiate};
 use common::{Backoff, Code, Incarnation, Knobs, NodeId, Peer, Prng, Refusal};
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
@@ -60,6 +60,8 @@ struct Link {
     breaks: u64,
     /// The newest life that was believed, and its stamp.
     newest: Option<(Incarnation, u64)>,
+    /// The protocol version of the latest connection.
+    protocol: Option<u16>,
     last_error: Option<(Code, String, Instant)>,
     /// The definition that differs and was complained about.
     differs: Option<u32>,
@@ -73,8 +75,8 @@ struct Link {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(super) enum Believed {
-    /// The link is up.
-    Linked,
+    /// The link is up, with this negotiated version.
+    Linked { protocol: u16 },
     /// The peer is there, and this side dials it.
     Knocked,
 }
@@ -271,17 +273,18 @@ impl Mesh {
         let (me, definition) = (self.me.node, self.place.checksum);
         let Some(link) = self.links.get_mut(&hello.peer.node) else {
             self.refused += 1;
-            return judged.map(|()| unreachable!("only nodes with a link are believed"));
+            return judged.map(|_| unreachable!("only nodes with a link are believed"));
         };
         match judged {
-            Ok(()) if dialed.is_none() && hello.peer.node > me => {
+            Ok(_) if dialed.is_none() && hello.peer.node > me => {
                 if matches!(link.state, State::Resting(_) | State::Dialing) {
                     link.backoff.reset();
                     link.enter(State::Resting(Instant::now()));
                 }
                 Ok(Believed::Knocked)
             }
-            Ok(()) => {
+            Ok(protocol) => {
+                link.protocol = Some(protocol);
                 link.newest = Some((hello.peer.incarnation, hello.stamp));
                 link.backoff.reset();
                 link.last_error = None;
@@ -297,7 +300,7 @@ impl Mesh {
                         self.me.node
                     );
                 }
-                Ok(Believed::Linked)
+                Ok(Believed::Linked { protocol })
             }
             Err(refusal) => {
                 self.refused += 1;
@@ -312,14 +315,14 @@ impl Mesh {
         hello: &NodeHello,
         dialed: Option<NodeId>,
         chain: &[CertificateDer<'_>],
-    ) -> Result<(), Refusal> {
+    ) -> Result<u16, Refusal> {
         let refuse = |code, why: String| Err(Refusal::new(code, why));
         let (me, claimed) = (self.me.node, hello.peer.node);
-        if hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > PROTOCOL {
+        let Some(protocol) = negotiate(hello.protocol_min, hello.protocol_max) else {
             let (low, high) = (hello.protocol_min, hello.protocol_max);
             let why = format!("{low} to {high}; {me} speaks {PROTOCOL_MIN} to {PROTOCOL}");
             return refuse(Code::ProtocolMismatch, why);
-        }
+        };
         // Who has not shown one is told nothing about this cluster, not even its name.
         if dialed.is_none() && chain.is_empty() {
             let why = "a node shows a certificate of its cluster's CA".to_owned();
@@ -360,7 +363,7 @@ impl Mesh {
             Some((newest, known)) if newest == life && known != stamp => {
                 refuse(Code::IdentityClash, format!("another {claimed} is there: {life}"))
             }
-            _ => Ok(()),
+            _ => Ok(protocol),
         }
     }
 
@@ -408,6 +411,7 @@ impl Link {
             backoff: Backoff::default(),
             breaks: 0,
             newest: None,
+            protocol: None,
             last_error: None,
             differs: None,
             must_knock: me > node.id,
@@ -450,6 +454,7 @@ impl Link {
             "since_ms": ms(self.since),
             "dialed_by": me.min(self.node.id).to_string(),
             "incarnation": self.newest.map(|(newest, _)| newest.0),
+            "protocol": self.protocol,
             "breaks": self.breaks,
             "last_error": last_error.map(|(code, what, at)| json!({
                 "code": code.name(), "what": what, "ago_ms": ms(*at),
@@ -475,6 +480,8 @@ mod tests {
 
     use super::*;
     use crate::definition::Definition;
+
+    const LINKED: Believed = Believed::Linked { protocol: PROTOCOL };
 
     struct Rig {
         directory: tempfile::TempDir,
@@ -542,21 +549,17 @@ mod tests {
             "this node's own"
         );
         assert_eq!(rig.mesh.refused, 7);
-        assert_eq!(rig.verdict(&good, 1), Ok(Believed::Linked));
+        assert_eq!(rig.verdict(&good, 1), Ok(LINKED));
         assert_eq!(rig.mesh.report()["nodes"][0]["state"], "up");
     }
 
     #[test]
     fn lives_go_forward_and_stamps_keep_twins_apart() {
         let mut rig = rig();
-        assert_eq!(rig.verdict(&rig.hello(1, 4, 9), 1), Ok(Believed::Linked));
-        assert_eq!(
-            rig.verdict(&rig.hello(1, 4, 9), 1),
-            Ok(Believed::Linked),
-            "the same life comes again"
-        );
+        assert_eq!(rig.verdict(&rig.hello(1, 4, 9), 1), Ok(LINKED));
+        assert_eq!(rig.verdict(&rig.hello(1, 4, 9), 1), Ok(LINKED), "the same life comes again");
         assert_eq!(rig.verdict(&rig.hello(1, 4, 8), 1), Err(Code::IdentityClash), "a twin");
-        assert_eq!(rig.verdict(&rig.hello(1, 5, 8), 1), Ok(Believed::Linked), "a later life");
+        assert_eq!(rig.verdict(&rig.hello(1, 5, 8), 1), Ok(LINKED), "a later life");
         assert_eq!(rig.verdict(&rig.hello(1, 4, 9), 1), Err(Code::IdentityClash), "the past");
     }
 
@@ -578,7 +581,7 @@ mod tests {
         assert_eq!(rig.mesh.greet(NodeId(3)), Dialed::Wanted);
         let hello = rig.hello(3, 1, 1);
         let believed = rig.mesh.believe(&hello, Some(NodeId(3)), &[]);
-        assert_eq!(believed, Ok(Believed::Linked));
+        assert_eq!(believed, Ok(LINKED));
         assert!(rig.mesh.next_due().is_none());
     }
 
@@ -621,10 +624,20 @@ mod tests {
         );
         assert_eq!(rig.mesh.greet(NodeId(3)), Dialed::Wanted);
         assert_eq!(rig.mesh.greet(NodeId(3)), Dialed::Superfluous);
-        assert_eq!(rig.mesh.believe(&knock, Some(NodeId(3)), &[]), Ok(Believed::Linked));
+        assert_eq!(rig.mesh.believe(&knock, Some(NodeId(3)), &[]), Ok(LINKED));
         assert_eq!(rig.verdict(&knock, 3), Ok(Believed::Knocked));
         assert!(rig.mesh.next_due().is_none(), "it is linked");
         let twin = rig.hello(3, 7, 2);
         assert_eq!(rig.verdict(&twin, 3), Err(Code::IdentityClash));
+    }
+
+    #[test]
+    fn each_connection_negotiates_its_protocol_version() {
+        let mut rig = rig();
+        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 7, 2), (3, 1, 1)] {
+            let hello = NodeHello { protocol_max, ..rig.hello(1, incarnation, 9) };
+            assert_eq!(rig.verdict(&hello, 1), Ok(Believed::Linked { protocol }));
+            assert_eq!(rig.mesh.report()["nodes"][0]["protocol"], protocol);
+        }
     }
 }

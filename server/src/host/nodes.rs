@@ -72,8 +72,8 @@ impl Host {
             Some(mesh) => mesh.believe(hello, dialed, &connection.peer_certificates()),
             None => Err(Refusal::new(Code::NotVouched, "this node is alone and knows no others")),
         };
-        match believed {
-            Ok(Believed::Linked) => {}
+        let protocol = match believed {
+            Ok(Believed::Linked { protocol }) => protocol,
             Ok(Believed::Knocked) => {
                 return connection.close(CloseCode::REPLACED, "the lower id dials");
             }
@@ -81,8 +81,8 @@ impl Host {
                 let code = CloseCode::refusal(refusal.code());
                 return connection.close(code, &refusal.detail);
             }
-        }
-        tracing::info!(peer = ?hello.peer, "a node is linked");
+        };
+        tracing::info!(peer = ?hello.peer, protocol, "a node is linked");
         if let Some(mesh) = &self.mesh {
             connection.limit_queues(mesh.link_queue_bytes_max(&self.knobs));
         }
@@ -90,7 +90,7 @@ impl Host {
         if dialed.is_none() {
             self.say_hello(&connection, hello.peer.node);
         }
-        let held = self.peers.name(id, hello.peer, false);
+        let held = self.peers.name(id, hello.peer, false, protocol);
         for frame in held {
             self.handle_frame(id, &frame);
         }

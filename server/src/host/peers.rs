@@ -50,6 +50,8 @@ pub(super) struct Known {
     /// Who is there, once it has said so.
     pub(super) peer: Option<Peer>,
     pub(super) is_client: bool,
+    /// The negotiated protocol version.
+    pub(super) protocol: u16,
     /// Frames that wait until it has.
     pub(super) held: Vec<Bytes>,
     /// What each proxy of this node has pushed on it since its queue was last empty.
@@ -64,6 +66,7 @@ impl Known {
             is_knock: false,
             peer: None,
             is_client: true,
+            protocol: PROTOCOL_MIN,
             held: Vec::new(),
             pushed: BTreeMap::new(),
         }
@@ -146,10 +149,16 @@ impl Peers {
     }
 
     /// A connection has turned out to lead to this peer; returns the frames that waited for that.
-    pub(super) fn name(&mut self, id: ConnectionId, peer: Peer, is_client: bool) -> Vec<Bytes> {
+    pub(super) fn name(
+        &mut self,
+        id: ConnectionId,
+        peer: Peer,
+        is_client: bool,
+        protocol: u16,
+    ) -> Vec<Bytes> {
         let known = self.connections.get_mut(&id).expect("the caller found it");
         assert!(known.peer.is_none(), "{id} led to {:?}, now to {peer:?}", known.peer);
-        (known.peer, known.is_client) = (Some(peer), is_client);
+        (known.peer, known.is_client, known.protocol) = (Some(peer), is_client, protocol);
         let twin = self.by_peer.insert(peer, id);
         assert!(twin.is_none(), "{peer:?} has two connections, {twin:?} and {id}");
         std::mem::take(&mut known.held)
@@ -180,6 +189,11 @@ impl Peers {
     pub(super) fn send(&mut self, envelope: &Envelope) {
         let known = self.find(envelope.to).and_then(|id| self.connections.get_mut(&id));
         let Some(known) = known else { return };
+        if envelope.message.protocol() > known.protocol {
+            let (name, protocol) = (envelope.message.name(), known.protocol);
+            tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
+            return;
+        }
         if known.is_pushed_in_vain(envelope) {
             return;
         }
@@ -361,12 +375,12 @@ impl Host {
     fn handle_hello(&mut self, id: ConnectionId, hello: Hello) {
         let Some(known) = self.peers.get(id) else { return };
         let connection = known.connection.clone();
-        if hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > PROTOCOL {
+        let Some(protocol) = wire::negotiate(hello.protocol_min, hello.protocol_max) else {
             let (low, high) = (hello.protocol_min, hello.protocol_max);
             let why =
                 format!("protocol {low} to {high}; this node speaks {PROTOCOL_MIN} to {PROTOCOL}");
             return connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
-        }
+        };
         let node = hello.peer.node;
         // Also a number that no node has yet: one that joins may get it.
         let is_node = self.mesh.is_some() && node.0 <= NODE_ID_MAX;
@@ -393,7 +407,7 @@ impl Host {
         send_on(&connection, &Envelope { from, to, epoch: Epoch::ZERO, message: reply.into() });
         // Nothing of an earlier life is heard from here on.
         self.end_lives_before(hello.peer);
-        self.peers.name(id, hello.peer, true);
+        self.peers.name(id, hello.peer, true, protocol);
     }
 }
 
