@@ -96,6 +96,8 @@ knobs! {
     settlements_max = 1024, 2 => 64;
     /// Bytes of all requests that a proxy has not answered, at most.
     proxy_bytes_max = 256 << 20, 128 << 10 => 1 << 20;
+    /// Bytes of outcomes kept for retransmissions, beyond which a proxy refuses new commits.
+    proxy_outcome_bytes_max = 256 << 20, 16 << 10 => 256 << 10;
     /// Requests of one client that are not settled, at most.
     client_requests_max = 4096, 16 => 64;
     /// Clients that a proxy keeps state for, at most.

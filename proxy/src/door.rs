@@ -14,7 +14,7 @@
 //! Every outcome is kept until the client's `answered_below` says that it has it: a late copy of a refused
 //! request must not commit after all. So a client's table bounds what it can have open: up to
 //! `client_requests_max` requests are served, as many again are refused, what comes on top is not answered,
-//! but for the oldest one.
+//! but for the oldest one. `outcomes` bounds all tables together in bytes.
 //!
 //! # Lanes
 //! The commits of a lane are decided in the order of their sequence. One that fails breaks the lane:
@@ -32,7 +32,7 @@
 //! dropped after all, what comes of it waits for a first place that is never taken, and the client gives the
 //! lane up: late, but in order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
@@ -43,6 +43,7 @@ use common::{Code, Cx, Endpoint, Mark, Peer, Plant, Refusal, RequestId, Role, St
 
 use crate::batch::Transaction;
 use crate::catalog::Gate;
+use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
 /// Bytes of the proxy that a request has taken. It can only be got at the door and given back there.
@@ -61,6 +62,8 @@ impl Charge {
 pub(crate) struct Door {
     clients: BTreeMap<Endpoint, Client>,
     bytes: u64,
+    /// The sum over all clients.
+    outcome_bytes: u64,
 }
 
 /// What the proxy knows of a client.
@@ -69,7 +72,10 @@ struct Client {
     /// The connection is lost: it stays only while something of it is in flight.
     is_gone: bool,
     answered_below: RequestId,
-    pending: BTreeSet<RequestId>,
+    /// Stored outcomes, and the reservations of pending requests.
+    outcome_bytes: u64,
+    /// With the bytes reserved for each outcome.
+    pending: BTreeMap<RequestId, u64>,
     settled: BTreeMap<RequestId, CommitOutcome>,
     lanes: BTreeMap<u64, Lane>,
     /// How many of the lanes are broken.
@@ -97,18 +103,28 @@ struct Broken {
 }
 
 impl Client {
-    fn hear(&mut self, request: RequestId, answered_below: RequestId) {
+    /// Returns the bytes of the outcomes that the client has now acknowledged.
+    fn hear(&mut self, request: RequestId, answered_below: RequestId) -> u64 {
         self.is_gone = false;
         self.answered_below = self.answered_below.max(answered_below);
-        self.settled = self.settled.split_off(&self.answered_below);
+        let kept = self.settled.split_off(&self.answered_below);
         if self.broken_count > 0 {
             self.forget_lanes(request, answered_below);
         }
+        self.replace_settled(kept)
+    }
+
+    /// Drops the stored outcomes in favour of `kept`, which is counted already. Returns the freed bytes.
+    fn replace_settled(&mut self, kept: BTreeMap<RequestId, CommitOutcome>) -> u64 {
+        let freed: u64 =
+            core::mem::replace(&mut self.settled, kept).values().map(stored_bytes).sum();
+        self.outcome_bytes -= freed;
+        freed
     }
 
     /// Every request below has been answered, and none of them is on its way.
     fn over_below(&self) -> RequestId {
-        let first = self.pending.first().copied().unwrap_or(self.answered_below);
+        let first = self.pending.keys().next().copied().unwrap_or(self.answered_below);
         self.answered_below.min(first)
     }
 
@@ -176,7 +192,11 @@ impl Door {
         outcome: &CommitOutcome,
     ) -> bool {
         let state = self.clients.get_mut(&client).expect("a client stays while it has requests");
-        assert!(state.pending.remove(&request), "{client:?} has no pending {request}");
+        let Some(reserved) = state.pending.remove(&request) else {
+            panic!("{client:?} has no pending {request}");
+        };
+        state.outcome_bytes -= reserved;
+        self.outcome_bytes -= reserved;
         if state.is_gone {
             if state.pending.is_empty() {
                 self.clients.remove(&client);
@@ -184,7 +204,10 @@ impl Door {
             return false;
         }
         if request >= state.answered_below {
-            state.settled.insert(request, outcome.clone());
+            let replaced = state.settled.insert(request, outcome.clone());
+            let (added, freed) = (stored_bytes(outcome), replaced.as_ref().map_or(0, stored_bytes));
+            state.outcome_bytes = state.outcome_bytes + added - freed;
+            self.outcome_bytes = self.outcome_bytes + added - freed;
         }
         true
     }
@@ -213,7 +236,7 @@ impl Proxy {
             return cx.send(from, self.plan.epoch, Refused { request: request.request, refusal });
         }
         let client = clients.entry(from).or_default();
-        client.hear(request.request, request.answered_below);
+        self.door.outcome_bytes -= client.hear(request.request, request.answered_below);
         self.drop_given_up(cx, from);
         let client = self.door.clients.get_mut(&from).expect("it has just been heard");
         if let Some(outcome) = client.settled.get(&request.request)
@@ -223,7 +246,7 @@ impl Proxy {
             let reply = CommitReply { request: request.request, outcome: outcome.clone() };
             return cx.send(from, self.plan.epoch, reply);
         }
-        if client.pending.contains(&request.request) {
+        if client.pending.contains_key(&request.request) {
             return cx.mark(Mark::CommitAgain);
         }
         let open = (client.pending.len() + client.settled.len()) as u64;
@@ -233,12 +256,33 @@ impl Proxy {
         if request.request < client.answered_below || is_full {
             return;
         }
-        client.pending.insert(request.request);
-        self.admit(cx, from, request, open);
+        let reserved = reserved_bytes(&request);
+        let usage = Usage { total: self.door.outcome_bytes, client: client.outcome_bytes };
+        let over_budget = match usage.admit(cx.knobs, reserved, is_oldest) {
+            Admission::Serve => None,
+            Admission::Refuse => {
+                let detail = format!(
+                    "outcomes take {} bytes, {} for this client; proxy_outcome_bytes_max is {}",
+                    usage.total, usage.client, cx.knobs.proxy_outcome_bytes_max
+                );
+                Some(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS))
+            }
+            Admission::Ignore => return,
+        };
+        client.pending.insert(request.request, reserved);
+        client.outcome_bytes += reserved;
+        self.door.outcome_bytes += reserved;
+        let refusal = self.refuse_at_door(cx, from, &request, open).or(over_budget);
+        self.admit(cx, from, request, refusal);
     }
 
-    fn admit(&mut self, cx: &mut Cx<'_>, client: Endpoint, request: CommitRequest, open: u64) {
-        let refusal = self.refuse_at_door(cx, client, &request, open);
+    fn admit(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Endpoint,
+        request: CommitRequest,
+        refusal: Option<Refusal>,
+    ) {
         let bytes = if refusal.is_none() { request_bytes(&request) } else { 0 };
         let transaction = Transaction {
             client,
@@ -342,7 +386,7 @@ impl Proxy {
     fn drop_given_up(&mut self, cx: &mut Cx<'_>, client: Endpoint) {
         let state = self.door.clients.get_mut(&client).expect("the caller has just heard it");
         let answered_below = state.answered_below;
-        if state.pending.first().is_none_or(|first| *first >= answered_below) {
+        if state.pending.keys().next().is_none_or(|first| *first >= answered_below) {
             return;
         }
         let mut given_up = Vec::new();
@@ -426,7 +470,7 @@ impl Proxy {
         let gone = self.door.clients.iter_mut().filter(|(client, _)| client.peer() == peer);
         for (_, state) in gone {
             state.is_gone = true;
-            state.settled.clear();
+            self.door.outcome_bytes -= state.replace_settled(BTreeMap::new());
         }
         self.drop_unversioned(cx, |client| client.peer() == peer);
         self.door.clients.retain(|_, state| !(state.is_gone && state.pending.is_empty()));
@@ -469,7 +513,10 @@ impl Proxy {
         for transaction in all {
             let client = &self.door.clients[&transaction.client];
             let request = transaction.request.request;
-            assert!(client.pending.contains(&request), "{request} is on its way and not pending");
+            assert!(
+                client.pending.contains_key(&request),
+                "{request} is on its way and not pending"
+            );
             count += 1;
             bytes += transaction.charge.bytes();
         }
@@ -477,7 +524,12 @@ impl Proxy {
         assert_eq!(bytes, self.door.bytes, "bytes of all requests on their way");
         let gathered: u64 = gathered.iter().map(|transaction| transaction.charge.bytes()).sum();
         assert_eq!(gathered, self.gathering.bytes, "bytes of what gathers");
+        let outcome_bytes: u64 = self.door.clients.values().map(|state| state.outcome_bytes).sum();
+        assert_eq!(outcome_bytes, self.door.outcome_bytes, "bytes of all outcomes");
         for (client, state) in &self.door.clients {
+            let stored = state.settled.values().map(stored_bytes);
+            let bytes: u64 = stored.chain(state.pending.values().copied()).sum();
+            assert_eq!(bytes, state.outcome_bytes, "bytes of the outcomes of {client:?}");
             let is_old = |settled: &RequestId| *settled < state.answered_below;
             assert!(!state.settled.keys().any(is_old), "I15: {client:?} keeps what is answered");
             let broken = state.lanes.values().filter(|lane| lane.broken.is_some()).count();

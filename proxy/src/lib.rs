@@ -44,6 +44,7 @@ mod catalog;
 mod cut;
 mod door;
 mod heartbeat;
+mod outcomes;
 mod push;
 mod read_version;
 mod reply;

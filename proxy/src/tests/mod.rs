@@ -4,6 +4,7 @@
 mod cases;
 mod lanes;
 mod log;
+mod outcomes;
 mod random;
 
 use std::collections::{BTreeMap, BTreeSet};

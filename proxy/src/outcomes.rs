@@ -1,0 +1,75 @@
+//! The memory budget for outcomes that are kept for retransmissions (I15).
+//!
+//! An outcome cannot be evicted: a late copy of its request would be decided a second time. So the budget
+//! is enforced at admission, where each request reserves room for its largest possible outcome.
+//!
+//! | bytes in use | a new request |
+//! |---|---|
+//! | below `proxy_outcome_bytes_max`, and the client's below its share | is served |
+//! | below twice the budget | is refused as `overloaded`; the refusal is a small outcome |
+//! | more | is ignored like a lost message, except that a client's oldest request is refused |
+//!
+//! Every client also has a small allowance, so clients that never acknowledge cannot stop all commits.
+
+use common::Knobs;
+use common::message::{CommitOutcome, CommitRequest};
+
+/// An outcome's map entry, including the unused part of its tree node.
+const ENTRY_BYTES: u64 = 128;
+/// Reserved for the text of a refusal.
+const DETAIL_BYTES: u64 = 128;
+/// What a client may use regardless of the budget.
+const ALLOWANCE_BYTES: u64 = 2048;
+/// One client's share is the budget divided by this.
+const CLIENT_SHARES: u64 = 8;
+
+/// What the budget allows for a new request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub(crate) enum Admission {
+    Serve,
+    Refuse,
+    Ignore,
+}
+
+/// Bytes of outcomes and reservations before a new request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage {
+    pub(crate) total: u64,
+    pub(crate) client: u64,
+}
+
+impl Usage {
+    /// `is_oldest`: the client can acknowledge nothing more until this request is answered.
+    pub(crate) const fn admit(self, knobs: &Knobs, bytes: u64, is_oldest: bool) -> Admission {
+        let budget = knobs.proxy_outcome_bytes_max;
+        let client = if is_oldest { 0 } else { self.client };
+        let has_room = self.total < budget && client <= budget / CLIENT_SHARES;
+        if has_room || client + bytes <= ALLOWANCE_BYTES {
+            Admission::Serve
+        } else if is_oldest || self.total / 2 < budget {
+            Admission::Refuse
+        } else {
+            Admission::Ignore
+        }
+    }
+}
+
+/// Room for the largest outcome of a request.
+pub(crate) fn reserved_bytes(request: &CommitRequest) -> u64 {
+    // The idempotency id counts as one more read range.
+    let ranges = if request.report_conflicts { request.reads.len() + 1 } else { 0 };
+    let offsets = request.sections.len() * size_of::<common::Offset>();
+    ENTRY_BYTES + DETAIL_BYTES.max(offsets.max(ranges * size_of::<u32>()) as u64)
+}
+
+/// The memory of a stored outcome.
+pub(crate) fn stored_bytes(outcome: &CommitOutcome) -> u64 {
+    let heap = match outcome {
+        CommitOutcome::Committed { base_offsets, .. } => size_of_val(&base_offsets[..]),
+        CommitOutcome::Conflict { ranges, .. } => size_of_val(&ranges[..]),
+        CommitOutcome::TooOld { .. } => 0,
+        CommitOutcome::Refused(refusal) => refusal.detail.len(),
+    };
+    ENTRY_BYTES + heap as u64
+}
