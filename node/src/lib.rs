@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod hosting;
+mod readiness;
 mod routing;
 mod status;
 
@@ -37,6 +38,8 @@ use proxy::Proxy;
 use resolver::role::Resolver;
 use sequencer::leader::{Leader, Topology};
 use sequencer::versions::Sequencer;
+
+pub use readiness::{NotReady, Readiness};
 
 /// A timer of one role of one epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -16,7 +16,8 @@ use crate::Node;
 const SCHEMA: u64 = 1;
 
 impl Node {
-    /// The report for people and scripts.
+    /// The report for people and scripts. `serving` only says that an epoch was published: a shell narrows
+    /// it with [`Readiness`](crate::Readiness).
     #[must_use]
     pub fn status_json(&self, now: Time) -> Value {
         json!({

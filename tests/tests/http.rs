@@ -151,3 +151,48 @@ fn an_address_that_is_taken_is_a_clear_error() {
     assert_eq!(ended.code, Some(70), "{ended:?}");
     assert!(ended.stderr.contains("http_address"), "{ended:?}");
 }
+
+/// Waits until status, `/readyz` and the metric of a node all give this answer.
+fn wait_for_readiness(cluster: &Cluster, id: u64, http: &str, is_ready: bool) -> Value {
+    cluster.wait_for(id, &format!("ready: {is_ready}"), |status| {
+        status["serving"] == is_ready
+            && get(http, "/readyz").0 == if is_ready { 200 } else { 503 }
+            && (metric(&get(http, "/metrics").1, "millrace_node_serving") > 0.5) == is_ready
+    })
+}
+
+#[test]
+fn every_kind_of_node_is_ready_only_while_the_cluster_commits() {
+    let directory = tempfile::tempdir().unwrap();
+    // A leader, a follower, two log servers that are both needed, and a node without roles.
+    let roles =
+        Roles { leaders: vec![1, 2], log_servers: vec![3, 4], replication: 1, ..Roles::all(5) };
+    let mut cluster = Cluster::new(directory.path(), roles);
+    let definition = cluster.definition();
+    for id in 1..=5 {
+        let options = ["--cluster", definition.to_str().unwrap(), "--http", &cluster.address(id)];
+        cluster.start_with(id, &[&options, tests::SMALL_FILES].concat());
+    }
+    let expect = |id, is_ready| wait_for_readiness(&cluster, id, &cluster.address(id), is_ready);
+    for id in 1..=5 {
+        expect(id, true);
+    }
+    for (frozen, others) in [(&[4][..], &[1, 2, 3, 5][..]), (&[1, 2, 3, 4], &[5])] {
+        frozen.iter().for_each(|id| cluster.freeze(*id));
+        for id in others {
+            assert!(expect(*id, false)["not_serving_reason"].is_string());
+        }
+        frozen.iter().for_each(|id| cluster.thaw(*id));
+        for id in 1..=5 {
+            assert_eq!(expect(id, true)["not_serving_reason"], Value::Null);
+        }
+    }
+    // Empty batches keep all nodes ready after the epoch's own start has stopped counting as progress.
+    cluster.wait_for(3, "an old epoch", |status| {
+        let first = status["plan"]["first_version"].as_u64().unwrap();
+        status["log"]["known_committed"].as_u64().unwrap() > first + 5_000_000
+    });
+    for id in 1..=5 {
+        expect(id, true);
+    }
+}

@@ -37,7 +37,7 @@ use common::quic::{CloseCode, Event, QuicEndpoint};
 use common::register::RegisterAnswer;
 use common::{Halt, Knobs, Note, Prng, Time, WallTime};
 use logserver::driver::{Driver, Options as DriverOptions};
-use node::{Node, NodeEvent, NodeOutput, Surroundings};
+use node::{Node, NodeEvent, NodeOutput, Readiness, Surroundings};
 use sequencer::leader::Topology;
 use tokio::sync::{Notify, mpsc};
 
@@ -133,6 +133,8 @@ pub struct Host {
     keeping: Option<KeeperOptions>,
     halt: Option<Halt>,
     idle: IdlePoll,
+    readiness: Readiness,
+    next_tick: Instant,
 }
 
 impl Host {
@@ -224,6 +226,8 @@ impl Host {
             keeping,
             halt: None,
             idle: IdlePoll::new(options.idle_poll),
+            readiness: Readiness::default(),
+            next_tick: Instant::now(),
         })
     }
 
@@ -277,10 +281,11 @@ impl Host {
             }
             self.dial_nodes();
             let idle_since = Instant::now();
+            self.tick(idle_since);
             let has_work = self.poll_for_work(idle_since).await;
             let timer = self.timers.next_at().map(|at| self.started + Duration::from_nanos(at.0));
             let dial = self.mesh.as_ref().and_then(Mesh::next_due);
-            let next = timer.into_iter().chain(dial).min();
+            let next = timer.into_iter().chain(dial).chain([self.next_tick]).min();
             tokio::select! {
                 biased;
                 () = &mut stop, if stop_by.is_none() => {
@@ -300,6 +305,17 @@ impl Host {
                 () = sleep_until(next) => {}
             }
             self.idle.waited(idle_since);
+        }
+    }
+
+    /// The shell's own periodic work, when it is due.
+    fn tick(&mut self, now: Instant) {
+        if now < self.next_tick {
+            return;
+        }
+        self.next_tick = now + Readiness::INTERVAL;
+        if let Some(request) = self.readiness.poll(&self.node, self.now()) {
+            self.peers.send(&request);
         }
     }
 

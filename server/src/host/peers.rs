@@ -363,6 +363,9 @@ impl Host {
         if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
             return self.handle_status(envelope.from, status.request);
         }
+        if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
+            return self.readiness.handle_reply(self.now(), reply);
+        }
         self.step(NodeEvent::Message(envelope));
     }
 

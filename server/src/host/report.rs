@@ -63,6 +63,9 @@ impl Host {
     /// The node's status.
     pub(super) fn report(&self) -> Value {
         let mut report = self.node.status_json(self.now());
+        let verdict = self.readiness.verdict(&self.node, self.now(), &self.knobs);
+        report["serving"] = json!(verdict.is_ok());
+        report["not_serving_reason"] = json!(verdict.err().map(node::NotReady::name));
         let info = self.driver.info();
         let stats = self.driver.stats();
         report["disk"] = json!({

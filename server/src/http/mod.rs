@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  GET /livez    200: the node's loop turns                        503: it did not within LOOP_PATIENCE
-//!  GET /readyz   200: clients are served                           503: why not, as JSON
+//!  GET /readyz   200: the node's epoch commits                     503: why not, as JSON
 //!  GET /status   what `millrace status -o json` prints
 //!  GET /metrics  the same numbers, for Prometheus
 //!
@@ -166,6 +166,7 @@ async fn readyz(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
     let recovery = &status["recovery"];
     let why = json!({
         "code": "recovering",
+        "reason": status["not_serving_reason"],
         "phase": recovery["phase"],
         "waiting_for": recovery["waiting_for"],
     });
