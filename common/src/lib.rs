@@ -20,6 +20,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod ages;
 mod backoff;
 pub mod catalog;
 mod cover;

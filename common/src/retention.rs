@@ -346,6 +346,8 @@ pub struct Ledger {
     written: BTreeMap<(StreamId, Subject), Version>,
     /// The same the other way round: the oldest first.
     by_age: BTreeSet<(Version, StreamId, Subject)>,
+    /// For a cursor whose last record is a copy: the version of the earliest record seen of that renewal.
+    copied_from: BTreeMap<(StreamId, Subject), Version>,
     /// How many records each version has, of those that are not forgotten.
     records: VecDeque<(Version, u64)>,
     record_count: u64,
@@ -358,7 +360,13 @@ impl Ledger {
         self.record_count += 1;
         self.count_record(version);
         let key = (stream, subject);
+        let original = self.copied_from.remove(&key);
         if let Some(old) = self.written.remove(&key) {
+            if matches!(value, Some(Value::Cursor(cursor)) if cursor.renewed != WallTime(0))
+                && self.again(stream, &key.1).is_some_and(|copy| copy.value == value)
+            {
+                self.copied_from.insert(key.clone(), original.unwrap_or(old));
+            }
             assert!(old <= version, "the ledger goes from {old} back to {version}");
             self.by_age.remove(&(old, key.0, key.1.clone()));
         }
@@ -407,6 +415,13 @@ impl Ledger {
     #[must_use]
     pub fn stream(&self, stream: StreamId) -> Option<&Retention> {
         self.streams.get(&stream)
+    }
+
+    /// A version at or after the last renewal of a cursor. Copying its record does not renew it.
+    #[must_use]
+    pub fn renewed_by(&self, stream: StreamId, name: &str) -> Option<Version> {
+        let key = (stream, Subject::Cursor(name.to_owned()));
+        self.copied_from.get(&key).or_else(|| self.written.get(&key)).copied()
     }
 
     /// All streams of which anything is said.
@@ -566,6 +581,10 @@ mod tests {
         let found = ledger.stream(S).unwrap().cursors["a"];
         assert_eq!(found.overdue_ms(WallTime(6_000_000)), None);
         assert_eq!(found.overdue_ms(WallTime(6_500_000)), Some(500));
+        ledger.apply(Version(30), WallTime(1), Change::cursor(S, "a", found));
+        assert_eq!(ledger.renewed_by(S, "a"), Some(Version(10)));
+        ledger.apply(Version(40), found.renewed, Change::cursor(S, "a", cursor(70)));
+        assert_eq!(ledger.renewed_by(S, "a"), Some(Version(40)), "renewed at the same wall time");
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl fmt::Debug for Time {
     }
 }
 
-/// Microseconds since 1970-01-01 UTC by one process' wall clock. For people and for retention by age,
+/// Microseconds since 1970-01-01 UTC by one process' wall clock. For people and for lookups by time,
 /// never for correctness.
 #[derive(
     Clone,

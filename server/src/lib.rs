@@ -13,3 +13,4 @@ mod http;
 pub mod ingest;
 mod member;
 pub mod register;
+mod small_file;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use client::face::Client;
 use client::{CursorStart, NewCursor, Transaction};
+use common::ages::VersionAges;
 use common::message::Place;
 use common::retention::{Expiry, Policy};
-use common::{Code, Offset, StreamId, Version};
+use common::{Code, Offset, StreamId, Time, Version};
 use serde_json::Value;
 use tests::{Cluster, Node, Roles, run};
 
@@ -138,4 +139,28 @@ fn a_cluster_enforces_and_drops_who_is_not_heard_of() {
         assert_eq!(unknown.code(), Code::UnknownCursor);
         client.close().await;
     });
+}
+
+#[test]
+fn ages_measured_before_a_restart_decide_what_is_trimmed() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::start(directory.path(), &["--retention-seconds", "1"]);
+    let (stream, old, fresh) = run(async {
+        let client = node.client().await;
+        let stream = client.create_stream("events").await.unwrap();
+        client.set_policy(stream, Policy { age_ms: 3_600_000, bytes: 0 }).await.unwrap();
+        (stream, append(&client, stream, "old").await, append(&client, stream, "fresh").await)
+    });
+    node.kill();
+    // Two hours have passed between the records, though commit times and the wall clock deny it.
+    let mut ages = VersionAges::default();
+    ages.observe(Time::ZERO, old);
+    ages.observe(Time::ZERO.plus(Duration::from_secs(7200)), fresh);
+    let file = directory.path().join("ages");
+    std::fs::write(&file, ages.encode()).unwrap();
+    node.start_again();
+    run(async { wait_until_trimmed(&node.client().await, stream, 1).await });
+    let saved = VersionAges::decode(&std::fs::read(file).unwrap()).unwrap();
+    assert_ne!(saved.encode(), ages.encode(), "each pass saves its observation");
+    assert_eq!(saved.older_than(Duration::from_secs(3600)), old);
 }

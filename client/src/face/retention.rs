@@ -1,5 +1,9 @@
 //! Cursors, policies, trims and places, as an application asks for them.
 
+use core::time::Duration;
+use std::sync::Arc;
+
+use common::ages::VersionAges;
 use common::message::Place;
 use common::retention::{Cursor, Policy, Retention};
 use common::{Cx, Offset, StreamId, Version, WallTime};
@@ -94,9 +98,9 @@ impl Client {
     }
 
     /// Trims a stream as far as its cursors and its policy allow, by this machine's clock; drops the cursors
-    /// that are to be dropped when their lease is over. Nodes do that by themselves. A lease does not begin
+    /// that are to be dropped when their lease is over. A lease does not begin
     /// to run before `served_since`, nor before this client heard of the epoch that serves: nobody could have
-    /// renewed it.
+    /// renewed it. A wrong wall clock drops data early; nodes use [`Client::enforce_retention_measured`].
     ///
     /// # Errors
     /// As for [`Client::trim`].
@@ -107,6 +111,24 @@ impl Client {
     ) -> Result<Enforced, Error> {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
             session.enforce_retention(cx, call, stream, served_since);
+        };
+        expect_answer!(self.call(call).await?, Answer::Enforced)
+    }
+
+    /// Like [`Client::enforce_retention`], by measured ages: no wall clock matters. Feed `ages` with
+    /// [`Client::read_version`]. `served_for` is how long the cluster has been available without a break;
+    /// a lease longer than that does not expire.
+    ///
+    /// # Errors
+    /// As for [`Client::trim`].
+    pub async fn enforce_retention_measured(
+        &self,
+        stream: StreamId,
+        ages: Arc<VersionAges>,
+        served_for: Duration,
+    ) -> Result<Enforced, Error> {
+        let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
+            session.enforce_retention_measured(cx, call, stream, ages, served_for);
         };
         expect_answer!(self.call(call).await?, Answer::Enforced)
     }

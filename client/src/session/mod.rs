@@ -262,7 +262,7 @@ pub struct Session {
     catalog: catalog::Follower,
     retention: retention::Follower,
     /// When this session heard of the epoch that serves.
-    serves_since: WallTime,
+    serves_since: (WallTime, Time),
     /// The newest version that is known durable everywhere, and when that became known.
     newest: Option<(Version, Time)>,
     /// The first version that was ever known so, and the highest, of whatever epoch.
@@ -298,7 +298,7 @@ impl Session {
             pullers: BTreeMap::new(),
             catalog: catalog::Follower::default(),
             retention: retention::Follower::default(),
-            serves_since: WallTime(0),
+            serves_since: (WallTime(0), Time::ZERO),
             newest: None,
             seen: None,
             floor: None,
@@ -547,7 +547,7 @@ impl Session {
             Learned::Nothing => {}
             Learned::Change => self.reroute(cx),
             Learned::Epoch => {
-                self.serves_since = cx.wall;
+                self.serves_since = (cx.wall, cx.now);
                 // Older versions have left the conflict window with the jump (I5).
                 if self.newest.is_some_and(|(version, _)| version <= recovery_version) {
                     self.newest = None;

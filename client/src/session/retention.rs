@@ -12,8 +12,11 @@
 //! - The ledger begins where its stream is trimmed. Whoever enforces writes the oldest entries again, now and
 //!   then, and trims what no entry needs.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use common::ages::VersionAges;
 use common::message::{Place, StreamState};
 use common::retention::{
     CHANGES_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Ledger, Policy,
@@ -80,8 +83,17 @@ pub(super) enum Want {
     Drop { name: String },
     Policy(Policy),
     Trim { through: Version },
-    Enforce { served_since: WallTime },
+    Enforce(Clock),
     Tidy,
+}
+
+/// How enforcement tells the age of data and leases.
+#[derive(Clone, Debug)]
+pub(super) enum Clock {
+    /// This client's wall clock against commit times.
+    Wall { served_since: WallTime },
+    /// Measured ages of versions.
+    Measured { ages: Arc<VersionAges>, served_for: Duration },
 }
 
 /// How far a call is.
@@ -95,6 +107,8 @@ pub(super) struct RetentionWork {
     asked_under: u64,
     /// What the policy's bounds come to, one after the other: the last version that each lets go.
     pub(super) located: Vec<Version>,
+    /// The policy that `located` belongs to.
+    located_for: Policy,
     pub(super) is_committing: bool,
     attempts: u32,
     /// Entries were written again.
@@ -185,6 +199,8 @@ impl Session {
 
     /// Trims a stream as far as its cursors and its policy allow, by the clock of this client. A cursor is
     /// not overdue for a time before `served_since`: nobody could have renewed it then.
+    ///
+    /// A wrong wall clock drops data early; [`Session::enforce_retention_measured`] does not.
     pub fn enforce_retention(
         &mut self,
         cx: &mut Cx<'_>,
@@ -192,7 +208,20 @@ impl Session {
         stream: StreamId,
         served_since: WallTime,
     ) {
-        self.retain(cx, call, stream, Want::Enforce { served_since });
+        self.retain(cx, call, stream, Want::Enforce(Clock::Wall { served_since }));
+    }
+
+    /// Trims a stream as far as its cursors and its policy allow, by measured ages: no wall clock matters.
+    /// `served_for` is how long the cluster has been available; a lease longer than that does not expire.
+    pub fn enforce_retention_measured(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        stream: StreamId,
+        ages: Arc<VersionAges>,
+        served_for: Duration,
+    ) {
+        self.retain(cx, call, stream, Want::Enforce(Clock::Measured { ages, served_for }));
     }
 
     /// Lets the records go that the ledger does not need any more.
@@ -211,6 +240,7 @@ impl Session {
             read_version: None,
             asked_under: 0,
             located: Vec::new(),
+            located_for: Policy::default(),
             is_committing: false,
             attempts: 0,
             has_written: false,
@@ -299,9 +329,14 @@ impl Session {
     }
 
     fn decide(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) -> Decision {
-        let RetentionWork { stream, want, located, has_written, .. } =
-            self.retention_work(key).clone();
+        let stream = self.retention_work(key).stream;
         let entry = self.retention.ledger.stream(stream).cloned().unwrap_or_default();
+        let work = self.retention_work(key);
+        // The ledger may have advanced while a place was located: an age's place is no byte limit's.
+        if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
+            work.located.clear();
+        }
+        let RetentionWork { want, located, has_written, .. } = work.clone();
         let no_cursor = |name: &str| {
             let error = Error::new(Code::UnknownCursor, format!("no cursor {name} of {stream}"));
             Decision::Answer(Err(error))
@@ -355,8 +390,8 @@ impl Session {
                 Decision::Commit(vec![Change::policy(stream, policy)], Outcome::Done)
             }
             Want::Trim { through } => decide_trim(cx, stream, &entry, through.min(read_version)),
-            Want::Enforce { served_since } => {
-                let entry = (entry, served_since);
+            Want::Enforce(clock) => {
+                let entry = (entry, &clock);
                 self.decide_enforce(cx, stream, entry, &located, read_version)
             }
             Want::Tidy => self.decide_tidy(read_version, has_written),
@@ -369,23 +404,21 @@ impl Session {
         &self,
         cx: &mut Cx<'_>,
         stream: StreamId,
-        (mut entry, served_since): (Retention, WallTime),
+        (mut entry, clock): (Retention, &Clock),
         located: &[Version],
         read_version: Version,
     ) -> Decision {
         // A policy that is changed meanwhile is a conflict.
-        if let Some(place) = places(&entry.policy, cx.wall).nth(located.len()) {
+        if let Some(place) = places(&entry.policy, clock, cx.wall).nth(located.len()) {
             return match self.cluster.holders(stream).first().copied() {
                 Some(at) => Decision::Ask(Ask::Locate { at, stream, place }),
                 None => Decision::Wait,
             };
         }
-        let is_over = |cursor: &Cursor| {
-            let renewed = cursor.renewed.max(served_since).max(self.serves_since);
-            let heard = Cursor { renewed, ..*cursor };
-            cursor.expiry == Expiry::Drop && heard.overdue_ms(cx.wall).is_some()
-        };
-        let over = entry.cursors.iter().filter(|(_, cursor)| is_over(cursor));
+        let over = entry.cursors.iter().filter(|(name, cursor)| {
+            cursor.expiry == Expiry::Drop
+                && self.is_lease_over(cx, clock, (stream, name.as_str()), cursor)
+        });
         // With a floor they are one transaction; the others hold on until the next one.
         let over = over.take(CHANGES_MAX - 1);
         let dropped: Vec<String> = over.map(|(name, _)| name.clone()).collect();
@@ -393,7 +426,13 @@ impl Session {
         if !dropped.is_empty() {
             cx.mark(Mark::CursorOverdue);
         }
-        let by_policy = located.iter().max().copied();
+        let mut bounds = located.to_vec();
+        if let (Clock::Measured { ages, .. }, Some(by_age)) = (clock, bounds.first_mut())
+            && entry.policy.age_ms > 0
+        {
+            *by_age = ages.older_than(Duration::from_millis(entry.policy.age_ms)).min(*by_age);
+        }
+        let by_policy = bounds.into_iter().max();
         let mut floor = entry.allowed(by_policy).min(read_version).max(entry.floor);
         if cx.planted(Plant::FloorOverCursors) {
             let highest = entry.cursors.values().map(|cursor| cursor.through).max();
@@ -417,6 +456,29 @@ impl Session {
             return Decision::Answer(Ok(Answer::Enforced(enforced)));
         }
         Decision::Trim(stream, floor, Some(enforced))
+    }
+
+    fn is_lease_over(
+        &self,
+        cx: &Cx<'_>,
+        clock: &Clock,
+        (stream, name): (StreamId, &str),
+        cursor: &Cursor,
+    ) -> bool {
+        let (epoch_wall, epoch_time) = self.serves_since;
+        match clock {
+            Clock::Wall { served_since } => {
+                let renewed = cursor.renewed.max(*served_since).max(epoch_wall);
+                Cursor { renewed, ..*cursor }.overdue_ms(cx.wall).is_some()
+            }
+            Clock::Measured { ages, served_for } => {
+                let lease = Duration::from_millis(cursor.lease_ms);
+                let renewed = self.retention.ledger.renewed_by(stream, name);
+                !lease.is_zero()
+                    && cx.now.since(epoch_time).min(*served_for) > lease
+                    && renewed.is_some_and(|version| version <= ages.older_than(lease))
+            }
+        }
     }
 
     /// Trims what no entry needs, or first writes the oldest entries again that keep it: one step a call.
@@ -621,8 +683,12 @@ fn decide_trim(cx: &mut Cx<'_>, stream: StreamId, entry: &Retention, through: Ve
 }
 
 /// The places that a policy's bounds come to.
-fn places(policy: &Policy, now: WallTime) -> impl Iterator<Item = Place> {
-    let before = WallTime(now.0.saturating_sub(policy.age_ms.saturating_mul(1000)));
+fn places(policy: &Policy, clock: &Clock, now: WallTime) -> impl Iterator<Item = Place> {
+    let before = match clock {
+        Clock::Wall { .. } => WallTime(now.0.saturating_sub(policy.age_ms.saturating_mul(1000))),
+        // The stream's last block: it caps the floor, which would otherwise rise forever on an idle stream.
+        Clock::Measured { .. } => WallTime(u64::MAX),
+    };
     let by_age = (policy.age_ms > 0).then_some(Place::Time(before));
     let by_bytes = (policy.bytes > 0).then_some(Place::Bytes(policy.bytes));
     by_age.into_iter().chain(by_bytes)

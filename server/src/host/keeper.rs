@@ -12,6 +12,9 @@
 //!
 //! While nobody serves, no consumer can renew its lease. So leases run from the last pass that could not even
 //! read the ledger, at the earliest, and from the start of the node.
+//!
+//! Ages and leases are measured on the monotonic clock: see `common::ages`. Every node measures, because any
+//! of them may enforce next. Only the alarm for overdue cursors reads the wall clock.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,9 +28,11 @@ use client::face::{Client, ConnectOptions, Tidied};
 use common::message::NodeAddress;
 use common::quic::tls::ClientTls;
 use common::retention::{Expiry, Retention};
-use common::{NodeId, StreamId, Version, WallTime};
+use common::{NodeId, StreamId, Version};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
+
+use super::ages::AgesFile;
 
 /// Streams that are enforced at once.
 const IN_FLIGHT: usize = 16;
@@ -50,6 +55,7 @@ pub(super) struct KeeperOptions {
     pub(super) known: Vec<NodeAddress>,
     /// Between two passes.
     pub(super) pass: Duration,
+    pub(super) ages: AgesFile,
 }
 
 /// The thread. Dropping it ends it, whatever it does.
@@ -129,7 +135,8 @@ impl Drop for KeeperThread {
 /// What the passes before have left.
 struct Done {
     /// The ledger could be read since.
-    served_since: WallTime,
+    served_since: Instant,
+    ages: AgesFile,
     /// The floors that were enforced, by stream.
     carried_out: BTreeMap<StreamId, Version>,
 }
@@ -137,7 +144,11 @@ struct Done {
 async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
     // Once connected, it finds its way back by itself. Files of certificates are read once, as by the node.
     let mut client = None;
-    let mut done = Done { served_since: super::wall(), carried_out: BTreeMap::new() };
+    let mut done = Done {
+        served_since: Instant::now(),
+        ages: options.ages.clone(),
+        carried_out: BTreeMap::new(),
+    };
     loop {
         let passed = match &client {
             Some(client) => pass(client, options.node, report, &mut done).await,
@@ -147,7 +158,7 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
                     continue;
                 }
                 Err(error) => {
-                    done.served_since = super::wall();
+                    done.served_since = Instant::now();
                     Err(error)
                 }
             },
@@ -188,8 +199,13 @@ async fn pass(
     report: &Mutex<Report>,
     done: &mut Done,
 ) -> Result<()> {
-    let looked = async { Ok((client.cluster().await?, client.list_retention().await?)) }.await;
-    let (view, all) = looked.inspect_err(|_: &anyhow::Error| done.served_since = super::wall())?;
+    let looked = async {
+        Ok((client.cluster().await?, client.list_retention().await?, client.read_version().await?))
+    }
+    .await;
+    let (view, all, committed) =
+        looked.inspect_err(|_: &anyhow::Error| done.served_since = Instant::now())?;
+    done.ages.observe(committed);
     let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == node);
     let held = |retention: &Retention| !retention.cursors.is_empty() || !retention.policy.is_none();
     let (cursors, overdue) = overdue(&all);
@@ -236,12 +252,13 @@ async fn enforce(
     report: &Mutex<Report>,
     done: &mut Done,
 ) -> Result<()> {
-    let served_since = done.served_since;
+    let served_for = done.served_since.elapsed();
     let mut enforcing = tokio::task::JoinSet::new();
     for stream in streams.iter().copied() {
-        let client = client.clone();
-        enforcing
-            .spawn(async move { (stream, client.enforce_retention(stream, served_since).await) });
+        let (client, ages) = (client.clone(), done.ages.ages());
+        enforcing.spawn(async move {
+            (stream, client.enforce_retention_measured(stream, ages, served_for).await)
+        });
     }
     let mut result = Ok(());
     while let Some(enforced) = enforcing.join_next().await {

@@ -11,6 +11,7 @@
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
 //! one burst is in one batch. The outputs of a step are carried out in their order at once.
 
+mod ages;
 mod directory;
 mod identity;
 mod idle;
@@ -41,6 +42,7 @@ use node::{Node, NodeEvent, NodeOutput, Readiness, Surroundings};
 use sequencer::leader::Topology;
 use tokio::sync::{Notify, mpsc};
 
+use self::ages::AgesFile;
 use self::identity::Claim;
 pub(crate) use self::identity::belong_to;
 use self::idle::IdlePoll;
@@ -143,6 +145,8 @@ impl Host {
     /// # Errors
     /// What can't be opened, and why.
     pub fn open(options: &HostOptions) -> Result<Self> {
+        // A newer format is refused before anything is changed.
+        let ages = AgesFile::open(&options.directory)?;
         options.knobs.check().map_err(anyhow::Error::msg)?;
         let directory = &options.directory;
         directory::prepare(directory).with_context(|| directory.display().to_string())?;
@@ -186,6 +190,7 @@ impl Host {
             listen: endpoint.local_addr().unwrap_or(options.listen),
             known: place.map(Place::addresses).unwrap_or_default(),
             pass: options.retention_pass,
+            ages,
         });
         let mesh = place.map(|place| Mesh::new(peer, rng.next(), place.clone()));
         let topology = match place {

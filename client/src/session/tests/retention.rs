@@ -1,5 +1,8 @@
 //! Cursors, policies and floors, one case at a time.
 
+use core::time::Duration;
+
+use common::ages::VersionAges;
 use common::message::Place;
 use common::retention::{CURSORS_OF_STREAM_MAX, Cursor, Expiry, Policy};
 use common::{Code, Mark, StreamId, Version, WallTime};
@@ -211,4 +214,39 @@ fn the_ledger_is_tidied_and_read_from_where_it_begins() {
     let names: Vec<&String> = all[0].1.cursors.keys().collect();
     assert_eq!(names, ["busy", "old"]);
     assert_eq!(all[0].1.cursors["old"].through, version);
+}
+
+#[test]
+fn measured_retention_is_the_same_under_any_wall_clock() {
+    const HOUR_US: u64 = 3_600_000_000;
+    // The fake's commit times are 0, so the sequencer is behind by as much as the client is ahead.
+    for hours in [[0; 5], [0, 2, 0, 0, 0], [0, 240, 240, 240, 240], [240, 240, 0, 0, 0]] {
+        let mut fake = Fake::connected(8);
+        let old = write(&mut fake, 1);
+        let leased =
+            NewCursor { lease_ms: 60_000, expiry: Expiry::Drop, ..new("c", CursorStart::Newest) };
+        create(&mut fake, 2, leased).unwrap();
+        let policy = Policy { age_ms: 60_000, bytes: 0 };
+        fake.drive(|session, cx| session.set_policy(cx, CallId(3), A, policy));
+        fake.answer(3).result.unwrap();
+        fake.place = old;
+        let mut ages = VersionAges::default();
+        let mut pass = |fake: &mut Fake, index: usize, served_s| {
+            fake.now = fake.now.plus(Duration::from_secs(40));
+            fake.wall_us = hours[index] * HOUR_US;
+            ages.observe(fake.now, fake.newest());
+            let (ages, served_for) = (ages.clone().into(), Duration::from_secs(served_s));
+            fake.drive(|session, cx| {
+                session.enforce_retention_measured(cx, CallId(9), A, ages, served_for)
+            });
+            let Ok(Answer::Enforced(done)) = fake.answer(9).result else { panic!("not enforced") };
+            (done.floor, done.dropped.len())
+        };
+        assert_eq!(pass(&mut fake, 0, 999), (Version::ZERO, 0));
+        advance(&mut fake, 4, "c", old).unwrap();
+        assert_eq!(pass(&mut fake, 1, 999), (Version::ZERO, 0), "40 s old");
+        assert_eq!(pass(&mut fake, 2, 999), (old, 0), "the renewal was first seen 40 s ago");
+        assert_eq!(pass(&mut fake, 3, 30), (old, 0), "an outage ended 30 s ago");
+        assert_eq!(pass(&mut fake, 4, 70), (old, 1));
+    }
 }
