@@ -322,6 +322,7 @@ impl Run {
         // A wake-up at the end, so that time moves even when nothing happens.
         self.world.wake(until, u64::MAX);
         while self.world.step(until) {
+            self.shared.borrow_mut().expiry.now = self.world.now();
             self.judge()?;
             for number in self.world.take_woken() {
                 if let Some(turn) = self.later.remove(&number) {

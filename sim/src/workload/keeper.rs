@@ -6,13 +6,17 @@
 //!  enforce  trims no further than the lowest of them, whatever the policy says: consumers never meet a trim
 //! ```
 
+use core::time::Duration;
+
 use client::Error;
 use client::session::{Answer, CursorStart, NewCursor, Session};
 use common::retention::{Expiry, Policy, Retention};
-use common::{Code, Cx, StreamId, Version, WallTime};
+use common::{Code, Cx, StreamId, Version};
 
 use super::actor::Io;
+use super::expiry::FIXED_AGE_MS;
 use super::writer::{Doing, Writer};
+use crate::clock::Moment;
 use crate::observe::Observation;
 
 /// The name of the cursor that stands for the consumers.
@@ -40,15 +44,21 @@ pub(super) enum Keeping {
         stream: StreamId,
         name: String,
         may_expire: bool,
+        asked: Moment,
     },
     Advance {
         stream: StreamId,
         name: String,
         through: Version,
+        asked: Moment,
     },
     Drop,
     Policy,
-    Enforce,
+    /// The policy that the stream keeps for the whole run.
+    FixedPolicy(StreamId),
+    /// The read version that begins an enforcement, as in a node.
+    Measure(StreamId),
+    Enforce(StreamId),
     Tidy,
     /// What must be listed.
     List(Vec<(StreamId, String, Version)>),
@@ -69,6 +79,12 @@ impl Writer {
             let names: Vec<String> = live.map(|((_, name), _)| name.clone()).collect();
             (names.iter().any(|name| name == GUARD), names)
         };
+        // In some runs only age lets data go, so that every floor can be checked against true time.
+        let is_age_only = io.shared.borrow().seed.is_multiple_of(3);
+        if is_age_only && !io.shared.borrow().expiry.age_only.contains(&stream) {
+            let call = self.start(io, Doing::Keep(Keeping::FixedPolicy(stream)));
+            return session.set_policy(cx, call, stream, Policy { age_ms: FIXED_AGE_MS, bytes: 0 });
+        }
         if !is_guarded {
             let start = CursorStart::Oldest;
             let (name, lease_ms) = (GUARD.to_owned(), io.rng.below(LEASE_MS_MAX));
@@ -81,8 +97,8 @@ impl Writer {
                 self.advance_cursor(cx, session, io, stream, name);
             }
             8..12 => {
-                let call = self.start(io, Doing::Keep(Keeping::Enforce));
-                session.enforce_retention(cx, call, stream, WallTime(0));
+                let call = self.start(io, Doing::Keep(Keeping::Measure(stream)));
+                session.read_version(cx, call);
             }
             12..14 if names.len() <= CURSORS_MAX => {
                 let number = io.rng.next();
@@ -106,7 +122,7 @@ impl Writer {
                 let call = self.start(io, Doing::Keep(Keeping::Drop));
                 session.drop_cursor(cx, call, stream, &name);
             }
-            12..18 => {
+            12..18 if !is_age_only => {
                 let mut bound = |max| io.rng.below(2) * io.rng.between(1, max);
                 let policy = Policy { age_ms: bound(LEASE_MS_MAX), bytes: bound(20_000) };
                 let call = self.start(io, Doing::Keep(Keeping::Policy));
@@ -138,7 +154,8 @@ impl Writer {
     ) {
         let may_expire = new.lease_ms > 0 && new.expiry == Expiry::Drop;
         let (stream, name) = (new.stream, new.name.clone());
-        let call = self.start(io, Doing::Keep(Keeping::Create { stream, name, may_expire }));
+        let asked = io.shared.borrow().expiry.now;
+        let call = self.start(io, Doing::Keep(Keeping::Create { stream, name, may_expire, asked }));
         session.create_cursor(cx, call, new);
     }
 
@@ -155,14 +172,23 @@ impl Writer {
             io.observe(Observation::AskedTrim { stream, through });
         }
         io.observe(Observation::AskedCursor { stream, name: name.clone(), through });
-        let doing = Keeping::Advance { stream, name: name.clone(), through };
+        let asked = io.shared.borrow().expiry.now;
+        let doing = Keeping::Advance { stream, name: name.clone(), through, asked };
         let call = self.start(io, Doing::Keep(doing));
         session.advance_cursor(cx, call, stream, &name, through);
     }
 
-    pub(super) fn kept(&self, io: &mut Io, keeping: Keeping, result: Result<Answer, Error>) {
+    pub(super) fn kept(
+        &mut self,
+        cx: &mut Cx<'_>,
+        session: &mut Session,
+        io: &mut Io,
+        keeping: Keeping,
+        result: Result<Answer, Error>,
+    ) {
         match (keeping, result) {
-            (Keeping::Create { stream, name, may_expire }, Ok(Answer::Cursor(cursor))) => {
+            (Keeping::Create { stream, name, may_expire, asked }, Ok(Answer::Cursor(cursor))) => {
+                io.shared.borrow_mut().expiry.renew(stream, &name, asked, cursor.lease_ms);
                 let through = cursor.through;
                 if !may_expire {
                     let name = name.clone();
@@ -176,13 +202,29 @@ impl Writer {
             {
                 created(io, stream, name, Version::ZERO, false);
             }
-            (Keeping::Advance { stream, name, through }, Ok(Answer::Cursor(cursor))) => {
+            (Keeping::Advance { stream, name, through, asked }, Ok(Answer::Cursor(cursor))) => {
+                io.shared.borrow_mut().expiry.renew(stream, &name, asked, cursor.lease_ms);
                 if cursor.through < through {
                     io.broken(format!("{name} of {stream} is at {cursor:?}, not at {through}"));
                 }
                 let mut shared = io.shared.borrow_mut();
                 let known = shared.retained.entry((stream, name)).or_default();
                 known.acknowledged = known.acknowledged.max(through);
+            }
+            (Keeping::FixedPolicy(stream), Ok(Answer::Retained)) => {
+                io.shared.borrow_mut().expiry.age_only.insert(stream);
+            }
+            (Keeping::Measure(stream), Ok(Answer::ReadVersion(version))) => {
+                self.ages.observe(cx.now, version);
+                let call = self.start(io, Doing::Keep(Keeping::Enforce(stream)));
+                let ages = self.ages.clone().into();
+                session.enforce_retention_measured(cx, call, stream, ages, Duration::MAX);
+            }
+            (Keeping::Enforce(stream), Ok(Answer::Enforced(enforced))) => {
+                let violation = io.shared.borrow().expiry.violation(stream, &enforced);
+                if let Some(what) = violation {
+                    io.broken(what);
+                }
             }
             (Keeping::List(expected), Ok(Answer::Retention(all))) => check_list(io, expected, &all),
             (Keeping::Advance { stream, name, .. }, Err(error)) => {
@@ -196,8 +238,8 @@ impl Writer {
                 }
             }
             (
-                Keeping::Drop | Keeping::Policy | Keeping::Tidy | Keeping::Enforce,
-                Ok(Answer::Retained | Answer::Trimmed(_) | Answer::Enforced(_)),
+                Keeping::Drop | Keeping::Policy | Keeping::Tidy,
+                Ok(Answer::Retained | Answer::Trimmed(_)),
             )
             | (_, Err(_)) => {}
             (keeping, Ok(answer)) => io.broken(format!("{keeping:?}: {answer:?}")),

@@ -13,6 +13,7 @@
 
 mod actor;
 mod consumer;
+mod expiry;
 mod keeper;
 mod plan;
 mod sifter;
@@ -168,6 +169,7 @@ pub struct Shared {
     pub skipped: BTreeSet<(u64, u64)>,
     /// How many operations each client has begun.
     pub begun: BTreeMap<u64, u64>,
+    pub(crate) expiry: expiry::ExpiryCheck,
     next_txn: u64,
     unsettled: BTreeMap<NodeId, BTreeMap<TxnId, Unsettled>>,
 }
@@ -221,6 +223,7 @@ impl Shared {
             seed: 0,
             skipped: BTreeSet::new(),
             begun: BTreeMap::new(),
+            expiry: expiry::ExpiryCheck::default(),
             next_txn: 1,
             unsettled: BTreeMap::new(),
         }))

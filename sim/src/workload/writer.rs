@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::Error;
 use client::View;
 use client::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Session};
+use common::ages::VersionAges;
 use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 
 use super::actor::{Caller, Io};
@@ -77,6 +78,8 @@ pub(super) struct Writer {
     reads_asked: u64,
     newest_read: Version,
     has_resubmitted: bool,
+    /// For enforcing retention.
+    pub(super) ages: VersionAges,
 }
 
 impl Writer {
@@ -268,6 +271,7 @@ impl Writer {
 
     fn submit(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, plan: Plan) {
         io.observe(Observation::Submitted(Box::new(plan.submission())));
+        io.shared.borrow_mut().expiry.submit(plan.txn);
         let call = self.start(io, Doing::Commit(plan.txn));
         session.commit(cx, call, plan.transaction());
         if matches!(plan.naming, Naming::Application(_)) {
@@ -292,6 +296,7 @@ impl Writer {
         let stream = *io.rng.pick(&streams[1..]);
         let through = io.shared.borrow().consumed();
         io.observe(Observation::AskedTrim { stream, through });
+        io.shared.borrow_mut().expiry.trim(stream, through);
         let call = self.start(io, Doing::Trim(stream));
         session.trim(cx, call, stream, through);
     }
@@ -345,7 +350,7 @@ impl Writer {
                 let epoch = known_epoch(session);
                 io.observe(Observation::GotTrim { epoch, stream, through, first_offset });
             }
-            (Doing::Keep(keeping), result) => self.kept(io, keeping, result),
+            (Doing::Keep(keeping), result) => self.kept(cx, session, io, keeping, result),
             (Doing::Describe(number), Ok(Answer::Described(states))) => {
                 for state in states {
                     io.observe(Observation::Described {
@@ -382,6 +387,7 @@ impl Writer {
         let known = offsets.iter().filter_map(|(stream, offset)| Some((*stream, (*offset)?)));
         io.observe(Observation::Committed { txn, position, offsets: known.collect() });
         let mut shared = io.shared.borrow_mut();
+        shared.expiry.commit(txn, position.version);
         shared.committed_count += 1;
         shared.newest = shared.newest.max(position.version);
         drop(shared);
