@@ -7,24 +7,29 @@
 //!
 //! With `joined` and the same card the node can start when nobody answers: the cluster may be down.
 //!
+//! The disk id cannot be recovered from anywhere else, so `member.copy` holds the same content, and either
+//! file repairs the other. The key `checksum` covers all other keys; files of earlier builds have none.
+//!
 //! # Invariants
 //! - The directory's [`DiskId`] is durable before the cluster hears of it, so that a crash while joining
 //!   costs no second number.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use common::joined::{DiskId, NodeCard};
+use common::joined::{DiskId, NODE_ID_MAX, NodeCard};
 use common::{Code, NodeId, Refusal};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::definition::DefinedNode;
 use crate::host::Place;
+use crate::small_file::{self, Stored};
 
 const FILE: &str = "member";
+const COPY: &str = "member.copy";
 const FORMAT: u32 = 1;
 
 /// The file's content.
@@ -66,6 +71,7 @@ impl MemberLock {
     /// # Errors
     /// When another process has it, or the directory can't be written.
     pub(crate) fn take(directory: &Path) -> Result<Self> {
+        crate::host::check_format(directory)?;
         common::durable::create_dir_all(directory)
             .with_context(|| directory.display().to_string())?;
         let file = File::create(directory.join("member.lock"))?;
@@ -86,14 +92,26 @@ impl Member {
     /// When it can't be read or written, or the directory is that of a node that did not join.
     pub(crate) fn open(directory: &Path, card: Card, fresh: DiskId) -> Result<Self> {
         let path = directory.join(FILE);
-        let disk = match fs::read_to_string(&path) {
-            Ok(text) => {
-                let old = parse(&text).with_context(|| format!("{} is damaged", path.display()))?;
+        let copy = small_file::read(&directory.join(COPY), parse)?;
+        let first = small_file::read(&path, parse)?;
+        let disk = match (&first, &copy) {
+            // A file from before the join is older than one from after it.
+            (Stored::Intact(Self { joined: None, .. }), Stored::Intact(old))
+            | (Stored::Intact(old), _)
+            | (_, Stored::Intact(old)) => {
+                if first != copy {
+                    let path = path.display();
+                    tracing::warn!(
+                        code = "member_repaired",
+                        "{path} and {COPY} differ: rewriting both"
+                    );
+                    old.write(directory)?;
+                }
                 // Another card is written down once the register holds it: until then the old one stands.
                 let joined = old.joined.clone().filter(|_| old.card == card);
-                return Ok(Self { card, joined, ..old });
+                return Ok(Self { card, joined, ..old.clone() });
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => {
+            (Stored::Missing, Stored::Missing) => {
                 if directory.join("identity").exists() {
                     let what = format!(
                         "{} is the directory of a node that is alone or in a definition",
@@ -103,7 +121,10 @@ impl Member {
                 }
                 format!("{:016x}", fresh.0)
             }
-            Err(error) => return Err(error).with_context(|| path.display().to_string()),
+            _ => {
+                let detail = format!("{} is damaged, and has no intact copy", path.display());
+                return Err(Refusal::new(Code::Corrupt, detail)).context("corrupt_member");
+            }
         };
         let member = Self { format: FORMAT, disk, card, joined: None };
         member.write(directory)?;
@@ -159,22 +180,30 @@ impl Member {
     }
 
     fn write(&self, directory: &Path) -> Result<()> {
-        let beside = directory.join("member.new");
-        let mut file = File::create(&beside)?;
-        file.write_all(&serde_json::to_vec_pretty(self)?)?;
-        file.sync_all()?;
-        fs::rename(&beside, directory.join(FILE))?;
-        File::open(directory)?.sync_all()?;
-        Ok(())
+        let mut json = serde_json::to_value(self)?;
+        json["checksum"] = self.checksum()?.into();
+        let bytes = serde_json::to_vec_pretty(&json)?;
+        small_file::replace(directory, FILE, &bytes)?;
+        small_file::replace(directory, COPY, &bytes)
+    }
+
+    fn checksum(&self) -> Result<u32> {
+        Ok(crc32c::crc32c(&serde_json::to_vec(self)?))
     }
 }
 
-fn parse(text: &str) -> Result<Member> {
-    let member: Member = serde_json::from_str(text)?;
-    if member.format != FORMAT {
-        bail!("format {}, not {FORMAT}", member.format);
-    }
-    Ok(member)
+fn parse(bytes: &[u8]) -> Result<Option<Member>> {
+    let Ok(json) = serde_json::from_slice::<Value>(bytes) else { return Ok(None) };
+    small_file::check_format(json["format"].as_u64(), FORMAT.into())?;
+    let Ok(member) = Member::deserialize(&json) else { return Ok(None) };
+    let is_node = |id: u64| id <= NODE_ID_MAX;
+    let has_valid_ids =
+        |joined: &Standing| is_node(joined.node) && joined.nodes.iter().all(|(id, _)| is_node(*id));
+    let is_intact = member.format == FORMAT
+        && (json["checksum"].is_null() || json["checksum"] == member.checksum()?)
+        && u64::from_str_radix(&member.disk, 16).is_ok()
+        && member.joined.as_ref().is_none_or(has_valid_ids);
+    Ok(is_intact.then_some(member))
 }
 
 #[cfg(test)]
@@ -221,5 +250,32 @@ mod tests {
         fs::write(temp.path().join(FILE), "{").unwrap();
         let damaged = Member::open(temp.path(), card("a:1"), DiskId(7)).unwrap_err();
         assert!(format!("{damaged:#}").contains("is damaged"), "{damaged:#}");
+    }
+
+    #[test]
+    fn either_file_repairs_the_other_and_a_newer_format_is_left_alone() {
+        let temp = tempfile::tempdir().unwrap();
+        let open = |fresh| Member::open(temp.path(), card("a:1"), DiskId(fresh));
+        let read = |name| fs::read_to_string(temp.path().join(name)).unwrap();
+        let mut member = open(7).unwrap();
+        let older = read(FILE);
+        let nodes = vec![(4, card("a:1"))];
+        let standing = Standing { node: 4, cluster: "blue".to_owned(), proxies: 2, nodes };
+        member.take(temp.path(), standing).unwrap();
+        let good = read(FILE);
+        let (flipped, zeroed) = (good.replace("0007", "0006"), "\0".repeat(good.len()));
+        for name in [FILE, COPY] {
+            let path = temp.path().join(name);
+            for bad in [Some(&flipped[..]), Some(&zeroed), Some(&good[..40]), Some(&older), None] {
+                bad.map_or_else(|| fs::remove_file(&path), |bad| fs::write(&path, bad)).unwrap();
+                assert_eq!((open(8).unwrap(), read(name)), (member.clone(), good.clone()));
+            }
+        }
+        let without_checksum = serde_json::to_vec(&member).unwrap();
+        assert_eq!(parse(&without_checksum).unwrap(), Some(member));
+        let newer = r#"{"format": 2}"#;
+        fs::write(temp.path().join(FILE), newer).unwrap();
+        assert_eq!(open(8).unwrap_err().downcast_ref().map(Refusal::code), Some(Code::Unsupported));
+        assert_eq!(read(FILE), newer);
     }
 }

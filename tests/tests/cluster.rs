@@ -484,3 +484,36 @@ fn is_zombie(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
     stat.is_ok_and(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" Z")))
 }
+
+#[test]
+fn an_emptied_restored_or_damaged_node_rejoins_at_its_first_start() {
+    // Node 1 dials its peers, and node 3 is dialed by them.
+    for id in [1, 3] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut site = tests::Site::loopback(directory.path(), 3);
+        site.options = tests::SMALL_FILES.iter().map(|option| (*option).to_owned()).collect();
+        let roles = Roles { log_servers: vec![2], replication: 1, ..Roles::all(3) };
+        let mut cluster = Cluster::at(directory.path(), roles, site).started();
+        let identity = cluster.node_directory(id).join("identity");
+        let backup = fs::read(&identity).unwrap();
+        let mut last = 1;
+        for damage in ["emptied", "restored", "zeroed", "emptied"] {
+            cluster
+                .wait_for(2, "the link", |status| Cluster::link(status, id)["incarnation"] == last);
+            cluster.kill(id);
+            match damage {
+                "emptied" => fs::remove_dir_all(cluster.node_directory(id)).unwrap(),
+                "restored" => fs::write(&identity, &backup).unwrap(),
+                _ => fs::write(&identity, vec![0; backup.len()]).unwrap(),
+            }
+            cluster.start(id);
+            let status = cluster.wait_for(id, damage, |status| status["serving"] == true);
+            let incarnation = status["incarnation"].as_u64().unwrap();
+            assert!(incarnation > last, "{damage}: {incarnation} after {last}");
+            last = incarnation;
+        }
+        let stderr = cluster.stderr(id);
+        assert!(stderr.contains("incarnation_raised") && stderr.contains("identity_repaired"));
+        cluster.stop(id);
+    }
+}

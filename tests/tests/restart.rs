@@ -1,6 +1,7 @@
 //! A stop in good order, a start, and who may start at all.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+use std::fs;
 use std::path::Path;
 
 use client::face::Client;
@@ -121,11 +122,11 @@ fn one_directory_has_one_node() {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path().join("node");
     let mut node = Node::start(&directory, SMALL_FILES);
-    let identity = std::fs::read(directory.join("identity")).unwrap();
+    let identity = fs::read(directory.join("identity")).unwrap();
     let second = Node::try_start(&directory, SMALL_FILES).expect_err("a second node");
     assert_eq!(second.code, Some(70));
     assert!(second.stderr.contains("in use by another process"), "{}", second.stderr);
-    assert_eq!(identity, std::fs::read(directory.join("identity")).unwrap());
+    assert_eq!(identity, fs::read(directory.join("identity")).unwrap());
     assert_eq!(status(&node)["serving"], true, "the first one goes on");
 
     // A killed node leaves no lock behind.
@@ -213,4 +214,55 @@ fn a_stop_with_commits_on_their_way_answers_or_refuses_each() {
         client.close().await;
     });
     node.stop();
+}
+
+/// Flips, zeroes, truncates and deletes a file in turn, and restores it at the end.
+fn with_each_damage(path: &Path, flip_at: usize, mut check: impl FnMut()) {
+    let good = fs::read(path).unwrap();
+    let mut flipped = good.clone();
+    flipped[flip_at] ^= 1;
+    for bad in [Some(flipped), Some(vec![0; good.len()]), Some(good[..20].to_vec()), None] {
+        bad.map_or_else(|| fs::remove_file(path), |bad| fs::write(path, bad)).unwrap();
+        check();
+    }
+    fs::write(path, good).unwrap();
+}
+
+#[test]
+fn damaged_files_beside_the_log_are_repaired_or_named() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("node");
+    let node = Node::start(&directory, SMALL_FILES);
+    node.cli(&["stream", "create", "orders"]);
+    node.cli(&["append", "orders", "kept"]);
+    let mut before = status(&node);
+    node.stop();
+    let identity = directory.join("identity");
+    with_each_damage(&identity, 20, || {
+        let node = Node::start(&directory, SMALL_FILES);
+        let after = status(&node);
+        assert_eq!(after["node"], before["node"]);
+        assert!(after["incarnation"].as_u64() > before["incarnation"].as_u64());
+        assert_eq!(node.cli(&["pull", "orders"]).one_json()["value"], "kept");
+        assert!(node.stderr().contains("identity_repaired"));
+        before = after;
+        node.stop();
+    });
+
+    let halts = |code, name: &str| {
+        let ended = Node::try_start(&directory, SMALL_FILES).unwrap_err().with_code(code);
+        assert!(ended.stderr.contains(name), "{ended:?}");
+    };
+    // The flips hit the keys.
+    for (file, flip_at) in [("ca.pem", 320), ("server.pem", 320), ("server.key", 100)] {
+        with_each_damage(&directory.join("tls").join(file), flip_at, || halts(5, "corrupt_tls"));
+    }
+    fs::write(&identity, "millrace 2\n").unwrap();
+    halts(3, "unsupported: format 2");
+    assert_eq!(fs::read(&identity).unwrap(), b"millrace 2\n");
+    for file in ["identity", "log/meta-0", "log/meta-1"] {
+        fs::remove_file(directory.join(file)).unwrap();
+    }
+    halts(5, "corrupt_identity");
+    assert!(!identity.exists());
 }

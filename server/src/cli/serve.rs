@@ -1,13 +1,14 @@
 //! `millrace serve`: one node, alone or of a cluster, until it is told to stop.
 
+use std::cell::Cell;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use common::Knobs;
 use common::quic::tls::{Identity, ServerTls};
+use common::{Halt, Knobs};
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
 use serde_json::json;
 
@@ -16,12 +17,14 @@ use super::join::JoinArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
 use crate::definition::{Definition, DefinitionError};
-use crate::host::{Host, HostOptions, Place, belong_to};
+use crate::host::{Host, HostOptions, Place, Rejoin, belong_to};
 
 /// The file in the data directory that names the address of the node that runs there.
 pub(crate) const ADDRESS_FILE: &str = "address";
 /// Where a node listens that nobody has told.
 const LISTEN: &str = "127.0.0.1:7070";
+/// Restarts with a higher incarnation in one process, at most. One is enough if all peers respond.
+const REJOINS_MAX: u32 = 3;
 
 /// How the log disk is driven.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -247,48 +250,77 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Result<Exit> {
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let options = args.options(output).await?;
-        let host = Host::open(&options)?;
-        output.say(&format!("log disk: {}", host.disk_info()));
-        if let Some(Place { cluster: name, node, .. }) = &options.place {
-            let at = host.address()?;
-            output.say(&format!("{node} of cluster {name:?} at {at}: waiting for an epoch"));
+    // Each incarnation has its own runtime: dropping it releases the socket at once.
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let options = runtime()?.block_on(args.options(output))?;
+    let is_stopping = Cell::new(false);
+    let mut stop = std::pin::pin!(async {
+        stop_request(args.stop_with_stdin).await;
+        is_stopping.set(true);
+    });
+    let mut rejoins = 0;
+    let halt = loop {
+        let ended = runtime()?.block_on(async {
+            let mut host = Host::open(&options)?;
+            let halt = serve(&mut host, &options, stop.as_mut(), output).await?;
+            let restarts = halt.reason == "identity_clash"
+                && rejoins < REJOINS_MAX
+                && !is_stopping.get()
+                && host.prepare_rejoin(&options).await? == Rejoin::Restart;
+            anyhow::Ok((!restarts).then_some(halt))
+        })?;
+        match ended {
+            Some(halt) => break halt,
+            None => rejoins += 1,
         }
-        let http = host.http_address();
-        if let Some(http) = http {
-            output.say(&format!("http://{http}: /livez /readyz /status /metrics"));
-            tracing::info!(%http, "serving health and metrics");
-        }
-        let address_file = args.dir.join(ADDRESS_FILE);
-        let halt = host
-            .run(stop_request(args.stop_with_stdin), |address| {
-                let place = options.place.as_ref();
-                let told = place
-                    .map_or(Ok(()), |place| belong_to(&args.dir, &place.cluster))
-                    .and_then(|()| Ok(std::fs::write(&address_file, address)?))
-                    .and_then(|()| {
-                        let mut json = json!({"serving": address, "pid": std::process::id()});
-                        if let Some(http) = http {
-                            json["http"] = json!(http.to_string());
-                        }
-                        output.print(&json, || format!("serving on {address}"))
-                    });
-                if let Err(error) = told {
-                    complain(&format!("millrace: {error:#}"));
-                }
-            })
-            .await;
-        let _ = std::fs::remove_file(&address_file);
-        let exit = Exit::of_halt(halt.reason);
-        if exit == Exit::Done {
-            output.say("stopped");
-        } else {
-            complain(&format!("millrace: {}: {}", halt.reason, halt.detail));
-        }
-        Ok(exit)
-    })
+    };
+    let exit = Exit::of_halt(halt.reason);
+    if exit == Exit::Done {
+        output.say("stopped");
+    } else {
+        complain(&format!("millrace: {}: {}", halt.reason, halt.detail));
+    }
+    Ok(exit)
+}
+
+/// Runs one incarnation until it halts.
+async fn serve(
+    host: &mut Host,
+    options: &HostOptions,
+    stop: impl Future<Output = ()>,
+    output: Output,
+) -> Result<Halt> {
+    output.say(&format!("log disk: {}", host.disk_info()));
+    if let Some(Place { cluster: name, node, .. }) = &options.place {
+        let at = host.address()?;
+        output.say(&format!("{node} of cluster {name:?} at {at}: waiting for an epoch"));
+    }
+    let http = host.http_address();
+    if let Some(http) = http {
+        output.say(&format!("http://{http}: /livez /readyz /status /metrics"));
+        tracing::info!(%http, "serving health and metrics");
+    }
+    let address_file = options.directory.join(ADDRESS_FILE);
+    let halt = host
+        .run_until_halt(stop, |address| {
+            let place = options.place.as_ref();
+            let told = place
+                .map_or(Ok(()), |place| belong_to(&options.directory, &place.cluster))
+                .and_then(|()| Ok(std::fs::write(&address_file, address)?))
+                .and_then(|()| {
+                    let mut json = json!({"serving": address, "pid": std::process::id()});
+                    if let Some(http) = http {
+                        json["http"] = json!(http.to_string());
+                    }
+                    output.print(&json, || format!("serving on {address}"))
+                });
+            if let Err(error) = told {
+                complain(&format!("millrace: {error:#}"));
+            }
+        })
+        .await;
+    let _ = std::fs::remove_file(&address_file);
+    Ok(halt)
 }
 
 /// Checks the whole log; findings go to stderr by name.

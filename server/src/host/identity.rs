@@ -5,20 +5,30 @@
 //! node 9f3c...        16 hex digits, drawn once
 //! incarnation 12      grows by one at each start
 //! cluster orders      once it has served there
+//! checksum 1a2b3c4d   crc32c of the lines above; files of earlier builds have none
 //! ```
 //!
 //! Node ids are small numbers in each cluster's definition: without the name a disk that was mounted in the
 //! wrong place could pass for the right one, with other commits on it.
+//!
+//! A lost or damaged file is rebuilt. The id comes from the command line or the log's meta, and the
+//! incarnation from the wall clock in milliseconds, which is far above any count of starts. If peers know a
+//! higher one all the same, `rejoin` corrects it.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use common::disk::File;
 use common::{Code, Incarnation, NodeId, Peer, Refusal};
+use logserver::format::meta::Meta;
+
+use crate::small_file::{self, Stored};
 
 const FILE: &str = "identity";
-const FORMAT: &str = "millrace 1";
+const FORMAT: u64 = 1;
+/// Incarnations stay below this, so that counting on never overflows.
+const INCARNATION_LIMIT: u64 = 1 << 62;
 
 /// Who a directory's node may be.
 #[derive(Clone, Copy, Debug)]
@@ -39,15 +49,26 @@ struct Identity {
 /// Reads who this is, and begins a new life: the file is durable before this returns.
 ///
 /// # Errors
-/// When the file can't be read or written, or is not an identity; a refusal when it is another node's, or
+/// When the file can't be read or written, or can't be rebuilt; a refusal when it is another node's, or
 /// another cluster's.
 pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
-    let fresh = match claim {
-        Claim::Fresh(id) => NodeId(id),
-        Claim::Defined(node, _) => node,
+    let owner = log_owner(directory);
+    let old = match (Identity::read(directory)?, claim) {
+        // The log and the command line agree against the file.
+        (Stored::Intact(old), Claim::Defined(node, _))
+            if old.peer.node != node && owner == Some(node) =>
+        {
+            Identity { cluster: old.cluster, ..rebuild(directory, claim, owner)? }
+        }
+        (Stored::Intact(old), _) => old,
+        (Stored::Missing, Claim::Fresh(id) | Claim::Defined(NodeId(id), _))
+            if owner.is_none() && !has_segments(directory) =>
+        {
+            let peer = Peer { node: NodeId(id), incarnation: Incarnation::ZERO };
+            Identity { peer, cluster: None }
+        }
+        (Stored::Missing | Stored::Damaged, _) => rebuild(directory, claim, owner)?,
     };
-    let before = Peer { node: fresh, incarnation: Incarnation(0) };
-    let old = Identity::read(directory)?.unwrap_or(Identity { peer: before, cluster: None });
     if let Claim::Defined(node, cluster) = claim {
         let found = old.cluster.as_deref().unwrap_or(cluster);
         if (old.peer.node, found) != (node, cluster) {
@@ -68,54 +89,97 @@ pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
 /// When the file can't be read or written.
 pub(crate) fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
     match Identity::read(directory)? {
-        Some(Identity { peer, cluster: None }) => {
+        Stored::Intact(Identity { peer, cluster: None }) => {
             Identity { peer, cluster: Some(cluster.to_owned()) }.write(directory)
         }
         _ => Ok(()),
     }
 }
 
+/// Refuses a directory whose identity has a newer format. Changes nothing.
+pub(crate) fn check_format(directory: &Path) -> Result<()> {
+    Identity::read(directory).map(drop)
+}
+
+/// Makes the next incarnation higher than `used`.
+pub(super) fn skip_past(directory: &Path, used: Incarnation) -> Result<()> {
+    // A file that was lost meanwhile is rebuilt by the next start.
+    let Stored::Intact(mut identity) = Identity::read(directory)? else { return Ok(()) };
+    identity.peer.incarnation = identity.peer.incarnation.max(used);
+    identity.write(directory)
+}
+
+fn rebuild(directory: &Path, claim: Claim<'_>, owner: Option<NodeId>) -> Result<Identity> {
+    let path = directory.join(FILE);
+    let what = format!("{} is missing or damaged", path.display());
+    let node = match (claim, owner) {
+        (Claim::Defined(node, _), Some(owner)) if owner != node => {
+            let detail = format!("{what}, and the log belongs to {owner}, not {node}");
+            return Err(Refusal::new(Code::IdentityClash, detail).into());
+        }
+        (Claim::Defined(node, _), _) | (Claim::Fresh(_), Some(node)) => node,
+        (Claim::Fresh(_), None) => {
+            let detail = format!("{what}, and no meta file of the log names the node");
+            return Err(Refusal::new(Code::Corrupt, detail)).context("corrupt_identity");
+        }
+    };
+    tracing::warn!(code = "identity_repaired", "{what}: rebuilding it for {node}");
+    let incarnation = Incarnation(super::wall().0 / 1000);
+    Ok(Identity { peer: Peer { node, incarnation }, cluster: None })
+}
+
+/// The node named by an intact meta slot of the log.
+fn log_owner(directory: &Path) -> Option<NodeId> {
+    (0..2).find_map(|slot| {
+        let bytes = fs::read(directory.join("log").join(File::Meta(slot).name())).ok()?;
+        Some(Meta::decode(&bytes).ok()?.node)
+    })
+}
+
+fn has_segments(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory.join("log")).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with("segment-"))
+}
+
 impl Identity {
-    fn read(directory: &Path) -> Result<Option<Self>> {
-        let path = directory.join(FILE);
-        match fs::read_to_string(&path) {
-            Ok(text) => {
-                let identity = Self::parse(&text);
-                Ok(Some(identity.with_context(|| format!("{} is damaged", path.display()))?))
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| path.display().to_string()),
-        }
+    fn read(directory: &Path) -> Result<Stored<Self>> {
+        small_file::read(&directory.join(FILE), |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let format = text.lines().next().and_then(|line| line.strip_prefix("millrace "));
+            small_file::check_format(format.and_then(|format| format.parse().ok()), FORMAT)?;
+            Ok(Self::parse(&text))
+        })
     }
 
-    fn parse(text: &str) -> Result<Self> {
-        let mut lines = text.lines();
-        if lines.next() != Some(FORMAT) {
-            bail!("the first line is not {FORMAT:?}");
-        }
-        let mut field = |name: &str| {
-            let value = lines.next().and_then(|line| line.strip_prefix(name)).map(str::trim);
-            value.with_context(|| format!("no {name}"))
-        };
-        let node = NodeId(u64::from_str_radix(field("node ")?, 16)?);
-        let incarnation = Incarnation(field("incarnation ")?.parse()?);
-        let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
-        Ok(Self { peer: Peer { node, incarnation }, cluster: cluster.map(str::to_owned) })
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines().skip(1);
+        let mut field = |name: &str| lines.next()?.strip_prefix(name);
+        let node = NodeId(u64::from_str_radix(field("node ")?, 16).ok()?);
+        let incarnation = Incarnation(field("incarnation ")?.parse().ok()?);
+        let cluster = field("cluster ").map(str::to_owned);
+        // A damaged line break must not turn the checksum into part of the cluster's name.
+        let has_checksum = text.contains("checksum ");
+        let identity = Self { peer: Peer { node, incarnation }, cluster };
+        let expected = if has_checksum { identity.text() } else { identity.fields() };
+        (text == expected && incarnation.0 < INCARNATION_LIMIT).then_some(identity)
     }
 
-    fn write(&self, directory: &Path) -> Result<()> {
-        let Peer { node, incarnation } = self.peer;
-        let mut text = format!("{FORMAT}\nnode {:016x}\nincarnation {}\n", node.0, incarnation.0);
+    fn fields(&self) -> String {
+        let Peer { node: NodeId(node), incarnation: Incarnation(incarnation) } = self.peer;
+        let mut text = format!("millrace {FORMAT}\nnode {node:016x}\nincarnation {incarnation}\n");
         if let Some(cluster) = &self.cluster {
             text += &format!("cluster {cluster}\n");
         }
-        let temporary = directory.join("identity.new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, directory.join(FILE))?;
-        File::open(directory)?.sync_all()?;
-        Ok(())
+        text
+    }
+
+    fn text(&self) -> String {
+        let fields = self.fields();
+        format!("{fields}checksum {:08x}\n", crc32c::crc32c(fields.as_bytes()))
+    }
+
+    fn write(&self, directory: &Path) -> Result<()> {
+        small_file::replace(directory, FILE, self.text().as_bytes())
     }
 }
 
@@ -143,6 +207,23 @@ mod tests {
         assert!(error.to_string().contains("of \"b\", not of n77 of \"a\""), "{error}");
         assert_eq!(begin_life(directory.path(), at_home).unwrap().incarnation, Incarnation(5));
         fs::write(directory.path().join(FILE), "hello").unwrap();
-        assert!(begin_life(directory.path(), Claim::Fresh(1)).is_err());
+        let error = begin_life(directory.path(), Claim::Fresh(1)).unwrap_err();
+        assert_eq!(error.downcast_ref().map(Refusal::code), Some(Code::Corrupt), "{error}");
+    }
+
+    #[test]
+    fn files_without_a_checksum_are_read_and_no_damage_changes_the_peer() {
+        let released = "millrace 1\nnode 0000000000000002\nincarnation 12\ncluster blue\n";
+        let identity = Identity::parse(released).unwrap();
+        assert_eq!(identity.peer, Peer { node: NodeId(2), incarnation: Incarnation(12) });
+        let text = identity.text();
+        assert!(text.starts_with(released), "earlier builds read the first four lines");
+        for bit in 0..text.len() * 8 {
+            let mut flipped = text.clone().into_bytes();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(Identity::parse(&String::from_utf8_lossy(&flipped)).is_none(), "bit {bit}");
+            assert!(Identity::parse(&text[..bit / 8]).is_none_or(|cut| cut.peer == identity.peer));
+        }
+        assert!(Identity::parse(&released.replace("12", &u64::MAX.to_string())).is_none());
     }
 }

@@ -17,7 +17,8 @@
 //! 2. A hello is believed when the peer's certificate is of the nodes' CA and for the name of the node that
 //!    it claims to be, the cluster has the same name, and no other life has been seen that says otherwise.
 //! 3. Nothing of an earlier life is taken once a later one has been seen. Two lives that count the same
-//!    differ in their stamp: the later of them to come is refused.
+//!    differ in their stamp: the later of them to come is refused. It may come back with a higher
+//!    incarnation: see `rejoin`.
 //! 4. A new connection of a life that is linked already ends the old one, and the node hears of that first.
 //! 5. Who waits to be dialed knocks once, when it starts: nobody has to try in vain until it is found, and
 //!    it learns at once that it is not wanted.
@@ -172,6 +173,11 @@ impl Mesh {
         card: &NodeCard,
     ) -> Result<(), String> {
         self.voucher.vouch(chain, &card.tls_name)
+    }
+
+    /// The other nodes that still have their address.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &DefinedNode> {
+        self.links.values().filter(|link| !link.is_succeeded).map(|link| &link.node)
     }
 
     /// What this node says of itself.

@@ -12,6 +12,7 @@
 //! one burst is in one batch. The outputs of a step are carried out in their order at once.
 
 mod ages;
+mod certificate;
 mod directory;
 mod identity;
 mod idle;
@@ -22,6 +23,7 @@ mod peers;
 mod place;
 pub mod process;
 mod register;
+mod rejoin;
 mod report;
 mod timers;
 
@@ -44,13 +46,14 @@ use tokio::sync::{Notify, mpsc};
 
 use self::ages::AgesFile;
 use self::identity::Claim;
-pub(crate) use self::identity::belong_to;
+pub(crate) use self::identity::{belong_to, check_format};
 use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
 use self::peers::Peers;
 pub use self::place::Place;
 use self::register::RegisterThread;
+pub(crate) use self::rejoin::Rejoin;
 use self::report::Meters;
 use self::timers::Timers;
 use crate::http::{HttpThread, Question};
@@ -146,6 +149,7 @@ impl Host {
     /// What can't be opened, and why.
     pub fn open(options: &HostOptions) -> Result<Self> {
         // A newer format is refused before anything is changed.
+        check_format(&options.directory)?;
         let ages = AgesFile::open(&options.directory)?;
         options.knobs.check().map_err(anyhow::Error::msg)?;
         let directory = &options.directory;
@@ -173,9 +177,7 @@ impl Host {
                 (accepting, Some(dialing))
             }
             (None, Some(tls)) => (tls.clone(), None),
-            (None, None) => {
-                (Development::open(&development_tls(directory), &options.names)?.server(), None)
-            }
+            (None, None) => (certificate::open(&development_tls(directory), &options.names)?, None),
         };
         let mut quic = common::quic::Options::default();
         if place.is_some() {
@@ -214,7 +216,7 @@ impl Host {
             rng,
             started: Instant::now(),
             timers: Timers::default(),
-            peers: Peers::new(peer),
+            peers: Peers::new(peer, place.is_some_and(|place| place.nodes.len() > 1)),
             endpoint,
             events,
             driver,
@@ -262,6 +264,15 @@ impl Host {
     /// Runs until the node halts. `stop` asks for an end in good order; the halt's reason is then `stopped`.
     /// `serving` is called once, when the first epoch serves.
     pub async fn run(mut self, stop: impl Future<Output = ()>, serving: impl FnOnce(&str)) -> Halt {
+        self.run_until_halt(stop, serving).await
+    }
+
+    /// Like [`Host::run`], but the directory stays locked afterwards.
+    pub(crate) async fn run_until_halt(
+        &mut self,
+        stop: impl Future<Output = ()>,
+        serving: impl FnOnce(&str),
+    ) -> Halt {
         let mut stop = std::pin::pin!(stop);
         let (mut stop_by, mut serving) = (None, Some(serving));
         self.with_node(|node, s| node.start(s));
@@ -319,6 +330,9 @@ impl Host {
             return;
         }
         self.next_tick = now + Readiness::INTERVAL;
+        if now >= self.started + NODE_DIAL_DEADLINE {
+            self.greet_waiting_clients();
+        }
         if let Some(request) = self.readiness.poll(&self.node, self.now()) {
             self.peers.send(&request);
         }

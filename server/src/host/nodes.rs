@@ -120,9 +120,9 @@ impl Host {
             Some(refusal) => mesh.knock_in_vain(node, refusal.clone()),
             None => {}
         }
-        // That node was asked for by its name and has proven it: it knows another life of this one.
+        // That node is authenticated, whichever side dialed, and knows another incarnation of this one.
         let clash = refusal.filter(|refusal| refusal.code() == Code::IdentityClash);
-        if let (Some(refusal), Some(_)) = (clash, known.dialed) {
+        if let Some(refusal) = clash {
             let detail = format!("{node} says: {}", refusal.detail);
             self.halt.get_or_insert(Halt { reason: "identity_clash", detail });
         }

@@ -95,11 +95,20 @@ pub(super) struct Peers {
     connections: BTreeMap<ConnectionId, Known>,
     by_peer: BTreeMap<Peer, ConnectionId>,
     answers_refused: u64,
+    /// Client hellos wait here until a node has accepted this incarnation or the first dial is over, so that
+    /// clients do not see one that is about to be refused. At most one for each open connection.
+    waiting_hellos: Option<BTreeMap<ConnectionId, Hello>>,
 }
 
 impl Peers {
-    pub(super) const fn new(me: Peer) -> Self {
-        Self { me, connections: BTreeMap::new(), by_peer: BTreeMap::new(), answers_refused: 0 }
+    pub(super) fn new(me: Peer, has_other_nodes: bool) -> Self {
+        Self {
+            me,
+            connections: BTreeMap::new(),
+            by_peer: BTreeMap::new(),
+            answers_refused: 0,
+            waiting_hellos: has_other_nodes.then(BTreeMap::new),
+        }
     }
 
     /// Answers to pulls for which there was no room.
@@ -178,6 +187,9 @@ impl Peers {
     /// Forgets a connection; says whether it was the one of its peer.
     fn remove(&mut self, id: ConnectionId) -> Option<(Known, Option<Peer>)> {
         let known = self.connections.remove(&id)?;
+        if let Some(waiting) = &mut self.waiting_hellos {
+            waiting.remove(&id);
+        }
         let gone = known.peer.filter(|peer| self.by_peer.get(peer) == Some(&id));
         if let Some(peer) = gone {
             self.by_peer.remove(&peer);
@@ -366,6 +378,9 @@ impl Host {
         if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
             return self.readiness.handle_reply(self.now(), reply);
         }
+        if !known.is_client {
+            self.greet_waiting_clients();
+        }
         self.step(NodeEvent::Message(envelope));
     }
 
@@ -375,7 +390,18 @@ impl Host {
         self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
     }
 
+    /// Answers the client hellos that have waited since the start.
+    pub(super) fn greet_waiting_clients(&mut self) {
+        for (id, hello) in self.peers.waiting_hellos.take().into_iter().flatten() {
+            self.handle_hello(id, hello);
+        }
+    }
+
     fn handle_hello(&mut self, id: ConnectionId, hello: Hello) {
+        if let Some(waiting) = &mut self.peers.waiting_hellos {
+            waiting.insert(id, hello);
+            return;
+        }
         let Some(known) = self.peers.get(id) else { return };
         let connection = known.connection.clone();
         let Some(protocol) = wire::negotiate(hello.protocol_min, hello.protocol_max) else {

@@ -1,0 +1,93 @@
+//! After peers refuse this node's incarnation: tells a lost counter from a duplicate process.
+//!
+//! An emptied or restored directory counts from too low a number, and to a peer it looks like a second
+//! process with the same id. The refused node closes its links and reads each peer's status as a client.
+//!
+//! | a peer's link to this node's id | conclusion |
+//! |---|---|
+//! | stays up beyond the idle timeout | another process is this node: exit |
+//! | is down at every peer that responds | restart above the highest incarnation that they have seen |
+//!
+//! Only `status` is needed, so this works with peers of every protocol version.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use client::face::{Client, ConnectOptions};
+use common::quic::tls::ClientTls;
+use common::{Incarnation, NodeId};
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use super::{Host, HostOptions, NODE_DIAL_DEADLINE, identity};
+use crate::definition::DefinedNode;
+
+/// The pause between two status requests to a peer.
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// What to do after an `identity_clash`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub(crate) enum Rejoin {
+    /// Open the node again.
+    Restart,
+    /// Another process is this node.
+    Duplicate,
+}
+
+/// A peer's link to this node's id.
+struct Seen {
+    incarnation: Incarnation,
+    is_up: bool,
+}
+
+impl Host {
+    /// Asks the peers, and raises the stored incarnation unless this process is a duplicate. The node must
+    /// have halted; it still holds the directory's lock.
+    pub(crate) async fn prepare_rejoin(&self, options: &HostOptions) -> Result<Rejoin> {
+        let (Some(mesh), Some(place)) = (&self.mesh, &options.place) else {
+            return Ok(Rejoin::Duplicate);
+        };
+        let (me, (_, tls)) = (self.peers.me, place.tls(options.tls.as_ref())?);
+        let asked: JoinSet<_> =
+            mesh.nodes().map(|peer| watch_link(peer.clone(), tls.clone(), me.node)).collect();
+        let seen: Vec<Seen> = asked.join_all().await.into_iter().flatten().collect();
+        // Without a response nothing refutes the refusal.
+        let highest = seen.iter().map(|seen| seen.incarnation).max();
+        let Some(highest) = highest.filter(|_| seen.iter().all(|seen| !seen.is_up)) else {
+            return Ok(Rejoin::Duplicate);
+        };
+        tracing::warn!(
+            code = "incarnation_raised",
+            "{me:?} is not above {highest}, which peers have seen: restarting above it"
+        );
+        identity::skip_past(&options.directory, highest)?;
+        Ok(Rejoin::Restart)
+    }
+}
+
+/// Polls a peer until its link to `me` is down, or has outlasted any dead connection.
+async fn watch_link(peer: DefinedNode, tls: ClientTls, me: NodeId) -> Option<Seen> {
+    let mut options = ConnectOptions::new(tls.ca.clone());
+    options.tls = ClientTls { server_name: Some(peer.tls_name), ..tls };
+    (options.discover, options.connect_timeout) = (false, 2 * NODE_DIAL_DEADLINE);
+    let idle = options.quic.idle;
+    let client = Client::connect([peer.address], options).await.ok()?;
+    let (deadline, mut seen) = (Instant::now() + 2 * idle, None);
+    while let Ok(Some(link)) = tokio::time::timeout(idle, read_link(&client, me)).await {
+        if !seen.insert(link).is_up || Instant::now() > deadline {
+            break;
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+    client.close().await;
+    seen
+}
+
+async fn read_link(client: &Client, me: NodeId) -> Option<Seen> {
+    let status: Value = serde_json::from_str(&client.status().await.ok()?).ok()?;
+    let name = me.to_string();
+    let link = status["cluster"]["nodes"].as_array()?.iter().find(|link| link["node"] == name)?;
+    let incarnation = Incarnation(link["incarnation"].as_u64()?);
+    Some(Seen { incarnation, is_up: link["state"] == "up" })
+}
