@@ -336,6 +336,8 @@ fn two_processes_can_not_be_one_node() {
             || ended.stderr.contains("identity_clash: n2 says: "),
         "{ended:?}"
     );
+    let again = tests::millrace(&[&["serve", "--node", "3"][..], &twin].concat()).with_code(3);
+    assert!(again.stderr.contains("identity_clash"), "restarts do not get it in: {again:?}");
     let status = cluster.try_status(3).unwrap();
     assert_eq!((&status["serving"], &status["incarnation"]), (&true.into(), &1.into()));
 

@@ -101,11 +101,11 @@ pub(crate) fn check_format(directory: &Path) -> Result<()> {
     Identity::read(directory).map(drop)
 }
 
-/// Makes the next incarnation higher than `used`.
-pub(super) fn skip_past(directory: &Path, used: Incarnation) -> Result<()> {
+/// Makes the next incarnation follow `used`.
+pub(super) fn continue_after(directory: &Path, used: Incarnation) -> Result<()> {
     // A file that was lost meanwhile is rebuilt by the next start.
     let Stored::Intact(mut identity) = Identity::read(directory)? else { return Ok(()) };
-    identity.peer.incarnation = identity.peer.incarnation.max(used);
+    identity.peer.incarnation = used;
     identity.write(directory)
 }
 

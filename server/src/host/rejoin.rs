@@ -55,13 +55,17 @@ impl Host {
         // Without a response nothing refutes the refusal.
         let highest = seen.iter().map(|seen| seen.incarnation).max();
         let Some(highest) = highest.filter(|_| seen.iter().all(|seen| !seen.is_up)) else {
+            // A refused start does not count, or a duplicate that keeps restarting would overtake the node.
+            if self.node.serving_epoch().is_none() {
+                identity::continue_after(&options.directory, me.incarnation.minus_saturating(1))?;
+            }
             return Ok(Rejoin::Duplicate);
         };
         tracing::warn!(
             code = "incarnation_raised",
             "{me:?} is not above {highest}, which peers have seen: restarting above it"
         );
-        identity::skip_past(&options.directory, highest)?;
+        identity::continue_after(&options.directory, highest.max(me.incarnation))?;
         Ok(Rejoin::Restart)
     }
 }
