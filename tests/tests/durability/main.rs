@@ -1,0 +1,20 @@
+//! Acknowledged records survive disk damage and upgrades, on real processes.
+//!
+//! | tests | subject | script |
+//! |---|---|---|
+//! | [`table`] | file x damage x stop x replicas | `scripts/damage` |
+//! | [`scenarios`] | damage that needs a particular sequence of restarts | |
+//! | [`unknown_format`] | files written by a newer release | |
+//!
+//! Everything goes through the command line, so the same code drives any release.
+#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+
+mod damage;
+mod deployment;
+mod layout;
+mod model;
+mod outcome;
+mod scenarios;
+mod table;
+mod template;
+mod unknown_format;
