@@ -5,12 +5,14 @@
 //! | [`table`] | file x damage x stop x replicas | `scripts/damage` |
 //! | [`scenarios`] | damage that needs a particular sequence of restarts | |
 //! | [`unknown_format`] | files written by a newer release | |
+//! | [`fixtures`] | stored data directories of earlier releases | `scripts/upgrade-fixture` |
 //!
 //! Everything goes through the command line, so the same code drives any release.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod damage;
 mod deployment;
+mod fixtures;
 mod layout;
 mod model;
 mod outcome;

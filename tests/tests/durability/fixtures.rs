@@ -1,0 +1,103 @@
+//! Data directories of earlier releases, stored in `tests/data/upgrade`, open with all their contents.
+
+use std::env;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use serde::{Deserialize, Serialize};
+use tests::{binary, millrace};
+
+use crate::deployment::{Deployment, Stop};
+use crate::layout::Layout;
+use crate::model::{ALL, BULK, Model};
+use crate::template::Template;
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/upgrade");
+const EXPECTED_FILE: &str = "expected.json";
+
+#[derive(Serialize, Deserialize)]
+struct Expected {
+    replicas: u64,
+    killed: bool,
+    model: Model,
+}
+
+#[test]
+fn every_stored_directory_opens_and_takes_appends() {
+    let mut archives: Vec<_> =
+        fs::read_dir(FOLDER).unwrap().map(|entry| entry.unwrap().path()).collect();
+    archives.sort();
+    assert!(!archives.is_empty(), "no fixtures in {FOLDER}");
+    for archive in archives {
+        println!("{}", archive.display());
+        let (nodes, model) = &mut unpack(&archive);
+        nodes.verify();
+        for stop in [Stop::Kill, Stop::Clean] {
+            nodes.start_all().unwrap();
+            model.assert_exact(nodes);
+            // More than a segment.
+            model.write(nodes, ALL, 10).unwrap();
+            model.advance_cursor(nodes, "rows", "fast");
+            model.trim(nodes, BULK, 11);
+            nodes.stop_all(stop);
+        }
+        nodes.start_all().unwrap();
+        model.assert_exact(nodes);
+        nodes.stop_all(Stop::Clean);
+        nodes.verify();
+        // A repair from the other replicas would hide a log that the new binary cannot read.
+        for warning in ["log_rebuild", "corrupt_block"] {
+            assert!(!nodes.logs().contains(warning), "an intact log caused {warning}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "writes to tests/data; run by scripts/upgrade-fixture"]
+fn create() {
+    let name = env::var("MILLRACE_FIXTURE").expect("MILLRACE_FIXTURE names the fixtures");
+    for (replicas, stop) in [(1, Stop::Clean), (1, Stop::Kill), (2, Stop::Kill), (3, Stop::Clean)] {
+        let Template { model, data, .. } = Template::prepare(binary(), replicas, stop);
+        let expected = Expected { replicas, killed: stop == Stop::Kill, model };
+        fs::write(data.path().join(EXPECTED_FILE), serde_json::to_vec(&expected).unwrap()).unwrap();
+        let mut tar = Command::new("tar");
+        tar.args(["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"]);
+        let tar = tar.args(["-cf", "-", "."]).current_dir(&data).output().unwrap();
+        assert!(tar.status.success(), "{}", String::from_utf8_lossy(&tar.stderr));
+        let text = String::from_utf8_lossy(&tar.stdout);
+        for local in ["-----BEGIN", "file://", env::temp_dir().to_str().unwrap()] {
+            assert!(!text.contains(local), "the fixture contains {local:?}");
+        }
+        let stop = format!("{stop:?}").to_lowercase();
+        let archive = Path::new(FOLDER).join(format!("{name}-r{replicas}-{stop}.tar.zst"));
+        fs::write(&archive, zstd::encode_all(&tar.stdout[..], 19).unwrap()).unwrap();
+        unpack(&archive);
+    }
+}
+
+/// Unpacks a fixture and asserts that it has the features that it is meant to cover.
+fn unpack(archive: &Path) -> (Deployment, Model) {
+    let data = tempfile::tempdir().unwrap();
+    let tar = File::create(data.path().join("data.tar")).unwrap();
+    zstd::stream::copy_decode(File::open(archive).unwrap(), tar).unwrap();
+    let status =
+        Command::new("tar").args(["-xmf", "data.tar"]).current_dir(&data).status().unwrap();
+    assert!(status.success(), "tar: {status}");
+    let Expected { replicas, killed, model } =
+        serde_json::from_slice(&fs::read(data.path().join(EXPECTED_FILE)).unwrap()).unwrap();
+    let nodes = Deployment::restore(replicas, data.path());
+
+    assert!(model.has_trims_and_cursors());
+    let mut condensed = 0;
+    for directory in nodes.nodes().into_iter().map(|id| nodes.directory(id)) {
+        let layout = Layout::read(&directory);
+        assert!(layout.has_compressed_block(), "no compressed block in {}", directory.display());
+        condensed += usize::from(layout.has_condensed_segment());
+        let report = millrace(&["inspect", "segments", "-o", "json", directory.to_str().unwrap()]);
+        let meta = &report.with_code(0).json()[0]["meta"];
+        assert_eq!(meta["clean_shutdown"].is_null(), killed, "{meta}");
+    }
+    assert!(condensed > 0, "no condensed segment");
+    (nodes, model)
+}
