@@ -6,6 +6,7 @@
 //! | [`scenarios`] | damage that needs a particular sequence of restarts | |
 //! | [`unknown_format`] | files written by a newer release | |
 //! | [`fixtures`] | stored data directories of earlier releases | `scripts/upgrade-fixture` |
+//! | [`mixed_versions`] | old and new binaries together; not in CI | `scripts/upgrade` |
 //!
 //! Everything goes through the command line, so the same code drives any release.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
@@ -14,6 +15,7 @@ mod damage;
 mod deployment;
 mod fixtures;
 mod layout;
+mod mixed_versions;
 mod model;
 mod outcome;
 mod scenarios;

@@ -1,0 +1,205 @@
+//! The current binary together with an earlier release, which `MILLRACE_OLD_BINARY` names.
+
+use std::env;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use tests::binary;
+
+use crate::deployment::{Deployment, Failure, Process, Stop, assert_error};
+use crate::model::{ALL, BULK, Model, Record, assert_records, pull};
+
+/// Commits of each writer between two steps of a rolling upgrade.
+const COMMITS_PER_STEP: usize = 20;
+/// Bounds a writer's rate.
+const WRITER_PAUSE: Duration = Duration::from_millis(5);
+
+fn old_binary() -> PathBuf {
+    env::var_os("MILLRACE_OLD_BINARY").expect("MILLRACE_OLD_BINARY names the old binary").into()
+}
+
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn an_old_client_works_with_new_servers() {
+    exercise(&old_binary(), binary());
+}
+
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn a_new_client_works_with_old_servers() {
+    exercise(binary(), &old_binary());
+}
+
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn rolling_upgrade_with_two_replicas() {
+    rolling_upgrade(2);
+}
+
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn rolling_upgrade_with_three_replicas() {
+    rolling_upgrade(3);
+}
+
+/// Runs the client commands against a single node and against a cluster.
+fn exercise(client: &Path, server: &Path) {
+    for replicas in [1, 2] {
+        let nodes = &mut Deployment::new(replicas);
+        (nodes.client, nodes.server) = (client.to_owned(), server.to_owned());
+        nodes.knobs = &["packed_block_bytes_min=256"];
+        nodes.start_all().unwrap();
+        let mut model = Model::create(nodes);
+        model.write_with_header(nodes, "events");
+        let version = model.write(nodes, ALL, 20).unwrap();
+        model.advance_cursor(nodes, "rows", "reader");
+        model.trim(nodes, BULK, 5);
+        model.assert_exact(nodes);
+
+        assert_eq!(nodes.cli(&["pull", "events", "--header", "kind=test"]).unwrap().len(), 1);
+        assert_eq!(
+            nodes.cli(&["stream", "locate", "rows", "--offset", "7"]).unwrap()[0]["offset"],
+            7
+        );
+        assert_error(nodes.cli(&["stream", "create", "rows"]).map(drop), "stream_exists");
+        let stale = format!("write k\ncommit\nat {version}\nread k\nwrite k\ncommit\n");
+        let aborted = nodes.run(nodes.command(&["txn"]), &stale);
+        assert!(
+            matches!(&aborted, Err(Failure::Command(_, ended)) if ended.code == Some(1)),
+            "{aborted:?}"
+        );
+        if replicas > 1 {
+            assert_eq!(nodes.cli(&["node", "list"]).unwrap().len(), 3);
+            assert!(nodes.cli(&["cluster", "describe"]).unwrap()[0]["epoch"].is_u64());
+            nodes.stop(&[1], Stop::Kill);
+            model.write(nodes, ALL, 2).unwrap();
+            model.assert_exact(nodes);
+        }
+        nodes.stop_all(Stop::Clean);
+    }
+}
+
+fn rolling_upgrade(replicas: u64) {
+    let (old, new) = (old_binary(), binary().to_owned());
+    let nodes = &mut Deployment::new(replicas);
+    (nodes.client, nodes.server) = (old.clone(), old.clone());
+    nodes.start_all().unwrap();
+    let mut model = Model::create(nodes);
+    model.write(nodes, ALL, 12).unwrap();
+    let clients = [(&old, &old), (&old, &new), (&new, &old), (&new, &new)];
+    let start = |(number, (writer, reader)): (_, (&PathBuf, &PathBuf))| {
+        Load::start(nodes, format!("load-{number}"), writer, reader)
+    };
+    let loads: Vec<Load> = clients.into_iter().enumerate().map(start).collect();
+
+    let mut restart = |id, stop, server: &Path| {
+        nodes.stop(&[id], stop);
+        loads.iter().for_each(|load| load.wait_for_progress(nodes));
+        model.write(nodes, ALL, 1).unwrap();
+        model.advance_cursor(nodes, "rows", "reader");
+        nodes.server = server.to_owned();
+        nodes.start_all().unwrap();
+        loads.iter().for_each(|load| load.wait_for_progress(nodes));
+        model.trim(nodes, BULK, 5);
+        model.assert_exact(nodes);
+    };
+    for (upgraded, stop) in [(1, Stop::Clean), (2, Stop::Kill), (3, Stop::Clean)] {
+        restart(upgraded, stop, &new);
+        // Killing every node in turn includes the leader, and makes old and new nodes catch up.
+        for id in 1..=3 {
+            restart(id, Stop::Kill, if id <= upgraded { &new } else { &old });
+        }
+    }
+
+    let written: Vec<_> = loads.into_iter().map(|load| load.finish(nodes)).collect();
+    // Every copy is read, by leaving only as many nodes running as the cluster needs.
+    for stopped in [1, 2, 3, 1].windows(replicas as usize - 1).take(3) {
+        nodes.stop(stopped, Stop::Kill);
+        nodes.wait_until_settled().unwrap();
+        for (stream, acknowledged) in &written {
+            assert_records(stream, &pull(nodes, stream, 0).unwrap(), acknowledged);
+        }
+        model.assert_exact(nodes);
+        nodes.start_all().unwrap();
+    }
+    nodes.stop_all(Stop::Clean);
+    nodes.verify();
+    assert!(!nodes.logs().contains("log_rebuild"), "an intact log was rebuilt");
+}
+
+/// One `append` and one `pull --follow` on a stream. Both must last through the upgrade without an error.
+struct Load {
+    stream: String,
+    stopping: Arc<AtomicBool>,
+    followed: Arc<Mutex<Vec<Record>>>,
+    writer: JoinHandle<Vec<Record>>,
+    reader: JoinHandle<()>,
+    _processes: [Process; 2],
+}
+
+impl Load {
+    fn start(nodes: &mut Deployment, stream: String, writer: &Path, reader: &Path) -> Self {
+        nodes.cli(&["stream", "create", &stream]).unwrap();
+        let mut spawn = |client: &Path, args: &[&str]| {
+            nodes.client = client.to_owned();
+            let child = nodes.command(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+            let mut process = Process(child.unwrap());
+            (BufReader::new(process.0.stdout.take().unwrap()).lines(), process)
+        };
+        let (mut acks, mut append) = spawn(writer, &["append", &stream]);
+        let (lines, follow) = spawn(reader, &["pull", &stream, "--from", "0", "--follow"]);
+
+        let stopping = Arc::new(AtomicBool::new(false));
+        let (stop, mut stdin) = (Arc::clone(&stopping), append.0.stdin.take().unwrap());
+        let writer = thread::spawn(move || {
+            let mut acknowledged = Vec::new();
+            while !stop.load(Ordering::Relaxed) {
+                let value = format!("{:0200}", acknowledged.len());
+                writeln!(stdin, "{value}").unwrap();
+                let ack = acks.next().expect("append is running").unwrap();
+                let record = Record::appended(&value, &serde_json::from_str(&ack).unwrap());
+                assert_eq!(record.offset, acknowledged.len() as u64, "offsets are consecutive");
+                acknowledged.push(record);
+                thread::sleep(WRITER_PAUSE);
+            }
+            acknowledged
+        });
+        let followed = Arc::new(Mutex::new(Vec::new()));
+        let records = Arc::clone(&followed);
+        let reader = thread::spawn(move || {
+            for line in lines {
+                records.lock().unwrap().push(serde_json::from_str(&line.unwrap()).unwrap());
+            }
+        });
+        Self { stream, stopping, followed, writer, reader, _processes: [append, follow] }
+    }
+
+    fn wait_for_progress(&self, nodes: &mut Deployment) {
+        let count = || self.followed.lock().unwrap().len();
+        let goal = count() + COMMITS_PER_STEP;
+        let has_advanced = |_: &mut _| {
+            assert!(!self.writer.is_finished(), "the writer of {} failed", self.stream);
+            assert!(!self.reader.is_finished(), "the reader of {} failed", self.stream);
+            Ok(count() >= goal)
+        };
+        nodes.wait_until(&format!("{} advances", self.stream), has_advanced).unwrap();
+    }
+
+    /// Asserts that the reader saw exactly the acknowledged records; returns the stream and those records.
+    fn finish(self, nodes: &mut Deployment) -> (String, Vec<Record>) {
+        self.stopping.store(true, Ordering::Relaxed);
+        nodes.wait_until("the writer stops", |_| Ok(self.writer.is_finished())).unwrap();
+        let acknowledged = self.writer.join().unwrap();
+        let followed = || self.followed.lock().unwrap();
+        nodes
+            .wait_until("the reader catches up", |_| Ok(followed().len() >= acknowledged.len()))
+            .unwrap();
+        assert_records(&self.stream, &followed(), &acknowledged);
+        (self.stream, acknowledged)
+    }
+}
