@@ -43,11 +43,15 @@ pub enum File {
     Recondensed(SegmentId),
     /// `spare-<number, 8 hex digits>`: zero-written or recycled, ready to become a segment.
     Spare(u32),
-    /// `meta-<0 or 1>`: one of the two alternating slots of what is not in the log.
+    /// `meta-<0 or 1>`: one of the two alternating slots of what is not in the log. Number 2 is
+    /// [`File::WITNESS`].
     Meta(u8),
 }
 
 impl File {
+    /// `witness`: how far the log was durable a moment ago. Like the meta slots, it may grow by a write.
+    pub const WITNESS: Self = Self::Meta(2);
+
     /// The name in the directory.
     #[must_use]
     pub fn name(self) -> String {
@@ -56,6 +60,7 @@ impl File {
             Self::Condensed(id) => format!("condensed-{:016x}", id.0),
             Self::Recondensed(id) => format!("recondensed-{:016x}", id.0),
             Self::Spare(number) => format!("spare-{number:08x}"),
+            Self::WITNESS => "witness".to_owned(),
             Self::Meta(slot) => format!("meta-{slot}"),
         }
     }
@@ -77,6 +82,8 @@ impl File {
             Self::Recondensed(SegmentId(u64::from_str_radix(id, 16).ok()?))
         } else if let Some(number) = name.strip_prefix("spare-") {
             Self::Spare(u32::from_str_radix(number, 16).ok()?)
+        } else if name == "witness" {
+            Self::WITNESS
         } else {
             Self::Meta(name.strip_prefix("meta-")?.parse().ok()?)
         };
@@ -211,7 +218,7 @@ mod tests {
     fn names_round_trip_and_foreign_names_are_refused() {
         let id = SegmentId(0x1f);
         let parts = [File::Segment(id), File::Condensed(id), File::Recondensed(id)];
-        for file in parts.into_iter().chain([File::Spare(3), File::Meta(1)]) {
+        for file in parts.into_iter().chain([File::Spare(3), File::Meta(1), File::WITNESS]) {
             assert_eq!(File::parse(&file.name()), Some(file));
         }
         for name in ["segment-1f", "spare-", "meta-x", "lost+found", "segment-000000000000001F"] {

@@ -135,6 +135,8 @@ codes! {
     402 NotHere "not_here" Fenced,
     /// A checksum does not fit its data.
     500 Corrupt "corrupt" Corrupt,
+    /// A log server was part of a newer generation than the register holds.
+    501 RegisterBehind "register_behind" Corrupt,
     /// A bug in Millrace.
     600 Internal "internal" Internal,
 }

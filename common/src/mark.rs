@@ -247,4 +247,16 @@ marks! {
     UnknownCommitted "client.unknown_committed" Common,
     /// A commit whose outcome was unknown turned out not to have committed.
     UnknownAbsent "client.unknown_absent" Common,
+    /// A member of the last generation ended below RV and copied the rest during recovery.
+    LaggingLogCopied "logserver.lagging_log_copied" Common,
+    /// An open log reported damage, and a recovery began in order to leave it out.
+    DamagedLogLeftOut "leader.damaged_log_left_out" Rare,
+    /// A damaged log discarded all its segments.
+    LogDiscarded "logserver.log_discarded" Uncommon,
+    /// A damaged log kept the segments before the damage.
+    LogTruncated "logserver.log_truncated" Uncommon,
+    /// A restarted log server adopted a trim that only other replicas had.
+    TrimSynced "logserver.trim_synced" Uncommon,
+    /// An indeterminate register write was read back and written again.
+    RegisterRewritten "leader.register_rewritten" Common,
 }

@@ -107,6 +107,9 @@ plants! {
     RetentionUnordered "T02" "A proxy adds no key for changes of a stream's retention." ["I13"],
     SiftTooMuch "F01" "A log server leaves one block in twenty out that a filter wants." ["workload"],
     ScrubBlind "S03" "A log server reads its log through and passes damage over." ["O7"],
+    ShortestLog "D01" "A leader takes the shortest log's end for the recovery version." ["I9" "I11" "O9"],
+    TrustReadBack "D02" "A leader trusts an indeterminate register write that it has read back." ["I10"],
+    HolesIgnored "D03" "A log server opens a log that lacks a segment." ["I12" "O11" "O5" "workload"],
 }
 
 /// The planted bugs that are on.

@@ -13,6 +13,7 @@
 //! log     --FetchBlock--> log server          --FetchedBlock--> log
 //! leader  --Beat, HandOver--> candidate
 //! proxy   --Stalled--> leader
+//! log     --LockSource, LogDamaged--> leader
 //! leader  --Lock--> log, --Recruit, Serve--> node --Locked, Recruited--> leader
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
 //! client  --ChangeMember--> leader            --MemberChanged--> client
@@ -28,6 +29,7 @@
 mod balance;
 mod client;
 mod copy;
+mod damage;
 mod mend;
 mod pipeline;
 mod recovery;
@@ -41,6 +43,7 @@ pub use client::{
     StreamState, Trim, Trimmed,
 };
 pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy};
+pub use damage::{LockSource, LogDamaged};
 pub use mend::{FetchBlock, FetchedBlock};
 pub use pipeline::{
     Announce, Confirm, Confirmed, Durable, LogState, Push, PushAck, PushBlock, Resolve,
@@ -221,6 +224,8 @@ messages! {
     71 Stalled Control,
     90 Hello Control,
     91 NodeHello Control,
+    100 LockSource Control,
+    101 LogDamaged Control,
 }
 
 impl Message {

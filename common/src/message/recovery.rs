@@ -66,8 +66,8 @@ pub struct EpochPlan {
     /// Log servers that are not whole up to RV: their shares have one copy less until they have caught up.
     /// Fewer than `replication`.
     pub absent: Vec<NodeId>,
-    /// Those of `log_servers` that were absent from the generation before: they copy what they miss up to RV
-    /// before they answer.
+    /// Those of `log_servers` that were absent from the generation before, or whose log ends below RV: they
+    /// copy what they miss up to RV before they answer.
     pub returning: Vec<NodeId>,
     /// How many log servers hold each stream, the absent ones counted.
     pub replication: u8,
