@@ -19,5 +19,5 @@ mod role;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use log::least_bytes;
+pub use log::{LogSummary, least_bytes, open_read_only};
 pub use role::{LogServer, LogStatus, MendStatus, ScrubPass, ScrubStatus, Standing};

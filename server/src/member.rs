@@ -14,7 +14,7 @@
 //! - The directory's [`DiskId`] is durable before the cluster hears of it, so that a crash while joining
 //!   costs no second number.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -208,6 +208,8 @@ fn parse(bytes: &[u8]) -> Result<Option<Member>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn card(address: &str) -> Card {

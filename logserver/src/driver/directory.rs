@@ -433,8 +433,11 @@ impl Directory {
     fn remove(&self, file: File) -> Result<DiskOutput, DiskError> {
         let removed = {
             let mut handles = self.lock();
-            // Held open over the unlink, which is then only a change of names.
-            let handle = self.handle_in(&mut handles, file)?;
+            // Held open over the unlink, which is then only a change of names. A damaged file may not open.
+            let handle = match self.handle_in(&mut handles, file) {
+                Err(missing @ DiskError::NotFound(_)) => return Err(missing),
+                opened => opened.ok(),
+            };
             rustix::fs::unlinkat(&self.fd, file.name(), AtFlags::empty())
                 .map_err(|errno| io_error("unlink", file, errno))?;
             handles.remove(&file);

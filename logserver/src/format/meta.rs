@@ -3,13 +3,13 @@
 //! ```text
 //! meta-0: generation 6        meta-1: generation 7        the next write: generation 8 to meta-0
 //!
-//! slot = head (80) | epoch starts (16 each) | trims (32 each) | ends (16 each) | zeros up to whole pages
+//! slot = head (80) | epoch starts (16 each) | trims (32 each) | ends (16 each) | manifest | zeros to a page
 //! off size field                             trim
 //!   0   4  magic           "MRMT"            off size field
 //!   4   4  checksum        over 8..end         0   8  stream
-//!   8   2  format version  FORMAT              8   8  through          version, inclusive
+//!   8   2  format version  1 or 2              8   8  through          version, inclusive
 //!  10   2  clean           1 = shut down      16   8  first offset     that is left
-//!  12   4  zero                               24   8  last gone        version <= through
+//!  12   4  length          0 in format 1      24   8  last gone        version <= through
 //!  16   8  generation
 //!  24   8  node                              epoch start: as in `segment`
 //!  32   8  locked          epoch
@@ -20,6 +20,9 @@
 //!  56   4  ends            count
 //!  60  20  zero
 //! ```
+//!
+//! Format 1 has no manifest. Every later format keeps the first 16 bytes, so that a build can tell a newer
+//! slot from a damaged one.
 //!
 //! A torn write damages only the older slot, so the newest good one is what was last made durable. Trims go
 //! here before the data goes (I13); an epoch is locked here before a lock is answered (I8). Where a segment
@@ -34,10 +37,13 @@ use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::flaw::{Flaw, check, read, seal};
+use super::manifest::Manifest;
 use super::segment::{EpochStart, RawEpochStart};
 
-/// The format version that this build writes, and the only one that it reads.
+/// The format version of a slot without a manifest.
 pub const FORMAT: u16 = 1;
+/// The format version of a slot with a manifest, which log servers write.
+pub const FORMAT_WITH_MANIFEST: u16 = 2;
 
 const MAGIC: [u8; 4] = *b"MRMT";
 const HEAD_BYTES: usize = size_of::<RawMeta>();
@@ -143,19 +149,31 @@ impl Meta {
         slot_of(self.generation)
     }
 
-    /// The slot's bytes in whole pages.
+    /// The slot's bytes in whole pages, in format 1.
     ///
     /// Lists that aren't ascending stop the process.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.encode_as(FORMAT, &[])
+    }
+
+    /// The same in format 2.
+    #[must_use]
+    pub fn encode_with(&self, manifest: &Manifest) -> Bytes {
+        self.encode_as(FORMAT_WITH_MANIFEST, &manifest.encode())
+    }
+
+    fn encode_as(&self, format: u16, manifest: &[u8]) -> Bytes {
         assert_eq!(self.contradiction(), None, "{self:?}");
         let count = |len: usize| U32::from(u32::try_from(len).expect("below the limit of streams"));
+        let bare =
+            bare_bytes(self.epochs.len(), self.trims.len(), self.ends.len()) + manifest.len();
         let raw = RawMeta {
             magic: MAGIC,
             checksum: U32::ZERO,
-            format: FORMAT.into(),
+            format: format.into(),
             clean: u16::from(self.clean_shutdown.is_some()).into(),
-            zero: U32::ZERO,
+            length: if format == FORMAT { U32::ZERO } else { count(bare) },
             generation: self.generation.into(),
             node: self.node.0.into(),
             locked: self.locked.0.into(),
@@ -165,7 +183,6 @@ impl Meta {
             end_count: count(self.ends.len()),
             reserved: [0; 20],
         };
-        let bare = bare_bytes(self.epochs.len(), self.trims.len(), self.ends.len());
         let mut bytes = Vec::with_capacity(padded(bare as u64) as usize);
         bytes.extend_from_slice(raw.as_bytes());
         for start in &self.epochs {
@@ -177,6 +194,7 @@ impl Meta {
         for end in &self.ends {
             bytes.extend_from_slice(RawEnd::from(end).as_bytes());
         }
+        bytes.extend_from_slice(manifest);
         assert_eq!(bytes.len(), bare, "generation {} has the length it claims", self.generation);
         seal(&mut bytes);
         bytes.resize(padded(bare as u64) as usize, 0);
@@ -188,6 +206,14 @@ impl Meta {
     /// # Errors
     /// [`MetaError`]; [`Flaw::Blank`] and an empty file mean that it was never written.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
+        Self::decode_with_manifest(bytes).map(|(meta, _)| meta)
+    }
+
+    /// The same, and the manifest if the slot has one.
+    ///
+    /// # Errors
+    /// As [`Meta::decode`].
+    pub fn decode_with_manifest(bytes: &[u8]) -> Result<(Self, Option<Manifest>), MetaError> {
         let Some(raw) = read::<RawMeta>(bytes) else {
             return Err(Flaw::Short { have: bytes.len(), need: HEAD_BYTES }.into());
         };
@@ -195,7 +221,16 @@ impl Meta {
         // Without the magic word the counts mean nothing.
         let ends = raw.end_count.get() as usize;
         let bare = if raw.magic == MAGIC { bare_bytes(starts, trims, ends) } else { bytes.len() };
-        check(bytes, bare, MAGIC, FORMAT)?;
+        let manifest = if raw.magic != MAGIC || raw.format.get() == FORMAT || raw.length.get() == 0
+        {
+            check(bytes, bare, MAGIC, FORMAT)?;
+            None
+        } else {
+            let length = (raw.length.get() as usize).max(HEAD_BYTES);
+            check(bytes, length, MAGIC, FORMAT_WITH_MANIFEST)?;
+            let manifest = bytes.get(bare..length).and_then(Manifest::decode);
+            Some(manifest.ok_or(MetaError::Contradiction { what: "the manifest" })?)
+        };
         let (start_bytes, rest) = bytes[HEAD_BYTES..bare].split_at(starts * EPOCH_START_BYTES);
         let (trim_bytes, end_bytes) = rest.split_at(trims * TRIM_BYTES);
         let clean_shutdown = match raw.clean.get() {
@@ -226,7 +261,7 @@ impl Meta {
         };
         match meta.contradiction() {
             Some(what) => Err(MetaError::Contradiction { what }),
-            None => Ok(meta),
+            None => Ok((meta, manifest)),
         }
     }
 
@@ -276,7 +311,7 @@ struct RawMeta {
     checksum: U32,
     format: U16,
     clean: U16,
-    zero: U32,
+    length: U32,
     generation: U64,
     node: U64,
     locked: U64,

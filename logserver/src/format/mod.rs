@@ -16,6 +16,7 @@
 //! - [`segment`]: what stands around the frames of a file
 //! - [`contents`]: which blocks a sealed segment holds, and [`rows`], how that is packed
 //! - [`meta`]: the little that isn't in the log
+//! - [`manifest`], [`witness`]: which frames the log must have
 //! - [`scan`]: tells the end of a log from a torn tail and both from rot
 //! - [`inspect`]: offline reading of a directory, for people; the only part that opens files
 //!
@@ -28,6 +29,7 @@ pub mod contents;
 mod flaw;
 pub mod frame;
 pub mod inspect;
+pub mod manifest;
 pub mod meta;
 pub mod rows;
 #[cfg(test)]
@@ -35,5 +37,6 @@ pub(crate) mod sample;
 pub mod scan;
 pub mod segment;
 mod window;
+pub mod witness;
 
 pub use flaw::Flaw;

@@ -345,6 +345,19 @@ impl Scanner {
         }
     }
 
+    /// The format version of the frame that ends the chain, if that is intact and from another release.
+    #[must_use]
+    pub const fn unknown_format(&self) -> Option<u16> {
+        match &self.state {
+            State::Broken(Broken {
+                what: FrameError::Flaw(Flaw::Format { found }),
+                sign: true,
+                ..
+            }) => Some(*found),
+            _ => None,
+        }
+    }
+
     /// Judges. What was not fed counts as missing.
     pub fn finish(mut self) -> ScanEnd {
         self.finished = true;

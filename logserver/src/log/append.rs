@@ -272,6 +272,7 @@ impl Log {
         self.may_recycle |= active.is_some_and(|of| of.first_sequence > self.durable_sequence);
         self.durable_sequence = flight.last_sequence;
         self.durable = flight.last_version;
+        self.witness_tip();
         cx.note(Note::Durable { epoch: flight.last_epoch, version: self.durable });
         self.events.push(LogEvent::Flushed);
     }

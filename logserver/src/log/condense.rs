@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, DiskOutput, File, Lane, PAGE_BYTES, padded};
 use common::message::LogState;
-use common::{Cx, Mark, Note, Payload, SegmentId, StreamId, Time, Version};
+use common::{Cx, Mark, Note, Payload, SegmentId, Sequence, StreamId, Time, Version};
 
 use super::segments::{Seal, Segment, Shelf};
 use super::walk::Goal;
@@ -31,6 +31,7 @@ use crate::format::scan::ScannedFrame;
 use crate::format::segment::{
     CondensedEnd, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max,
 };
+use crate::format::witness::Witness;
 use crate::role::CONDENSE;
 
 /// A segment is condensed when at most one in so many of its bytes is live; again, of those that were.
@@ -50,6 +51,7 @@ pub(super) struct Condensing {
     frames: Vec<u8>,
     entries: Vec<LeafEntry>,
     previous_hash: u32,
+    last_sequence: Sequence,
 }
 
 /// A smaller segment on its way to the disk.
@@ -115,6 +117,7 @@ impl Condensing {
         };
         let head = encode_head(&header, &entries);
         self.previous_hash = header_hash(&head);
+        self.last_sequence = header.sequence;
         self.frames.extend_from_slice(&head);
         for (entry, body) in entries.iter().zip(bodies) {
             let offset = SEGMENT_HEADER_BYTES + self.frames.len() as u64;
@@ -154,14 +157,19 @@ impl Log {
         };
         self.condenser.is_walking = true;
         let previous_hash = self.segments[&segment].hash_before;
-        let goal = Condensing { frames: Vec::new(), entries: Vec::new(), previous_hash };
+        let goal = Condensing {
+            frames: Vec::new(),
+            entries: Vec::new(),
+            previous_hash,
+            last_sequence: Sequence::ZERO,
+        };
         self.begin_walk(cx, segment, Goal::Condense(goal));
     }
 
     /// The frames were read: the smaller segment is laid out, if all is there that must be.
     pub(super) fn end_condense(&mut self, cx: &mut Cx<'_>, id: SegmentId, goal: Condensing) {
         self.condenser.is_walking = false;
-        let Condensing { frames, mut entries, .. } = goal;
+        let Condensing { frames, mut entries, last_sequence, .. } = goal;
         // Some may have been trimmed since they were read: of a stream the first ones.
         entries.retain(|entry| entry.version > self.index.trimmed_through(entry.stream));
         entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
@@ -191,9 +199,10 @@ impl Log {
             condensed: Some(CondensedEnd { sequence: last.sequence, hash: last.hash }),
             ..segment.header(node, id)
         };
-        let mut data = Payload::from(header.encode());
+        let witness = Witness { sequence: last_sequence, ..self.meta.witness() };
+        let mut data = Payload::from(witness.embed(&header.encode()));
         let padding = (footer_offset - frames_end) as usize;
-        let trailer = footer.trailer(footer_offset, &encoded).encode();
+        let trailer = witness.embed(&footer.trailer(footer_offset, &encoded).encode());
         let (padding, rest) = (vec![0; padding].into(), vec![0; rest as usize].into());
         for piece in [frames.into(), padding, encoded, leaves, rest, trailer] {
             data.push(piece);

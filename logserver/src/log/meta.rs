@@ -4,22 +4,29 @@
 //! lock, begin_epoch, trim --> wanted --write--> slot of the generation's parity --> persisted
 //! ```
 //!
-//! When nothing else is wanted the newest state is written once more, to the other slot: then one bad sector
-//! loses nothing.
+//! A change counts as persisted once both slots hold it, so that losing either slot loses nothing. When no
+//! other change follows, the same state is written to the other slot.
 //!
 //! One write is in flight; changes that come meanwhile share the next. A *ticket* is the generation that will
 //! hold a change: it is persisted once [`MetaSlots::persisted`] has reached it. Trims go through the
 //! background lane, locks and epochs through the log lane: a recovery waits for them.
 
+use core::ops::Range;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use common::disk::{DiskOp, File, Lane};
-use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version};
+use common::message::EpochPlan;
+use common::{
+    Cx, Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version,
+};
 
 use super::filed::Found;
 use super::{Log, Purpose};
+use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
+use crate::format::witness::Witness;
 
 /// The wanted state and how much of it is persisted.
 #[derive(Clone, Debug)]
@@ -32,6 +39,11 @@ pub(super) struct MetaSlots {
     /// The last frames of segments of which the next one is gone.
     ends: BTreeMap<SegmentId, Sequence>,
     clean_shutdown: Option<Sequence>,
+    pub(super) manifest: Manifest,
+    /// The ticket of the latest change.
+    ticket: u64,
+    /// The ticket of the latest change that a recovery waits for.
+    urgent_ticket: u64,
     /// The ticket of the latest epoch's start.
     start_ticket: u64,
     /// The ticket of `ends`.
@@ -39,18 +51,19 @@ pub(super) struct MetaSlots {
     /// The generation of the last write.
     written: u64,
     /// The generation of the last write that is durable.
+    durable: u64,
+    /// The generation that both slots have reached.
     persisted: u64,
-    is_dirty: bool,
-    is_urgent: bool,
-    /// Whether the last write was of what the other slot held already.
-    is_copied: bool,
 }
 
 /// A copy of so many bytes goes through the log lane, between two flushes.
 const COPY_IN_LOG_LANE_BYTES: usize = 64 << 10;
 
+/// Ranges of skipped versions that are kept. More epochs than this outlast the default `id_life_versions`.
+const SKIPPED_MAX: usize = 32;
+
 impl MetaSlots {
-    pub(super) const fn new(node: NodeId) -> Self {
+    pub(super) fn new(node: NodeId) -> Self {
         Self {
             node,
             locked: Epoch::ZERO,
@@ -62,15 +75,18 @@ impl MetaSlots {
             ends_ticket: 0,
             written: 0,
             persisted: 0,
-            is_dirty: false,
-            is_urgent: false,
-            is_copied: true,
+            durable: 0,
+            manifest: Manifest::default(),
+            ticket: 0,
+            urgent_ticket: 0,
         }
     }
 
     /// What was found on the disk.
-    pub(super) fn restore(meta: &Meta) -> Self {
+    pub(super) fn restore(meta: &Meta, manifest: Manifest) -> Self {
         Self {
+            manifest,
+            durable: meta.generation,
             locked: meta.locked,
             epochs: meta.epochs.clone(),
             trims: meta.trims.iter().map(|trim| (trim.stream, known_gone(trim))).collect(),
@@ -117,21 +133,23 @@ impl MetaSlots {
         self.epochs.last().map_or(Epoch::ZERO, |start| start.epoch)
     }
 
-    /// The ticket of everything that was wanted so far.
-    const fn ticket(&self) -> u64 {
-        if self.is_dirty { self.written + 1 } else { self.written }
+    /// What is durable now.
+    pub(super) const fn witness(&self) -> Witness {
+        Witness { node: self.node, meta_generation: self.persisted, ..self.manifest.witness }
     }
 
     /// Something changed: its ticket.
     pub(super) const fn touch(&mut self, is_urgent: bool) -> u64 {
-        self.is_dirty = true;
-        self.is_urgent |= is_urgent;
-        self.ticket()
+        self.ticket = self.written + 1;
+        if is_urgent {
+            self.urgent_ticket = self.ticket;
+        }
+        self.ticket
     }
 
     fn lock(&mut self, epoch: Epoch) -> u64 {
         if epoch <= self.locked {
-            return self.ticket();
+            return self.ticket;
         }
         self.locked = epoch;
         self.touch(true)
@@ -175,11 +193,16 @@ impl MetaSlots {
         self.ends.get(&id).copied()
     }
 
-    /// Says where segments end. What was said of others is let go with the next change.
-    pub(super) fn set_ends(&mut self, ends: BTreeMap<SegmentId, Sequence>) {
+    /// Says where segments end and which frames are recycled. Other ends are let go with the next change.
+    pub(super) fn set_gaps(
+        &mut self,
+        ends: BTreeMap<SegmentId, Sequence>,
+        recycled: Vec<Range<Sequence>>,
+    ) {
         let is_known = ends.iter().all(|(id, last)| self.ends.get(id) == Some(last));
-        if !is_known {
+        if !is_known || recycled != self.manifest.recycled {
             self.ends = ends;
+            self.manifest.recycled = recycled;
             self.ends_ticket = self.touch(false);
         }
     }
@@ -198,25 +221,44 @@ impl MetaSlots {
         self.clean_shutdown = None;
     }
 
-    pub(super) fn written(&mut self, generation: u64) {
-        assert!(
-            generation == self.written && generation > self.persisted,
-            "one write is in flight: {generation} of {}, {} is persisted",
-            self.written,
-            self.persisted
-        );
-        self.persisted = generation;
+    /// Forgets what concerns frames after the witness, which ends segment `last`; `epoch` begins at `start`.
+    pub(super) fn truncate(&mut self, last: SegmentId, epoch: Epoch, start: Version) {
+        let end = self.manifest.witness;
+        assert!(end.epoch <= epoch, "I8: {epoch} truncates frames of {}", end.epoch);
+        self.epochs.retain(|start| start.epoch <= end.epoch);
+        if self.epoch() < epoch {
+            self.epochs.push(EpochStart { epoch, previous_version: start });
+        }
+        self.locked = self.locked.max(epoch);
+        self.ends.retain(|id, _| *id < last);
+        self.manifest.recycled.retain(|range| range.end <= end.sequence);
+        self.clean_shutdown = None;
     }
 
-    fn next(&mut self) -> Option<Meta> {
-        let is_wanted = self.is_dirty || !self.is_copied;
-        if !is_wanted || self.written != self.persisted {
-            return None;
-        }
-        self.is_copied = !self.is_dirty;
-        self.is_dirty = false;
+    /// The content of both slots, numbered after `generation`.
+    pub(super) fn rewrite_after(&mut self, generation: u64) -> [(File, Bytes); 2] {
+        self.written = self.written.max(generation);
+        [self.next(), self.next()]
+    }
+
+    pub(super) fn written(&mut self, generation: u64) {
+        assert!(
+            generation == self.written && generation > self.durable,
+            "one write is in flight: {generation} of {}, {} is durable",
+            self.written,
+            self.durable
+        );
+        (self.persisted, self.durable) = (self.durable, generation);
+    }
+
+    const fn is_write_due(&self) -> bool {
+        self.persisted < self.ticket && self.written == self.durable
+    }
+
+    fn next(&mut self) -> (File, Bytes) {
         self.written += 1;
-        Some(Meta {
+        self.manifest.witness = self.witness();
+        let meta = Meta {
             generation: self.written,
             node: self.node,
             locked: self.locked,
@@ -228,7 +270,8 @@ impl MetaSlots {
                 .map(|(segment, last)| SegmentEnd { segment: *segment, last_sequence: *last })
                 .collect(),
             clean_shutdown: self.clean_shutdown,
-        })
+        };
+        (File::Meta(meta.slot()), meta.encode_with(&self.manifest))
     }
 }
 
@@ -296,15 +339,41 @@ impl Log {
             .map_or((Epoch::ZERO, Version::ZERO), |start| (start.epoch, start.previous_version))
     }
 
+    /// Records the versions between this log's `end` and an epoch's first one as skipped; they are persisted
+    /// with its start. A log that was absent does not know which of them were, and so keeps ids longer.
+    pub(crate) fn note_skipped(&mut self, plan: &EpochPlan, end: Version) {
+        let skipped = &mut self.meta.manifest.skipped;
+        let start = end.min(plan.recovery_version).plus(FENCE_JUMP_VERSIONS);
+        skipped.iter_mut().for_each(|range| range.end = range.end.min(start));
+        skipped.push(start..plan.first_version);
+        skipped.retain(|range| !range.is_empty());
+        skipped.drain(..skipped.len().saturating_sub(SKIPPED_MAX));
+    }
+
+    /// The version `count` versions before `version`, not counting those skipped for downtime.
+    pub(crate) fn versions_before(&self, version: Version, count: u64) -> Version {
+        let mut before = version.minus_saturating(count);
+        for range in self.meta.manifest.skipped.iter().rev() {
+            if before < range.end && range.start < version {
+                before = before.minus_saturating(range.end.min(version).since(range.start));
+            }
+        }
+        before
+    }
+
     pub(super) fn write_meta(&mut self, cx: &mut Cx<'_>) {
-        let Some(meta) = self.meta.next() else { return };
-        let (file, data) = (File::Meta(meta.slot()), Payload::from(meta.encode()));
+        let meta = &mut self.meta;
+        if !meta.is_write_due() {
+            return;
+        }
+        let (file, data) = meta.next();
+        let (generation, data) = (meta.written, Payload::from(data));
         // A small copy takes less than what is urgent would wait for it behind the files that come and go.
-        let is_short = self.meta.is_copied && data.len() <= COPY_IN_LOG_LANE_BYTES;
-        let is_urgent = core::mem::take(&mut self.meta.is_urgent) || is_short;
+        let is_short = generation > meta.ticket && data.len() <= COPY_IN_LOG_LANE_BYTES;
+        let is_urgent = meta.persisted < meta.urgent_ticket || is_short;
         let lane = if is_urgent { Lane::Log } else { Lane::Background };
         let op = DiskOp::Write { file, offset: 0, data, durable: true };
-        self.request(cx, lane, Purpose::Meta(meta.generation), op);
+        self.request(cx, lane, Purpose::Meta(generation), op);
     }
 }
 
@@ -321,28 +390,35 @@ mod tests {
         }
     }
 
+    fn next(meta: &mut MetaSlots) -> Meta {
+        assert!(meta.is_write_due());
+        Meta::decode(&meta.next().1).unwrap()
+    }
+
     #[test]
     fn changes_during_a_write_share_the_next_one() {
         let mut meta = MetaSlots::new(NodeId(1));
         let first = meta.lock(Epoch(1));
-        assert_eq!(meta.next().unwrap().generation, first);
+        assert_eq!(next(&mut meta).generation, first);
         let second = meta.lock(Epoch(2));
         assert_eq!(meta.trim(trim(5, 1)), second);
-        assert!(meta.next().is_none(), "one write is in flight");
+        assert!(!meta.is_write_due(), "one write is in flight");
         meta.written(first);
-        assert!(meta.persisted() >= first && meta.persisted() < second);
-        let write = meta.next().unwrap();
+        assert!(meta.persisted() < first, "one slot is not enough");
+        let write = next(&mut meta);
         assert_eq!((write.generation, write.trims.len()), (second, 1));
         meta.written(second);
-        assert_eq!(meta.lock(Epoch(2)), second, "a repeat is persisted already");
-        let copy = meta.next().unwrap();
+        assert_eq!(meta.persisted(), first);
+        assert_eq!(meta.lock(Epoch(2)), second, "a repeat needs no write of its own");
+        let copy = next(&mut meta);
         assert_eq!(
             Meta { generation: second, ..copy.clone() },
             write,
             "the other slot has it, too"
         );
         meta.written(copy.generation);
-        assert!(meta.next().is_none());
+        assert_eq!(meta.persisted(), second);
+        assert!(!meta.is_write_due());
     }
 
     #[test]
@@ -350,12 +426,12 @@ mod tests {
         let mut meta = MetaSlots::new(NodeId(1));
         meta.trim(trim(9, 4));
         let ticket = meta.trim(trim(5, 2));
-        let write = meta.next().unwrap();
+        let write = next(&mut meta);
         assert_eq!(write.generation, ticket);
         assert_eq!(write.trims, [trim(9, 4)]);
         meta.written(ticket);
         meta.trim(trim(12, 4));
-        assert_eq!(meta.next().unwrap().trims, [trim(12, 4)]);
+        assert_eq!(next(&mut meta).trims, [trim(12, 4)]);
     }
 
     #[test]

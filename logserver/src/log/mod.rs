@@ -13,6 +13,7 @@
 //!   damaged, [`condense`] when little of a segment is live; both [`walk`] over its frames
 //! - [`meta`]: locks, epochs and trims, persisted beside the log
 //! - [`open`]: reading all of it back
+//! - [`witness`]: the durable end, outside the active segment; [`discard`]: dropping what is damaged
 //! - [`read`]: bodies of blocks that have left the tail
 //! - [`mend`]: writing a damaged block again, where it lies
 //!
@@ -25,6 +26,7 @@
 
 mod append;
 mod condense;
+mod discard;
 pub(crate) mod filed;
 pub(crate) mod index;
 mod leaves;
@@ -37,12 +39,15 @@ mod segments;
 mod tail;
 mod trim;
 mod walk;
+mod witness;
 
 pub(crate) use append::{Accepted, AcceptedBlock};
 pub(crate) use leaves::LookupId;
 pub(crate) use mend::{MendId, MendOutcome};
+pub use open::{LogSummary, open_read_only};
 pub(crate) use read::{ReadFailure, ReadId, is_near, read_bytes};
 pub(crate) use segments::fits_segment;
+pub(crate) use witness::WITNESS;
 
 use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -57,6 +62,7 @@ use common::{Cx, Epoch, NodeId, Plant, SegmentId, Sequence, StreamId, Version, W
 use crate::format::contents::Chapter;
 use append::Flight;
 use condense::{CondenseOp, Condenser};
+use discard::{Closing, Damaged};
 use index::Index;
 use leaves::Leaves;
 use mend::{MendOp, MendsOnDisk};
@@ -68,12 +74,15 @@ pub use segments::least_bytes;
 use segments::{Files, Segment};
 use tail::Tail;
 use walk::{WalkId, Walks};
+use witness::WitnessFile;
 
 /// What a disk completion led to.
 #[derive(Clone, Debug)]
 pub(crate) enum LogEvent {
     /// The log is open; its numbers stand.
     Opened,
+    /// The log does not open: see [`Log::damage`].
+    Damaged,
     /// The durable version moved.
     Flushed,
     /// [`Log::state`] changed.
@@ -107,6 +116,8 @@ pub(crate) enum LogEvent {
 enum Phase {
     Closed,
     Opening(Box<Opening>),
+    Damaged(Box<Damaged>),
+    Closing(Closing),
     Open,
     /// Shutting down: the rest is flushed, then the meta is marked clean.
     Stopping {
@@ -125,6 +136,10 @@ enum Purpose {
     Flush,
     /// A meta slot of that generation.
     Meta(u64),
+    /// A page of the witness.
+    Witness,
+    /// A step of discarding a damaged log.
+    Discard,
     /// A new spare.
     CreateSpare(u32),
     /// A spare becomes the next segment.
@@ -209,6 +224,8 @@ pub(crate) struct Log {
     condenser: Condenser,
     tail: Tail,
     meta: MetaSlots,
+    witness: WitnessFile,
+    may_rebuild: bool,
     reads: Reads,
     mends: MendsOnDisk,
     /// What this step has led to.
@@ -243,6 +260,8 @@ impl Log {
             condenser: Condenser::default(),
             tail: Tail::default(),
             meta: MetaSlots::new(node),
+            witness: WitnessFile::default(),
+            may_rebuild: false,
             reads: Reads::default(),
             mends: MendsOnDisk::default(),
             events: Vec::new(),
@@ -262,6 +281,11 @@ impl Log {
             return Vec::new();
         }
         match (purpose, completion.result) {
+            (Purpose::Discard, Ok(_) | Err(DiskError::NotFound(_))) => self.progress_closing(cx),
+            (Purpose::Discard, Err(error)) => self.fail(cx, &Purpose::Discard, &error),
+            _ if matches!(self.phase, Phase::Damaged(_) | Phase::Closing(_)) => {
+                self.progress_closing(cx)
+            }
             (Purpose::Open(op), result) => self.handle_open(cx, op, result),
             (Purpose::CreateSpare(number), result) => self.handle_created(cx, number, result),
             (Purpose::Read { id, run }, result) => self.handle_run(cx, id, run, result),
@@ -284,10 +308,14 @@ impl Log {
             (Purpose::Flush, Ok(_)) => self.handle_flushed(cx),
             (Purpose::Meta(generation), Ok(_)) => {
                 self.meta.written(generation);
+                if !self.is_open() {
+                    self.write_meta(cx);
+                }
                 self.after_sync(cx);
             }
             (Purpose::PrepareNext(id), Ok(_)) => self.handle_prepared(id),
             (Purpose::Footer, Ok(_)) => {}
+            (Purpose::Witness, Ok(_)) => self.witness.is_busy = false,
             (Purpose::Remove, Ok(_)) => self.handle_left(),
             (Purpose::Trailer(id), Ok(_)) => {
                 self.handle_sealed(id);
@@ -313,6 +341,7 @@ impl Log {
         self.prepare_segments(cx);
         self.recycle(cx);
         self.write_meta(cx);
+        self.schedule_witness(cx);
         self.stop(cx);
     }
 
@@ -320,7 +349,9 @@ impl Log {
     pub(crate) fn shut_down(&mut self, cx: &mut Cx<'_>) {
         match self.phase {
             Phase::Open => self.phase = Phase::Stopping { marked: None },
-            Phase::Closed | Phase::Opening(_) => self.end(cx, "stopped", "before the log was open"),
+            Phase::Closed | Phase::Opening(_) | Phase::Damaged(_) | Phase::Closing(_) => {
+                self.end(cx, "stopped", "before the log was open")
+            }
             Phase::Stopping { .. } | Phase::Ended => return,
         }
         self.pump(cx);
@@ -368,6 +399,8 @@ impl Log {
         let reason = match purpose {
             Purpose::Flush
             | Purpose::Meta(_)
+            | Purpose::Witness
+            | Purpose::Discard
             | Purpose::Trailer(_)
             | Purpose::Mend { .. }
             | Purpose::Refiled(_)

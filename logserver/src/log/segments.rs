@@ -15,6 +15,7 @@
 //! while the files that exist still take what is in flight, and says that it is open again when all spares
 //! are there.
 
+use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -405,7 +406,7 @@ impl Log {
         let trailer_at = trailer_offset(segment.file_bytes);
         shelf.leaves_at = footer.leaves_offset(offset);
         let encoded = footer.encode();
-        let trailer = footer.trailer(offset, &encoded).encode();
+        let trailer = self.meta.witness().embed(&footer.trailer(offset, &encoded).encode());
         let mut data = Payload::from(encoded);
         data.push(shelf.leaves.clone().expect("leaves are in memory until they are durable"));
         assert!(
@@ -554,10 +555,12 @@ impl Log {
         let newest = from_last.find(|(_, segment)| segment.first_sequence <= durable);
         let Some((newest, _)) = newest else { return };
         let newest = *newest;
+        // An empty segment need not be sealed first. Sealing waits for a commit, and on a full disk the next
+        // commit may need the segment that an interrupted recovery has used.
         let goes = |segment: &Segment| {
             (segment.live_streams == 0 || cx.planted(Plant::RecycleLive))
                 && segment.readers == 0
-                && segment.seal == Seal::Sealed
+                && segment.seal != Seal::Sealing
         };
         let mut gone: BTreeSet<SegmentId> = self
             .segments
@@ -581,7 +584,9 @@ impl Log {
         let stays = |id: SegmentId| self.segments.contains_key(&id) && !gone.contains(&id);
         let ends = self.segments.range(..newest);
         let ends = ends.filter(|(id, _)| stays(**id) && !stays(id.plus(1)));
-        self.meta.set_ends(ends.map(|(id, segment)| (*id, segment.last.sequence)).collect());
+        let ends = ends.map(|(id, segment)| (*id, segment.last.sequence)).collect();
+        let recycled = self.gaps(stays);
+        self.meta.set_gaps(ends, recycled);
         if !self.meta.knows_ends() {
             cx.mark(Mark::EndPersisted);
             self.may_recycle = true;
@@ -597,6 +602,18 @@ impl Log {
             });
             self.retire(cx, segment.file(id), segment.file_bytes);
         }
+    }
+
+    /// The frames that are missing before and between the segments that stay.
+    pub(super) fn gaps(&self, stays: impl Fn(SegmentId) -> bool) -> Vec<Range<Sequence>> {
+        let (mut gaps, mut next) = (Vec::new(), Sequence(1));
+        for (_, segment) in self.segments.iter().filter(|(id, _)| stays(**id)) {
+            if next < segment.first_sequence {
+                gaps.push(next..segment.first_sequence);
+            }
+            next = segment.last.sequence.plus(1);
+        }
+        gaps
     }
 
     /// Segments on their way out.

@@ -30,10 +30,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::membership::Seats;
-use common::message::{CatchUp, CaughtUp, Copied, Copy, EpochPlan, LogState, PushBlock, Recruited};
+use common::message::{
+    CatchUp, CaughtUp, Copied, Copy, EpochPlan, LogState, PushBlock, Recruited, Refused,
+};
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, NodeId, Note, Offset, Payload, Plant, Role, StreamId, Time,
-    Version, WallTime, placement,
+    Code, Cx, Endpoint, Epoch, Mark, NodeId, Note, Offset, Payload, Plant, Refusal, RequestId,
+    Role, StreamId, Time, Version, WallTime, placement,
 };
 
 use super::epoch::Stuck;
@@ -88,6 +90,13 @@ pub(super) struct Follower {
     not_before: Time,
 }
 
+/// The answers of all sources to one round.
+pub(super) struct Round {
+    pub(super) answers: Vec<Copied>,
+    /// A source that could not read a block.
+    pub(super) damaged: Option<NodeId>,
+}
+
 impl Follower {
     pub(super) fn new(plan: &EpochPlan, me: NodeId, aim: Aim, at: Version, locked: Epoch) -> Self {
         let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
@@ -115,6 +124,82 @@ impl Follower {
             is_near: false,
             not_before: Time::ZERO,
         }
+    }
+
+    /// Begins a round, or asks the sources again that have not answered the current one.
+    pub(super) fn ask(&mut self, cx: &mut Cx<'_>, last_round: &mut u64) {
+        assert!(self.trims.is_none(), "one round at a time");
+        if !self.is_asking {
+            *last_round += 1;
+            assert!(self.round < *last_round, "round {last_round} comes again");
+            self.round = *last_round;
+            self.rounds += 1;
+            self.answers.clear();
+            self.is_asking = true;
+        }
+        let (whole, others) = self.sources();
+        let nodes: Vec<NodeId> = whole.iter().map(|server| server.node).collect();
+        for server in whole.iter().filter(|server| !self.answers.contains_key(&server.node)) {
+            let copy = Copy {
+                round: self.round,
+                node: cx.me.node,
+                whole: nodes.clone(),
+                others: others.clone(),
+                replication: self.replication,
+                seats: self.seats.clone(),
+                wants_all_trims: self.wants_all_trims(),
+                after: self.at,
+                through: self.through(),
+            };
+            cx.send(*server, self.epoch, copy);
+        }
+        let patience = Duration::from_millis(cx.knobs.copy_ms) * PATIENCE_ROUNDS;
+        cx.arm_after(COPIES, patience);
+    }
+
+    /// Takes one source's answer; the round, if it was the last.
+    pub(super) fn take_answer(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+        copied: Copied,
+    ) -> Option<Round> {
+        let (whole, _) = self.sources();
+        let is_asked = self.is_asking
+            && epoch == self.epoch
+            && copied.round == self.round
+            && copied.after == self.at
+            && whole.contains(&from);
+        if !is_asked || cut(&copied).is_none() {
+            return None;
+        }
+        self.answers.insert(from.node, copied);
+        if self.answers.len() < whole.len() && !cx.planted(Plant::FirstCopyOnly) {
+            return None;
+        }
+        let answers = core::mem::take(&mut self.answers);
+        self.is_asking = false;
+        let damaged = answers.iter().filter(|(_, copied)| copied.is_damaged);
+        let damaged = damaged.min_by_key(|(_, copied)| copied.through).map(|(node, _)| *node);
+        if self.avoided.is_some() && damaged.is_none() {
+            cx.mark(Mark::CatchUpElsewhere);
+        }
+        self.avoided = damaged;
+        self.is_near = answers.values().all(|copied| copied.is_all);
+        let answers: Vec<Copied> = answers.into_values().collect();
+        self.not_before = cx.now.plus(time_for(&answers, cx.knobs.copy_bytes_per_second));
+        Some(Round { answers, damaged })
+    }
+
+    /// Moves past a round without storing it: when the throttle allows the next one.
+    pub(super) fn skip(&mut self, answers: &[Copied]) -> Time {
+        self.at = answers.iter().map(|copied| copied.through).min().unwrap_or(self.at);
+        self.not_before
+    }
+
+    pub(super) const fn at(&self) -> Version {
+        self.at
     }
 
     /// Follows the live epoch: what it has is certain.
@@ -191,6 +276,9 @@ impl LogServer {
             let detail = format!("{epoch} is older than {newest}, or has this log server");
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
+        if let Some(segment) = self.unreadable().filter(|_| !self.log.is_stopping()) {
+            return self.close_damaged(cx, segment);
+        }
         if let Some(follower) = self.follower.as_ref().filter(|follower| follower.epoch == epoch) {
             // With a full disk it could not take part: an epoch for it would come to nothing.
             let is_near = follower.is_near && self.log.state() == LogState::Open;
@@ -211,6 +299,17 @@ impl LogServer {
         }
         self.generation = None;
         let certain = self.certain(cx, catch_up);
+        let (committed, member_of) = (self.log.known_committed(), self.log.member_of());
+        if certain < committed || member_of > catch_up.present_in {
+            let detail = format!(
+                "this log has {committed} committed and was part of {member_of}, but the cluster went on \
+                 without it from {} of {}; it may hold the only copy of acknowledged records: \
+                 see `millrace cluster recover`",
+                catch_up.absent_from, catch_up.present_in
+            );
+            return cx.halt("forked_history", detail);
+        }
+        self.log.note_skipped(plan, certain);
         let is_resumed = self.log.epoch() == epoch;
         if !is_resumed {
             let is_cut = self.begin_own_epoch(epoch, certain);
@@ -245,12 +344,7 @@ impl LogServer {
         } else {
             self.log.end_of(catch_up.present_in).min(catch_up.absent_from)
         };
-        assert!(
-            certain >= self.log.known_committed() && certain <= self.log.last(),
-            "I9: {certain} is certain; committed {}, last {}",
-            self.log.known_committed(),
-            self.log.last()
-        );
+        assert!(certain <= self.log.last(), "I9: {certain} is certain of {}", self.log.last());
         certain
     }
 
@@ -306,7 +400,7 @@ impl LogServer {
             // The timer goes on.
             return;
         }
-        self.begin_round(cx);
+        self.ask_for_copies(cx);
     }
 
     pub(super) fn handle_copies_timer(&mut self, cx: &mut Cx<'_>) {
@@ -322,6 +416,13 @@ impl LogServer {
         }
         if !self.log.is_flushed() {
             // One that returns has a leader that waits, and begins anew without it.
+            if let Aim::Return(plan, _) = &follower.aim
+                && self.log.state() == LogState::Full
+                && self.log.waits_for_segment()
+            {
+                let refusal = Refusal::new(Code::NotHere, "the disk has no room for the copies");
+                cx.send(plan.leader, plan.epoch, Refused { request: RequestId::ZERO, refusal });
+            }
             let rest = if follower.is_live() && self.drop_stuck(cx) == Stuck::Dropped {
                 self.rest_full(cx);
                 FULL_REST
@@ -330,7 +431,7 @@ impl LogServer {
             };
             return cx.arm_after(COPIES, rest);
         }
-        self.begin_round(cx);
+        self.ask_for_copies(cx);
     }
 
     /// There is no room for what was copied: others may have trimmed what takes it.
@@ -341,38 +442,8 @@ impl LogServer {
         (follower.rounds, follower.is_near) = (0, false);
     }
 
-    fn begin_round(&mut self, cx: &mut Cx<'_>) {
-        let follower = self.follower.as_mut().expect("it catches up");
-        assert!(follower.trims.is_none() && !follower.is_asking, "one round at a time");
-        self.last_round += 1;
-        assert!(follower.round < self.last_round, "round {} comes again", self.last_round);
-        follower.round = self.last_round;
-        follower.rounds += 1;
-        follower.answers.clear();
-        follower.is_asking = true;
-        self.ask_for_copies(cx);
-    }
-
-    fn ask_for_copies(&self, cx: &mut Cx<'_>) {
-        let follower = self.follower.as_ref().expect("it catches up");
-        let (whole, others) = follower.sources();
-        let nodes: Vec<NodeId> = whole.iter().map(|server| server.node).collect();
-        for server in whole.iter().filter(|server| !follower.answers.contains_key(&server.node)) {
-            let copy = Copy {
-                round: follower.round,
-                node: cx.me.node,
-                whole: nodes.clone(),
-                others: others.clone(),
-                replication: follower.replication,
-                seats: follower.seats.clone(),
-                wants_all_trims: follower.wants_all_trims(),
-                after: follower.at,
-                through: follower.through(),
-            };
-            cx.send(*server, follower.epoch, copy);
-        }
-        let patience = Duration::from_millis(cx.knobs.copy_ms) * PATIENCE_ROUNDS;
-        cx.arm_after(COPIES, patience);
+    fn ask_for_copies(&mut self, cx: &mut Cx<'_>) {
+        self.follower.as_mut().expect("it catches up").ask(cx, &mut self.last_round);
     }
 
     pub(super) fn handle_copied(
@@ -382,35 +453,12 @@ impl LogServer {
         epoch: Epoch,
         copied: Copied,
     ) {
-        let Some(follower) = &mut self.follower else { return };
-        let (whole, _) = follower.sources();
-        let is_asked = !follower.is_over(self.locked)
-            && follower.is_asking
-            && epoch == follower.epoch
-            && copied.round == follower.round
-            && copied.after == follower.at
-            && whole.contains(&from);
-        if !is_asked || cut(&copied).is_none() {
-            return;
-        }
-        follower.answers.insert(from.node, copied);
-        if follower.answers.len() < whole.len() && !cx.planted(Plant::FirstCopyOnly) {
-            return;
-        }
-        let answers = core::mem::take(&mut follower.answers);
-        follower.is_asking = false;
-        let damaged = answers.iter().find(|(_, copied)| copied.is_damaged);
-        let damaged = damaged.map(|(node, _)| *node);
-        if follower.avoided.is_some() && damaged.is_none() {
-            cx.mark(Mark::CatchUpElsewhere);
-        }
-        follower.avoided = damaged;
-        follower.is_near = answers.values().all(|copied| copied.is_all);
-        let answers: Vec<Copied> = answers.into_values().collect();
+        let follower = self.follower.as_mut().filter(|follower| !follower.is_over(self.locked));
+        let round = follower.and_then(|follower| follower.take_answer(cx, from, epoch, copied));
+        let Some(Round { answers, .. }) = round else { return };
         let ticket = self.adopt_trims(cx, &answers);
         let follower = self.follower.as_mut().expect("it catches up");
         let soon = cx.now.plus(Duration::from_millis(cx.knobs.copy_ms));
-        follower.not_before = cx.now.plus(time_for(&answers, cx.knobs.copy_bytes_per_second));
         if follower.is_live() && follower.not_before > soon {
             cx.mark(Mark::CatchUpThrottled);
         }

@@ -184,6 +184,9 @@ impl LogServer {
             Err(failures) => {
                 self.find_damage(cx, &failures, Finder::Copy);
                 let failure = &failures[0];
+                if failure.block.version > self.served_limit() {
+                    self.report_damage(cx);
+                }
                 let copied = Copied { is_all: false, is_damaged: true, ..copied };
                 match answer.before(failure.block.version) {
                     Some(answer) if self.log.has_segments_of(&answer.blocks) => {

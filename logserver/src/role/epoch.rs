@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use common::message::{EpochPlan, Lock, Locked, LogState, Recruit, Recruited, Serve};
+use common::message::{EpochPlan, Lock, LockSource, Locked, LogState, Recruit, Recruited, Serve};
 use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Ordered, Plant, Role, StreamId, Version};
 
 use super::LogServer;
@@ -51,6 +51,10 @@ impl Generation {
 
     pub(super) const fn epoch(&self) -> Epoch {
         self.plan.epoch
+    }
+
+    pub(super) const fn plan(&self) -> &EpochPlan {
+        &self.plan
     }
 
     /// Those that hold `stream`, best first.
@@ -153,14 +157,25 @@ impl LogServer {
         epoch: Epoch,
         lock: Lock,
     ) {
+        // A leader that has recruited has its answers: this is an old repeat.
+        let is_repeat = self.log.epoch() == epoch || self.is_being_recruited(epoch);
+        let is_outdated = self.log.knows_generation_after(lock.generation);
+        if is_outdated {
+            self.refuse_outdated(cx, from, epoch, lock.generation);
+        }
         if epoch < self.locked {
             let detail = format!("{epoch} is older than {}", self.locked);
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
-        // A leader that has recruited has its answers: this is an old repeat.
-        if self.epoch() == epoch || self.is_being_recruited(epoch) {
+        if is_repeat || is_outdated {
             return;
         }
+        // A leader locks one incarnation. This is a second leader, from a register that has lost the claim.
+        if epoch <= self.locked_at_open {
+            let detail = format!("{epoch} has locked this log before it restarted");
+            return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
+        }
+        self.log.note_member_of(lock.generation);
         let kept = cx.planted(Plant::LockedPush).then(|| self.generation.clone());
         self.begin_takeover(from, epoch, Aim::Lock(lock));
         self.generation = kept.unwrap_or_else(|| self.generation.take());
@@ -170,6 +185,11 @@ impl LogServer {
         let plan = recruit.plan;
         plan.check();
         let epoch = plan.epoch;
+        // The first epoch of an empty register locks nothing before it recruits.
+        let is_first = plan.recovery_version == Version::ZERO && self.epoch() != epoch;
+        if is_first && self.log.knows_generation_after(Epoch::ZERO) {
+            return self.refuse_outdated(cx, from, epoch, Epoch::ZERO);
+        }
         if epoch < self.locked {
             let detail = format!("{epoch} is older than {}", self.locked);
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
@@ -186,7 +206,8 @@ impl LogServer {
         }
         let is_returning = plan.returning.contains(&cx.me.node);
         let is_following = self.follower.as_ref().is_some_and(Follower::is_live);
-        if is_returning && !is_following && !self.is_being_recruited(epoch) {
+        let can_return = is_following || self.locked_end(epoch).is_some();
+        if is_returning && !can_return && !self.is_being_recruited(epoch) {
             let detail = format!("{epoch} has this server return, which does not catch up");
             return self.refuse_role(cx, from, epoch, Code::NotHere, detail);
         }
@@ -211,7 +232,7 @@ impl LogServer {
     }
 
     /// The generation is in the register: what it claims to be committed is (I10, I11).
-    pub(super) fn handle_serve(&mut self, serve: &Serve) {
+    pub(super) fn handle_serve(&mut self, cx: &mut Cx<'_>, serve: &Serve) {
         let Some(generation) = &mut self.generation else { return };
         if generation.epoch() != serve.plan.epoch || generation.confirmed {
             return;
@@ -224,6 +245,29 @@ impl LogServer {
             generation.plan.recovery_version
         );
         self.log.raise_known_committed(claimed);
+        self.log.note_member_of(serve.plan.epoch);
+        self.log.note_served(cx.wall);
+        self.ask_for_trims(cx);
+        if self.unreadable().is_some() {
+            self.report_damage(cx);
+        }
+    }
+
+    /// The leader reads the register again: either it was overtaken, or the register has gone back.
+    pub(super) fn refuse_outdated(
+        &self,
+        cx: &mut Cx<'_>,
+        to: Endpoint,
+        epoch: Epoch,
+        generation: Epoch,
+    ) {
+        let detail = format!("this log was part of a generation after {generation}");
+        self.refuse_role(cx, to, epoch, Code::RegisterBehind, detail);
+    }
+
+    /// What this server answered to the lock of `epoch`.
+    fn locked_end(&self, epoch: Epoch) -> Option<Version> {
+        self.answered_lock.filter(|(of, _)| *of == epoch).map(|(_, end)| end)
     }
 
     /// Everything up to `version` is durable on all log servers of the live epoch: a proxy says so, or there
@@ -300,14 +344,28 @@ impl LogServer {
         // One that returns begins where it is certain, and copies the rest.
         self.follower = None;
         let is_returning = plan.returning.contains(&cx.me.node);
-        let begin = if is_returning { self.log.last() } else { plan.recovery_version };
+        let begin = match self.locked_end(plan.epoch) {
+            _ if !is_returning => plan.recovery_version,
+            // A member of the last generation that ends below RV.
+            Some(end) => {
+                cx.mark(Mark::LaggingLogCopied);
+                cx.note(Note::CatchingUp { epoch: plan.epoch, from: end });
+                end
+            }
+            None => {
+                // Catching up has brought all trims.
+                self.trim_sync.is_due = false;
+                self.log.last()
+            }
+        };
+        self.log.note_skipped(plan, plan.recovery_version);
         if self.begin_own_epoch(takeover.epoch, begin) {
             cx.mark(Mark::TailDropped);
         }
         self.log.persist_lock(takeover.epoch)
     }
 
-    fn answer_lock(&self, cx: &mut Cx<'_>, epoch: Epoch, lock: Lock, askers: &[Endpoint]) {
+    fn answer_lock(&mut self, cx: &mut Cx<'_>, epoch: Epoch, lock: Lock, askers: &[Endpoint]) {
         let (durable, last) = (self.log.durable(), self.log.last());
         assert_eq!(durable, last, "I8: {last} was accepted and {durable} is durable");
         let locked = if self.log.latest_start().0 < lock.generation {
@@ -327,7 +385,13 @@ impl LogServer {
             lock.generation
         );
         cx.note(Note::Locked { epoch, durable });
+        self.answered_lock = Some((epoch, durable));
+        let source = match self.first_recruited {
+            Some(first) if first <= lock.generation => LockSource::Memory,
+            _ => LockSource::Disk { downtime_us: self.log.downtime_us(cx.wall, lock.generation) },
+        };
         for asker in askers {
+            cx.send(*asker, epoch, source);
             cx.send(*asker, epoch, locked);
         }
     }
@@ -345,6 +409,8 @@ impl LogServer {
             self.ids.drop_above(Version::ZERO);
         }
         self.generation = Some(Generation::new(plan, cx.knobs.pushes_waiting_max));
+        self.first_recruited.get_or_insert(epoch);
+        self.plan_trim_sync(cx);
         cx.note(Note::RoleChanged { role: Role::LogServer, epoch, began: true });
         Self::answer_recruits(cx, epoch, askers);
         if self.log.state() == LogState::Full {

@@ -305,7 +305,7 @@ impl LogServer {
     /// Forgets ids whose life is over, so that the segments that hold them can go.
     pub(super) fn forget_old_ids(&mut self, cx: &mut Cx<'_>, limit: Version) {
         let life = cx.knobs.id_life_versions;
-        let through = limit.minus_saturating(life);
+        let through = self.log.versions_before(limit, life);
         if through.0 < self.ids.trimmed_through.0 + life / TRIMS_A_LIFE {
             return;
         }

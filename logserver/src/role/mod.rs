@@ -4,6 +4,7 @@
 //! proxy  --Push, Announce, Confirm-->   push     chain order, acknowledgements, known committed version
 //! leader --Lock, Recruit, Serve----->   epoch    which epoch may write here
 //! leader --CatchUp------------------>   catch_up an absent server becomes whole again
+//! leader --CatchUp------------------>   rebuild  the same for a damaged log, which first discards the damage
 //! absent --Copy--------------------->   copy     what it has missed
 //! client --Pull--------------------->   pull     whole versions up to the served limit, sifted by the filter
 //! log    --FetchBlock, FetchedBlock->   mend     a block that a disk has lost
@@ -44,6 +45,7 @@ mod mend;
 mod pace;
 mod pull;
 mod push;
+mod rebuild;
 mod recall;
 mod scrub;
 mod seek;
@@ -52,6 +54,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod trim;
+mod trim_sync;
 
 pub use mend::MendStatus;
 pub use scrub::{ScrubPass, ScrubStatus};
@@ -60,18 +63,22 @@ pub use status::{LogStatus, Standing};
 use std::time::Duration;
 
 use common::message::{Lock, Message, Refused};
-use common::{Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, Timer, Version};
+use common::{
+    Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, SegmentId, Timer, Version,
+};
 
-use crate::log::{Log, LogEvent};
+use crate::log::{Log, LogEvent, WITNESS};
 use catch_up::Follower;
 use copy::Copies;
 use epoch::{Generation, Takeover};
 use ids::Ids;
 use mend::Mends;
 use pull::Pulls;
+use rebuild::Rebuild;
 use scrub::Scrub;
 use seek::Seeks;
 use trim::Trims;
+use trim_sync::TrimSync;
 
 /// Tries to make spare segments again.
 pub(crate) const SPARES: Timer = Timer(0);
@@ -95,6 +102,10 @@ pub(crate) const NEWS: Timer = Timer(9);
 pub(crate) const CONDENSE: Timer = Timer(8);
 /// Recalling ids goes on.
 const RECALL: Timer = Timer(6);
+/// Other replicas are asked for their trims again.
+const TRIM_SYNC: Timer = Timer(12);
+/// Timers are numbered from 0, [`WITNESS`] among them.
+const TIMER_COUNT: u32 = 13;
 
 /// The log server: a machine that keeps the log of its node.
 #[derive(Clone, Debug)]
@@ -104,6 +115,8 @@ pub struct LogServer {
     generation: Option<Generation>,
     /// Pushes of older epochs are refused. At least what is persisted.
     locked: Epoch,
+    /// The last lock of an earlier process.
+    locked_at_open: Epoch,
     /// A lock or a recruitment that waits for the disk.
     takeover: Option<Takeover>,
     /// A lock that came while the log was being opened, of the newest epoch: answered as soon as it is open.
@@ -112,6 +125,14 @@ pub struct LogServer {
     follower: Option<Follower>,
     /// The number of the last round of copying, of this follower or one before.
     last_round: u64,
+    /// The first epoch that was recruited here since the log was opened.
+    first_recruited: Option<Epoch>,
+    /// The last lock that was answered: its epoch, and the end of the locked generation in this log.
+    answered_lock: Option<(Epoch, Version)>,
+    /// The first segment whose index and frames are both damaged.
+    unreadable: Option<SegmentId>,
+    rebuild: Option<Rebuild>,
+    trim_sync: TrimSync,
     copies: Copies,
     mends: Mends,
     scrub: Scrub,
@@ -129,10 +150,16 @@ impl LogServer {
             log: Log::new(node),
             generation: None,
             locked: Epoch::ZERO,
+            locked_at_open: Epoch::ZERO,
             takeover: None,
             early_lock: None,
             follower: None,
             last_round: 0,
+            first_recruited: None,
+            answered_lock: None,
+            unreadable: None,
+            rebuild: None,
+            trim_sync: TrimSync::default(),
             copies: Copies::default(),
             mends: Mends::default(),
             scrub: Scrub::default(),
@@ -141,6 +168,14 @@ impl LogServer {
             trims: Trims::default(),
             ids: Ids::default(),
         }
+    }
+
+    /// The same for a log that may have replicas: damage is rebuilt from them instead of halting the node.
+    #[must_use]
+    pub fn replicated(node: NodeId) -> Self {
+        let mut server = Self::new(node);
+        server.log.allow_rebuild();
+        server
     }
 
     /// Reads the directory. Until that is done, requests are refused or left to be sent again.
@@ -159,6 +194,9 @@ impl LogServer {
             Event::Timer(CONDENSE) => self.log.handle_condense_timer(cx),
             Event::Timer(PULLS) => self.handle_pulls_timer(cx),
             Event::Timer(FINDS) => self.handle_finds_timer(cx),
+            Event::Timer(WITNESS) => self.log.handle_witness_timer(cx),
+            Event::Timer(TRIM_SYNC) => self.ask_for_trims(cx),
+            Event::Timer(COPIES) if self.rebuild.is_some() => self.progress_rebuild(cx),
             Event::Timer(COPIES) => self.handle_copies_timer(cx),
             Event::Timer(MENDS) => self.handle_mends_timer(cx),
             Event::Timer(SCRUB) => self.handle_scrub_timer(cx),
@@ -248,6 +286,9 @@ impl LogServer {
     }
 
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
+        if self.log.damage().is_some() {
+            return self.hear_while_damaged(cx, from, epoch, message);
+        }
         if !self.log.is_open() {
             return self.hear_while_closed(cx, from, epoch, &message);
         }
@@ -262,13 +303,14 @@ impl LogServer {
             Message::FetchBlock(fetch) => self.handle_fetch(cx, from, epoch, fetch),
             Message::FetchedBlock(fetched) => self.handle_fetched(cx, from, &fetched),
             Message::Recruit(recruit) => self.handle_recruit(cx, from, *recruit),
-            Message::Serve(serve) => self.handle_serve(&serve),
+            Message::Serve(serve) => self.handle_serve(cx, &serve),
+            Message::Described(described) => self.handle_described(cx, from, &described),
             Message::Pull(pull) => self.handle_pull(cx, from, pull),
             Message::Trim(trim) => self.handle_trim(cx, from, epoch, trim),
             Message::Describe(describe) => self.handle_describe(cx, from, describe),
             Message::Locate(locate) => self.handle_locate(cx, from, locate),
             Message::FindId(find) => self.handle_find_id(cx, from, find),
-            Message::Refused(_) => {}
+            Message::Refused(_) | Message::Confirmed(_) => {}
             other => {
                 let code = Code::NotHere;
                 self.refuse(cx, from, RequestId::ZERO, code, format!("no {} here", other.name()));
@@ -297,7 +339,11 @@ impl LogServer {
     fn handle_log(&mut self, cx: &mut Cx<'_>, event: LogEvent) {
         match event {
             LogEvent::Opened => self.handle_opened(cx),
+            LogEvent::Damaged => self.handle_damaged(cx),
             LogEvent::Flushed => {
+                if self.serves() {
+                    self.log.note_served(cx.wall);
+                }
                 self.announce_durable(cx);
                 self.use_gap(cx);
             }
@@ -330,8 +376,10 @@ impl LogServer {
         // A restarted server is locked for every epoch that it has seen: what it accepted and did not flush
         // is lost, so it can't go on in that epoch's chain.
         let seen = self.log.epoch();
+        self.locked_at_open = self.log.locked();
         let above_seen = if seen == Epoch::ZERO { seen } else { seen.plus(1) };
-        self.locked = self.log.locked().max(above_seen);
+        self.locked = self.locked.max(self.log.locked()).max(above_seen);
+        self.trim_sync.is_due = true;
         self.pulls.begin_life(self.log.last());
         self.begin_recall(cx);
         self.begin_scrub(cx);

@@ -142,6 +142,7 @@ impl LogServer {
             (Some(then), Ok(())) => self.go_on(cx, then),
             (Some(then), Err(what)) => {
                 cx.note(Note::Warning { code: "corrupt_index", detail: what.clone() });
+                self.note_unreadable(cx, segment);
                 self.do_without(cx, then, segment, &what);
             }
         }

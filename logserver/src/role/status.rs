@@ -115,6 +115,12 @@ impl LogServer {
         if let Some(takeover) = &self.takeover {
             waits.push(format!("{} by {} waits for the disk", takeover.word(), takeover.epoch()));
         }
+        if let Some(damaged) = self.log.damage() {
+            waits.push(format!(
+                "the log waits to be rebuilt from other replicas: {}",
+                damaged.detail
+            ));
+        }
         waits.extend(self.follower.as_ref().map(Follower::waits));
         if self.log.state() == LogState::Full {
             waits.push("new commits wait for a trim, or for more room on the disk".to_owned());

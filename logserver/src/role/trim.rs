@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{Describe, Described, Locate, Located, StreamState, Trim, Trimmed};
-use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Offset, Plant, RequestId, StreamId, Version};
+use common::{
+    Code, Cx, Endpoint, Epoch, Mark, Note, Offset, Plant, RequestId, Role, StreamId, Version,
+};
 
 use super::LogServer;
 use super::seek::Then;
@@ -128,6 +130,20 @@ impl LogServer {
         self.trims.waiting.push_back(Waiting { ticket, asker, stream, through, first_offset });
     }
 
+    /// Trims a stream as far as another replica has: the ticket.
+    pub(super) fn adopt_trim(&mut self, state: &StreamState) -> u64 {
+        let StreamState { stream, trimmed_through: through, first_offset, .. } = *state;
+        let ticket = self.log.persist_adopted_trim(stream, through, first_offset);
+        self.trims.waiting.push_back(Waiting {
+            ticket,
+            asker: None,
+            stream,
+            through,
+            first_offset,
+        });
+        ticket
+    }
+
     /// What a trim leaves has to be looked up.
     fn trim_later(
         &mut self,
@@ -182,6 +198,10 @@ impl LogServer {
         if count > cx.knobs.pull_streams_max {
             let detail = format!("{count} streams; the limit is {}", cx.knobs.pull_streams_max);
             return self.refuse(cx, from, describe.request, Code::LimitExceeded, detail);
+        }
+        if self.is_syncing_trims() && from.role != Role::LogServer {
+            let detail = "trims are being compared with the other replicas";
+            return self.refuse(cx, from, describe.request, Code::Recovering, detail);
         }
         let limit = self.served_limit();
         let states = describe.streams.iter().map(|stream| self.state_of(*stream, limit));

@@ -4,6 +4,7 @@
 //! - each segment: header, every frame, footer against frames
 //! - across segments: the chain of hashes, epochs, versions
 //! - each stream: dense offsets, as many records as counted, nothing left below its trim
+//! - everything that opening the log checks: missing files, and the end against the witness
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use crate::format::contents::{Contents, LeafEntry};
 use crate::format::meta::MetaChoice;
 use crate::format::scan::{ScanEnd, ScannedFrame};
 use crate::format::segment::{EpochStart, Footer, SegmentError};
+use crate::format::witness::Witness;
 
 /// A live node changes its directory while it is read: only what every pass finds is a finding.
 const PASSES_MAX: usize = 3;
@@ -36,7 +38,7 @@ pub enum FindingKind {
     Header,
     /// A frame that had been durable is damaged.
     Rot,
-    /// A segment does not follow the one before.
+    /// A segment does not follow the one before, or the log does not open.
     Chain,
     /// Epochs or versions go backwards or skip.
     Order,
@@ -114,6 +116,7 @@ fn pass(path: &Path) -> io::Result<Vec<Finding>> {
     }
     check.unlisted();
     check.offsets();
+    check.opening(path);
     Ok(check.findings)
 }
 
@@ -180,6 +183,22 @@ impl<'a> Check<'a> {
                     self.find(FindingKind::Meta, flaw.to_string());
                 }
             }
+        }
+    }
+
+    /// Adds why a server would not open the log, unless another finding explains that already.
+    fn opening(&mut self, path: &Path) {
+        let witness = std::fs::read(path.join(File::WITNESS.name())).unwrap_or_default();
+        let by_witness = Witness::decode(&witness).ok().map(|witness| witness.node);
+        let node = self.directory.node().or(by_witness).unwrap_or_default();
+        let is_survivable = |finding: &Finding| {
+            matches!(finding.kind, FindingKind::Meta | FindingKind::Header | FindingKind::Footer)
+        };
+        if self.findings.iter().all(is_survivable)
+            && let Err(halt) = crate::open_read_only(path, node)
+        {
+            "log".clone_into(&mut self.file);
+            self.find(FindingKind::Chain, format!("{}: {}", halt.reason, halt.detail));
         }
     }
 
@@ -276,18 +295,20 @@ impl<'a> Check<'a> {
 
     fn frame(&mut self, file: &SegmentFile, frame: &ScannedFrame, before: Tip) {
         let header = &frame.header;
+        // A log that catches up skips the versions that hold nothing of its share, and a new epoch may copy
+        // versions again that it has dropped.
         if header.epoch < before.epoch {
             let detail = format!("{} of {} after {}", header.sequence, header.epoch, before.epoch);
             self.find(FindingKind::Order, detail);
         } else if header.epoch == before.epoch
-            && header.previous_version != before.version
+            && header.previous_version < before.version
             && !file.is_condensed()
         {
             let (sequence, previous) = (header.sequence, header.previous_version);
             let detail =
                 format!("{sequence} follows {previous} and stands behind {}", before.version);
             self.find(FindingKind::Order, detail);
-        } else if header.version <= before.version {
+        } else if header.epoch == before.epoch && header.version <= before.version {
             let (sequence, version) = (header.sequence, header.version);
             let detail = format!("{sequence} has {version} after {}", before.version);
             self.find(FindingKind::Order, detail);
@@ -295,7 +316,7 @@ impl<'a> Check<'a> {
         // The first frames of a condensed segment may be gone.
         if header.epoch > before.epoch && !file.is_condensed() {
             let start = self.epochs.entry(header.epoch).or_insert(header.previous_version);
-            if *start != header.previous_version {
+            if *start > header.previous_version {
                 let begun = *start;
                 let (epoch, previous) = (header.epoch, header.previous_version);
                 let detail = format!("{epoch} begins after {previous}, by the meta slots {begun}");

@@ -63,6 +63,7 @@ impl InDoubt {
 
 impl Log {
     pub(super) fn sync_what_was_found(&mut self, cx: &mut Cx<'_>) {
+        self.sync_witness(cx);
         if let Some(slot) = self.meta.newest_slot() {
             let found = self.opening().meta_slots[usize::from(slot)].clone();
             self.write_again(cx, File::Meta(slot), 0, found, OpenOp::Barrier);

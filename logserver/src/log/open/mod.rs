@@ -8,24 +8,31 @@
 //! - A segment goes on from the one before: by sequence and hash, unless segments between were recycled.
 //! - A torn tail is cut where the next segment, or nothing, goes on; the log always continues in a new
 //!   segment, so that what was cut can't become valid again.
-//! - Anything else that is damaged ends the process with a report; nothing is changed on the disk
-//!   (`corrupt_log`).
+//! - Any other damage, and anything missing (see `complete`), leaves the log closed: it is rebuilt from other
+//!   replicas, or the node halts with `corrupt_log`. Nothing is written before every check has passed.
 //! - Blocks that a later epoch dropped, by its start in the meta, are passed over.
 
+mod complete;
 mod doubt;
+mod offline;
 mod segments;
+
+pub use offline::{LogSummary, open_read_only};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, DiskOutput, File, Lane, PAGE_BYTES, padded};
-use common::{Cx, Note, SegmentId};
+use common::{Cx, Note, SegmentId, Sequence};
 
 use self::doubt::InDoubt;
+use super::discard::{Damaged, Prefix};
 use super::{Edition, Log, LogEvent, Phase, Purpose, data};
-use crate::format::meta::{MetaChoice, choose};
+use crate::format::Flaw;
+use crate::format::meta::{Meta, MetaChoice, MetaError, choose};
 use crate::format::scan::Scanner;
 use crate::format::segment::{SegmentHeader, Trailer};
+use crate::format::witness::Witness;
 use crate::log::meta::MetaSlots;
 use crate::log::segments::Seal;
 
@@ -35,6 +42,9 @@ pub(super) enum OpenOp {
     List,
     CreateMeta,
     ReadMeta(u8),
+    ReadWitness {
+        page: u64,
+    },
     ReadHeader(SegmentId),
     ReadTrailer(SegmentId),
     ReadFooter(SegmentId),
@@ -62,8 +72,21 @@ pub(super) enum OpenOp {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Opening {
     in_flight: usize,
-    meta_bytes: [Option<u64>; 2],
+    /// With their lengths.
+    files: BTreeMap<File, u64>,
     meta_slots: [Bytes; 2],
+    /// Why neither slot can be used.
+    meta_flaw: Option<String>,
+    /// Whether the meta has format 2.
+    has_manifest: bool,
+    /// The highest meta generation that a witness names.
+    meta_generation_min: u64,
+    /// The newest record in the file `witness`, and its page.
+    witness: Option<(Witness, u64)>,
+    /// What a rebuild would keep.
+    prefix: Option<Prefix>,
+    /// A segment that was found unreadable while the log was open.
+    unreadable: Option<SegmentId>,
     /// Segments whose edges are to be read.
     edges: VecDeque<SegmentId>,
     found: BTreeMap<SegmentId, Found>,
@@ -88,6 +111,8 @@ struct Found {
     file_bytes: u64,
     edition: Edition,
     header: Option<SegmentHeader>,
+    /// Of a condensed segment: the last frame in its file.
+    last_frame: Option<Sequence>,
     trailer: Option<Trailer>,
     /// What the trailer points to, if it could be read.
     footer: Option<Bytes>,
@@ -120,11 +145,20 @@ fn corrupt<T>(detail: impl Into<String>) -> Judged<T> {
     Err(Damage { reason: "corrupt_log", detail: detail.into() })
 }
 
+fn unknown_format<T>(file: File, found: u16) -> Judged<T> {
+    let detail = format!("{} has format version {found}; it needs a newer release", file.name());
+    Err(Damage { reason: "unknown_format", detail })
+}
+
 impl Log {
     /// Begins to read the directory.
     pub(crate) fn open(&mut self, cx: &mut Cx<'_>) {
+        self.open_before(cx, None);
+    }
+
+    pub(super) fn open_before(&mut self, cx: &mut Cx<'_>, unreadable: Option<SegmentId>) {
         assert!(matches!(self.phase, Phase::Closed), "a log is opened once");
-        self.phase = Phase::Opening(Box::default());
+        self.phase = Phase::Opening(Box::new(Opening { unreadable, ..Opening::default() }));
         self.ask(cx, OpenOp::List, DiskOp::List);
     }
 
@@ -152,9 +186,14 @@ impl Log {
         result: Result<DiskOutput, DiskError>,
     ) {
         self.opening().in_flight -= 1;
-        if let Err(damage) = self.take_answer(cx, op, result) {
-            self.end(cx, damage.reason, damage.detail);
+        let Err(Damage { reason, detail }) = self.take_answer(cx, op, result) else { return };
+        if reason != "corrupt_log" || !self.may_rebuild {
+            return self.end(cx, reason, detail);
         }
+        let Opening { prefix, files, meta_generation_min, .. } = core::mem::take(self.opening());
+        let meta_generation = meta_generation_min.max(self.meta.persisted());
+        let files = files.into_keys().collect();
+        self.enter_damaged(Damaged { detail, prefix, files, meta_generation });
     }
 
     fn take_answer(
@@ -168,7 +207,14 @@ impl Log {
                 self.files.free_bytes = free_bytes;
                 self.take_listing(cx, &files)
             }
-            (OpenOp::CreateMeta, Ok(_)) => self.after_meta_files(cx),
+            (OpenOp::CreateMeta, Ok(_)) => {
+                self.after_creating(cx);
+                Ok(())
+            }
+            (OpenOp::ReadWitness { page }, result) => {
+                self.take_witness(page, &result.map(data).unwrap_or_default())?;
+                self.after_meta_files(cx)
+            }
             (OpenOp::Barrier, Ok(_)) => {
                 self.after_barriers(cx);
                 Ok(())
@@ -211,41 +257,31 @@ impl Log {
         for (file, bytes) in files {
             match *file {
                 File::Meta(slot) if slot < 2 => {
-                    self.opening().meta_bytes[usize::from(slot)] = Some(*bytes);
+                    let op =
+                        DiskOp::Read { file: *file, offset: 0, bytes: padded((*bytes).max(1)) };
+                    self.ask(cx, OpenOp::ReadMeta(slot), op);
+                }
+                File::WITNESS => {
+                    for page in 0..2 {
+                        let op = DiskOp::Read {
+                            file: *file,
+                            offset: page * PAGE_BYTES,
+                            bytes: PAGE_BYTES,
+                        };
+                        self.ask(cx, OpenOp::ReadWitness { page }, op);
+                    }
                 }
                 File::Meta(_) => {}
                 File::Spare(number) => {
-                    let is_fit = *bytes == cx.knobs.segment_bytes;
-                    self.files.found_spare(number, is_fit);
-                    if !is_fit {
-                        let op = DiskOp::Remove { file: *file };
-                        self.request(cx, Lane::Background, Purpose::Remove, op);
-                    }
+                    self.files.found_spare(number, *bytes == cx.knobs.segment_bytes)
                 }
                 File::Segment(id) => self.find_segment(id, Edition::FIRST, *bytes),
                 File::Condensed(id) => self.find_segment(id, Edition::CONDENSED, *bytes),
                 File::Recondensed(id) => self.find_segment(id, Edition::RECONDENSED, *bytes),
             }
         }
-        let opening = self.opening();
-        if opening.meta_bytes == [None, None] && !opening.found.is_empty() {
-            return corrupt("there are segments but no meta files");
-        }
-        for slot in 0..2_u8 {
-            let bytes = self.opening().meta_bytes[usize::from(slot)];
-            let file = File::Meta(slot);
-            match bytes {
-                Some(bytes) => {
-                    let op = DiskOp::Read { file, offset: 0, bytes: padded(bytes.max(1)) };
-                    self.ask(cx, OpenOp::ReadMeta(slot), op);
-                }
-                None => {
-                    let op = DiskOp::Create { file, bytes: PAGE_BYTES };
-                    self.ask(cx, OpenOp::CreateMeta, op);
-                }
-            }
-        }
-        Ok(())
+        self.opening().files = files.iter().copied().collect();
+        self.after_meta_files(cx)
     }
 
     /// Condensed ones come behind the others: what one takes the place of does not count any more. Of two,
@@ -263,27 +299,40 @@ impl Log {
         if opening.in_flight > 0 {
             return Ok(());
         }
-        let [zero, one] = &opening.meta_slots;
+        let slots = opening.meta_slots.clone();
+        for (slot, bytes) in (0..).zip(&slots) {
+            if let Err(MetaError::Flaw(Flaw::Format { found })) = Meta::decode(bytes) {
+                return unknown_format(File::Meta(slot), found);
+            }
+        }
         let has_segments = !opening.found.is_empty();
-        match choose(zero, one) {
+        let has_files = (0..2).any(|slot| opening.files.contains_key(&File::Meta(slot)));
+        self.opening().meta_flaw = match choose(&slots[0], &slots[1]) {
             MetaChoice::Found { meta, .. } if meta.node != self.node => {
                 let detail = format!("the directory is {}'s, this is {}", meta.node, self.node);
                 return Err(Damage { reason: "foreign_log", detail });
             }
-            MetaChoice::Found { meta, .. } => self.meta = MetaSlots::restore(&meta),
-            MetaChoice::Fresh if has_segments => {
-                return corrupt("there are segments but the meta files are empty");
+            MetaChoice::Found { meta, .. } => {
+                let mut decoded =
+                    slots.iter().filter_map(|slot| Meta::decode_with_manifest(slot).ok());
+                let manifest =
+                    decoded.find(|(of, _)| *of == meta).and_then(|(_, manifest)| manifest);
+                self.opening().has_manifest = manifest.is_some();
+                self.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default());
+                None
             }
-            MetaChoice::FirstTorn { flaw } if has_segments => {
-                return corrupt(format!(
-                    "there are segments but the only meta slot is damaged: {flaw}"
-                ));
+            MetaChoice::Fresh | MetaChoice::FirstTorn { .. } if !has_segments => None,
+            MetaChoice::Fresh if has_files => {
+                Some("there are segments but the meta files are empty".to_owned())
             }
-            MetaChoice::Fresh | MetaChoice::FirstTorn { .. } => {}
+            MetaChoice::Fresh => Some("there are segments but no meta files".to_owned()),
+            MetaChoice::FirstTorn { flaw } => {
+                Some(format!("there are segments but the only meta slot is damaged: {flaw}"))
+            }
             MetaChoice::Corrupt { flaws: [zero, one] } => {
-                return corrupt(format!("both meta slots are damaged: {zero}; {one}"));
+                Some(format!("both meta slots are damaged: {zero}; {one}"))
             }
-        }
+        };
         self.meta.trims().for_each(|trim| self.index.restore_trim(trim));
         let opening = self.opening();
         opening.edges = opening.found.keys().copied().collect();
@@ -308,8 +357,22 @@ impl Log {
             let (committed, last) = (self.known_committed, self.last);
             return corrupt(format!("{committed} was committed and the log ends at {last}"));
         }
-        self.sync_what_was_found(cx);
+        self.judge_end()?;
+        // These files grow by writes, so that an existing log opens at its quota.
+        let bytes = if self.segments.is_empty() { PAGE_BYTES } else { 0 };
+        for (file, bytes) in [(File::Meta(0), bytes), (File::Meta(1), bytes), (File::WITNESS, 0)] {
+            if !self.opening().files.contains_key(&file) {
+                self.ask(cx, OpenOp::CreateMeta, DiskOp::Create { file, bytes });
+            }
+        }
+        self.after_creating(cx);
         Ok(())
+    }
+
+    fn after_creating(&mut self, cx: &mut Cx<'_>) {
+        if self.opening().in_flight == 0 {
+            self.sync_what_was_found(cx);
+        }
     }
 
     /// Writes the footers that are missing of what is known to be committed, and the next meta generation,
@@ -349,6 +412,11 @@ impl Log {
                 self.remove_segment(cx, found.file(*id));
             } else {
                 self.retire(cx, found.file(*id), found.file_bytes);
+            }
+        }
+        for (file, bytes) in &opening.files {
+            if matches!(file, File::Spare(_)) && *bytes != cx.knobs.segment_bytes {
+                self.remove_segment(cx, *file);
             }
         }
         for file in &opening.superseded {

@@ -10,11 +10,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::disk::{DiskError, PAGE_BYTES, padded};
-use common::{Cx, Epoch, Mark, Note, SegmentId, Sequence, StreamId};
+use common::{Cx, Epoch, Mark, Note, Plant, SegmentId, Sequence, StreamId};
 
-use super::{Damage, Found, Judged, Log, OpenOp, Scan, corrupt};
+use super::{Damage, Found, Judged, Log, OpenOp, Scan, corrupt, unknown_format};
+use crate::format::Flaw;
 use crate::format::scan::{ScanEnd, ScanStart, ScannedFrame, Scanner};
 use crate::format::segment::{Footer, SegmentError, SegmentHeader, Trailer, trailer_offset};
+use crate::format::witness::Witness;
+use crate::log::discard::Prefix;
 use crate::log::index::{BlockRef, NotDense};
 use crate::log::segments::{Seal, Segment, Shelf};
 use crate::log::{Tip, append};
@@ -26,19 +29,24 @@ impl Log {
             let opening = self.opening();
             let Some(id) = opening.edges.pop_front() else { break };
             let bytes = opening.found[&id].file_bytes;
-            if bytes < 3 * PAGE_BYTES || !bytes.is_multiple_of(PAGE_BYTES) {
-                return corrupt(format!("segment {id} is {bytes} bytes long"));
+            if !is_segment_length(bytes) {
+                continue;
             }
             self.read_page(cx, OpenOp::ReadHeader(id), id, 0, PAGE_BYTES);
             let offset = trailer_offset(bytes);
             self.read_page(cx, OpenOp::ReadTrailer(id), id, offset, PAGE_BYTES);
         }
-        if self.opening().in_flight == 0 { self.next_segment(cx) } else { Ok(()) }
+        if self.opening().in_flight > 0 {
+            return Ok(());
+        }
+        self.judge_meta()?;
+        self.next_segment(cx)
     }
 
     /// `None` for a damaged or old page; damage where one is another node's.
     fn own<T>(
-        &self,
+        &mut self,
+        id: SegmentId,
         result: Result<T, SegmentError>,
         belongs: impl FnOnce(&T) -> Result<(), SegmentError>,
     ) -> Judged<Option<T>> {
@@ -48,8 +56,19 @@ impl Log {
                 let detail = format!("a segment is {found}'s, this is {}", self.node);
                 Err(Damage { reason: "foreign_log", detail })
             }
+            Err(SegmentError::Flaw(Flaw::Format { found })) => {
+                unknown_format(self.listed(id).file(id), found)
+            }
             Err(_) => Ok(None),
         }
+    }
+
+    /// The witness in a header or trailer page of this log.
+    fn take_embedded(&mut self, page: &[u8]) -> Option<Witness> {
+        let witness = Witness::embedded(page)?;
+        let least = &mut self.opening().meta_generation_min;
+        *least = (*least).max(witness.meta_generation);
+        Some(witness)
     }
 
     fn listed(&mut self, id: SegmentId) -> &mut Found {
@@ -63,10 +82,10 @@ impl Log {
         page: Result<Bytes, DiskError>,
     ) -> Judged<()> {
         let node = self.node;
-        let header = match page {
-            Ok(page) => self.own(SegmentHeader::decode(&page), |found| found.belongs(node, id))?,
-            Err(_) => None,
-        };
+        let page = page.unwrap_or_default();
+        let header = self.own(id, SegmentHeader::decode(&page), |found| found.belongs(node, id))?;
+        let witness = header.and_then(|_| self.take_embedded(&page));
+        self.listed(id).last_frame = witness.map(|witness| witness.sequence);
         self.listed(id).header = header;
         self.read_edges(cx)
     }
@@ -79,14 +98,12 @@ impl Log {
     ) -> Judged<()> {
         let node = self.node;
         let file_bytes = self.opening().found[&id].file_bytes;
-        let trailer = match page {
-            Ok(page) => {
-                self.own(Trailer::decode(&page, file_bytes), |found| found.belongs(node, id))?
-            }
-            Err(_) => None,
-        };
+        let page = page.unwrap_or_default();
+        let trailer =
+            self.own(id, Trailer::decode(&page, file_bytes), |found| found.belongs(node, id))?;
         self.listed(id).trailer = trailer;
         if let Some(Trailer { footer_offset, footer_bytes, .. }) = trailer {
+            self.take_embedded(&page);
             self.read_page(cx, OpenOp::ReadFooter(id), id, footer_offset, padded(footer_bytes));
         }
         self.read_edges(cx)
@@ -105,21 +122,36 @@ impl Log {
     /// Enters the segments whose footers are good, up to one that has to be scanned.
     pub(super) fn next_segment(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
         loop {
+            let last_segment = self.segments.keys().next_back().copied().unwrap_or_default();
+            let prefix =
+                Prefix { last_segment, tip: self.tip, known_committed: self.known_committed };
             let opening = self.opening();
+            opening.prefix = Some(prefix);
             let after = opening.current.map_or(SegmentId::ZERO, |id| id);
             let next = opening.found.range(after.plus(1)..).next();
             let Some((id, found)) = next.map(|(id, found)| (*id, found.clone())) else {
                 return self.after_segments(cx);
             };
             opening.current = Some(id);
+            // Its removal was interrupted, or an old copy has come back.
+            let first = found.header.map(|header| header.first_sequence);
+            if first.is_some_and(|first| self.meta.manifest.is_recycled(first..first.plus(1))) {
+                continue;
+            }
+            if self.opening().unreadable == Some(id) {
+                return corrupt(format!("the index and the frames of segment {id} are damaged"));
+            }
+            if !is_segment_length(found.file_bytes) {
+                return corrupt(format!("segment {id} is {} bytes long", found.file_bytes));
+            }
             if let Some(header) = &found.header {
-                self.judge_follows(id, header.first_sequence, Some(header.previous_hash))?;
+                self.judge_follows(cx, id, header.first_sequence, Some(header.previous_hash))?;
             }
             let Some(footer) = self.footer_of(id, &found)? else {
                 return self.begin_scan(cx, id, &found);
             };
             cx.mark(Mark::FooterUsed);
-            self.judge_follows(id, footer.first_sequence, None)?;
+            self.judge_follows(cx, id, footer.first_sequence, None)?;
             self.restore_footer(id, &found, &footer)?;
             self.warn_of_header(cx, id);
         }
@@ -128,14 +160,12 @@ impl Log {
     /// Whether a segment that starts with `sequence` can follow what was read so far.
     fn judge_follows(
         &mut self,
+        cx: &Cx<'_>,
         id: SegmentId,
         sequence: Sequence,
         hash: Option<u32>,
     ) -> Judged<()> {
         let tip = self.tip;
-        if self.segments.is_empty() {
-            return Ok(());
-        }
         let expected = tip.sequence.plus(1);
         let torn = self.opening().torn.take();
         if sequence < expected {
@@ -152,9 +182,7 @@ impl Log {
                 _ => Ok(()),
             };
         }
-        // Segments between were recycled; what they held of streams that are not trimmed would be missed by
-        // the density of offsets (I12). But then the end of the one before can't be a torn tail, unless it is
-        // known to end there: it was torn, and has not been sealed yet.
+        // Before recycled segments a torn tail is valid only where the meta says that the segment ends.
         if let Some((torn, what)) = torn
             && self.meta.end_of(torn) != Some(tip.sequence)
         {
@@ -168,14 +196,18 @@ impl Log {
                 "segment {id} starts with {sequence}, {expected} was expected"
             ));
         }
-        Ok(())
+        if cx.planted(Plant::HolesIgnored) {
+            Ok(())
+        } else {
+            self.judge_gap(id, expected..sequence)
+        }
     }
 
     /// The footer of a segment, if it is whole and its own.
     fn footer_of(&mut self, id: SegmentId, found: &Found) -> Judged<Option<Footer>> {
         let (Some(trailer), Some(bytes)) = (found.trailer, &found.footer) else { return Ok(None) };
         let node = self.node;
-        let footer = self.own(Footer::decode(bytes), |footer| footer.belongs(node, id))?;
+        let footer = self.own(id, Footer::decode(bytes), |footer| footer.belongs(node, id))?;
         let end = self.meta.end_of(id).unwrap_or_default();
         let is_own = |footer: &Footer| {
             footer.last_sequence >= end
@@ -235,7 +267,7 @@ impl Log {
                     segment.live_streams += 1;
                     segment.live_bytes += bytes;
                 }
-                Err(hole) => return missing(id, &hole),
+                Err(hole) => return self.missing(id, &hole),
             }
         }
         self.segments.insert(id, segment);
@@ -290,7 +322,7 @@ impl Log {
                 }
                 Ok(())
             }
-            Err(hole) => missing(id, &hole),
+            Err(hole) => self.missing(id, &hole),
         }
     }
 
@@ -463,7 +495,13 @@ impl Log {
             cx.mark(Mark::FooterMissing);
             self.warn_of_header(cx, id);
         }
+        if let Some(found) = scan.scanner.unknown_format() {
+            return unknown_format(self.listed(id).file(id), found);
+        }
         let end = scan.scanner.finish();
+        if self.listed(id).edition.has_gaps() {
+            self.finish_condensed(id, &end)?;
+        }
         // The next segment follows what a condensed one had at first.
         let condensed = self.opening().found[&id].header.and_then(|header| header.condensed);
         if let Some(end) = condensed.filter(|_| has_frames) {
@@ -493,14 +531,36 @@ impl Log {
         }
         self.next_segment(cx)
     }
+    /// A condensed segment was complete and committed before it got its name, so it has no torn tail.
+    fn finish_condensed(&mut self, id: SegmentId, end: &ScanEnd) -> Judged<()> {
+        let Found { header, last_frame, .. } = *self.listed(id);
+        let is_complete = self.segments.contains_key(&id)
+            && header.is_some()
+            && last_frame
+                .map_or(matches!(end, ScanEnd::Whole { .. }), |last| last == self.tip.sequence);
+        if !is_complete && !matches!(end, ScanEnd::Rot(_)) {
+            let after = self.tip.version;
+            return corrupt(format!(
+                "condensed segment {id} has lost its footer and frames after {after}"
+            ));
+        }
+        self.opening().in_doubt.clear();
+        Ok(())
+    }
+
+    /// Records are missing in front of what a segment has.
+    fn missing(&mut self, id: SegmentId, hole: &NotDense) -> Judged<()> {
+        // Any earlier segment may be the one that lacks them.
+        self.opening().prefix = None;
+        let NotDense { stream, version, expected, found } = hole;
+        corrupt(format!(
+            "records {expected} to {found} of {stream} are missing before {version} in segment {id}"
+        ))
+    }
 }
 
-/// Records are missing in front of what a segment has.
-fn missing(id: SegmentId, hole: &NotDense) -> Judged<()> {
-    let NotDense { stream, version, expected, found } = hole;
-    corrupt(format!(
-        "records {expected} to {found} of {stream} are missing before {version} in segment {id}"
-    ))
+const fn is_segment_length(bytes: u64) -> bool {
+    bytes >= 3 * PAGE_BYTES && bytes.is_multiple_of(PAGE_BYTES)
 }
 
 impl Segment {

@@ -12,7 +12,7 @@ use crate::testing::rig::{NODE, Rig, body, endpoint, leader, push, versions};
 
 const WHOLE: u64 = 2;
 
-fn whole() -> Endpoint {
+pub(super) fn whole() -> Endpoint {
     endpoint(WHOLE, Role::LogServer)
 }
 
@@ -31,7 +31,7 @@ fn plan(rig: &Rig, epoch: u64, recovery_version: u64, is_returning: bool) -> Epo
 }
 
 /// Epoch 1 was written to both; 3 is live without this one and began at `absent_from`.
-fn catch_up(rig: &mut Rig, epoch: u64, absent_from: u64) {
+pub(super) fn catch_up(rig: &mut Rig, epoch: u64, absent_from: u64) {
     let message = CatchUp {
         plan: plan(rig, epoch, absent_from, false),
         present_in: Epoch(1),
@@ -50,7 +50,7 @@ fn catch_up_with_40(rig: &mut Rig, through: u64) {
     rig.settle();
 }
 
-fn asked(rig: &mut Rig) -> Vec<Copy> {
+pub(super) fn asked(rig: &mut Rig) -> Vec<Copy> {
     rig.take_sent(|message| match message {
         Message::Copy(copy) => Some(copy),
         _ => None,
@@ -65,7 +65,7 @@ fn caught_up(rig: &mut Rig) -> Vec<CaughtUp> {
 }
 
 /// An answer with a block of one record of s17 in each version.
-fn copied(copy: &Copy, through: u64, blocks: &[(u64, u64)]) -> Copied {
+pub(super) fn copied(copy: &Copy, through: u64, blocks: &[(u64, u64)]) -> Copied {
     copied_of(20, copy, through, blocks)
 }
 
@@ -439,4 +439,45 @@ fn a_whole_server_gives_its_share_and_no_more_than_is_committed_or_asked_for() {
     assert_eq!((answers[0].through, answers[0].blocks.len()), (Version(10), 2));
     rig.send(whole(), 2, Copy { whole: vec![NodeId(5)], ..copy });
     assert_eq!(rig.refusals()[0].code(), Code::Malformed);
+}
+
+#[test]
+fn a_late_lock_of_the_followed_epoch_is_ignored() {
+    let mut rig = absent(1);
+    catch_up_with_40(&mut rig, 40);
+    rig.send(leader(), 3, Lock { generation: Epoch(1) });
+    rig.settle();
+    assert!(!rig.sent.iter().any(|(_, _, message)| matches!(message, Message::Locked(_))));
+    assert_eq!(versions(&rig.pulled(&[17], 0)), [10, 20, 40]);
+}
+
+#[test]
+fn a_member_below_the_recovery_version_copies_and_an_interrupted_copy_does_not_count() {
+    let mut rig = absent(1);
+    for epoch in [3, 4] {
+        rig.send(leader(), epoch, Lock { generation: Epoch(1) });
+        rig.settle();
+        let plan = plan(&rig, epoch, 40, true);
+        rig.send(leader(), epoch, Recruit { role: Role::LogServer, plan });
+        rig.settle();
+        let copy = asked(&mut rig).remove(0);
+        assert_eq!((copy.after, copy.through), (Version(30), Version(40)));
+        rig.send(whole(), epoch, copied(&copy, 40, &[(40, 3)]));
+        rig.settle();
+        assert_eq!(rig.take_sent(Some), [Recruited { role: Role::LogServer }.into()]);
+    }
+    rig.serve(4, 40);
+    assert_eq!(versions(&rig.pulled(&[17], 0)), [10, 20, 30, 40]);
+}
+
+#[test]
+fn versions_that_were_missed_do_not_age_ids() {
+    let mut rig = absent(1);
+    let (life, far) = (rig.knobs.id_life_versions, 1 << 40);
+    let (present_in, absent_since, absent_from) = (Epoch(1), Epoch(3), Version(20));
+    let plan = plan(&rig, 5, far, false);
+    let first = plan.first_version;
+    rig.send(leader(), 5, CatchUp { plan, present_in, absent_since, absent_from });
+    assert_eq!(rig.server.log.versions_before(first, life), Version::ZERO);
+    assert_eq!(rig.server.log.versions_before(first.plus(life), life), first);
 }

@@ -202,7 +202,7 @@ fn a_newer_takeover_supersedes_one_that_waits() {
     rig.push(1, push(0, 10, &[(17, 2, 5)]));
     rig.send(leader(), 2, Lock { generation: Epoch(1) });
     rig.send(endpoint(3, Role::Leader), 3, Lock { generation: Epoch(1) });
-    let plan = rig.plan(2, 0);
+    let plan = rig.plan(2, 10);
     rig.send(leader(), 2, Recruit { role: Role::LogServer, plan });
     assert_eq!(rig.refusals()[0].code(), Code::WrongEpoch);
     rig.settle();
@@ -223,8 +223,9 @@ fn requests_before_the_log_is_open_are_refused_or_left_to_come_again() {
 #[test]
 fn a_refusal_speaks_for_the_epoch_that_it_refuses() {
     let mut rig = Rig::serving(11);
-    rig.recruit(2, 0);
-    rig.serve(2, 0);
+    rig.push(1, push(0, 10, &[]));
+    rig.recruit(2, 10);
+    rig.serve(2, 10);
     rig.sent.clear();
     // Late messages of epoch 1: its proxy and leader have the addresses of those of epoch 2.
     rig.push(1, push(0, 10, &[(17, 1, 5)]));
@@ -233,8 +234,8 @@ fn a_refusal_speaks_for_the_epoch_that_it_refuses() {
     let plan = rig.plan(1, 0);
     rig.send(leader(), 1, Recruit { role: Role::LogServer, plan });
     let epochs: Vec<u64> = rig.sent.iter().map(|(_, epoch, _)| epoch.0).collect();
-    assert_eq!(epochs, [1; 4], "epoch 2 is not fenced: {:?}", rig.sent);
-    assert_eq!(rig.refusals().len(), 4);
+    assert_eq!(epochs, [1; 5], "epoch 2 is not fenced: {:?}", rig.sent);
+    assert_eq!(rig.refusals().len(), 5, "the lock is refused for its epoch and for its generation");
 }
 
 #[test]

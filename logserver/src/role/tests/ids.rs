@@ -273,3 +273,24 @@ fn what_can_not_be_read_is_left_to_others() {
     find(&mut rig, 9, 20);
     assert_eq!(found(&mut rig)[0].found, None, "an absent one needs no read");
 }
+
+#[test]
+fn versions_skipped_for_downtime_do_not_age_ids() {
+    let mut rig = with_ids(5);
+    let (life, mut plan) = (rig.knobs.id_life_versions, rig.plan(2, 20));
+    plan.first_version = Version(9 * life);
+    let recruit = common::message::Recruit { role: common::Role::LogServer, plan };
+    rig.send(crate::testing::rig::leader(), 2, recruit);
+    rig.settle();
+    rig.push(2, push(20, 9 * life, &[]));
+    rig.settle();
+    rig.crash();
+    rig.settle();
+    rig.recruit(3, 9 * life);
+    rig.serve(3, 9 * life);
+    assert_eq!(rig.server.status().ids, 2);
+    rig.push(3, push(9 * life, 10 * life, &[]));
+    rig.settle();
+    rig.send(proxy(), 3, Announce { known_committed: Version(10 * life) });
+    assert_eq!(rig.server.status().ids, 0);
+}

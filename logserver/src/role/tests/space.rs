@@ -4,7 +4,7 @@ use common::message::{Announce, LogState, Trim};
 use common::{Knobs, Mark, RequestId, StreamId, Version};
 
 use crate::testing::MemoryDisk;
-use crate::testing::rig::{Rig, client, proxy, push};
+use crate::testing::rig::{JUMP, Rig, client, proxy, push};
 
 /// Room for `segments` files of a segment's length, and the meta files.
 fn rig(segments: u64) -> Rig {
@@ -165,7 +165,7 @@ fn a_full_disk_is_freed_though_commits_are_stuck_behind_it() {
     rig.serve(2, durable);
     rig.settle();
     assert!(rig.marks.contains(&Mark::StuckDropped));
-    let small = durable + crate::testing::rig::JUMP;
+    let small = durable + JUMP;
     rig.push(2, push(durable, small, &[(StreamId::RETENTION.0, 1, 10)]));
     rig.settle();
     assert_eq!(rig.server.status().durable.0, small, "there is room for what makes room");
@@ -197,4 +197,25 @@ fn a_trim_of_many_segments_lets_them_go_a_few_at_a_time() {
     let left = rig.disk.files().count() as u64;
     let spares = rig.knobs.spare_segments + rig.knobs.spare_segments_max;
     assert!(left <= spares + 6, "{left} files, {spares} of them spares");
+}
+
+#[test]
+fn interrupted_recoveries_of_a_full_log_need_no_more_room() {
+    let (mut rig, mut end) = (rig(5), 0);
+    while rig.server.status().durable.0 == end {
+        rig.push(1, push(end, end + 10, &[(17, 1, 20_000)]));
+        end += 10;
+        rig.settle();
+    }
+    let end = rig.server.status().durable.0;
+    for epoch in 2..10 {
+        rig.kill();
+        rig.settle();
+        rig.recruit(epoch, end);
+        rig.push(epoch, push(end, end + JUMP, &[]));
+        rig.settle();
+        assert_eq!(rig.server.status().durable.0, end + JUMP, "the first commit of epoch {epoch}");
+    }
+    rig.serve(9, end);
+    assert_eq!(rig.pulled(&[17], 0).versions.len() as u64, end / 10);
 }

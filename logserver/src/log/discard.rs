@@ -1,0 +1,137 @@
+//! A damaged log: it stays closed and unchanged until the role lets it discard the damaged part.
+//!
+//! ```text
+//! opening --corrupt--> damaged --discard--> remove files, write meta and witness --> opening
+//! open --close_damaged--> closing --the disk is idle--> opening, which stops at the damaged segment
+//! ```
+//!
+//! The segments before the damage stay, up to the version that they show to be committed. The result is the
+//! log of a server that has been absent since then. After a crash between two steps the log is found damaged
+//! again, or as it was at some earlier time.
+
+use std::collections::VecDeque;
+
+use common::disk::{DiskOp, File, Lane};
+use common::{Cx, Epoch, Mark, SegmentId, Version};
+
+use super::meta::MetaSlots;
+use super::{Log, LogEvent, Phase, Purpose, Tip};
+
+/// The segments that opening has accepted so far.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Prefix {
+    /// Inclusive; zero for none.
+    pub(super) last_segment: SegmentId,
+    pub(super) tip: Tip,
+    pub(super) known_committed: Version,
+}
+
+/// What opening found.
+#[derive(Clone, Debug)]
+pub(crate) struct Damaged {
+    pub(crate) detail: String,
+    /// `None` if not even the meta can be kept.
+    pub(super) prefix: Option<Prefix>,
+    pub(super) files: Vec<File>,
+    /// The highest meta generation that any file names.
+    pub(super) meta_generation: u64,
+}
+
+/// Requests to carry out one at a time before the log is opened again.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Closing {
+    steps: VecDeque<DiskOp>,
+    /// Opening stops at this segment.
+    damaged: Option<SegmentId>,
+}
+
+impl Damaged {
+    /// The version through which the log stays, inclusive.
+    pub(crate) fn intact_through(&self) -> Version {
+        self.prefix.map_or(Version::ZERO, |prefix| prefix.known_committed)
+    }
+}
+
+impl Log {
+    /// Damage found while opening will wait for [`Log::discard`] instead of halting the node.
+    pub(crate) const fn allow_rebuild(&mut self) {
+        self.may_rebuild = true;
+    }
+
+    pub(crate) fn damage(&self) -> Option<&Damaged> {
+        match &self.phase {
+            Phase::Damaged(damaged) => Some(damaged),
+            _ => None,
+        }
+    }
+
+    pub(super) fn enter_damaged(&mut self, damaged: Damaged) {
+        let meta = self.meta.clone();
+        self.reset(Phase::Damaged(Box::new(damaged)));
+        self.meta = meta;
+        self.events.push(LogEvent::Damaged);
+    }
+
+    /// Gives up on a damaged log, and leaves its files as they are.
+    pub(crate) fn halt_damaged(&mut self, cx: &mut Cx<'_>, why: &str) {
+        let detail = format!("{}; {why}", self.damage().expect("the log is damaged").detail);
+        self.end(cx, "corrupt_log", detail);
+    }
+
+    /// Closes an open log that cannot read `segment`, and reopens it as damaged from there.
+    pub(crate) fn close_damaged(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+        self.reset(Phase::Closing(Closing { damaged: Some(segment), ..Closing::default() }));
+        self.progress_closing(cx);
+    }
+
+    /// Removes everything after the intact prefix, and begins `epoch` there.
+    pub(crate) fn discard(&mut self, cx: &mut Cx<'_>, epoch: Epoch) {
+        let damaged = self.damage().expect("only a damaged log is discarded").clone();
+        let kept = damaged.prefix.map_or(SegmentId::ZERO, |prefix| prefix.last_segment);
+        cx.mark(if kept == SegmentId::ZERO { Mark::LogDiscarded } else { Mark::LogTruncated });
+        let is_removed = |file: &File| match file {
+            File::Segment(id) | File::Condensed(id) | File::Recondensed(id) => *id > kept,
+            // Segment ids will be used again, and a spare may hold old frames under one of them.
+            File::Spare(_) => true,
+            File::Meta(_) => false,
+        };
+        let removed = damaged.files.iter().rev().copied().filter(is_removed);
+        let mut steps: VecDeque<DiskOp> = removed.map(|file| DiskOp::Remove { file }).collect();
+
+        if damaged.prefix.is_none() {
+            self.meta = MetaSlots::new(self.node);
+        }
+        self.tip = damaged.prefix.map(|prefix| prefix.tip).unwrap_or_default();
+        self.witness_tip();
+        self.meta.truncate(kept, epoch, damaged.intact_through());
+        let slots = self.meta.rewrite_after(damaged.meta_generation);
+        for (file, data) in slots.into_iter().chain([(File::WITNESS, self.meta.witness().pages(2))])
+        {
+            // A new file, in case the old one has an unreadable page.
+            steps.push_back(DiskOp::Create { file, bytes: 0 });
+            steps.push_back(DiskOp::Write { file, offset: 0, data: data.into(), durable: true });
+        }
+        self.reset(Phase::Closing(Closing { steps, damaged: None }));
+        self.progress_closing(cx);
+    }
+
+    pub(super) fn progress_closing(&mut self, cx: &mut Cx<'_>) {
+        let Phase::Closing(closing) = &mut self.phase else { return };
+        if !self.ops.is_empty() {
+            return;
+        }
+        if let Some(op) = closing.steps.pop_front() {
+            return self.request(cx, Lane::Background, Purpose::Discard, op);
+        }
+        let damaged = closing.damaged;
+        self.phase = Phase::Closed;
+        self.open_before(cx, damaged);
+    }
+
+    /// Forgets everything but the requests in flight, whose results are ignored as after a crash.
+    fn reset(&mut self, phase: Phase) {
+        let ops = core::mem::take(&mut self.ops);
+        let (next_op, may_rebuild) = (self.next_op, self.may_rebuild);
+        *self = Self { phase, ops, next_op, may_rebuild, ..Self::new(self.node) };
+    }
+}

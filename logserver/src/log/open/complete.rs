@@ -1,0 +1,119 @@
+//! Whether the files of a log belong together and none is missing.
+//!
+//! Checksums cannot show that a file was deleted, or replaced by an older copy. So each kind of file is
+//! checked against the others:
+//!
+//! | missing or old | shown by |
+//! |---|---|
+//! | a segment before the last | a gap in the frame sequence that the manifest does not list as recycled |
+//! | the last frames or segments | the witness in the file `witness` or in the meta |
+//! | the meta | the meta generation in any other witness |
+//! | the file `witness` | a manifest without the mark of a clean shutdown |
+
+use core::ops::Range;
+
+use common::disk::{DiskOp, File, PAGE_BYTES};
+use common::{Cx, SegmentId, Sequence, WallTime};
+
+use super::{Damage, Judged, Log, OpenOp, corrupt, unknown_format};
+use crate::format::Flaw;
+use crate::format::witness::Witness;
+
+impl Log {
+    /// Takes one page of the file `witness`.
+    pub(super) fn take_witness(&mut self, page: u64, bytes: &[u8]) -> Judged<()> {
+        match Witness::decode(bytes) {
+            Ok(witness) if witness.node != self.node => {
+                let detail = format!("the directory is {}'s, this is {}", witness.node, self.node);
+                Err(Damage { reason: "foreign_log", detail })
+            }
+            Ok(witness) => {
+                let newest = &mut self.opening().witness;
+                *newest = (*newest).max(Some((witness, page)));
+                Ok(())
+            }
+            Err(Flaw::Format { found }) => unknown_format(File::WITNESS, found),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Runs when the edges of all segments are known, so that an unknown format is reported first.
+    pub(super) fn judge_meta(&mut self) -> Judged<()> {
+        let opening = self.opening();
+        let in_file = opening.witness.map(|(witness, _)| witness).unwrap_or_default();
+        opening.meta_generation_min = opening.meta_generation_min.max(in_file.meta_generation);
+        let (needed, flaw) = (opening.meta_generation_min, opening.meta_flaw.take());
+        let witness = &mut self.meta.manifest.witness;
+        *witness = (*witness).max(in_file);
+        if let Some(flaw) = flaw {
+            return corrupt(flaw);
+        }
+        let found = self.meta.persisted();
+        if found < needed {
+            return corrupt(format!(
+                "the meta files are at write {found}, and other files of the log follow write {needed}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Segment `id` follows the frames in `gap`, which no file holds.
+    pub(super) fn judge_gap(&mut self, id: SegmentId, gap: Range<Sequence>) -> Judged<()> {
+        let is_recycled = if self.opening().has_manifest {
+            self.meta.manifest.is_recycled(gap.clone())
+        } else {
+            // Format 1 records only where a live segment ends before a gap.
+            let before = self.segments.last_key_value();
+            before.is_none_or(|(id, of)| of.live_streams == 0 || self.meta.end_of(*id).is_some())
+        };
+        if is_recycled {
+            return Ok(());
+        }
+        let (first, last, after) = (gap.start, gap.end.minus_saturating(1), self.tip.version);
+        corrupt(format!(
+            "frames {first} to {last} are missing before segment {id}, with the versions after {after}"
+        ))
+    }
+
+    /// All segments are read.
+    pub(super) fn judge_end(&mut self) -> Judged<()> {
+        let (witness, tip) = (self.meta.witness(), self.tip);
+        if tip.sequence < witness.sequence || tip.epoch < witness.epoch {
+            return corrupt(format!(
+                "the log was durable through {} (frame {}) and ends at {} (frame {})",
+                witness.version, witness.sequence, tip.version, tip.sequence
+            ));
+        }
+        if !self.opening().has_manifest && self.last > tip.version {
+            return corrupt(format!(
+                "an epoch began at {} and the log ends at {}",
+                self.last, tip.version
+            ));
+        }
+        let is_clean = self.meta.clean_shutdown().is_some();
+        if self.opening().has_manifest && self.opening().witness.is_none() && !is_clean {
+            return corrupt(format!(
+                "the file `witness` is missing or damaged, so versions after {} may be lost",
+                tip.version
+            ));
+        }
+        if witness.served_at == WallTime(0) {
+            self.note_served(tip.commit_time);
+        }
+        self.witness_tip();
+        self.meta.manifest.recycled = self.gaps(|_| true);
+        Ok(())
+    }
+
+    /// Makes the newest page durable before the other is overwritten. A new file claims nothing yet.
+    pub(super) fn sync_witness(&mut self, cx: &mut Cx<'_>) {
+        let found = self.opening().witness;
+        let (witness, page) =
+            found.unwrap_or((Witness { node: self.node, ..Witness::default() }, 0));
+        (self.witness.written, self.witness.page) = (witness, page);
+        let data = witness.pages(if found.is_some() { 1 } else { 2 }).into();
+        let op =
+            DiskOp::Write { file: File::WITNESS, offset: page * PAGE_BYTES, data, durable: true };
+        self.ask(cx, OpenOp::Barrier, op);
+    }
+}
