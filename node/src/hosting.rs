@@ -161,6 +161,18 @@ impl Node {
         if recruit.plan.epoch > here {
             self.begin_epoch(s, recruit.plan.clone());
         }
+        if self.hosted.as_ref().is_some_and(|hosted| hosted.plan != recruit.plan) {
+            // Only a register that went back gives out an epoch twice. The leader claims the next one.
+            let why = (epoch, Code::WrongEpoch);
+            return self.refuse(
+                s,
+                Role::Node,
+                from,
+                &recruit.into(),
+                why,
+                "the epoch has another plan",
+            );
+        }
         let Recruit { role, plan } = recruit;
         match role {
             // The log server persists what it must before it answers by itself.

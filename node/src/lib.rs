@@ -154,9 +154,11 @@ impl Node {
     /// A node; one that is given a topology may lead.
     #[must_use]
     pub fn new(peer: Peer, topology: Option<Topology>) -> Self {
+        let is_only_copy = topology.as_ref().is_some_and(|topology| topology.replication == 1);
+        let log_server = if is_only_copy { LogServer::new } else { LogServer::replicated };
         Self {
             peer,
-            log_server: LogServer::new(peer.node),
+            log_server: log_server(peer.node),
             leader: topology.map(Leader::new),
             hosted: None,
             local: VecDeque::new(),

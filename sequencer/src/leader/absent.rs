@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use common::message::{CatchUp, CaughtUp};
+use common::message::{CatchUp, CaughtUp, EpochPlan};
 use common::register::Generation;
 use common::{Cx, Endpoint, Mark, NodeId, Peer, Role, Time};
 
@@ -80,6 +80,11 @@ impl Leader {
         self.returns.ready.insert(from.node, from.peer());
     }
 
+    /// Whether the plan has a log server that the last generation was written without.
+    pub(super) fn takes_back_absent(&self, plan: &EpochPlan) -> bool {
+        plan.returning.iter().any(|node| !self.replicas.lagging.contains(node))
+    }
+
     /// Whether a log server of the plan is on its way back.
     pub(super) fn is_returning(&self, from: Endpoint) -> bool {
         matches!(self.phase, Phase::Recruiting { .. })
@@ -89,7 +94,7 @@ impl Leader {
     /// A recovery begins anew: if the plan had somebody return and is not in the register, that failed.
     pub(super) fn note_failed_return_if_unwritten(&mut self, cx: &mut Cx<'_>) {
         let is_written = matches!(self.phase, Phase::Announcing { .. } | Phase::Serving);
-        if is_written || self.plan.as_ref().is_none_or(|plan| plan.returning.is_empty()) {
+        if is_written || self.plan.as_ref().is_none_or(|plan| !self.takes_back_absent(plan)) {
             return;
         }
         self.note_failed_return(cx);
@@ -105,7 +110,7 @@ impl Leader {
 
     /// The generation is in the register.
     pub(super) fn note_returned(&mut self, cx: &mut Cx<'_>) {
-        if self.plan.as_ref().is_some_and(|plan| !plan.returning.is_empty()) {
+        if self.plan.as_ref().is_some_and(|plan| self.takes_back_absent(plan)) {
             cx.mark(Mark::LogServerReturned);
             let returned = self.plan.iter().flat_map(|plan| &plan.returning);
             if returned

@@ -17,6 +17,7 @@ use common::message::{Beat, HandOver};
 use common::{Cx, Endpoint, Epoch, Mark, NodeId, Role};
 
 use super::lock::whoever;
+use super::replicas::Replicas;
 use super::{BEAT, Leader, Phase};
 
 /// So often the patience doubles, at most.
@@ -55,6 +56,7 @@ impl Leader {
         self.gone.clear();
         self.overdue.clear();
         self.shunned.clear();
+        self.replicas = Replicas::default();
         self.late_count = 0;
         cx.disarm(BEAT);
         self.enter(cx, Phase::Following);

@@ -4,12 +4,10 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use common::message::{ClusterView, FindCluster, Lock, Locked};
-use common::{
-    Cx, Endpoint, FENCE_JUMP_VERSIONS, Gather, Gathered, Mark, NodeId, Note, Plant, Role, Time,
-    Version,
-};
+use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Plant, Role, Time};
 
-use super::{Leader, Phase, recovery_version};
+use super::recovery_version::Start;
+use super::{Leader, Phase};
 
 /// An answer that takes so many times `finding_ms` is no matter of distance: its node was away.
 const FAR_FINDINGS: u32 = 4;
@@ -74,6 +72,12 @@ impl Leader {
             return if silent.next().is_none() { Silence::Bearable } else { Silence::Fatal };
         };
         let silent_count = silent.filter(|node| last.log_servers.contains(node)).count();
+        if silent_count <= self.missing_count_max(cx) { Silence::Bearable } else { Silence::Fatal }
+    }
+
+    /// How many log servers of the last generation a recovery can do without.
+    pub(super) fn missing_count_max(&self, cx: &Cx<'_>) -> usize {
+        let Some(last) = self.state.generations.last() else { return 0 };
         let mut bearable_count = last.spare_copies();
         if cx.planted(Plant::TooFewLocked) {
             bearable_count += 1;
@@ -81,7 +85,7 @@ impl Leader {
         if cx.planted(Plant::AbsentNotCounted) {
             bearable_count += last.absent.len();
         }
-        if silent_count <= bearable_count { Silence::Bearable } else { Silence::Fatal }
+        bearable_count
     }
 
     /// From when on the phase may do without those that are silent.
@@ -175,11 +179,12 @@ impl Leader {
         self.lives = lives.answered().map(|(node, life)| (node, life.peer())).collect();
         assert!(!self.lives.is_empty(), "somebody was found");
         self.gone.clear();
+        self.replicas.begin_attempt(cx.now);
         let old = self.old_log_servers();
         if old.is_empty() {
             // The very first epoch: there is nothing to survive, and everybody is whole.
             let whole = self.topology.log_servers.clone();
-            return self.recruit(cx, Version::ZERO, whole);
+            return self.recruit(cx, Start::first(whole));
         }
         let servers: Vec<NodeId> =
             old.into_iter().filter(|node| self.lives.contains_key(node)).collect();
@@ -208,52 +213,6 @@ impl Leader {
         if locks.answer(from.node, locked) == Gathered::Enough {
             self.end_lock(cx);
         }
-    }
-
-    /// Enough are locked: fixes RV. Those that have not answered are not whole from here on.
-    fn end_lock(&mut self, cx: &mut Cx<'_>) {
-        let Phase::Locking { locks } = &self.phase else {
-            panic!("RV follows the locks, not {}", self.phase.name())
-        };
-        // Durable on all, or the generation would not have been published, nor anything been committed.
-        let first = self.state.generations.last();
-        let first_version =
-            first.map_or(Version::ZERO, |last| last.begin.plus(FENCE_JUMP_VERSIONS));
-        let known = locks.answered().map(|(_, locked)| locked.known_committed);
-        let had = known.max().unwrap_or_default().max(first_version);
-        let has_lost = |locked: &Locked| locked.durable < had;
-        let lost: Vec<NodeId> =
-            locks.answered().filter(|(_, of)| has_lost(of)).map(|(node, _)| node).collect();
-        if !lost.is_empty() {
-            let detail = format!(
-                "the logs of {lost:?} had {had} and end before it: another disk, or an emptied one"
-            );
-            if self.judge_silence(cx, lost.iter().copied()) == Silence::Fatal {
-                return cx.halt("log_lost", detail);
-            }
-            // The others hold a copy of everything. These count as silent, and catch up.
-            let is_sound =
-                |node: &NodeId| locks.answered().any(|(of, at)| of == *node && !has_lost(at));
-            let missing = self.old_log_servers().into_iter().filter(|node| !is_sound(node));
-            if self.judge_silence(cx, missing) == Silence::Fatal {
-                // With others that are merely late it is too many: they are waited for.
-                return;
-            }
-            cx.mark(Mark::LostLogLeftOut);
-            cx.note(Note::Warning { code: "log_lost", detail });
-        }
-        let sound = || locks.answered().filter(|(_, of)| !has_lost(of));
-        let mut version = recovery_version(sound().map(|(_, locked)| locked));
-        if cx.planted(Plant::LeastKnown) {
-            let known = sound().map(|(_, locked)| locked.known_committed);
-            version = known.min().unwrap_or(version);
-        }
-        if cx.planted(Plant::LongestLog) {
-            let ends = sound().map(|(_, locked)| locked.durable);
-            version = ends.max().unwrap_or(version);
-        }
-        let whole = sound().map(|(node, _)| node).collect();
-        self.recruit(cx, version, whole);
     }
 
     /// A role on the present life of a node.

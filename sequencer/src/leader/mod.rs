@@ -14,7 +14,7 @@
 //! |---|---|---|---|
 //! | Beat, HandOver | leader | Beat, HandOver | the other candidates |
 //! | ClusterView | node | FindCluster | every configured node: it answers from its present life |
-//! | Locked | log server | Lock | the log servers of the last generation (I8) |
+//! | Locked, LockSource, LogDamaged | log server | Lock | the log servers of the last generation (I8) |
 //! | Recruited | node | Recruit | the nodes of the plan |
 //! | CommitReply | proxy | CommitRequest | the first proxy, through the normal path |
 //! | CaughtUp | log server | CatchUp | log servers that the epoch is written without, and heirs |
@@ -25,12 +25,10 @@
 //! | Refused | any | | a newer epoch exists: follow its leader, or start over where nobody else can lead |
 //!
 //! # Invariants
-//! - I9: RV is the minimum durable version over the locked log servers. Those of the generation that stay
-//!   silent, and those that it was written without, are fewer than its copies. A silent one is *absent* from
-//!   the next generation: it keeps its share, with a copy less, until it is whole again. A log that ends
-//!   below its generation's first version has lost what it had: its answer would drop everybody else's data.
-//!   It counts as silent; and where the others don't hold a copy of everything, the leader halts.
-//! - I5: RTV - RV = FENCE_JUMP.
+//! - I9: RV covers every acknowledged version while fewer than `replication` log servers are absent, silent
+//!   or damaged: see `recovery_version` and `replicas`. A silent or damaged one is *absent* from the next
+//!   generation: it keeps its share, with a copy less, until it has caught up.
+//! - I5: RTV - RV >= FENCE_JUMP.
 //! - I10: `Serve` is sent only after the compare-and-set of Publishing is known to have succeeded.
 
 mod absent;
@@ -40,8 +38,10 @@ mod join;
 mod lock;
 mod members;
 mod prove;
+mod recovery_version;
 mod recruit;
 mod register;
+mod replicas;
 mod watch;
 
 use core::time::Duration;
@@ -53,12 +53,14 @@ use common::message::{EpochPlan, Locked};
 use common::register::{RegisterState, Revision};
 use common::{
     Backoff, Code, Cx, Endpoint, Epoch, Event, Gather, Mark, Message, NodeId, Note, Peer, Plant,
-    RequestId, Time, Timer, Version,
+    RequestId, Time, Timer,
 };
 use history::History;
 pub use history::Recovery;
 use lock::Distance;
 use members::Change;
+use register::Published;
+use replicas::Replicas;
 
 /// What the leader must know before it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -192,6 +194,10 @@ pub struct Leader {
     backoff: Backoff,
     /// Questions in a row that the register has not answered in time.
     register_patience: u32,
+    /// How often in a row an indeterminate write was written again.
+    rewrite_count: u32,
+    published: Published,
+    replicas: Replicas,
     /// How soon the present phase asks again: at first quickly, for a peer may just be opening its log.
     pacing: Backoff,
     /// The present life of every node, from Finding on.
@@ -266,6 +272,9 @@ impl Leader {
             register_question: 0,
             backoff: Backoff::default(),
             register_patience: 0,
+            rewrite_count: 0,
+            published: Published::default(),
+            replicas: Replicas::default(),
             pacing: Backoff::default(),
             lives: BTreeMap::new(),
             plan: None,
@@ -325,6 +334,8 @@ impl Leader {
             _ if epoch != self.epoch => {}
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Locked(locked) => self.handle_locked(cx, from, locked),
+            Message::LockSource(source) => self.handle_lock_source(from, source),
+            Message::LogDamaged(damage) => self.handle_log_damaged(cx, from, damage),
             Message::Recruited(recruited) => self.handle_recruited(cx, from, recruited.role),
             Message::CommitReply(reply) => self.handle_proof(cx, reply),
             Message::CaughtUp(caught_up) => self.handle_caught_up(cx, from, caught_up),
@@ -337,7 +348,13 @@ impl Leader {
     /// Somebody refuses this epoch: a newer leader exists, or the receiver has lost its role.
     fn handle_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint, code: Code) {
         if code == Code::NotHere && self.is_returning(from) {
+            self.replicas.failed_to_copy.insert(from.node);
             return self.recover(cx, "return_refused");
+        }
+        let has_asked = matches!(self.phase, Phase::Locking { .. } | Phase::Recruiting { .. });
+        if code == Code::RegisterBehind && has_asked {
+            self.published.learn(self.last_generation().plus(1));
+            return self.recover(cx, "newer_generation");
         }
         let is_fenced = matches!(code, Code::WrongEpoch | Code::Locked);
         if is_fenced && self.is_past_finding() && self.lives.contains_key(&from.node) {
@@ -518,12 +535,6 @@ fn doubled(first_ms: u64, failures: u32) -> Duration {
 fn list(what: &str, nodes: impl Iterator<Item = NodeId>) -> String {
     let names: Vec<String> = nodes.map(|node| node.to_string()).collect();
     format!("{what} {}", names.join(", "))
-}
-
-/// RV of answers: everything acknowledged is at or below it, since an acknowledgement needs all log
-/// servers (I9).
-fn recovery_version<'a>(answers: impl Iterator<Item = &'a Locked>) -> Version {
-    answers.map(|locked| locked.durable).min().expect("at least one log server was locked")
 }
 
 #[cfg(test)]

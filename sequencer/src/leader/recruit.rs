@@ -4,20 +4,15 @@ use std::collections::BTreeSet;
 
 use common::membership::Seats;
 use common::message::{EpochPlan, Recruit, ResolverShare};
-use common::{
-    Cx, Endpoint, FENCE_JUMP_VERSIONS, Gather, Gathered, Mark, NodeId, Note, Plant, Role, Version,
-};
+use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Note, Plant, Role, Version};
 
+use super::recovery_version::Start;
 use super::{Leader, Phase};
 
 impl Leader {
-    /// Plans the epoch on `whole`, the log servers that have everything up to `recovery_version`.
-    pub(super) fn recruit(
-        &mut self,
-        cx: &mut Cx<'_>,
-        recovery_version: Version,
-        whole: Vec<NodeId>,
-    ) {
+    /// Plans the epoch and asks for its roles.
+    pub(super) fn recruit(&mut self, cx: &mut Cx<'_>, start: Start) {
+        let recovery_version = start.recovery_version;
         let last_begin = self.state.generations.last().map_or(Version::ZERO, |last| last.begin);
         assert!(
             recovery_version >= last_begin,
@@ -26,10 +21,10 @@ impl Leader {
         let ready = self.returns.take_ready();
         let is_expected = !ready.is_empty();
         let is_there = |(node, peer): &(NodeId, common::Peer)| self.lives.get(node) == Some(peer);
-        let returning: Vec<NodeId> =
-            ready.into_iter().filter(is_there).map(|(node, _)| node).collect();
-        let mut plan = self.plan_epoch(cx.me, recovery_version, &whole, returning);
-        if is_expected && plan.returning.is_empty() {
+        let caught_up = ready.into_iter().filter(is_there).map(|(node, _)| node);
+        let returning = caught_up.chain(start.lagging.iter().copied()).collect();
+        let mut plan = self.plan_epoch(cx.me, &start, returning);
+        if is_expected && !self.takes_back_absent(&plan) {
             self.note_failed_return(cx);
         }
         if cx.planted(Plant::SeatByNumber) {
@@ -51,13 +46,8 @@ impl Leader {
         self.ask_for_roles(cx);
     }
 
-    fn plan_epoch(
-        &self,
-        leader: Endpoint,
-        recovery_version: Version,
-        whole: &[NodeId],
-        returning: Vec<NodeId>,
-    ) -> EpochPlan {
+    fn plan_epoch(&self, leader: Endpoint, start: &Start, returning: Vec<NodeId>) -> EpochPlan {
+        let whole = &start.whole;
         let topology = &self.topology;
         let index = |place: usize| u8::try_from(place).expect("at most 256 of a role");
         // Shares stay where they were: what the register says of log servers is older than any configuration.
@@ -74,8 +64,8 @@ impl Leader {
         let resolvers = self.place_roles(&homes, &BTreeSet::new()).into_iter().enumerate();
         EpochPlan {
             epoch: self.epoch,
-            recovery_version,
-            first_version: recovery_version.plus(FENCE_JUMP_VERSIONS),
+            recovery_version: start.recovery_version,
+            first_version: start.first_version,
             leader,
             sequencer: leader.with_role(Role::Sequencer),
             proxies: proxies.map(|(i, node)| self.life(node, Role::Proxy(index(i)))).collect(),

@@ -7,13 +7,36 @@ use common::register::{
     Generation, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest, RegisterState,
     Revision,
 };
-use common::{Cx, Mark, Note, Plant};
+use common::{Cx, Epoch, Mark, Note, Plant};
 
 use super::absent::last_with;
+use super::replicas::Replicas;
 use super::{Checking, Leader, Phase, RETRY};
 
+const REMEDY: &str = "stop all nodes and run `millrace cluster recover`";
+
+/// A lower bound of the newest published generation. A register without it was lost or rolled back.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Published {
+    known: Epoch,
+    /// A read must show only what was published before it began.
+    known_before_read: Epoch,
+}
+
+impl Published {
+    pub(super) fn learn(&mut self, generation: Epoch) {
+        self.known = self.known.max(generation);
+    }
+}
+
 impl Leader {
+    /// The epoch of the register's last generation; zero without one.
+    pub(super) fn last_generation(&self) -> Epoch {
+        self.state.generations.last().map_or(Epoch::ZERO, |last| last.epoch)
+    }
+
     pub(super) fn read_register(&mut self, cx: &mut Cx<'_>, checking: Option<Checking>) {
+        self.published.known_before_read = self.published.known;
         self.ask_register(cx, RegisterOp::Read);
         self.enter(cx, Phase::Reading { checking });
     }
@@ -74,20 +97,32 @@ impl Leader {
         let checking = checking.clone();
         let state = match RegisterState::decode(bytes) {
             Ok(state) => state,
-            Err(what) => return cx.halt("corrupt_register", what),
+            Err(what) => {
+                return cx.halt("corrupt_register", format!("{what}; {REMEDY}"));
+            }
         };
-        assert!(
-            revision >= self.revision && state.epoch >= self.state.epoch,
-            "the register went back from {:?} {} to {revision:?} {}",
-            self.revision,
-            self.state.epoch,
-            state.epoch
-        );
         self.revision = revision;
         self.state = state;
+        let (found, known) = (self.last_generation(), self.published.known_before_read);
+        if found < known {
+            let detail = format!(
+                "the register is empty or out of date: its last generation is {found}, \
+                 and {known} or a later one was published; {REMEDY}"
+            );
+            return cx.halt("register_behind", detail);
+        }
+        // A register that has lost only claims is still usable, if their epochs are not used again.
+        self.state.epoch = self.state.epoch.max(self.known_epoch());
         match checking {
-            Some(Checking::Claim(wanted)) if self.state == wanted => self.claimed(cx),
-            Some(Checking::Publish(wanted)) if self.state == wanted => self.published(cx),
+            Some(Checking::Claim(wanted)) if self.state == wanted => {
+                self.write_again(cx, Phase::Claiming { wanted });
+            }
+            Some(Checking::Publish(wanted)) if self.state == wanted => {
+                if cx.planted(Plant::TrustReadBack) {
+                    return self.published(cx);
+                }
+                self.write_again(cx, Phase::Publishing { wanted });
+            }
             // Somebody has taken it since: its turn. With a new epoch of this leader's own that it never
             // heard of, a claim of an earlier life, it is the same.
             _ if self.has_rivals() && self.state.epoch > self.known_epoch() => {
@@ -101,7 +136,20 @@ impl Leader {
         }
     }
 
+    /// Reading a write back does not prove that it is replicated: PostgreSQL shows a commit whose wait for
+    /// the standby was cancelled. Only an acknowledged write does.
+    fn write_again(&mut self, cx: &mut Cx<'_>, phase: Phase) {
+        cx.mark(Mark::RegisterRewritten);
+        // Fast reads must not keep resetting the time that slow writes are given.
+        self.rewrite_count = self.rewrite_count.saturating_add(1);
+        self.register_patience = self.rewrite_count;
+        let value = self.state.encode();
+        self.ask_register(cx, RegisterOp::Cas { expect: self.revision, value });
+        self.enter(cx, phase);
+    }
+
     fn handle_register_written(&mut self, cx: &mut Cx<'_>, revision: Revision) {
+        self.rewrite_count = 0;
         assert!(revision > self.revision, "a write moves {:?}, not to {revision:?}", self.revision);
         match self.phase.clone() {
             Phase::Claiming { wanted } => {
@@ -172,6 +220,8 @@ impl Leader {
         assert_eq!(self.state.epoch, self.epoch, "I10: no newer epoch was claimed meanwhile");
         cx.note(Note::GenerationWritten { epoch: self.epoch });
         self.note_returned(cx);
+        self.published.learn(self.epoch);
+        self.replicas = Replicas::default();
         self.announce(cx);
     }
 }

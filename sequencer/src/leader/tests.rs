@@ -6,7 +6,8 @@ use bytes::Bytes;
 use common::message::{ClusterView, CommitOutcome, CommitReply, Recruited, Refused, Serving};
 use common::register::{RegisterAnswer, RegisterOp, RegisterOutcome};
 use common::{
-    FENCE_JUMP_VERSIONS, Incarnation, Knobs, Output, Position, Prng, Refusal, Role, WallTime,
+    FENCE_JUMP_VERSIONS, Incarnation, Knobs, Output, Position, Prng, Refusal, Role, Version,
+    WallTime,
 };
 
 use super::watch::SILENT_TICKS_MAX;

@@ -75,6 +75,7 @@ impl Leader {
             Phase::Locking { .. } | Phase::Recruiting { .. } | Phase::Proving => {
                 self.late_count += 1;
                 cx.mark(Mark::RecoveryLate);
+                self.give_up_lagging();
                 self.recover(cx, "phase_late");
             }
             // The generation is in the register; whoever hears of it later is told when it answers.
@@ -120,10 +121,14 @@ impl Leader {
 
     /// An answer to a watch question, or to a question of Finding, by a node that names `epoch` to clients.
     pub(super) fn note_alive(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
+        self.published.learn(epoch);
         if self.is_overtaken(epoch) {
             cx.mark(Mark::LeaderOvertaken);
             self.heard = self.heard.max(epoch);
             return self.give_way(cx, "newer_epoch");
+        }
+        if self.is_before_recruiting() && epoch > self.last_generation() {
+            return self.recover(cx, "newer_generation");
         }
         self.silent_ticks.insert(from.node, 0);
         self.heard_at.insert(from.node, cx.now);
@@ -183,6 +188,10 @@ impl Leader {
             self.shunned.insert(from.node);
             self.recover(cx, "pipeline_stalled");
         }
+    }
+
+    const fn is_before_recruiting(&self) -> bool {
+        matches!(self.phase, Phase::Finding { .. } | Phase::Locking { .. })
     }
 
     pub(super) const fn is_past_finding(&self) -> bool {

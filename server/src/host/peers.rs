@@ -378,8 +378,13 @@ impl Host {
         if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
             return self.readiness.handle_reply(self.now(), reply);
         }
+        let is_old_node = !known.is_client && known.protocol == 1;
         if !known.is_client {
             self.greet_waiting_clients();
+        }
+        if is_old_node && matches!(envelope.message, Message::Locked(_)) {
+            let message = common::message::LockSource::OldRelease.into();
+            self.step(NodeEvent::Message(Envelope { message, ..envelope }));
         }
         self.step(NodeEvent::Message(envelope));
     }

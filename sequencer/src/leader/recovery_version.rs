@@ -1,0 +1,149 @@
+//! Choosing the recovery version from the answers to the lock (I9).
+//!
+//! An acknowledged version was durable on every log server, so only a damaged one can lack it. A version is
+//! therefore discarded only if
+//!
+//! - at least `replication` log servers lack it, are silent or are absent, or
+//! - a log server that answers from memory lacks it, which proves that it was never acknowledged.
+//!
+//! ```text
+//! replication 3    n1 disk 90    n2 disk 70      n3 silent     RV = 90; n2 copies (70, 90]
+//!                  n1 disk 90    n2 memory 70    n3 silent     RV = 70
+//! ```
+//!
+//! Fewer than `replication` log servers lack RV, so every stream has a replica to copy from. A recovery that
+//! is interrupted has truncated logs to its RV at most, and its copies do not count in the next answer, so
+//! the next attempt covers every acknowledged version as well.
+
+use common::message::LockSource;
+use common::{FENCE_JUMP_VERSIONS, LIFE_VERSIONS_MAX, NodeId, Version};
+
+/// A log that ends further below RV catches up in the background, so that it does not delay the recovery.
+const LAG_VERSIONS_MAX: u64 = 2 * LIFE_VERSIONS_MAX;
+// Log servers tell the copies of an unpublished epoch from the commits of a published one by this distance.
+const _: () = assert!(LAG_VERSIONS_MAX < FENCE_JUMP_VERSIONS);
+
+/// Versions skipped for each microsecond of downtime. A running cluster uses 1, and `FENCE_JUMP_VERSIONS` for
+/// each recovery, so a restored backup starts above every version of the history that it replaces unless
+/// that history averaged more than one recovery a second.
+const VERSIONS_PER_DOWNTIME_US: u64 = 32;
+/// Limits what a wrong clock can skip: one year.
+const DOWNTIME_US_MAX: u64 = 365 * 86_400 * 1_000_000;
+
+/// The answer of a log server that is not known to be damaged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogEnd {
+    pub(super) node: NodeId,
+    /// Inclusive.
+    pub(super) end: Version,
+    /// `None` if that message was lost.
+    pub(super) source: Option<LockSource>,
+}
+
+/// Where the next epoch starts, and on which log servers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Start {
+    pub(super) recovery_version: Version,
+    pub(super) first_version: Version,
+    /// Log servers that have everything through RV.
+    pub(super) whole: Vec<NodeId>,
+    /// Log servers that copy through RV before they are recruited.
+    pub(super) lagging: Vec<NodeId>,
+}
+
+/// RV, if up to `spare_count` of the logs may have lost their tail.
+pub(super) fn choose(logs: &[LogEnd], spare_count: usize) -> Version {
+    assert!(spare_count < logs.len(), "I9: {spare_count} of {} logs are spare", logs.len());
+    let mut ends: Vec<Version> = logs.iter().map(|log| log.end).collect();
+    ends.sort_unstable();
+    // An old release is trusted as it trusts itself. Otherwise each recovery of a rolling upgrade would leave
+    // out the healthy replicas that are one push behind.
+    let trusted = logs
+        .iter()
+        .filter(|log| matches!(log.source, Some(LockSource::Memory | LockSource::OldRelease)));
+    trusted.map(|log| log.end).fold(ends[spare_count], Version::min)
+}
+
+impl Start {
+    /// The start of the first epoch.
+    pub(super) const fn first(whole: Vec<NodeId>) -> Self {
+        let first_version = Version(FENCE_JUMP_VERSIONS);
+        Self { recovery_version: Version::ZERO, first_version, whole, lagging: Vec::new() }
+    }
+
+    pub(super) fn at(recovery_version: Version, logs: &[LogEnd]) -> Self {
+        let (whole, short): (Vec<LogEnd>, Vec<LogEnd>) =
+            logs.iter().partition(|log| log.end >= recovery_version);
+        let is_near = |log: &&LogEnd| recovery_version.since(log.end) <= LAG_VERSIONS_MAX;
+        let downtime_us = logs.iter().map(|log| log.downtime_us().unwrap_or(0)).min();
+        let skipped = downtime_us.unwrap_or(0).min(DOWNTIME_US_MAX) * VERSIONS_PER_DOWNTIME_US;
+        Self {
+            recovery_version,
+            first_version: recovery_version.plus(FENCE_JUMP_VERSIONS + skipped),
+            whole: whole.iter().map(|log| log.node).collect(),
+            lagging: short.iter().filter(is_near).map(|log| log.node).collect(),
+        }
+    }
+}
+
+impl LogEnd {
+    /// `None` unless the log server is known to have restarted.
+    pub(super) const fn downtime_us(&self) -> Option<u64> {
+        match self.source {
+            Some(LockSource::Disk { downtime_us }) => Some(downtime_us),
+            Some(LockSource::Memory | LockSource::OldRelease) | None => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn restarted(ends: &[u64], downtime_us: u64) -> Vec<LogEnd> {
+        let source = Some(LockSource::Disk { downtime_us });
+        let log =
+            |(node, end): (u64, &u64)| LogEnd { node: NodeId(node), end: Version(*end), source };
+        (1..).zip(ends).map(log).collect()
+    }
+
+    #[test]
+    fn a_version_survives_exactly_when_no_more_than_the_spare_logs_lack_it() {
+        for digits in 0..4_u64.pow(4) {
+            let ends = [0, 2, 4, 6].map(|shift| digits >> shift & 3);
+            for spare_count in 0..4 {
+                let chosen = choose(&restarted(&ends, 0), spare_count);
+                for version in 0..5 {
+                    let lacking = ends.iter().filter(|end| **end < version).count();
+                    assert_eq!(version <= chosen.0, lacking <= spare_count, "{ends:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_answer_from_memory_is_an_upper_bound() {
+        let mut logs = restarted(&[50, 70, 90], 0);
+        logs[1].source = Some(LockSource::Memory);
+        assert_eq!(choose(&logs, 2), Version(70));
+        assert_eq!(choose(&logs, 0), Version(50));
+        logs[0].source = Some(LockSource::OldRelease);
+        assert_eq!(choose(&logs, 2), Version(50));
+    }
+
+    #[test]
+    fn only_a_log_near_the_recovery_version_copies_during_recovery() {
+        let end = LAG_VERSIONS_MAX + 2;
+        let start = Start::at(Version(end), &restarted(&[1, 2, end], 0));
+        assert_eq!((start.whole, start.lagging), (vec![NodeId(3)], vec![NodeId(2)]));
+    }
+
+    #[test]
+    fn versions_skip_the_time_in_which_every_log_was_down() {
+        let mut logs = restarted(&[5, 5], 1_000_000);
+        assert_eq!(Start::at(Version(5), &logs).first_version, Version(52_000_005));
+        logs[0].source = Some(LockSource::Memory);
+        assert_eq!(Start::at(Version(5), &logs).first_version, Version(20_000_005));
+        assert!(Start::at(Version(5), &restarted(&[5], u64::MAX)).first_version.0 < 1 << 50);
+    }
+}

@@ -1,0 +1,186 @@
+//! Which log servers count as replicas in a recovery.
+//!
+//! | log server | in the next generation |
+//! |---|---|
+//! | has everything through RV | present |
+//! | ends a little below RV | present, after it has copied the rest; absent if that failed once |
+//! | silent, does not open, or ends below a committed version | absent |
+//! | open, and reports damage | absent, if the others hold a replica of every stream |
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::message::{LockSource, Locked, LogDamaged, Refused};
+use common::{
+    Code, Cx, Endpoint, FENCE_JUMP_VERSIONS, Mark, NodeId, Note, Plant, Refusal, RequestId, Role,
+    Time, Version,
+};
+
+use super::recovery_version::{LogEnd, Start, choose};
+use super::{Leader, Phase};
+
+/// How many times `finding_ms` a recovery waits for a silent log before it trusts a restarted one alone.
+const RESTART_FINDINGS: u64 = 10;
+
+/// What this leader has learned about the log servers since the last generation was published.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Replicas {
+    /// Of the current attempt.
+    sources: BTreeMap<NodeId, LockSource>,
+    /// Of the current attempt: logs that do not open, and what they know to be committed.
+    closed: BTreeMap<NodeId, Version>,
+    /// When the first attempt began to lock.
+    locking_since: Option<Time>,
+    /// Of the current attempt: members of the last generation that copy through RV.
+    pub(super) lagging: Vec<NodeId>,
+    /// Open logs that have reported damage.
+    damaged: BTreeSet<NodeId>,
+    /// Lagging logs that did not finish copying: a full or slow disk.
+    pub(super) failed_to_copy: BTreeSet<NodeId>,
+}
+
+impl Replicas {
+    pub(super) fn begin_attempt(&mut self, now: Time) {
+        self.locking_since.get_or_insert(now);
+        self.sources.clear();
+        self.closed.clear();
+        self.lagging.clear();
+    }
+}
+
+impl Leader {
+    /// Fixes RV and recruits, unless the answers to the lock are not enough.
+    pub(super) fn end_lock(&mut self, cx: &mut Cx<'_>) {
+        let Phase::Locking { locks } = &self.phase else {
+            panic!("RV follows the locks, not {}", self.phase.name())
+        };
+        let last = self.state.generations.last().expect("a generation is locked");
+        let known: Vec<Version> = locks.answered().map(|(_, of)| of.known_committed).collect();
+        // The recovery transaction was durable on all of them, or the generation would not be published.
+        let committed = known
+            .iter()
+            .chain(self.replicas.closed.values())
+            .copied()
+            .fold(last.begin.plus(FENCE_JUMP_VERSIONS), Version::max);
+        let answers = locks.answered().map(|(node, locked)| {
+            let source = self.replicas.sources.get(&node).copied();
+            LogEnd { node, end: locked.durable, source }
+        });
+        let (mut logs, lost): (Vec<LogEnd>, Vec<LogEnd>) =
+            answers.partition(|log| log.end >= committed);
+        let lost: Vec<NodeId> = lost.iter().map(|log| log.node).collect();
+        let loss =
+            || format!("the logs of {lost:?} are damaged, or end before committed {committed}");
+        if lost.len() > self.missing_count_max(cx) {
+            return self.halt_on_loss(cx, &loss());
+        }
+        let missing_count = last.log_servers.len() - logs.len();
+        if missing_count > self.missing_count_max(cx) || logs.is_empty() {
+            return;
+        }
+        let mut spare_count = last.spare_copies().saturating_sub(missing_count);
+        logs.retain(|log| {
+            let is_left_out = spare_count > 0 && self.replicas.damaged.contains(&log.node);
+            spare_count -= usize::from(is_left_out);
+            !is_left_out
+        });
+        let version = choose(&logs, spare_count);
+        let is_any_silent = missing_count > lost.len();
+        if spare_count == 0 && is_any_silent && self.waits_after_restart(cx, &logs, version) {
+            return;
+        }
+        if !lost.is_empty() {
+            cx.mark(Mark::LostLogLeftOut);
+            cx.note(Note::Warning { code: "log_lost", detail: loss() });
+        }
+        let mut start =
+            planted_start(cx, &logs, &known).unwrap_or_else(|| Start::at(version, &logs));
+        start.lagging.retain(|node| !self.replicas.failed_to_copy.contains(node));
+        self.replicas.lagging.clone_from(&start.lagging);
+        self.recruit(cx, start);
+    }
+
+    pub(super) fn handle_lock_source(&mut self, from: Endpoint, source: LockSource) {
+        if matches!(self.phase, Phase::Locking { .. }) {
+            self.replicas.sources.insert(from.node, source);
+        }
+    }
+
+    pub(super) fn handle_log_damaged(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        damage: LogDamaged,
+    ) {
+        if let LogDamaged::Closed { known_committed } = damage {
+            self.replicas.closed.insert(from.node, known_committed);
+            let nothing = Locked { durable: Version::ZERO, known_committed: Version::ZERO };
+            return self.handle_locked(cx, from, nothing);
+        }
+        let Some(plan) = self.plan.as_ref().filter(|plan| plan.log_servers.contains(&from)) else {
+            return;
+        };
+        let can_leave_out = match self.phase {
+            // The damaged version may be unacknowledged and on no other log: RV must not depend on it.
+            Phase::Recruiting { .. } => !self.replicas.lagging.is_empty(),
+            Phase::Announcing { .. } | Phase::Serving => {
+                plan.absent.len() + 1 < usize::from(plan.replication)
+            }
+            _ => false,
+        };
+        if can_leave_out {
+            cx.mark(Mark::DamagedLogLeftOut);
+            self.replicas.damaged.insert(from.node);
+            self.recover(cx, "log_damaged");
+        }
+    }
+
+    /// Recruiting has timed out: lagging logs that have not answered catch up in the background next time.
+    pub(super) fn give_up_lagging(&mut self) {
+        let Phase::Recruiting { roles } = &self.phase else { return };
+        let silent = roles.silent().filter(|role| role.role == Role::LogServer);
+        self.replicas.failed_to_copy.extend(silent.map(|role| role.node));
+    }
+
+    /// After a power cut nodes start at different times. Without this wait the fastest disk would decide RV
+    /// alone, even if it is the damaged one.
+    fn waits_after_restart(&self, cx: &Cx<'_>, logs: &[LogEnd], version: Version) -> bool {
+        let wait_ms =
+            (RESTART_FINDINGS * cx.knobs.finding_ms).min(cx.knobs.recovery_patience_ms / 4);
+        let mut shortest = logs.iter().filter(|log| log.end == version);
+        shortest.all(|log| log.downtime_us().is_some())
+            && cx.now.since(self.replicas.locking_since.unwrap_or(cx.now))
+                < Duration::from_millis(wait_ms)
+    }
+
+    /// Some stream may have no intact replica. Logs that do not open halt, since they can name the damage.
+    fn halt_on_loss(&self, cx: &mut Cx<'_>, loss: &str) {
+        let detail = format!(
+            "{loss}, and too few replicas are left; restore them, or see `millrace cluster recover`"
+        );
+        if self.replicas.closed.is_empty() {
+            return cx.halt("log_lost", detail);
+        }
+        for node in self.replicas.closed.keys() {
+            let refusal = Refusal::new(Code::Corrupt, detail.clone());
+            let refused = Refused { request: RequestId::ZERO, refusal };
+            cx.send(self.life(*node, Role::LogServer), self.epoch, refused);
+        }
+    }
+}
+
+/// The start that an injected bug chooses.
+fn planted_start(cx: &Cx<'_>, logs: &[LogEnd], known: &[Version]) -> Option<Start> {
+    let ends = logs.iter().map(|log| log.end);
+    let version = if cx.planted(Plant::ShortestLog) {
+        ends.min()?
+    } else if cx.planted(Plant::LongestLog) {
+        ends.max()?
+    } else if cx.planted(Plant::LeastKnown) {
+        *known.iter().min()?
+    } else {
+        return None;
+    };
+    let whole = logs.iter().map(|log| log.node).collect();
+    Some(Start { whole, lagging: Vec::new(), ..Start::at(version, logs) })
+}
