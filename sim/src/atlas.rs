@@ -1,12 +1,12 @@
-//! The fault atlas: which durable pages may be harmed, so that the simulator never asks for what nobody could
-//! give.
+//! The fault atlas: which durable pages may be harmed in runs that spread damage over *all* log servers, or
+//! have a single copy. Runs with a damaged minority have none of these limits: see `bad_disk`.
 //!
 //! ```text
 //! segment  | header | group 1 | group 2 | ... | group n |  footer | trailer |
 //!            costs    may be harmed: a later    never:     costs nothing, once
 //!            nothing  group proves that it      a torn     a later segment is
 //!                     was durable               flush?     there
-//! meta     the older slot only: the newer one is the only copy of locks and trims
+//! meta     the older slot only
 //! ```
 //!
 //! - *Damage must be tellable from a crash.* The last flush group of a log can be torn by a power cut, and
@@ -137,6 +137,10 @@ impl Atlas {
         let DiskOp::Write { file, offset, data, .. } = &request.op else { return };
         self.groups += 1;
         let frames = self.frames.entry(node).or_default();
+        if *offset == 0 {
+            // A rebuilt log uses segment ids again.
+            frames.retain(|(of, _), _| of < file);
+        }
         let data = data.contiguous();
         for (version, at, bytes) in frames_in_write(&data) {
             let content = data.slice(at as usize..data.len().min((at + bytes) as usize));

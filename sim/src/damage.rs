@@ -59,7 +59,7 @@ pub fn judge_note(from: Endpoint, note: &Note, condition: Condition) -> Result<(
             let detail = format!("{from:?} opens the log of another node");
             Err(Violation { rule: "O7.foreign", detail })
         }
-        Note::Warning { code: "corrupt_block", detail } if !condition.is_harmed => {
+        Note::Warning { code: "corrupt_block" | "log_damaged", detail } if !condition.is_harmed => {
             let detail = format!("{from:?} calls whole data damaged: {detail}");
             Err(Violation { rule: "O7.whole", detail })
         }

@@ -14,8 +14,8 @@ mod strike;
 pub use self::strike::{Later, Struck, has_heir, strike};
 
 const MS: u64 = 1_000_000;
-/// Wall clocks are set by up to this much.
-const WALL_JUMP_US_MAX: u64 = 10_000_000;
+/// Wall clocks are set by up to ten seconds, or by up to ten days.
+const WALL_JUMPS_US_MAX: [u64; 2] = [10_000_000, 10 * 86_400 * 1_000_000];
 /// Between two nodes that stop, or come back, in a swizzle, at most.
 const SWIZZLE_STEP_MS_MAX: u64 = 100;
 /// Faults of one kind in a run, at most.
@@ -204,11 +204,34 @@ pub enum Fault {
         /// By how much, microseconds.
         us: i64,
     },
+    /// A disk's state is kept for a later rollback.
+    Backup {
+        /// Whose.
+        node: u64,
+    },
+    /// A disk is damaged in any way, if that leaves the damaged ones a minority.
+    BadDisk {
+        /// Whose.
+        node: u64,
+        /// What the damage is drawn from.
+        draw: u64,
+        /// How long nodes that crash with it stay away, at most.
+        down_ms: u64,
+    },
+    /// The register loses the writes that it has not acknowledged.
+    RegisterFailover,
+    /// The register is restored from an old backup.
+    RegisterRollback {
+        /// What the backup is drawn from.
+        draw: u64,
+    },
 }
 
 impl Fault {
     /// The names of all kinds.
     pub const KINDS: &[&str] = &[
+        "backup",
+        "bad_disk",
         "barrier_error",
         "bit_rot",
         "clog",
@@ -225,7 +248,9 @@ impl Fault {
         "misdirect",
         "pause",
         "power_cut",
+        "register_failover",
         "register_outage",
+        "register_rollback",
         "reset",
         "slow_disk",
         "split",
@@ -234,7 +259,8 @@ impl Fault {
     ];
 
     /// The kinds that harm what is durable: `FaultRates::spare_what_is_durable` turns them off.
-    pub const DAMAGE: &[&str] = &["bit_rot", "latent_error", "misdirect"];
+    pub const DAMAGE: &[&str] =
+        &["backup", "bad_disk", "bit_rot", "latent_error", "misdirect", "register_rollback"];
 
     /// The name of its kind.
     #[must_use]
@@ -261,6 +287,10 @@ impl Fault {
             Self::Lose { .. } => "lose",
             Self::Decide { .. } => "decide",
             Self::Join => "join",
+            Self::Backup { .. } => "backup",
+            Self::BadDisk { .. } => "bad_disk",
+            Self::RegisterFailover => "register_failover",
+            Self::RegisterRollback { .. } => "register_rollback",
             Self::WallClock { .. } => "wall_clock",
         }
     }
@@ -365,10 +395,23 @@ pub fn plan(
         sides: prng.next(),
         ms: log_uniform(prng, 1, 2_000),
     });
-    planner.add("wall clock", rates.wall_clock_ms, |prng| Fault::WallClock {
-        node: prng.pick(nodes).0,
-        us: i64::try_from(prng.below(2 * WALL_JUMP_US_MAX)).expect("some seconds")
-            - i64::try_from(WALL_JUMP_US_MAX).expect("some seconds"),
+    planner.add("wall clock", rates.wall_clock_ms, |prng| {
+        let us_max = *prng.pick(&WALL_JUMPS_US_MAX);
+        let us = prng.below(2 * us_max).cast_signed() - us_max.cast_signed();
+        Fault::WallClock { node: prng.pick(nodes).0, us }
+    });
+    let log_servers = &config.layout.log_servers;
+    planner.add("backup", rates.bad_disk_ms / 3, |prng| Fault::Backup {
+        node: *prng.pick(log_servers),
+    });
+    planner.add("bad disk", rates.bad_disk_ms, |prng| Fault::BadDisk {
+        node: *prng.pick(log_servers),
+        draw: prng.next(),
+        down_ms: log_uniform(prng, 1, down_ms_max),
+    });
+    planner.add("register failover", rates.register_failover_ms, |_| Fault::RegisterFailover);
+    planner.add("register rollback", rates.register_rollback_ms, |prng| Fault::RegisterRollback {
+        draw: prng.next(),
     });
     if nodes.len() > 1 {
         planner.add("lose", rates.lose_ms, |prng| Fault::Lose {

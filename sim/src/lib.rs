@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 pub mod atlas;
+mod bad_disk;
 mod by_node;
 pub mod clock;
 pub mod cluster;

@@ -5,11 +5,12 @@
 //! ```
 //!
 //! A write whose answer was lost may have happened, may not have, or may still happen after the leader was
-//! told that nobody knows.
+//! told that nobody knows. With a lagging standby, such a write can be read and still be lost in a failover.
 
 use bytes::Bytes;
 use common::register::{
-    REGISTER_BYTES_MAX, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest, Revision,
+    REGISTER_BYTES_MAX, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest,
+    RegisterState, Revision,
 };
 use common::{Peer, Prng};
 
@@ -60,6 +61,10 @@ pub struct Register {
     profile: RegisterProfile,
     revision: Revision,
     value: Bytes,
+    /// The value that survives a failover, and that an operator restores after a rollback.
+    replicated: Bytes,
+    has_lagging_standby: bool,
+    is_rolled_back: bool,
     down_until: Moment,
     prng: Prng,
 }
@@ -68,7 +73,16 @@ impl Register {
     /// A register that was never written.
     #[must_use]
     pub const fn new(profile: RegisterProfile, prng: Prng) -> Self {
-        Self { profile, revision: Revision(0), value: Bytes::new(), down_until: Moment::ZERO, prng }
+        Self {
+            profile,
+            revision: Revision(0),
+            value: Bytes::new(),
+            replicated: Bytes::new(),
+            has_lagging_standby: false,
+            is_rolled_back: false,
+            down_until: Moment::ZERO,
+            prng,
+        }
     }
 
     /// Somebody asks.
@@ -120,6 +134,9 @@ impl Register {
                 let bytes = value.len();
                 assert!(bytes <= REGISTER_BYTES_MAX, "{bytes} bytes are over {REGISTER_BYTES_MAX}");
                 self.revision = Revision(self.revision.0 + 1);
+                if !self.is_rolled_back && (answered || !self.has_lagging_standby) {
+                    self.replicated = value.clone();
+                }
                 self.value = value;
                 RegisterOutcome::Written(self.revision)
             }
@@ -137,8 +154,42 @@ impl Register {
         self.down_until = self.down_until.max(until);
     }
 
+    /// From now on only acknowledged writes reach the standby.
+    pub(crate) const fn lag_standby(&mut self) {
+        self.has_lagging_standby = true;
+    }
+
+    /// The standby takes over.
+    pub(crate) fn fail_over(&mut self) {
+        if !self.is_rolled_back && self.value != self.replicated {
+            self.overwrite(self.replicated.clone());
+        }
+    }
+
+    pub(crate) fn roll_back(&mut self, old: Bytes) {
+        self.restore();
+        self.is_rolled_back = true;
+        self.overwrite(old);
+    }
+
+    /// An operator undoes a rollback, with an epoch that no leader has claimed meanwhile.
+    pub(crate) fn restore(&mut self) {
+        if core::mem::take(&mut self.is_rolled_back) {
+            let decode = |bytes| RegisterState::decode(bytes).expect("a leader wrote it");
+            let (newest, claimed) = (decode(&self.replicated), decode(&self.value).epoch);
+            self.replicated = RegisterState { epoch: newest.epoch.max(claimed), ..newest }.encode();
+            self.overwrite(self.replicated.clone());
+        }
+    }
+
+    /// The revision moves on, because a real compare-and-set fails when the value differs.
+    fn overwrite(&mut self, value: Bytes) {
+        (self.revision, self.value) = (Revision(self.revision.0 + 1), value);
+    }
+
     /// Ends all faults.
     pub fn calm(&mut self, now: Moment) {
+        self.restore();
         self.down_until = self.down_until.min(now);
         self.profile.lost_ppm = 0;
         self.profile.unavailable_ppm = 0;
@@ -147,7 +198,7 @@ impl Register {
     /// What it holds, for oracles.
     #[must_use]
     pub const fn peek(&self) -> (Revision, &Bytes) {
-        (self.revision, &self.value)
+        (self.revision, &self.replicated)
     }
 
     fn latency_ns(&mut self) -> u64 {

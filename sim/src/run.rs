@@ -7,6 +7,11 @@
 //!                                                                     oracles
 //! ```
 
+mod bad_disks;
+mod old_register;
+#[cfg(test)]
+mod verify_tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,6 +22,7 @@ use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
 use common::{Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role};
 
+use self::bad_disks::{BEYOND_PROMISE, BadDisks};
 use crate::atlas::Atlas;
 use crate::clock::Moment;
 use crate::cluster::Cluster;
@@ -119,6 +125,11 @@ pub fn run_config(mut config: Config, options: &Options) -> Outcome {
     let mut run = Run::new(config, randomness, options);
     let judged = catch_unwind(AssertUnwindSafe(|| run.through_all_phases()));
     let failure = match judged {
+        Ok(Err(violation)) if run.left_promise(&violation) => {
+            run.world.say(|| format!("beyond the promise: {violation:?}"));
+            run.count(BEYOND_PROMISE);
+            None
+        }
         Ok(judged) => judged.err(),
         Err(panic) => Some(Violation { rule: "panic", detail: panic_text(panic.as_ref()) }),
     };
@@ -153,6 +164,9 @@ struct Run {
     plan: Vec<(Moment, Fault)>,
     fault_count: usize,
     atlas: Atlas,
+    bad_disks: BadDisks,
+    /// The register after each recovery.
+    register_backups: Vec<RegisterState>,
     struck: BTreeMap<&'static str, u64>,
     /// Where reads that are under way may bring what was damaged.
     repaired: BTreeSet<NodeId>,
@@ -215,7 +229,10 @@ impl Run {
         }
         let topology = config.layout.topology();
         let cluster = Cluster::new(topology, config.knobs.clone(), config.writers, shared.clone());
-        let world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
+        let mut world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
+        if config.rates.register_failover_ms > 0 {
+            world.register_mut().lag_standby();
+        }
         let mut plan = faults::plan(&config, &nodes, &clients, randomness);
         let fault_count = plan.len();
         options.edits.thin(&mut plan);
@@ -231,6 +248,8 @@ impl Run {
             plan,
             fault_count,
             atlas,
+            bad_disks: BadDisks::default(),
+            register_backups: Vec::new(),
             struck: BTreeMap::new(),
             repaired: BTreeSet::new(),
             mended: BTreeMap::new(),
@@ -277,6 +296,9 @@ impl Run {
             };
             absent.iter().all(is_given_up)
         })?;
+        if self.has_bad_disks() {
+            self.until_disks_are_repaired()?;
+        }
         // Somebody reads all logs through, and what is damaged is mended from who has it whole.
         let mended = self.until("mends", LIVENESS_MS, |run| run.unmended().is_none());
         mended.map_err(|violation| match self.unmended() {
@@ -366,13 +388,30 @@ impl Run {
         Ok(())
     }
 
+    const fn has_bad_disks(&self) -> bool {
+        self.config.rates.bad_disk_ms > 0
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.struck.entry(what).or_default() += 1;
+    }
+
     fn judge_one(&mut self, happened: &Happened) -> Result<(), Violation> {
+        if self.has_bad_disks() {
+            self.watch_bad_disks(happened)?;
+        }
         match happened {
             Happened::Mark(mark) => {
                 *self.marks.entry(*mark).or_default() += 1;
                 self.judge_stall(*mark)?;
             }
             Happened::Halted(peer, halt) => self.judge_halt(*peer, halt)?,
+            // The atlas can't follow files through a rollback.
+            Happened::Wrote(..) | Happened::Note(_, Note::Mended { .. })
+                if self.has_bad_disks() => {}
+            Happened::Note(_, Note::GenerationWritten { .. }) => {
+                self.register_backups.push(self.world.register_state())
+            }
             Happened::Wrote(node, request) if !self.world.is_on_foreign_disk(*node) => {
                 self.atlas.wrote(*node, request);
             }
@@ -398,7 +437,8 @@ impl Run {
 
     fn condition(&self, node: NodeId) -> Condition {
         Condition {
-            is_harmed: self.world.disk(node).is_harmed(),
+            is_harmed: self.world.disk(node).is_harmed()
+                || self.bad_disks.ever_damaged.contains(&node),
             is_foreign: self.world.is_on_foreign_disk(node),
         }
     }
@@ -406,6 +446,21 @@ impl Run {
     /// A halt must have a reason that this run gave it. An operator puts that right and starts the node
     /// again.
     fn judge_halt(&mut self, peer: Peer, halt: &Halt) -> Result<(), Violation> {
+        if halt.reason == "register_behind" && self.struck.contains_key("register_rollback") {
+            self.world.register_mut().restore();
+            self.count("noticed.register_behind");
+        } else if self.has_bad_disks() && halt.reason != "fsync_failed" {
+            self.judge_bad_disk_halt(peer, halt)?;
+        } else {
+            self.remedy(peer, halt)?;
+        }
+        let down = self.restarts.between(MS, 50 * MS);
+        let back = self.world.now().plus_ns(down);
+        self.at(back, Turn::Later(Later::Start(peer.node)));
+        Ok(())
+    }
+
+    fn remedy(&mut self, peer: Peer, halt: &Halt) -> Result<(), Violation> {
         let node = peer.node;
         let mut condition = self.condition(node);
         // It may have read what was repaired since. Its next life has not.
@@ -424,10 +479,7 @@ impl Run {
                 "noticed.corrupt_log"
             }
         };
-        *self.struck.entry(noticed).or_default() += 1;
-        let down = self.restarts.between(MS, 50 * MS);
-        let back = self.world.now().plus_ns(down);
-        self.at(back, Turn::Later(Later::Start(node)));
+        self.count(noticed);
         Ok(())
     }
 
@@ -438,7 +490,11 @@ impl Run {
                 damage::judge_note(from, note, self.condition(node))?;
                 self.atlas.opened(node);
             }
-            Note::Warning { code: "corrupt_block", .. } => {
+            Note::Warning { code: "log_rebuild", .. } => {
+                self.oracles.forget_disk(node);
+                self.count("noticed.log_rebuild");
+            }
+            Note::Warning { code: "corrupt_block" | "log_damaged", .. } => {
                 let mut condition = self.condition(node);
                 let now = self.world.now();
                 let is_late = |at: &Moment| now.0 - at.0 < LATE_READ_MS * MS;
@@ -500,7 +556,13 @@ impl Run {
     fn turn(&mut self, turn: Turn) {
         match turn {
             Turn::Fault(Fault::Lose { node, .. }) if !self.can_lead_without(NodeId(node)) => {}
-            Turn::Fault(fault) if self.calm_since.is_none() => {
+            Turn::Fault(_) if self.calm_since.is_some() => {}
+            Turn::Fault(Fault::Backup { node }) => self.back_up(NodeId(node)),
+            Turn::Fault(Fault::BadDisk { node, draw, down_ms }) => {
+                self.damage_disk(NodeId(node), draw, down_ms)
+            }
+            Turn::Fault(Fault::RegisterRollback { draw }) => self.roll_register_back(draw),
+            Turn::Fault(fault) => {
                 let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
                 if struck != Struck::Missed {
                     *self.struck.entry(fault.kind()).or_default() += 1;
@@ -509,7 +571,6 @@ impl Run {
                     self.at(at, Turn::Later(later));
                 }
             }
-            Turn::Fault(_) => {}
             Turn::Later(later) => self.carry_out(later),
             Turn::Asked(node, what, tries) => self.ask(node, what, tries),
             Turn::Joining(tries) => self.join(tries),

@@ -72,18 +72,25 @@ pub struct FaultRates {
     pub decide_ms: u64,
     /// A new node joins.
     pub join_ms: u64,
+    /// A minority of the disks is damaged in any way.
+    pub bad_disk_ms: u64,
+    /// The register loses the writes that it has not acknowledged.
+    pub register_failover_ms: u64,
+    /// The register is restored from an old backup.
+    pub register_rollback_ms: u64,
 }
 
 impl FaultRates {
     /// Whether anything that was durable is ever harmed.
     #[must_use]
     pub const fn may_rot(&self) -> bool {
-        self.bit_rot_ms + self.latent_error_ms + self.misdirect_ms > 0
+        self.bit_rot_ms + self.latent_error_ms + self.misdirect_ms + self.bad_disk_ms > 0
     }
 
     /// Nothing that was durable is ever harmed.
     pub const fn spare_what_is_durable(&mut self) {
         (self.bit_rot_ms, self.latent_error_ms, self.misdirect_ms) = (0, 0, 0);
+        (self.bad_disk_ms, self.register_rollback_ms) = (0, 0);
     }
 }
 
@@ -136,14 +143,21 @@ impl Config {
         let commit_versions = commit_ms * knobs.versions_per_second / 1000;
         knobs.client_timeout_ms = knobs.client_timeout_ms.max(commit_ms);
         knobs.life_versions = knobs.life_versions.max(commit_versions).min(LIFE_VERSIONS_MAX);
+        let layout = Layout::draw(&mut randomness.stream("swarm layout", 0));
+        let rates = rates(is_calm, layout.replication, &mut randomness.stream("swarm rates", 0));
+        if rates.bad_disk_ms > 0 {
+            // So that there are condensed segments to damage.
+            knobs.condense_ms = knobs.condense_ms.min(30);
+        }
         knobs.check().expect("every draw keeps the relations");
         let changed = knobs.list().into_iter().zip(everyday.list());
         let knobs_changed = changed.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
         let consumers = prng.between(1, 3);
-        let layout = Layout::draw(&mut randomness.stream("swarm layout", 0));
+
         let mix = Mix::draw(&mut randomness.stream("swarm mix", 0));
         // Runs take about as long as each other: who thinks longer gets more time.
         let stretch = u64::from(mix.think_us.ilog10().pow(2) / 4).max(1);
+
         Self {
             seed: randomness.seed(),
             is_calm,
@@ -152,7 +166,7 @@ impl Config {
             consumers,
             chaos_ms: log_uniform(&mut prng, 300, 4_000) * stretch,
             profile,
-            rates: rates(is_calm, &mut randomness.stream("swarm rates", 0)),
+            rates,
             mix,
             knobs_changed,
             knobs,
@@ -227,8 +241,8 @@ fn profile(is_calm: bool, prng: &mut Prng) -> Profile {
     }
 }
 
-fn rates(is_calm: bool, prng: &mut Prng) -> FaultRates {
-    let rates = FaultRates {
+fn rates(is_calm: bool, replication: u8, prng: &mut Prng) -> FaultRates {
+    let mut rates = FaultRates {
         kill_ms: sometimes(prng, 60, 50, 2_000),
         power_cut_ms: sometimes(prng, 60, 50, 2_000),
         client_kill_ms: sometimes(prng, 30, 100, 2_000),
@@ -253,7 +267,38 @@ fn rates(is_calm: bool, prng: &mut Prng) -> FaultRates {
         decide_ms: sometimes(prng, 20, 100, 2_000),
         split_ms: sometimes(prng, 20, 100, 2_000),
         join_ms: sometimes(prng, 25, 50, 2_000),
+        bad_disk_ms: sometimes(prng, if replication > 1 { 45 } else { 0 }, 150, 2_000),
+        register_failover_ms: sometimes(prng, 30, 10, 500),
+        register_rollback_ms: sometimes(prng, 25, 50, 1_000),
     };
+    if rates.bad_disk_ms > 0 {
+        // These would damage the disks that the promise needs intact.
+        let bad_disk_ms = rates.bad_disk_ms;
+        rates.spare_what_is_durable();
+        (rates.bad_disk_ms, rates.foreign_disk_ms) = (bad_disk_ms, 0);
+        // Most of these runs leave time to fill, trim and repair logs between two faults.
+        let factor = *prng.pick(&[1, 10, 30]);
+        let FaultRates {
+            kill_ms,
+            power_cut_ms,
+            pause_ms,
+            cut_ms,
+            clog_ms,
+            isolate_ms,
+            split_ms,
+            swizzle_ms,
+            register_outage_ms,
+            disk_stall_ms,
+            disk_full_ms,
+            barrier_error_ms,
+            ..
+        } = &mut rates;
+        let of_nodes =
+            [kill_ms, power_cut_ms, pause_ms, disk_stall_ms, disk_full_ms, barrier_error_ms];
+        let of_network = [cut_ms, clog_ms, isolate_ms, split_ms, swizzle_ms, register_outage_ms];
+        of_nodes.into_iter().chain(of_network).for_each(|mean_ms| *mean_ms *= factor);
+        rates.down_ms_max /= factor;
+    }
     // A lost disk is a copy less of everything.
     let lose_ms = if rates.may_rot() { 0 } else { rates.lose_ms };
     if is_calm { FaultRates::default() } else { FaultRates { lose_ms, ..rates } }

@@ -12,13 +12,13 @@
 //! [`World::pause`], ...), so that a run's faults are a list that can be printed and made shorter.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 
 use common::disk::{DiskOp, DiskRequest, File, Lane};
 use common::machine::Halt;
 use common::register::RegisterState;
 use common::wire::Envelope;
-use common::{Endpoint, Incarnation, Mark, NodeId, Note, Peer, Prng};
+use common::{Endpoint, Epoch, Incarnation, Mark, Message, NodeId, Note, Peer, Prng};
 
 use crate::by_node::ByNode;
 use crate::clock::{Clock, Moment};
@@ -150,6 +150,8 @@ pub struct World<S: Spawn> {
     woken: Vec<u64>,
     /// Whose machine is gone for good, with its disk.
     lost: Option<NodeId>,
+    /// Answers to locks that have reached a leader on another node.
+    lock_answers: BTreeSet<(Epoch, NodeId)>,
     effects: Vec<Effect>,
     /// Empty between sends.
     traffic: Vec<(Moment, Traffic)>,
@@ -177,6 +179,7 @@ impl<S: Spawn> World<S> {
             happened: Vec::new(),
             woken: Vec::new(),
             lost: None,
+            lock_answers: BTreeSet::new(),
             effects: Vec::new(),
             traffic: Vec::new(),
         }
@@ -212,6 +215,10 @@ impl<S: Spawn> World<S> {
     pub fn register_state(&self) -> RegisterState {
         let (_, bytes) = self.register.peek();
         RegisterState::decode(bytes).expect("the register holds what a leader wrote")
+    }
+
+    pub(crate) fn was_lock_answer_delivered(&self, epoch: Epoch, node: NodeId) -> bool {
+        self.lock_answers.contains(&(epoch, node))
     }
 
     /// The register, to harm it.
@@ -481,7 +488,14 @@ impl<S: Spawn> World<S> {
             out: &mut out,
         };
         let me = life.me;
+        let lock_answer = match &input {
+            Input::Message(of) if matches!(of.message, Message::Locked(_)) => {
+                Some((of.epoch, of.from.node))
+            }
+            _ => None,
+        };
         life.process.step(&mut step, input);
+        self.lock_answers.extend(lock_answer);
         if is_check_due {
             self.unchecked.push(me.node);
         }

@@ -10,8 +10,9 @@ use clap::Args;
 use common::{Mark, Rarity};
 use serde::Serialize;
 use sim::faults::Fault;
+use sim::random::Randomness;
 use sim::run::{Options, Outcome, run, run_config};
-use sim::swarm::Config;
+use sim::swarm::{Config, FaultRates};
 
 use super::{FAILED, Output, commit, run_placed, say};
 
@@ -41,6 +42,9 @@ pub(super) struct RunArgs {
     /// Harm what is durable, too: bit rot, latent errors, misdirected writes
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     damage: bool,
+    /// Skip seeds that have none of these faults, named by their rates, e.g. bad_disk_ms
+    #[arg(long, value_delimiter = ',', value_parser = parse_rate)]
+    with: Vec<String>,
     /// How to print the result
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
@@ -101,7 +105,7 @@ pub(super) fn run_seeds(args: &RunArgs) -> ExitCode {
     let deadline = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
     let options = Options { without_damage: !args.damage, ..Options::default() };
     let how = (args.twice, args.output);
-    let summary = run_all(args.seeds, deadline, args.jobs, &options, how);
+    let summary = run_all(args.seeds, &args.with, deadline, args.jobs, &options, how);
     report(&summary, args.output)
 }
 
@@ -113,12 +117,13 @@ pub(super) fn soak(args: &SoakArgs) -> ExitCode {
     }
     let deadline = Instant::now() + Duration::from_secs(60 * args.minutes);
     let (options, how) = (Options::default(), (true, args.output));
-    let summary = run_all((from, u64::MAX), Some(deadline), args.jobs, &options, how);
+    let summary = run_all((from, u64::MAX), &[], Some(deadline), args.jobs, &options, how);
     report(&summary, args.output)
 }
 
 fn run_all(
     (from, to): (u64, u64),
+    with: &[String],
     deadline: Option<Instant>,
     jobs: u64,
     options: &Options,
@@ -134,6 +139,9 @@ fn run_all(
                     if seed >= to || deadline.is_some_and(|deadline| Instant::now() > deadline) {
                         break;
                     }
+                    if !with.is_empty() && !has_any(seed, with) {
+                        continue;
+                    }
                     let outcome = run_checked(seed, options, twice && seed.is_multiple_of(20));
                     let mut summary = summary.lock().expect("no thread panics with it");
                     summary.add(outcome, output);
@@ -144,7 +152,22 @@ fn run_all(
     let mut summary = summary.into_inner().expect("all threads have ended");
     summary.cpu_seconds = cpu_seconds() - cpu_before;
     summary.close(options);
+    if !with.is_empty() {
+        // A selection of seeds is not expected to cover everything.
+        summary.marks_unhit.clear();
+        summary.faults_unhit.clear();
+    }
     summary
+}
+
+fn has_any(seed: u64, names: &[String]) -> bool {
+    let rates = serde_json::json!(Config::draw(Randomness::new(seed)).rates);
+    names.iter().any(|name| rates[name] != 0)
+}
+
+fn parse_rate(name: &str) -> Result<String, String> {
+    let rates = serde_json::json!(FaultRates::default());
+    rates.get(name).map(|_| name.to_owned()).ok_or_else(|| format!("not one of {rates}"))
 }
 
 fn report(summary: &Summary, output: Output) -> ExitCode {
@@ -177,7 +200,7 @@ fn report(summary: &Summary, output: Output) -> ExitCode {
 }
 
 pub(super) fn count_marks(seeds: (u64, u64), jobs: u64) -> BTreeMap<&'static str, u64> {
-    run_all(seeds, None, jobs, &Options::default(), (false, Output::Json)).marks
+    run_all(seeds, &[], None, jobs, &Options::default(), (false, Output::Json)).marks
 }
 
 /// The figure to compare with other simulators: five nodes, 20 clients, faults as ever.

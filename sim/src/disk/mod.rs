@@ -234,6 +234,19 @@ impl Disk {
         self.platter.harm(file, page as usize, harm)
     }
 
+    pub(crate) fn files(&self) -> Vec<File> {
+        self.platter.list().into_iter().map(|(file, _)| file).collect()
+    }
+
+    /// Makes a file what it is on `backup`; removes it if there is none.
+    pub(crate) fn replace(&mut self, file: File, backup: Option<&Self>) {
+        self.platter.replace(file, backup.map(|backup| &backup.platter));
+    }
+
+    pub(crate) fn truncate(&mut self, file: File, pages: u64) {
+        self.platter.truncate(file, pages as usize);
+    }
+
     /// The next footer is written over this page instead.
     pub fn misdirect(&mut self, file: File, page: u64) {
         let now = self.platter.peek(file, page * PAGE_BYTES, PAGE_BYTES);
@@ -435,7 +448,7 @@ impl Disk {
 
     /// Beside the log lane a segment is written its footer, and otherwise what is there already.
     fn kind(&self, request: &DiskRequest) -> WriteKind {
-        let is_again = matches!(request.op, DiskOp::Write { file: File::Segment(_), .. })
+        let is_again = matches!(request.op, DiskOp::Write { file, .. } if file.is_segment())
             && matches!(request.lane, Lane::Background)
             && !self.is_footer(request);
         if is_again { WriteKind::Again } else { WriteKind::New }
@@ -448,7 +461,8 @@ impl Disk {
         let DiskOp::Write { file, offset, data, durable } = &request.op else { return false };
         let start = data.pieces().first().map_or(&[][..], |piece| &piece[..piece.len().min(4)]);
         let is_last = offset + PAGE_BYTES == self.platter.length(*file);
-        matches!((file, request.lane), (File::Segment(_), Lane::Background))
+        file.is_segment()
+            && request.lane == Lane::Background
             && ((start == b"MRFT" && !durable) || (start == b"MRTR" && is_last))
     }
 

@@ -133,6 +133,22 @@ impl Platter {
         self.files.remove(&file).is_some()
     }
 
+    /// Makes a file what it is on `from`; removes it if there is none.
+    pub(super) fn replace(&mut self, file: File, from: Option<&Self>) {
+        self.files.remove(&file);
+        let content = from.and_then(|from| from.files.get(&file));
+        self.files.extend(content.map(|content| (file, content.clone())));
+    }
+
+    pub(super) fn truncate(&mut self, file: File, pages: usize) {
+        let Some(content) = self.files.get_mut(&file) else { return };
+        content.pages.truncate(pages);
+        content.durable_pages = content.durable_pages.min(pages);
+        content.harms.split_off(&pages);
+        content.scars.split_off(&pages);
+        content.dirty.split_off(&pages);
+    }
+
     /// The number of the last write so far: a barrier that begins now covers the writes up to it.
     pub(super) const fn stamp(&self) -> u64 {
         self.stamp

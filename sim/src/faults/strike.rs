@@ -71,6 +71,11 @@ pub fn strike<S: Spawn>(world: &mut World<S>, atlas: &mut Atlas, fault: Fault) -
             world.isolate(NodeId(node), crate::world::Isolation::Clogged, ms * MS);
         }
         Fault::WallClock { node, us } => world.jump_wall_clock(NodeId(node), us),
+        Fault::RegisterFailover => world.register_mut().fail_over(),
+        // These need the history of the run, which brings them about itself.
+        Fault::Backup { .. } | Fault::BadDisk { .. } | Fault::RegisterRollback { .. } => {
+            return Struck::Missed;
+        }
         Fault::RegisterOutage { ms } => {
             let until = after(world, ms);
             world.register_mut().outage(until);

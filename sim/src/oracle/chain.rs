@@ -80,6 +80,10 @@ impl Chain {
         }
     }
 
+    pub(super) fn forget_disk(&mut self, node: NodeId) {
+        self.locked.remove(&node);
+    }
+
     fn assigned(
         &mut self,
         from: Endpoint,

@@ -25,6 +25,8 @@ struct Server {
     frames: BTreeMap<Version, Place>,
     /// Segments that were recycled or condensed: that nothing else in them is needed is for others to judge.
     recycled: BTreeSet<File>,
+    /// Announced before the disk was damaged: the acknowledgement may still be on its way.
+    proven_before_damage: Version,
     /// Accepted, and not yet seen to be durable.
     unproven: BTreeMap<Version, Epoch>,
     /// The newest announcement.
@@ -40,6 +42,13 @@ pub(super) struct Durability {
 }
 
 impl Durability {
+    pub(super) fn forget_disk(&mut self, node: NodeId) {
+        let server = self.servers.entry(node).or_default();
+        server.proven_before_damage = server.proven_before_damage.max(server.announced);
+        (server.announced, server.locked) = (Version::ZERO, None);
+        server.unproven.clear();
+    }
+
     /// A log server gives a write to its disk.
     pub(super) fn wrote(&mut self, node: NodeId, request: &DiskRequest) {
         let DiskOp::Write { file, offset, data, .. } = &request.op else { return };
@@ -163,6 +172,7 @@ impl Durability {
             let is_recycled = |file| server.is_some_and(|server| server.recycled.contains(&file));
             let survives = place.is_some_and(|place| {
                 is_recycled(place.file)
+                    || server.is_some_and(|server| version <= server.proven_before_damage)
                     || probe.would_survive(node, place.file, place.offset, place.bytes)
             });
             demand!(

@@ -33,7 +33,7 @@ pub(crate) use self::frames::{bodies_in, frames_in};
 
 use common::disk::File;
 use common::register::RegisterState;
-use common::{Endpoint, NodeId, Note, Peer, StreamId, Version};
+use common::{Endpoint, Epoch, NodeId, Note, Peer, StreamId, Version};
 
 use crate::observe::Observation;
 use crate::world::Happened;
@@ -136,6 +136,18 @@ impl Oracles {
         !stream.is_system()
             && self.is_kept(node, version)
             && self.trims.is_wanted(node, stream, version)
+    }
+
+    /// A disk was damaged: what it held no longer binds its node. What clients were told still binds.
+    pub(crate) fn forget_disk(&mut self, node: NodeId) {
+        self.chain.forget_disk(node);
+        self.durability.forget_disk(node);
+        self.trims.forget_disk(node);
+    }
+
+    /// How far a log server has announced itself durable in an epoch.
+    pub(crate) fn announced(&self, epoch: Epoch, node: NodeId) -> Version {
+        self.facts.durable(epoch, node)
     }
 
     /// Whether a log server keeps what it wrote of a version.

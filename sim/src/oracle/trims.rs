@@ -42,6 +42,10 @@ impl Trims {
         })
     }
 
+    pub(super) fn forget_disk(&mut self, node: NodeId) {
+        self.noted.retain(|(of, _), _| *of != node);
+    }
+
     /// Whether a block was not trimmed.
     pub(super) fn is_wanted(&self, node: NodeId, stream: StreamId, version: Version) -> bool {
         let trimmed = self.persisted.get(&(node, stream)).copied().unwrap_or_default();
