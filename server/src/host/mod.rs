@@ -57,7 +57,7 @@ pub(crate) use self::rejoin::Rejoin;
 use self::report::Meters;
 use self::timers::Timers;
 use crate::http::{HttpThread, Question};
-use crate::register::RegisterOptions;
+use crate::register::{RegisterOptions, corruption};
 
 /// Network events that one turn takes before timers get theirs.
 const EVENTS_PER_TURN: usize = 64;
@@ -313,7 +313,7 @@ impl Host {
                     return Halt { reason: "stop_timed_out", detail };
                 }
                 // Few come of these two, and a flood of the third must not hold them up.
-                answer = next_answer(&mut self.register) => self.step(NodeEvent::Register(answer)),
+                answer = next_answer(&mut self.register) => self.handle_register(answer),
                 Some(question) = self.questions.recv() => question.answer(self.report()),
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk_wake.notified() => {}
@@ -427,6 +427,15 @@ impl Host {
             let detail = format!("{} requests wait for the disk", self.held.len());
             self.halt.get_or_insert(Halt { reason: "disk_driver_refused", detail });
         }
+    }
+
+    /// Retrying cannot cure a corrupt register. Health probes do not come here, so a live epoch continues.
+    fn handle_register(&mut self, answer: RegisterAnswer) {
+        let Some(what) = corruption(&answer.outcome) else {
+            return self.step(NodeEvent::Register(answer));
+        };
+        let detail = format!("{what}; stop all nodes and run `millrace cluster recover`");
+        self.halt.get_or_insert(Halt { reason: "corrupt_register", detail });
     }
 
     fn take_events(&mut self) {

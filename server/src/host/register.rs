@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use common::register::{RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest};
+use common::register::{RegisterAnswer, RegisterOutcome, RegisterRequest};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -209,7 +209,7 @@ async fn look_after(register: &mut Register, after: Option<Duration>) -> Registe
         Some(after) => tokio::time::sleep(after).await,
         None => std::future::pending().await,
     }
-    register.apply(RegisterOp::Read).await
+    register.probe().await
 }
 
 impl History {
@@ -252,6 +252,8 @@ impl Reach {
 
 #[cfg(test)]
 mod tests {
+    use common::register::RegisterOp;
+
     use super::*;
 
     fn run(test: impl Future<Output = ()>) {

@@ -142,6 +142,22 @@ impl Register {
             Self::Etcd(register) => register.apply(op).await,
         }
     }
+
+    /// A read for health checks: no later compare-and-set depends on its result.
+    pub async fn probe(&mut self) -> RegisterOutcome {
+        match self {
+            Self::Postgres(register) => register.probe().await,
+            _ => self.apply(RegisterOp::Read).await,
+        }
+    }
+}
+
+/// What is corrupt, if that is why the register is unavailable.
+pub(crate) fn corruption(outcome: &RegisterOutcome) -> Option<&str> {
+    match outcome {
+        RegisterOutcome::Unavailable(what) => what.strip_prefix("corrupt_register: "),
+        _ => None,
+    }
 }
 
 /// An error with its causes, in one line.

@@ -17,6 +17,9 @@
 //! With synchronous replication, a commit waits for the standby and keeps its row lock meanwhile. If that
 //! wait is cut short, the row becomes visible without being replicated. So a read proves nothing about the
 //! standby; *written* does, for this write and all earlier ones.
+//!
+//! A failover can drop such a row, and another writer can then reuse its revision. So a compare-and-set also
+//! compares the value that this object last read or wrote at the expected revision.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -60,7 +63,7 @@ const READ: &str = "SELECT revision, value FROM millrace_register WHERE name = $
 const FIRST_WRITE: &str = "INSERT INTO millrace_register (name, revision, value) \
      VALUES ($1, $2, $3) ON CONFLICT (name) DO NOTHING RETURNING revision";
 const WRITE: &str = "UPDATE millrace_register SET revision = $2, value = $3 \
-     WHERE name = $1 AND revision = $2 - 1 RETURNING revision";
+     WHERE name = $1 AND revision = $2 - 1 AND ($4 IS NULL OR value = $4) RETURNING revision";
 const REPLACE: &str = "INSERT INTO millrace_register AS stored (name, revision, value) \
      VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET value = $3, revision = CASE \
      WHEN stored.revision BETWEEN 1 AND (1::bigint << 62) THEN stored.revision + 1 ELSE $2 END \
@@ -74,6 +77,8 @@ pub struct PostgresRegister {
     name: String,
     timeout: Duration,
     link: Option<Link>,
+    /// What the caller last read or wrote.
+    seen: Option<(Revision, Bytes)>,
 }
 
 /// A connection and the task that drives it.
@@ -122,7 +127,14 @@ impl PostgresRegister {
             LoadBalanceHosts::Disable => 0,
             _ => std::process::id() as usize % settings.servers.len(),
         };
-        Ok(Self { settings, first, name: own.cluster.clone(), timeout: url.timeout()?, link: None })
+        Ok(Self {
+            settings,
+            first,
+            name: own.cluster.clone(),
+            timeout: url.timeout()?,
+            link: None,
+            seen: None,
+        })
     }
 
     /// The URL in effect, with the parts that came from the environment.
@@ -134,10 +146,21 @@ impl PostgresRegister {
     /// Carries out one operation.
     pub async fn apply(&mut self, op: RegisterOp) -> RegisterOutcome {
         let deadline = Instant::now() + self.timeout;
-        match op {
+        let outcome = match &op {
             RegisterOp::Read => self.read(deadline).await,
-            RegisterOp::Cas { expect, value } => self.write(deadline, expect, &value).await,
+            RegisterOp::Cas { expect, value } => self.write(deadline, *expect, value).await,
+        };
+        if let (RegisterOutcome::Value(revision, value), _)
+        | (RegisterOutcome::Written(revision), RegisterOp::Cas { value, .. }) = (&outcome, &op)
+        {
+            self.seen = Some((*revision, value.clone()));
         }
+        outcome
+    }
+
+    /// A read that does not change what the next compare-and-set expects.
+    pub(super) async fn probe(&mut self) -> RegisterOutcome {
+        self.read(Instant::now() + self.timeout).await
     }
 
     async fn read(&mut self, deadline: Instant) -> RegisterOutcome {
@@ -175,12 +198,14 @@ impl PostgresRegister {
             return RegisterOutcome::Lost;
         };
         let statement = if expect == Revision(0) { FIRST_WRITE } else { WRITE };
-        self.commit(deadline, statement, next, value).await
+        let seen = self.seen.clone().filter(|(revision, _)| *revision == expect);
+        let expected = seen.as_ref().map(|(_, value)| &value[..]);
+        self.commit(deadline, statement, next, value, expected).await
     }
 
     /// Writes the row whatever its revision is.
     pub(super) async fn replace(&mut self, value: &[u8]) -> RegisterOutcome {
-        self.commit(Instant::now() + self.timeout, REPLACE, 1, value).await
+        self.commit(Instant::now() + self.timeout, REPLACE, 1, value, None).await
     }
 
     async fn commit(
@@ -189,6 +214,7 @@ impl PostgresRegister {
         statement: &str,
         next: i64,
         value: &[u8],
+        expected: Option<&[u8]>,
     ) -> RegisterOutcome {
         let (name, silence) = (self.name.clone(), self.silence());
         let link = match timeout_at(deadline, self.connect()).await {
@@ -197,8 +223,12 @@ impl PostgresRegister {
             Err(_) => return RegisterOutcome::Unavailable(silence),
         };
         // From here on the statement may be on its way.
-        let values: [(&(dyn ToSql + Sync), Type); 3] =
-            [(&name, Type::TEXT), (&next, Type::INT8), (&value, Type::BYTEA)];
+        let values: [(&(dyn ToSql + Sync), Type); 4] = [
+            (&name, Type::TEXT),
+            (&next, Type::INT8),
+            (&value, Type::BYTEA),
+            (&expected, Type::BYTEA),
+        ];
         let outcome = match timeout_at(deadline, link.client.query_typed(statement, &values)).await
         {
             Ok(Ok(_)) if link.is_unreplicated.load(Ordering::Acquire) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::register::{RegisterOp, RegisterOutcome};
 use millrace::register::{Register, RegisterOptions, RegisterTls, replace};
-use tests::{POSTGRES_PASSWORD, RegisterServer, run};
+use tests::{Node, POSTGRES_PASSWORD, RegisterServer, run};
 
 use super::servers::{PATIENT_MS, is_refused, keeps_the_contract, open, options};
 use super::{cas, read, read_patiently, written};
@@ -96,9 +96,39 @@ fn a_row_with_an_invalid_revision_is_refused_by_name_and_can_be_replaced() {
         connect(&server).await.batch_execute(insert).await.unwrap();
         let outcome = format!("{:?}", register.apply(RegisterOp::Read).await);
         assert!(outcome.contains("corrupt_register: "), "{outcome}");
+        let root = tempfile::tempdir().unwrap();
+        let password = root.path().join("password");
+        std::fs::write(&password, POSTGRES_PASSWORD).unwrap();
+        let url = server.url_at(server.port());
+        let mut serve = vec!["--register", &url, "--cluster-name", "bad"];
+        serve.extend(["--register-password-file", password.to_str().unwrap()]);
+        let halted = Node::try_start(&root.path().join("node"), &serve).unwrap_err().with_code(5);
+        assert!(halted.stderr.contains("millrace: corrupt_register: "), "{halted:?}");
         let options = options(&server, server.port(), "bad", PATIENT_MS);
         replace(&options, Path::new(""), "new".into()).await.unwrap();
         assert_eq!(read(&mut register).await, (1, "new".into()));
+    });
+}
+
+#[test]
+fn a_write_loses_against_another_value_at_the_same_revision() {
+    let server = RegisterServer::postgres();
+    run(async {
+        let [mut writer, mut reader, mut rival] =
+            [(); 3].map(|()| open(&server, "aba", PATIENT_MS));
+        read_patiently(&mut rival).await;
+        assert_eq!(cas(&mut rival, 0, b"replicated").await, written(1));
+        assert_eq!(cas(&mut writer, 1, b"unreplicated").await, written(2));
+        assert_eq!(read(&mut reader).await, (2, "unreplicated".into()));
+        let failover = "UPDATE millrace_register SET revision = 1, value = 'replicated'";
+        connect(&server).await.batch_execute(failover).await.unwrap();
+        assert_eq!(cas(&mut rival, 1, b"rival").await, written(2));
+        for stale in [&mut writer, &mut reader] {
+            assert!(matches!(stale.probe().await, RegisterOutcome::Value(..)));
+            assert_eq!(cas(stale, 2, b"stale").await, RegisterOutcome::Lost);
+        }
+        assert_eq!(read(&mut reader).await, (2, "rival".into()));
+        assert_eq!(cas(&mut reader, 2, b"fresh").await, written(3));
     });
 }
 
