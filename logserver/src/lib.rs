@@ -16,6 +16,7 @@ pub mod driver;
 pub mod format;
 mod log;
 mod role;
+pub mod salvage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

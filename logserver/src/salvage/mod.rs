@@ -1,0 +1,22 @@
+//! Offline salvage: reads what is intact in damaged logs and writes new logs from it.
+//!
+//! ```text
+//! Survey::read    one directory: epochs, versions, trims, unreadable ranges
+//! Salvage::plan   all replicas, merged by version: holes, trims, the catalog
+//! Salvage::write  the same merge again, into a new directory for each log server
+//! ```
+//!
+//! Source directories are only read. Memory holds one segment per log and a few numbers per stream. All new
+//! logs come from one plan, so their offsets agree.
+
+mod catalog;
+mod merge;
+mod plan;
+mod segment;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use plan::{Salvage, StreamLoss, Target};
+pub use survey::Survey;

@@ -1,0 +1,287 @@
+//! Decides what each stream keeps, and writes it.
+//!
+//! | stream | after a hole |
+//! |---|---|
+//! | a user's | trimmed through the hole; records keep their offsets and positions (I12) |
+//! | catalog, retention | all intact records are kept and renumbered: they are state, not history |
+//! | idempotency ids | always trimmed completely, so that an open outcome is reported as unknown |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use common::catalog::Catalog;
+use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, StreamId, Version, WallTime};
+
+use super::merge::Merge;
+use super::writer::{Block, Writer};
+use super::{Survey, catalog};
+use crate::format::contents::LeafEntry;
+use crate::format::meta::StreamTrim;
+
+/// Versions skipped when no file tells when the log was last written: about nine years of operation.
+const UNKNOWN_HISTORY_VERSIONS: u64 = 1 << 48;
+/// No log reaches this version; it leaves room for every addition here.
+const VERSION_MAX: Version = Version(1 << 62);
+
+/// What can be saved from the replicas of a log.
+#[derive(Debug)]
+pub struct Salvage<'a> {
+    logs: Vec<&'a Survey>,
+    streams: BTreeMap<StreamId, Stream>,
+    catalog: Catalog,
+    renamed: BTreeSet<StreamId>,
+    /// Catalog blocks that are left out although their checksum is right.
+    rejected: BTreeSet<Version>,
+}
+
+/// What a stream is known to lose.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct StreamLoss {
+    /// The stream.
+    pub stream: StreamId,
+    /// Its name afterwards; `None` for a system stream.
+    pub name: Option<String>,
+    /// Whether the original name is lost.
+    pub is_renamed: bool,
+    /// Records without an intact copy.
+    pub lost: Vec<Range<Offset>>,
+    /// Intact records before a hole, which remain only in the old directories.
+    pub left_behind: Vec<Range<Offset>>,
+    /// Records in the new log.
+    pub kept: Range<Offset>,
+    /// The trim in the new log.
+    pub trimmed_through: Version,
+    /// The version of its last known record. Later records may be lost without a trace.
+    pub last_version: Version,
+}
+
+/// A log to write.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The log server.
+    pub node: NodeId,
+    /// An empty directory.
+    pub path: PathBuf,
+}
+
+#[derive(Debug, Default)]
+struct Stream {
+    through: Version,
+    last_gone: Version,
+    last_version: Version,
+    kept: Range<Offset>,
+    lost: Vec<Range<Offset>>,
+    left_behind: Vec<Range<Offset>>,
+}
+
+impl<'a> Salvage<'a> {
+    /// Reads all `logs` and finds the holes that none of them can fill.
+    ///
+    /// # Errors
+    /// If a file cannot be opened.
+    pub fn plan(logs: &[&'a Survey]) -> io::Result<Self> {
+        let mut plan = Self {
+            logs: logs.to_vec(),
+            streams: BTreeMap::from([(StreamId::IDS, Stream::default())]),
+            catalog: Catalog::default(),
+            renamed: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+        };
+        for trim in logs.iter().flat_map(|log| &log.trims) {
+            let stream = plan.streams.entry(trim.stream).or_default();
+            if trim.through > stream.through {
+                (stream.through, stream.last_gone) = (trim.through, trim.last_gone);
+                stream.last_version = trim.through;
+                stream.kept = trim.first_offset..trim.first_offset;
+            }
+        }
+        let mut merge = Merge::new(logs);
+        while let Some((_, blocks)) = merge.next_version()? {
+            blocks.into_values().for_each(|(block, body)| plan.take(&block, body));
+        }
+        for (id, (version, end)) in logs.iter().flat_map(|log| &log.sealed_ends) {
+            let stream = plan.streams.entry(*id).or_default();
+            if *version > stream.last_version {
+                stream.lose(*id, *version, *end);
+            }
+        }
+        let lost = &plan.streams.entry(StreamId::CATALOG).or_default().lost;
+        let lost_count = lost.iter().map(|range| range.end.since(range.start)).sum();
+        let seen = plan.streams.keys().copied();
+        plan.renamed = catalog::define_missing(&mut plan.catalog, seen, lost_count);
+        for (_, id) in plan.catalog.iter() {
+            plan.streams.entry(id).or_default();
+        }
+        Ok(plan)
+    }
+
+    /// Every stream but the idempotency ids, ascending.
+    pub fn streams(&self) -> impl Iterator<Item = StreamLoss> {
+        self.streams.range(StreamId::CATALOG..).map(|(id, stream)| StreamLoss {
+            stream: *id,
+            name: self.catalog.name(*id).map(str::to_owned),
+            is_renamed: self.renamed.contains(id),
+            lost: stream.lost.clone(),
+            left_behind: stream.left_behind.clone(),
+            kept: stream.kept.clone(),
+            trimmed_through: stream.through,
+            last_version: stream.last_version,
+        })
+    }
+
+    /// Writes durable logs of generation `epoch`, each with the streams that `holders` assigns to its node.
+    /// Returns their common last version, which is above `floor` and every version that the sources name.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written.
+    pub fn write(
+        &self,
+        targets: &[Target],
+        epoch: Epoch,
+        floor: Version,
+        holders: impl Fn(StreamId) -> Vec<NodeId>,
+    ) -> io::Result<Version> {
+        let logs = || self.logs.iter();
+        let highest = logs().map(|log| log.highest).fold(floor, Version::max);
+        if highest > VERSION_MAX {
+            return Err(io::Error::other(format!("corrupt_log: {highest} is out of range")));
+        }
+        let bytes = logs().map(|log| log.segment_bytes).max().unwrap_or_default();
+        let mut writers: Vec<_> = targets.iter().map(|to| Writer::new(to, epoch, bytes)).collect();
+        let placement: BTreeMap<_, _> = self.streams.keys().map(|id| (*id, holders(*id))).collect();
+        let holds = |node, stream| placement.get(&stream).is_some_and(|of| of.contains(&node));
+        let mut next: BTreeMap<_, _> =
+            self.streams.iter().map(|(id, stream)| (*id, stream.kept.start)).collect();
+        let mut append = |version, time, mut blocks: Vec<Block>| {
+            for Block { entry, .. } in &mut blocks {
+                let next = next.entry(entry.stream).or_default();
+                if !entry.stream.is_system() && entry.base_offset != *next {
+                    return Err(changed(entry.stream));
+                }
+                entry.base_offset = *next;
+                *next = next.plus(u64::from(entry.record_count));
+            }
+            for (target, writer) in targets.iter().zip(&mut writers) {
+                let own = blocks.iter().filter(|block| holds(target.node, block.entry.stream));
+                let own: Vec<&Block> = own.collect();
+                if !own.is_empty() {
+                    writer.append(version, time, &own)?;
+                }
+            }
+            Ok(())
+        };
+        self.copy(&mut append)?;
+
+        // The next recovery skips versions for the time since `served_at`, which covers a lost tail.
+        let time = logs().map(|log| log.commit_time).max().unwrap_or_default();
+        let served_at = logs().map(|log| log.served_at).max().filter(|at| *at != WallTime(0));
+        let served_at = served_at.unwrap_or(time);
+        let unknown = if served_at == WallTime(0) { UNKNOWN_HISTORY_VERSIONS } else { 0 };
+        let mut last = highest.plus(FENCE_JUMP_VERSIONS + unknown);
+        for (name, id) in self.catalog.iter().filter(|(_, id)| self.renamed.contains(id)) {
+            let block = Block::new(StreamId::CATALOG, Offset::ZERO, 1, catalog::block(name, id));
+            append(last, time, vec![block])?;
+            last = last.plus(1);
+        }
+        let mut users = self.streams.range(StreamId::FIRST_USER..);
+        if let Some((id, _)) = users.find(|(id, stream)| next[*id] != stream.kept.end) {
+            return Err(changed(*id));
+        }
+        for (target, mut writer) in targets.iter().zip(writers) {
+            writer.append(last, time, &[])?;
+            let trims = self.trims(last).filter(|trim| holds(target.node, trim.stream));
+            writer.finish(trims.collect(), served_at)?;
+        }
+        Ok(last)
+    }
+
+    fn take(&mut self, block: &LeafEntry, mut body: Option<Bytes>) {
+        let LeafEntry { stream: id, version, base_offset, .. } = *block;
+        match (id, &body) {
+            (StreamId::CATALOG, Some(bytes)) => match catalog::definitions(&self.catalog, bytes) {
+                Some(new) => new.into_iter().for_each(|new| self.catalog.define(new)),
+                None => {
+                    self.rejected.insert(version);
+                    body = None;
+                }
+            },
+            (StreamId::RETENTION, Some(bytes)) => {
+                for retained in catalog::retained_streams(bytes) {
+                    self.streams.entry(retained).or_default();
+                }
+            }
+            _ => {}
+        }
+        let stream = self.streams.entry(id).or_default();
+        if version <= stream.through {
+            return;
+        }
+        if body.is_none() {
+            return stream.lose(id, version, block.end_offset());
+        }
+        if base_offset != stream.kept.end {
+            stream.lose(id, version.minus_saturating(1), base_offset);
+        }
+        (stream.last_version, stream.kept.end) = (version, block.end_offset());
+    }
+
+    /// Passes on the blocks that are kept.
+    fn copy(
+        &self,
+        mut append: impl FnMut(Version, WallTime, Vec<Block>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut merge = Merge::new(&self.logs);
+        while let Some((version, blocks)) = merge.next_version()? {
+            let (mut kept, mut time) = (Vec::new(), WallTime(0));
+            for (id, (block, body)) in blocks {
+                let is_kept = match id {
+                    StreamId::IDS => false,
+                    StreamId::CATALOG => !self.rejected.contains(&version),
+                    _ => self.streams.get(&id).is_some_and(|stream| version > stream.through),
+                };
+                if let Some(body) = body.filter(|_| is_kept) {
+                    kept.push(Block::new(id, block.base_offset, block.record_count, body));
+                    time = block.commit_time;
+                }
+            }
+            append(version, time, kept)?;
+        }
+        Ok(())
+    }
+
+    fn trims(&self, last: Version) -> impl Iterator<Item = StreamTrim> {
+        self.streams.iter().filter_map(move |(&stream, of)| {
+            let (through, last_gone, first_offset) = match stream {
+                StreamId::IDS => (last, last, of.kept.end),
+                _ => (of.through, of.last_gone, of.kept.start),
+            };
+            let trim = StreamTrim { stream, through, first_offset, last_gone };
+            (through > Version::ZERO).then_some(trim)
+        })
+    }
+}
+
+impl Stream {
+    /// The records up to `next`, of versions up to `through`, are lost.
+    fn lose(&mut self, id: StreamId, through: Version, next: Offset) {
+        if self.kept.end < next {
+            let adjacent = self.lost.pop_if(|last| last.end == self.kept.end);
+            self.lost.push(adjacent.map_or(self.kept.end, |last| last.start)..next);
+        }
+        if !id.is_system() {
+            if !self.kept.is_empty() {
+                self.left_behind.push(self.kept.clone());
+            }
+            (self.through, self.last_gone, self.kept.start) = (through, through, next);
+        }
+        (self.last_version, self.kept.end) = (through, next);
+    }
+}
+
+fn changed(stream: StreamId) -> io::Error {
+    io::Error::other(format!("two reads of {stream} differ; copy the logs to a healthy disk"))
+}

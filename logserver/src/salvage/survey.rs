@@ -1,0 +1,215 @@
+//! Reads a whole log directory and collects what it proves, whether or not it opens.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use common::disk::{File, PAGE_BYTES};
+use common::{
+    Epoch, FENCE_JUMP_VERSIONS, Halt, NodeId, Offset, Sequence, StreamId, Version, WallTime,
+};
+
+use super::segment::{self, Segment, SegmentFile, read_file};
+use crate::format::manifest::Manifest;
+use crate::format::meta::{Meta, StreamTrim};
+use crate::format::witness::Witness;
+use crate::open_read_only;
+
+/// The state of one log directory.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// Whose log it is.
+    pub node: NodeId,
+    /// Why a log server would not open it.
+    pub halt: Option<Halt>,
+    /// The highest epoch that any file names.
+    pub locked: Epoch,
+    /// The newest generation that a witness names; zero in meta format 1.
+    pub member_of: Epoch,
+    /// The newest epoch that the log proves to have been published.
+    pub published: Epoch,
+    /// The version at which each epoch truncated the log, or an upper bound of it.
+    pub starts: BTreeMap<Epoch, Version>,
+    /// The last version before a torn tail.
+    pub last: Version,
+    /// The highest version known to be committed.
+    pub known_committed: Version,
+    /// The first version of each stream in the log; `Version::MAX` if only a trim is left.
+    pub streams: BTreeMap<StreamId, Version>,
+    /// Versions whose frames are missing or have no readable block table: (after, through].
+    pub unreadable: Vec<(Version, Version)>,
+    /// Whether a meta slot is intact.
+    pub has_meta: bool,
+    /// The highest version that any file names.
+    pub(super) highest: Version,
+    pub(super) served_at: WallTime,
+    pub(super) commit_time: WallTime,
+    pub(super) segment_bytes: u64,
+    pub(super) files: Vec<SegmentFile>,
+    pub(super) trims: Vec<StreamTrim>,
+    /// The last version and end offset of each stream according to the footers.
+    pub(super) sealed_ends: BTreeMap<StreamId, (Version, Offset)>,
+}
+
+/// The state of the pass over the frames.
+#[derive(Default)]
+struct Walk {
+    manifest: Manifest,
+    sequence: Sequence,
+    version: Version,
+    first_versions: BTreeMap<Epoch, Version>,
+    /// The epoch of each frame that is corrupt or follows a gap, and the last version before the damage.
+    breaks: Vec<(Epoch, Version)>,
+}
+
+impl Survey {
+    /// Reads the log of `node`. A missing directory is an empty log.
+    ///
+    /// # Errors
+    /// If a file cannot be opened; `Unsupported` for a frame of a newer format.
+    pub fn read(path: &Path, node: NodeId) -> io::Result<Self> {
+        let mut survey = Self { node, ..Self::default() };
+        if !path.try_exists()? {
+            return Ok(survey);
+        }
+        let mut walk = Walk { manifest: survey.read_meta(path)?, ..Walk::default() };
+        let files = segment::list(path, node)?;
+        for file in &files {
+            let segment = file.read(node)?;
+            survey.take_frames(&mut walk, file, &segment);
+            survey.take_footer(&mut walk, &segment);
+        }
+        survey.files = files;
+        survey.finish(&walk);
+        match open_read_only(path, node) {
+            Ok(summary) => survey.last = summary.last,
+            Err(halt) => survey.halt = Some(halt),
+        }
+        Ok(survey)
+    }
+
+    /// The latest epoch that recruited the log or that it caught up in.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.starts.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// Whether a later epoch dropped what `epoch` wrote at `version`.
+    pub(super) fn is_dropped(&self, epoch: Epoch, version: Version) -> bool {
+        self.starts.range(epoch..).any(|(later, start)| *later > epoch && *start < version)
+    }
+
+    fn read_meta(&mut self, path: &Path) -> io::Result<Manifest> {
+        let mut slots = Vec::new();
+        for slot in [File::Meta(0), File::Meta(1)] {
+            slots.extend(Meta::decode_with_manifest(&read_file(&path.join(slot.name()))?));
+        }
+        let mut manifest = Manifest::default();
+        if let Some((meta, found)) = slots.into_iter().max_by_key(|(meta, _)| meta.generation) {
+            manifest = found.unwrap_or_default();
+            (self.has_meta, self.locked, self.trims) = (true, meta.locked, meta.trims);
+            self.starts.extend(meta.epochs.iter().map(|of| (of.epoch, of.previous_version)));
+        }
+        let pages = read_file(&path.join(File::WITNESS.name()))?;
+        let witnesses = pages.chunks(PAGE_BYTES as usize).flat_map(Witness::decode);
+        for witness in witnesses.chain([manifest.witness]) {
+            manifest.witness = manifest.witness.max(witness);
+            self.highest = self.highest.max(witness.version);
+        }
+        Ok(manifest)
+    }
+
+    fn take_frames(&mut self, walk: &mut Walk, file: &SegmentFile, segment: &Segment) {
+        self.segment_bytes = self.segment_bytes.max(segment.bytes.len() as u64);
+        if let Some(header) = file.header {
+            self.skip_to(walk, header.first_sequence, header.epoch, header.previous_version);
+        }
+        for (header, blocks) in &segment.frames {
+            let (epoch, version, previous) =
+                (header.epoch, header.version, header.previous_version);
+            if !file.is_compacted {
+                self.skip_to(walk, header.sequence, epoch, previous);
+            }
+            match blocks {
+                Some(blocks) if blocks.iter().all(|block| segment.body(block).is_some()) => {}
+                Some(_) => walk.breaks.push((epoch, previous)),
+                None => {
+                    walk.breaks.push((epoch, previous));
+                    self.unreadable.push((previous, version));
+                }
+            }
+            (walk.sequence, walk.version) = (header.sequence, version);
+            walk.first_versions.entry(epoch).or_insert(version);
+            self.highest = self.highest.max(version);
+            self.commit_time = self.commit_time.max(header.commit_time);
+            self.known_committed = self.known_committed.max(header.known_committed);
+            // The rule of `Log::knows_generation_after`: only clients write blocks after the first version.
+            let start = *self.starts.entry(epoch).or_insert(previous);
+            if header.block_count > 0 && version.minus_saturating(FENCE_JUMP_VERSIONS) > start {
+                self.published = self.published.max(epoch);
+            }
+        }
+        for (epoch, block) in segment.blocks() {
+            if !self.is_dropped(epoch, block.version) {
+                self.streams.entry(block.stream).or_insert(block.version);
+            }
+        }
+        if let Some(end) = file.header.and_then(|header| header.condensed) {
+            walk.sequence = end.sequence;
+        }
+    }
+
+    fn take_footer(&mut self, walk: &mut Walk, segment: &Segment) {
+        let Some(footer) = &segment.footer else { return };
+        (walk.sequence, walk.version) = (footer.last_sequence, footer.last_version);
+        self.highest = self.highest.max(footer.last_version);
+        self.locked = self.locked.max(footer.last_epoch);
+        self.known_committed = self.known_committed.max(footer.end);
+        let summaries = footer.contents.chapters();
+        self.sealed_ends.extend(summaries.map(|of| (of.stream, (of.last, of.end_offset))));
+    }
+
+    /// Frame `next` follows version `previous`.
+    fn skip_to(&mut self, walk: &mut Walk, next: Sequence, epoch: Epoch, previous: Version) {
+        let gap = Sequence(walk.sequence.0.saturating_add(1))..next;
+        if !gap.is_empty() && !walk.manifest.is_recycled(gap) && walk.version < previous {
+            self.unreadable.push((walk.version, previous));
+            walk.breaks.push((epoch, walk.version));
+        }
+        (walk.sequence, walk.version) = (next.minus_saturating(1), previous);
+        self.highest = self.highest.max(previous);
+    }
+
+    fn finish(&mut self, walk: &Walk) {
+        let witness = walk.manifest.witness;
+        (self.member_of, self.served_at) = (witness.member_of, witness.served_at);
+        if witness.sequence > walk.sequence && witness.version > walk.version {
+            self.unreadable.push((walk.version, witness.version));
+        }
+        for trim in &self.trims {
+            self.highest = self.highest.max(trim.through);
+            if trim.first_offset > Offset::ZERO {
+                self.streams.entry(trim.stream).or_insert(Version::MAX);
+            }
+        }
+        let latest = self.epoch();
+        for (epoch, start) in &self.starts {
+            // A later epoch drops all frames of an unpublished one.
+            let is_published = if *epoch < latest {
+                walk.first_versions.get(epoch).is_some_and(|first| !self.is_dropped(*epoch, *first))
+            } else {
+                self.known_committed > *start
+            };
+            if is_published {
+                self.published = self.published.max(*epoch);
+            }
+            self.highest = self.highest.max(*start);
+        }
+        self.published = self.published.max(self.member_of);
+        self.locked = self.locked.max(latest).max(witness.epoch).max(self.published);
+        self.highest = self.highest.max(self.known_committed);
+        // Damage that nothing proves to have been durable is a torn write, and must not count as a hole.
+        let durable = witness.version.max(self.known_committed);
+        let torn = walk.breaks.iter().find(|(epoch, after)| *epoch == latest && *after >= durable);
+        self.last = torn.map_or(self.highest, |(_, after)| *after);
+    }
+}
