@@ -131,6 +131,21 @@ impl Member {
         Ok(member)
     }
 
+    /// The directory's file, if its node was started with `--join`.
+    ///
+    /// # Errors
+    /// When it can't be read, or is damaged.
+    pub(crate) fn read(directory: &Path) -> Result<Option<Self>> {
+        let path = directory.join(FILE);
+        match (small_file::read(&path, parse)?, small_file::read(&directory.join(COPY), parse)?) {
+            (Stored::Intact(Self { joined: None, .. }), Stored::Intact(member))
+            | (Stored::Intact(member), _)
+            | (_, Stored::Intact(member)) => Ok(Some(member)),
+            (Stored::Missing, Stored::Missing) => Ok(None),
+            _ => anyhow::bail!("{} is damaged, and has no intact copy", path.display()),
+        }
+    }
+
     /// What it asks the cluster with.
     ///
     /// # Errors

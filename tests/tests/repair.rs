@@ -1,6 +1,8 @@
 //! Nodes that are lost for good, removed or drained: a spare node copies the share and takes the seat.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod recover;
+
 use std::fs;
 
 use client::Transaction;

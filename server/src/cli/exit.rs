@@ -46,6 +46,11 @@ impl Failure {
         Self { exit: Exit::Refused, what: what.into() }
     }
 
+    /// Data is damaged.
+    pub(crate) fn corrupt(what: impl Into<String>) -> Self {
+        Self { exit: Exit::Corrupt, what: what.into() }
+    }
+
     /// It may work later.
     pub(crate) fn unavailable(what: impl Into<String>) -> Self {
         Self { exit: Exit::Unavailable, what: what.into() }

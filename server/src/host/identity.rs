@@ -96,6 +96,17 @@ pub(crate) fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
     }
 }
 
+/// The node and cluster of a directory. Without an intact identity file, the log names the node.
+///
+/// # Errors
+/// When the file can't be read, or has a newer format.
+pub(crate) fn identity_of(directory: &Path) -> Result<Option<(NodeId, Option<String>)>> {
+    Ok(match Identity::read(directory)? {
+        Stored::Intact(identity) => Some((identity.peer.node, identity.cluster)),
+        _ => log_owner(directory).map(|node| (node, None)),
+    })
+}
+
 /// Refuses a directory whose identity has a newer format. Changes nothing.
 pub(crate) fn check_format(directory: &Path) -> Result<()> {
     Identity::read(directory).map(drop)

@@ -46,7 +46,7 @@ use tokio::sync::{Notify, mpsc};
 
 use self::ages::AgesFile;
 use self::identity::Claim;
-pub(crate) use self::identity::{belong_to, check_format};
+pub(crate) use self::identity::{belong_to, check_format, identity_of};
 use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;

@@ -2,6 +2,7 @@
 
 pub(crate) mod local;
 mod members;
+mod recover;
 mod survey;
 
 use anyhow::Result;
@@ -22,6 +23,8 @@ pub(crate) enum ClusterVerb {
     StartLocal(local::StartLocalArgs),
     /// Tells who plays which role, how the epoch stands, and why the last one ended.
     Describe(ReachArgs),
+    /// Rebuilds the register from the logs of stopped nodes, or accepts a loss and salvages the rest.
+    Recover(recover::RecoverArgs),
 }
 
 /// What `node` does.
@@ -75,6 +78,7 @@ fn node_id(text: &str) -> Result<u64, String> {
 pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
     match verb {
         ClusterVerb::StartLocal(args) => local::run(args, output),
+        ClusterVerb::Recover(args) => recover::run(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),
     }
 }

@@ -1,0 +1,155 @@
+//! Establishes the log servers and their placement slots, and checks them against the logs.
+
+use common::joined::NODE_ID_MAX;
+use common::membership::Membership;
+use common::register::RegisterState;
+use common::{NodeId, StreamId, placement};
+
+use super::input::Summary;
+use crate::cli::exit::Failure;
+use crate::definition::Definition;
+
+/// Who holds which streams.
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    /// Present or absent.
+    pub(super) log_servers: Vec<NodeId>,
+    /// Other nodes that could have become log servers.
+    pub(super) standbys: Vec<NodeId>,
+    pub(super) replication: u8,
+    pub(super) membership: Membership,
+}
+
+impl Layout {
+    /// Starts from the `old` register, or from the configuration if that has no generation.
+    pub(super) fn establish(
+        definition: Option<&Definition>,
+        old: &RegisterState,
+        is_current: bool,
+        logs: &[Summary],
+        replacements: &[(NodeId, NodeId)],
+    ) -> Result<Self, Failure> {
+        let (log_servers, replication) = match (old.generations.last(), definition) {
+            (Some(last), _) => ([&last.log_servers[..], &last.absent].concat(), last.replication),
+            (None, Some(of)) => (of.topology.log_servers.clone(), of.topology.replication),
+            (None, None) => (vec![logs[0].id()], 1),
+        };
+        if definition.is_none() && log_servers != [logs[0].id()] {
+            let node = logs[0].id();
+            let what =
+                format!("identity_clash: the register lists {log_servers:?}, not only {node}");
+            return Err(Failure::refused(what));
+        }
+        let membership = old.membership.clone();
+        let mut layout = Self { log_servers, replication, membership, standbys: Vec::new() };
+        if is_current {
+            return Ok(layout);
+        }
+        logs.iter().try_for_each(|log| layout.restore_joined(log))?;
+        let defined = definition.iter().flat_map(|of| &of.nodes).map(|node| node.id);
+        let joined = layout.membership.joined.nodes().iter().map(|joined| joined.node);
+        layout.standbys = defined.chain(joined).collect();
+        // A replacement that the old register announces has happened if its log has been a member.
+        for node in &mut layout.log_servers {
+            let next = layout.membership.seats.heir(*node);
+            let log = logs.iter().find(|log| Some(log.id()) == next && log.member_of > 0);
+            *node = log.map_or(*node, Summary::id);
+        }
+        replacements.iter().try_for_each(|(old, new)| layout.replace(*old, *new))?;
+        layout.standbys.retain(|node| {
+            !layout.log_servers.contains(node)
+                && !layout.membership.removed.contains(node)
+                && layout.membership.seats.heir(*node).is_none()
+        });
+        layout.check_streams(logs)?;
+        Ok(layout)
+    }
+
+    pub(super) fn holders(&self, stream: StreamId) -> Vec<NodeId> {
+        let (seats, nodes) = (&self.membership.seats, &self.log_servers);
+        let places = placement::holders(stream, seats, nodes, &[], self.replication);
+        places.into_iter().map(|place| nodes[place]).collect()
+    }
+
+    /// A replacement node would resume its copy of the old history on top of a salvaged one.
+    pub(super) fn check_no_copy_in_progress(&self, logs: &[Summary]) -> Result<(), Failure> {
+        let mut next = self.log_servers.iter().filter_map(|of| self.membership.seats.heir(*of));
+        let is_empty = |node| logs.iter().any(|log| log.id() == node && log.streams.is_empty());
+        next.find(|node| !is_empty(*node)).map_or(Ok(()), |node| {
+            Err(Failure::refused(format!(
+                "recover_replacement: {node} was copying the streams of a log server; move its log/ away \
+                 and give its directory too"
+            )))
+        })
+    }
+
+    fn restore_joined(&mut self, log: &Summary) -> Result<(), Failure> {
+        let (node, membership) = (log.id(), &mut self.membership);
+        let is_known = membership.joined.of_node(node).is_some();
+        let Some(member) = log.member.as_ref().filter(|_| !is_known) else { return Ok(()) };
+        if let Ok(card) = member.card()
+            && !membership.joined.is_full()
+            && node.0 <= 2 * NODE_ID_MAX
+        {
+            membership.join(card, &[node.minus_saturating(1)]);
+        }
+        let what = || format!("identity_clash: the member file of {node} contradicts the register");
+        membership.joined.of_node(node).map(drop).ok_or_else(|| Failure::refused(what()))
+    }
+
+    fn replace(&mut self, old: NodeId, new: NodeId) -> Result<(), Failure> {
+        let membership = &mut self.membership;
+        let is_announced = membership.seats.heir(old) == Some(new);
+        if !is_announced {
+            let is_free = self.standbys.contains(&new)
+                && !self.log_servers.contains(&new)
+                && !membership.seats.has_moved(new)
+                && !membership.is_leaving(new);
+            if !is_free || !self.log_servers.contains(&old) {
+                return Err(Failure::usage(format!(
+                    "recover_input: --replaced {old}={new} must name one of {:?} and a standby node",
+                    self.log_servers
+                )));
+            }
+            membership.give_seat(old, new);
+        }
+        self.log_servers.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
+        Ok(())
+    }
+
+    /// Each log must have the streams that placement assigns to it, and no others.
+    fn check_streams(&self, logs: &[Summary]) -> Result<(), Failure> {
+        let refuse = |what: String| {
+            Err(Failure::refused(format!(
+                "recover_placement: {what}, which does not fit log servers {:?} with replication {}; \
+                 check the cluster file, and state each replacement with --replaced OLD=NEW",
+                self.log_servers, self.replication
+            )))
+        };
+        for log in logs {
+            let node = log.id();
+            if !self.log_servers.contains(&node) && self.membership.seats.has_moved(node) {
+                continue;
+            }
+            for (id, first) in &log.streams {
+                let (stream, holders) = (StreamId(*id), self.holders(StreamId(*id)));
+                if !holders.contains(&node) {
+                    return refuse(format!("{node} holds {stream}"));
+                }
+                let Some(first) = first.filter(|first| *first <= log.known_committed) else {
+                    continue;
+                };
+                let lacks = |other: &&Summary| {
+                    holders.contains(&other.id())
+                        && other.damage.is_none()
+                        && other.known_committed >= first
+                        && !other.streams.contains_key(id)
+                };
+                if let Some(other) = logs.iter().find(lacks).filter(|_| stream != StreamId::IDS) {
+                    return refuse(format!("{} lacks {stream}", other.id()));
+                }
+            }
+        }
+        Ok(())
+    }
+}

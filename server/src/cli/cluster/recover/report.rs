@@ -1,0 +1,143 @@
+//! The result of `cluster recover`, as JSON and as text.
+
+use std::ops::Range;
+
+use common::{Offset, StreamId};
+use logserver::salvage::{Salvage, StreamLoss, Survey};
+use serde::Serialize;
+
+use super::input::{Inputs, Summary};
+
+/// What the command did, or would do.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Action {
+    #[default]
+    None,
+    RebuildRegister,
+    Salvage,
+    Refuse,
+}
+
+/// The fields are the JSON keys.
+#[derive(Default, Serialize)]
+pub(super) struct Report {
+    dry_run: bool,
+    pub(super) action: Action,
+    refusal: Option<String>,
+    pub(super) register: &'static str,
+    pub(super) epoch: Option<u64>,
+    pub(super) incomplete: Vec<String>,
+    pub(super) risk: Option<String>,
+    streams: Vec<Stream>,
+    unreadable: Vec<Unreadable>,
+    pub(super) kept: Vec<String>,
+    logs: Vec<Summary>,
+}
+
+#[derive(Serialize)]
+struct Stream {
+    stream: u64,
+    name: String,
+    renamed: bool,
+    lost: Vec<Range<u64>>,
+    left_behind: Vec<Range<u64>>,
+    /// `None` for system streams, which are renumbered.
+    served: Option<Range<u64>>,
+    trimmed_through: u64,
+    last_version: u64,
+}
+
+#[derive(Serialize)]
+struct Unreadable {
+    node: u64,
+    after: u64,
+    through: u64,
+}
+
+impl Report {
+    pub(super) fn new(dry_run: bool, inputs: &Inputs) -> Self {
+        Self { dry_run, register: "unread", logs: inputs.logs.clone(), ..Self::default() }
+    }
+
+    pub(super) fn refuse(&mut self, refusal: String) {
+        (self.action, self.refusal) = (Action::Refuse, Some(refusal));
+    }
+
+    pub(super) fn salvage(&mut self, plan: &Salvage<'_>, logs: &[&Survey]) {
+        self.action = Action::Salvage;
+        let listed = plan.streams().filter(|of| !of.stream.is_system() || !of.lost.is_empty());
+        self.streams = listed.map(Stream::of).collect();
+        for log in logs {
+            self.unreadable.extend(log.unreadable.iter().map(|(after, through)| Unreadable {
+                node: log.node.0,
+                after: after.0,
+                through: through.0,
+            }));
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut lines = vec![format!("register: {}", self.register)];
+        if let Some(refusal) = &self.refusal {
+            return format!("{}\nwould refuse: {refusal}", lines[0]);
+        }
+        lines.extend(self.incomplete.iter().chain(&self.risk).cloned());
+        lines.extend(self.unreadable.iter().map(|Unreadable { node, after, through }| {
+            format!("n{node}: frames after v{after} through v{through} are unreadable")
+        }));
+        lines.extend(self.streams.iter().map(Stream::text));
+        if self.action == Action::Salvage {
+            let caveat = "records after a stream's last known version may be lost without a trace";
+            lines.push(caveat.to_owned());
+        }
+        lines.extend(self.kept.iter().map(|path| format!("previous contents kept in {path}")));
+        let last = match (self.action, self.dry_run) {
+            (Action::Salvage, true) => "would salvage the logs and rebuild the register",
+            (Action::Salvage, false) => {
+                "salvaged the logs; start the nodes and restart all clients"
+            }
+            (Action::RebuildRegister, true) => "would rebuild the register",
+            (Action::RebuildRegister, false) => "rebuilt the register; start the nodes",
+            _ if self.incomplete.is_empty() => {
+                "nothing to do: the register and the logs are intact"
+            }
+            _ => "nothing to do: the other replicas repair these logs once the nodes run",
+        };
+        lines.push(last.to_owned());
+        lines.join("\n")
+    }
+}
+
+impl Stream {
+    fn of(loss: StreamLoss) -> Self {
+        let raw = |range: &Range<Offset>| range.start.0..range.end.0;
+        let system = if loss.stream == StreamId::CATALOG { "(catalog)" } else { "(retention)" };
+        Self {
+            stream: loss.stream.0,
+            name: loss.name.unwrap_or_else(|| system.to_owned()),
+            renamed: loss.is_renamed,
+            lost: loss.lost.iter().map(raw).collect(),
+            left_behind: loss.left_behind.iter().map(raw).collect(),
+            served: (!loss.stream.is_system()).then(|| raw(&loss.kept)),
+            trimmed_through: loss.trimmed_through.0,
+            last_version: loss.last_version.0,
+        }
+    }
+
+    fn text(&self) -> String {
+        let Self { stream, name, lost, left_behind, last_version, .. } = self;
+        let parts = [
+            self.renamed.then(|| "original name lost".to_owned()),
+            (!lost.is_empty()).then(|| format!("lost offsets {lost:?}")),
+            (!left_behind.is_empty())
+                .then(|| format!("{left_behind:?} only in the kept directory")),
+            self.served.as_ref().map(|served| format!("serves {served:?}")),
+            Some(format!("last known version v{last_version}")),
+        ];
+        format!(
+            "{name} (s{stream}): {}",
+            parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+        )
+    }
+}

@@ -1,0 +1,138 @@
+//! Replaces log directories so that a crash at any point loses nothing.
+//!
+//! 1. Write every new log to `log.partial`, and check that it opens.
+//! 2. Rename each to `log.damaged-N`.
+//! 3. Exchange each with `log` atomically.
+//!
+//! Before the first exchange, a repeated command starts over. After it, nodes halt with `register_behind`,
+//! and a repeated command does the remaining exchanges. Only `log.partial` is ever deleted.
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use anyhow::{Context, Result, anyhow};
+use common::Version;
+use common::durable::{create_dir_all, sync_parent};
+use logserver::open_read_only;
+use logserver::salvage::Target;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use super::input::{Inputs, Local, Summary, lock, survey};
+use crate::cli::exit::Failure;
+
+/// Has `write` fill new logs and swaps them in. Returns its result and where the old logs are kept.
+pub(super) fn replace_logs(
+    locals: &[&Local],
+    write: impl FnOnce(&[Target]) -> io::Result<Version>,
+) -> Result<(Version, Vec<String>)> {
+    let (mut logs, mut targets, mut locks) = (Vec::new(), Vec::new(), Vec::new());
+    for local in locals {
+        let log = local.directory.join("log");
+        if local.lock.is_none() {
+            create_like(&log, &local.directory)?;
+            locks.push(lock(&log)?);
+        }
+        let log = fs::canonicalize(log)?;
+        if fs::metadata(&log)?.dev() != fs::metadata(log.join(".."))?.dev() {
+            return Err(Failure::refused(format!(
+                "recover_mount_point: {} cannot be renamed; make it a symbolic link to a subdirectory \
+                 of that file system",
+                log.display()
+            ))
+            .into());
+        }
+        let path = log.with_added_extension("partial");
+        if path.try_exists()? {
+            fs::remove_dir_all(&path)?;
+        }
+        create_like(&path, &log)?;
+        locks.push(lock(&path)?);
+        targets.push(Target { node: local.survey.node, path });
+        logs.push(log);
+    }
+    let end = write(&targets).context("salvage_failed: no log was replaced")?;
+    for Target { node, path } in &targets {
+        open_read_only(path, *node)
+            .map_err(|halt| anyhow!("salvage_failed: {}: {}", path.display(), halt.detail))?;
+    }
+    for (log, target) in logs.iter().zip(&targets) {
+        fs::rename(&target.path, kept_path(log, last_number(log)? + 1))?;
+        sync_parent(log)?;
+    }
+    Ok((end, logs.iter().map(|log| exchange(log)).collect::<Result<_>>()?))
+}
+
+/// Whether some logs of one salvage were swapped in and others were not.
+pub(super) fn is_interrupted(inputs: &Inputs) -> bool {
+    inputs.logs.iter().any(|log| is_pending(log, &inputs.logs))
+}
+
+/// Does the remaining exchanges. Returns where the old logs are kept.
+pub(super) fn resume(inputs: &mut Inputs) -> Result<Vec<String>> {
+    let mut kept = Vec::new();
+    for index in 0..inputs.logs.len() {
+        let old = &inputs.logs[index];
+        if !is_pending(old, &inputs.logs) {
+            continue;
+        }
+        let (node, cluster) = (old.id(), old.cluster.clone());
+        let directory = inputs.local(node)?.directory.clone();
+        let log = fs::canonicalize(directory.join("log"))?;
+        kept.push(exchange(&log)?);
+        let local = Local { directory, lock: Some(lock(&log)?), survey: survey(&log, node)? };
+        inputs.logs[index] = Summary::of(&local, cluster)?;
+        inputs.locals.insert(node, local);
+    }
+    Ok(kept)
+}
+
+/// The epoch and last version of the newest `log.damaged-N`, if it is newer than the log.
+pub(super) fn staged(local: &Local) -> Result<Option<(u64, u64)>> {
+    if local.lock.is_none() {
+        return Ok(None);
+    }
+    let log = fs::canonicalize(local.directory.join("log"))?;
+    let found = open_read_only(&kept_path(&log, last_number(&log)?), local.survey.node).ok();
+    let newer = found.filter(|found| found.member_of > local.survey.published);
+    Ok(newer.map(|found| (found.member_of.0, found.last.0)))
+}
+
+fn is_pending(log: &Summary, logs: &[Summary]) -> bool {
+    logs.iter().any(|other| log.staged == Some((other.member_of, other.last)))
+}
+
+fn exchange(log: &Path) -> Result<String> {
+    let kept = kept_path(log, last_number(log)?);
+    renameat_with(CWD, &kept, CWD, log, RenameFlags::EXCHANGE).with_context(|| {
+        format!("salvage_failed: cannot exchange {} and {}", kept.display(), log.display())
+    })?;
+    sync_parent(log)?;
+    Ok(kept.display().to_string())
+}
+
+fn kept_path(log: &Path, number: u64) -> PathBuf {
+    log.with_added_extension(format!("damaged-{number}"))
+}
+
+/// The highest N of `log.damaged-N`, or 0.
+fn last_number(log: &Path) -> io::Result<u64> {
+    let mut last = 0;
+    for entry in fs::read_dir(log.parent().unwrap_or(log))? {
+        let path = entry?.path();
+        let number = path.extension().and_then(|of| of.to_str()?.strip_prefix("damaged-"));
+        if path.file_stem() == log.file_name() {
+            last = last.max(number.and_then(|number| number.parse::<u32>().ok()).unwrap_or(0));
+        }
+    }
+    Ok(u64::from(last))
+}
+
+/// Creates a directory with the owner and mode of `model`.
+fn create_like(path: &Path, model: &Path) -> Result<()> {
+    create_dir_all(path).with_context(|| format!("salvage_failed: {}", path.display()))?;
+    let model = fs::metadata(model)?;
+    // Only root may change the owner, and only root needs to.
+    let _ = chown(path, Some(model.uid()), Some(model.gid()));
+    Ok(fs::set_permissions(path, model.permissions())?)
+}

@@ -1,0 +1,157 @@
+//! Recovery of a single node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use common::{Code, StreamId, Version};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tests::{Node, Place, TINY_FILES, files, frames, run, segment_path};
+
+use super::{assert_fails, assert_verifies, corrupt, pulled, recover, stream};
+
+const ORDERS: [&str; 3] = ["0:first", "1:second", "2:third"];
+
+/// A stopped node with each record of `orders` in an epoch and segment of its own, and their versions.
+fn history() -> (TempDir, PathBuf, [u64; 3]) {
+    let root = tempfile::tempdir().unwrap();
+    let directory = root.path().join("node");
+    let versions = ["first", "second", "third"].map(|value| {
+        let node = Node::start(&directory, TINY_FILES);
+        if value == "first" {
+            for name in ["orders", "users", "unused"] {
+                let _ = node.cli(&["stream", "create", name]);
+            }
+            append(&node, "users", "ada");
+        }
+        let version = append(&node, "orders", value);
+        node.stop();
+        version
+    });
+    (root, directory, versions)
+}
+
+fn append(node: &Node, name: &str, value: &str) -> u64 {
+    let _ = node.cli(&["append", name, value]);
+    let records = node.cli(&["pull", name]).json();
+    records.iter().rfind(|of| of["value"] == value).unwrap()["version"].as_u64().unwrap()
+}
+
+/// Salvages, and checks that nothing changes without consent and that the old log is kept as it was.
+fn salvage(directory: &Path) -> (Value, Node) {
+    let before = files(&directory.join("log"));
+    assert_fails(recover(&[directory], &[]), 5, "recover_loss");
+    let preview = recover(&[directory], &["--accept-loss", "--dry-run"]).with_code(0).one_json();
+    let report = recover(&[directory], &["--accept-loss"]).with_code(0).one_json();
+    assert_eq!(report["action"], "salvage");
+    assert_eq!(report["streams"], preview["streams"]);
+    assert!(files(&directory.join("log.damaged-1")) == before, "the old log has changed");
+    assert_verifies(directory);
+    assert_eq!(recover(&[directory], &[]).with_code(0).one_json()["action"], "none");
+    Node::start(directory, TINY_FILES).stop();
+    assert_verifies(directory);
+    (report, Node::start(directory, TINY_FILES))
+}
+
+#[test]
+fn a_running_node_is_refused_and_a_healthy_one_is_unchanged() {
+    let (root, directory, _) = history();
+    let mut node = Node::start(&directory, TINY_FILES);
+    assert_fails(recover(&[&directory], &[]), 4, "node_running");
+    node.kill();
+    let state = || (files(&directory.join("log")), fs::read(directory.join("register")).unwrap());
+    let before = state();
+    let report = recover(&[&directory], &["--accept-loss"]).with_code(0).one_json();
+    assert_eq!(report["action"], "none");
+    assert!(state() == before);
+    for other in [root.path(), &directory, &directory.join("identity"), &directory.join("none")] {
+        assert_fails(recover(&[&directory, other], &[]), 2, "recover_input");
+    }
+}
+
+#[test]
+fn a_lost_corrupt_or_older_register_is_rebuilt() {
+    let (_root, directory, _) = history();
+    let path = directory.join("register");
+    let older = fs::read(&path).unwrap();
+    for (state, bytes) in [("empty", vec![]), ("corrupt", vec![7; 999]), ("outdated", older)] {
+        let mut node = Node::start(&directory, TINY_FILES);
+        append(&node, "users", state);
+        node.kill();
+        fs::write(&path, &bytes).unwrap();
+        let preview = recover(&[&directory], &["--dry-run"]).with_code(0).one_json();
+        assert_eq!(preview["register"], state);
+        assert!(fs::read(&path).unwrap() == bytes);
+        assert_fails(Node::try_start(&directory, TINY_FILES).unwrap_err(), 5, "register");
+        let report = recover(&[&directory], &[]).with_code(0).one_json();
+        assert_eq!(report["action"], "rebuild_register");
+    }
+    let node = Node::start(&directory, TINY_FILES);
+    assert_eq!(pulled(node.cli(&["pull", "orders"])), ORDERS);
+    assert_eq!(
+        pulled(node.cli(&["pull", "users"])),
+        ["0:ada", "1:empty", "2:corrupt", "3:outdated"]
+    );
+}
+
+#[test]
+fn a_stream_is_trimmed_through_its_hole_and_keeps_its_offsets() {
+    for is_segment_deleted in [false, true] {
+        let (_root, directory, versions) = history();
+        if is_segment_deleted {
+            let frame = frames(&directory).into_iter().find(|of| of.version == versions[1]);
+            fs::remove_file(segment_path(&directory, frame.unwrap().segment)).unwrap();
+        } else {
+            assert!(corrupt(&directory, "second"));
+        }
+        let (report, node) = salvage(&directory);
+        assert_eq!(stream(&report, "orders")["lost"], json!([{"start": 1, "end": 2}]));
+        assert_eq!(stream(&report, "orders")["left_behind"], json!([{"start": 0, "end": 1}]));
+        assert!(append(&node, "orders", "new") > versions[2]);
+        assert_eq!(pulled(node.cli(&["pull", "orders"])), ["2:third", "3:new"]);
+        assert_eq!(pulled(node.cli(&["pull", "users"])), ["0:ada"]);
+        let error = run(async {
+            let client = node.client().await;
+            let mut pull = client.pull([StreamId::FIRST_USER], Version(versions[0])).await?;
+            pull.next_until(Version(versions[2])).await.map(drop)
+        });
+        assert_eq!(error.unwrap_err().code(), Code::Trimmed);
+    }
+}
+
+#[test]
+fn records_survive_without_the_meta_the_index_and_an_earlier_frame() {
+    let (_root, directory, _) = history();
+    let first = &frames(&directory)[0];
+    first.flip_a_bit(&directory, Place::Header);
+    let file =
+        fs::File::options().write(true).open(segment_path(&directory, first.segment)).unwrap();
+    file.set_len(file.metadata().unwrap().len() - 100).unwrap();
+    for name in ["meta-0", "meta-1", "witness"] {
+        fs::remove_file(directory.join("log").join(name)).unwrap();
+    }
+    let (_, node) = salvage(&directory);
+    assert_eq!(pulled(node.cli(&["pull", "orders"])), ORDERS);
+}
+
+#[test]
+fn lost_catalog_entries_keep_their_streams_and_ids() {
+    let (_root, directory, _) = history();
+    assert!(corrupt(&directory, "orders") && corrupt(&directory, "unused"));
+    let (report, node) = salvage(&directory);
+    assert_eq!(stream(&report, "recovered-18")["renamed"], true);
+    assert_eq!(pulled(node.cli(&["pull", "recovered-16"])), ORDERS);
+    assert_eq!(pulled(node.cli(&["pull", "users"])), ["0:ada"]);
+    let created = run(async { node.client().await.create_stream("orders").await });
+    assert_eq!(created.unwrap(), StreamId(19));
+}
+
+#[test]
+fn an_emptied_log_continues_above_its_lost_versions() {
+    let (_root, directory, versions) = history();
+    fs::remove_dir_all(directory.join("log")).unwrap();
+    fs::create_dir(directory.join("log")).unwrap();
+    let (_, node) = salvage(&directory);
+    let _ = node.cli(&["stream", "create", "orders"]);
+    assert!(append(&node, "orders", "new") > versions[2] + (1 << 47));
+}
