@@ -155,3 +155,19 @@ fn an_emptied_log_continues_above_its_lost_versions() {
     let _ = node.cli(&["stream", "create", "orders"]);
     assert!(append(&node, "orders", "new") > versions[2] + (1 << 47));
 }
+
+#[test]
+fn cursors_on_both_sides_of_a_hole_survive() {
+    let (_root, directory, _) = history();
+    let node = Node::start(&directory, TINY_FILES);
+    let names = ["billing", "mailer", "search"];
+    for name in names {
+        let _ = node.cli(&["cursor", "create", "orders", name]);
+    }
+    node.stop();
+    assert!(corrupt(&directory, "mailer"));
+    let (report, node) = salvage(&directory);
+    assert_eq!(stream(&report, "(retention)")["lost"], json!([{"start": 1, "end": 2}]));
+    let listed = node.cli(&["cursor", "list"]).stdout;
+    assert_eq!(names.map(|name| listed.contains(name)), [true, false, true], "{listed}");
+}
