@@ -5,9 +5,7 @@ use std::io;
 use std::path::Path;
 
 use common::disk::{File, PAGE_BYTES};
-use common::{
-    Epoch, FENCE_JUMP_VERSIONS, Halt, NodeId, Offset, Sequence, StreamId, Version, WallTime,
-};
+use common::{Epoch, Halt, NodeId, Offset, Sequence, StreamId, Version, WallTime};
 
 use super::segment::{self, Segment, SegmentFile, read_file};
 use crate::format::manifest::Manifest;
@@ -58,6 +56,8 @@ struct Walk {
     sequence: Sequence,
     version: Version,
     first_versions: BTreeMap<Epoch, Version>,
+    /// The last epoch whose recovery transaction was passed.
+    proven: Epoch,
     /// The epoch of each frame that is corrupt or follows a gap, and the last version before the damage.
     breaks: Vec<(Epoch, Version)>,
 }
@@ -142,9 +142,11 @@ impl Survey {
             self.highest = self.highest.max(version);
             self.commit_time = self.commit_time.max(header.commit_time);
             self.known_committed = self.known_committed.max(header.known_committed);
-            // The rule of `Log::knows_generation_after`: only clients write blocks after the first version.
-            let start = *self.starts.entry(epoch).or_insert(previous);
-            if header.block_count > 0 && version.minus_saturating(FENCE_JUMP_VERSIONS) > start {
+            self.starts.entry(epoch).or_insert(previous);
+            // Copies are never empty and precede the recovery transaction, which is. Clients write the rest.
+            if header.block_count == 0 {
+                walk.proven = epoch;
+            } else if walk.proven == epoch {
                 self.published = self.published.max(epoch);
             }
         }

@@ -191,6 +191,7 @@ impl<'a> Writer<'a> {
 
     const fn witness(&self) -> Witness {
         Witness {
+            known_committed: Version::ZERO,
             node: self.target.node,
             meta_generation: 1,
             sequence: self.sequence,
