@@ -1,8 +1,8 @@
 //! The driver as its server sees it: open, submit, drain, drop.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::thread::{self, JoinHandle};
 use std::{fmt, io};
@@ -12,49 +12,13 @@ use thiserror::Error;
 
 use super::background;
 use super::directory::Directory;
-use super::engine::{Barrier, DriverInfo, Engine, EngineKind, choose_barrier};
-use super::handoff::{Inbox, Outbox};
+use super::engine::{DriverInfo, Engine, choose_barrier};
 use super::log::LogThread;
+use super::options::{Barrier, EngineKind, OpenError, Options};
 use super::ring::Ring;
+use super::shared::{OUTSTANDING_MAX, Shared};
 
 pub use super::handoff::Waker;
-
-/// Requests that may be submitted and not yet drained. The role keeps far fewer in flight, but for a moment.
-pub const OUTSTANDING_MAX: usize = 1024;
-
-/// How to open a directory.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// The engine; `None` takes the ring where the system allows it, otherwise plain files.
-    pub engine: Option<EngineKind>,
-    /// The barrier; `None` measures both at start-up.
-    pub barrier: Option<Barrier>,
-    /// Go through the page cache even where the file system takes `O_DIRECT`.
-    pub buffered: bool,
-    /// Bytes that all files together may have; `None` leaves it to the file system.
-    pub quota_bytes: Option<u64>,
-    /// Bytes of the file system that are left to others.
-    pub reserve_free_bytes: u64,
-}
-
-/// Why a directory could not be opened.
-#[derive(Debug, Error)]
-pub enum OpenError {
-    /// Another process has it open, or another driver of this one.
-    #[error("the log directory {} is in use by another process", directory.display())]
-    Locked {
-        /// The directory.
-        directory: PathBuf,
-    },
-    /// A system call failed.
-    #[error("can't {call}: {source}")]
-    Io {
-        /// What was tried.
-        call: &'static str,
-        /// The system's answer.
-        source: io::Error,
-    },
-}
 
 /// Why a request was not taken. Both are errors of the server, not of its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -94,66 +58,6 @@ pub struct LogLaneStats {
     pub kernel_writes: u64,
     /// Bytes written by them, the padding included.
     pub bytes_written: u64,
-}
-
-/// [`DriverStats`] as they grow.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    flushes: AtomicU64,
-    writes: AtomicU64,
-    bytes_written: AtomicU64,
-    reads: AtomicU64,
-    bytes_read: AtomicU64,
-    log_flushes: AtomicU64,
-    log_kernel_writes: AtomicU64,
-    log_bytes_written: AtomicU64,
-}
-
-impl Counters {
-    pub(super) fn count_writes(&self, writes: u64, bytes: u64, durable: bool) {
-        self.writes.fetch_add(writes, Ordering::Relaxed);
-        self.bytes_written.fetch_add(bytes, Ordering::Relaxed);
-        self.flushes.fetch_add(u64::from(durable), Ordering::Relaxed);
-    }
-
-    /// A group of the log lane, beside [`Counters::count_writes`].
-    pub(super) fn count_group(&self, kernel_writes: u64, bytes: u64, durable: bool) {
-        self.log_kernel_writes.fetch_add(kernel_writes, Ordering::Relaxed);
-        self.log_bytes_written.fetch_add(bytes, Ordering::Relaxed);
-        self.log_flushes.fetch_add(u64::from(durable), Ordering::Relaxed);
-    }
-
-    pub(super) fn count_read(&self, bytes: u64) {
-        self.reads.fetch_add(1, Ordering::Relaxed);
-        self.bytes_read.fetch_add(bytes, Ordering::Relaxed);
-    }
-}
-
-/// What the threads of a driver share with its face.
-pub(super) struct Shared {
-    pub(super) directory: Directory,
-    pub(super) log: Inbox<DiskRequest>,
-    pub(super) background: Inbox<DiskRequest>,
-    pub(super) reads: Inbox<DiskRequest>,
-    pub(super) outbox: Outbox<DiskCompletion>,
-    pub(super) counters: Counters,
-    outstanding: AtomicUsize,
-    dead: AtomicBool,
-}
-
-impl Shared {
-    fn new(directory: Directory, waker: Waker) -> io::Result<Self> {
-        Ok(Self {
-            directory,
-            log: Inbox::new(OUTSTANDING_MAX)?,
-            background: Inbox::new(OUTSTANDING_MAX)?,
-            reads: Inbox::new(OUTSTANDING_MAX)?,
-            outbox: Outbox::new(OUTSTANDING_MAX, waker),
-            counters: Counters::default(),
-            outstanding: AtomicUsize::new(0),
-            dead: AtomicBool::new(false),
-        })
-    }
 }
 
 /// A log directory, open. Requests go in by [`Driver::submit`]; the waker says when to call

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use common::disk::{DiskCompletion, DiskError, DiskOp, DiskOutput, DiskRequest, File};
 
-use super::api::Shared;
 use super::handoff::{Inbox, WakeSignal};
 use super::plain;
+use super::shared::Shared;
 use super::staging::{Staging, Write};
 
 /// Nobody waits for what is written here: a small staging area will do.

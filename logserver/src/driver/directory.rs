@@ -24,7 +24,7 @@ use common::disk::{DiskError, DiskOp, DiskOutput, File, PAGE_BYTES};
 use rustix::fs::{AtFlags, Dir, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::api::{OpenError, Options};
+use super::options::{OpenError, Options};
 use super::staging::Pages;
 
 /// Open files at a time; an unused one makes room.

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use common::Payload;
 use common::disk::{DiskOpId, PAGE_BYTES};
 
-use super::api::{OpenError, Options};
 use super::directory::{Directory, Handle};
 use super::handoff::WakeSignal;
+use super::options::{Barrier, EngineKind, OpenError, Options};
 use super::plain;
 use super::ring::Ring;
 use super::staging::{RUN_BYTES_MAX, Staging, Write};
@@ -39,24 +39,6 @@ const PROBE_FILE_PAGES: u64 = 64;
 /// `Dsync` must take less than this share of the other, in percent, to be chosen. Forced unit access saves a
 /// whole round trip; less than that is noise, and `Dsync` suffers more from a busy machine.
 const DSYNC_SHARE_MAX_PERCENT: u128 = 70;
-
-/// How bytes get to the files.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EngineKind {
-    /// `io_uring`.
-    Ring,
-    /// `pwrite` and `pread`.
-    Plain,
-}
-
-/// How written bytes become durable. See the module header.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Barrier {
-    /// Writes, then `fdatasync`.
-    InlineFdatasync,
-    /// Writes with `RWF_DSYNC`.
-    Dsync,
-}
 
 /// What the start-up probe measured: the medians of durable writes of one page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -19,10 +19,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use common::disk::{DiskCompletion, DiskError, DiskOp, DiskOutput, DiskRequest, File};
 
-use super::api::Shared;
 use super::directory::Handle;
-use super::engine::{Barrier, Engine};
+use super::engine::Engine;
+use super::options::Barrier;
 use super::plain;
+use super::shared::Shared;
 use super::staging::{RUN_BYTES_MAX, Write};
 
 /// Writes that share a barrier.
@@ -254,8 +255,8 @@ fn gather(
 
 #[cfg(test)]
 mod tests {
-    use super::super::api::Options;
     use super::super::directory::Directory;
+    use super::super::options::Options;
     use super::*;
     use common::disk::{DiskOpId, Lane, PAGE_BYTES};
 

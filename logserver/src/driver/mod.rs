@@ -62,20 +62,26 @@ mod engine;
 #[cfg(not(loom))]
 mod log;
 #[cfg(not(loom))]
+mod options;
+#[cfg(not(loom))]
 mod plain;
 #[cfg(not(loom))]
 mod ring;
+#[cfg(not(loom))]
+mod shared;
 #[cfg(not(loom))]
 mod staging;
 #[cfg(all(test, not(loom)))]
 mod tests;
 
 #[cfg(not(loom))]
-pub use api::{
-    Driver, DriverStats, LogLaneStats, OUTSTANDING_MAX, OpenError, Options, SubmitError, Waker,
-};
+pub use api::{Driver, DriverStats, LogLaneStats, SubmitError, Waker};
 #[cfg(not(loom))]
-pub use engine::{Barrier, DriverInfo, EngineKind, ProbeResult};
+pub use engine::{DriverInfo, ProbeResult};
+#[cfg(not(loom))]
+pub use options::{Barrier, EngineKind, OpenError, Options};
+#[cfg(not(loom))]
+pub use shared::OUTSTANDING_MAX;
 
 /// The contract suite of the disk seam: for the driver, and for every other implementation.
 #[cfg(all(not(loom), any(test, feature = "testing")))]
