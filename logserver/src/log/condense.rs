@@ -24,7 +24,7 @@ use common::{Cx, Mark, Note, Payload, SegmentId, Sequence, StreamId, Time, Versi
 
 use super::segments::{Seal, Segment, Shelf};
 use super::walk::Goal;
-use super::{Edition, Log, Phase, Purpose};
+use super::{CONDENSE, Edition, Log, Phase, Purpose};
 use crate::format::contents::{Contents, LeafEntry, encode_leaves};
 use crate::format::frame::{BlockEntry, FrameHeader, encode_head, frame_bytes, header_hash};
 use crate::format::scan::ScannedFrame;
@@ -32,7 +32,6 @@ use crate::format::segment::{
     CondensedEnd, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max,
 };
 use crate::format::witness::Witness;
-use crate::role::CONDENSE;
 
 /// A segment is condensed when at most one in so many of its bytes is live; again, of those that were.
 const LIVE_SHARE: u64 = 4;

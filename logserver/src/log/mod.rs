@@ -47,7 +47,6 @@ pub(crate) use mend::{MendId, MendOutcome};
 pub use open::{LogSummary, open_read_only};
 pub(crate) use read::{ReadFailure, ReadId, is_near, read_bytes};
 pub(crate) use segments::fits_segment;
-pub(crate) use witness::WITNESS;
 
 use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -57,7 +56,7 @@ use common::disk::{
     DiskCompletion, DiskError, DiskOp, DiskOpId, DiskOutput, DiskRequest, File, Lane,
 };
 use common::message::LogState;
-use common::{Cx, Epoch, NodeId, Plant, SegmentId, Sequence, StreamId, Version, WallTime};
+use common::{Cx, Epoch, NodeId, Plant, SegmentId, Sequence, StreamId, Timer, Version, WallTime};
 
 use crate::format::contents::Chapter;
 use append::Flight;
@@ -75,6 +74,14 @@ use segments::{Files, Segment};
 use tail::Tail;
 use walk::{WalkId, Walks};
 use witness::WitnessFile;
+
+// The role uses the other timer numbers.
+/// Tries to make spare segments again.
+pub(crate) const SPARES: Timer = Timer(0);
+/// A segment of which little is live may be written again.
+pub(crate) const CONDENSE: Timer = Timer(8);
+/// The witness is due.
+pub(crate) const WITNESS: Timer = Timer(11);
 
 /// What a disk completion led to.
 #[derive(Clone, Debug)]

@@ -27,13 +27,12 @@ use common::{
     Version,
 };
 
-use super::{Edition, Log, LogEvent, Phase, Purpose, Tip};
+use super::{Edition, Log, LogEvent, Phase, Purpose, SPARES, Tip};
 use crate::format::contents::{Contents, encode_leaves};
 use crate::format::frame::head_bytes;
 use crate::format::segment::{
     EpochStart, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max, trailer_offset,
 };
-use crate::role::SPARES;
 
 /// How long a full disk is left alone, unless something is recycled.
 const FULL_RETRY: Duration = Duration::from_millis(500);

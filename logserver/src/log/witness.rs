@@ -6,13 +6,11 @@
 use core::time::Duration;
 
 use common::disk::{DiskOp, File, Lane, PAGE_BYTES};
-use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Timer, Version, WallTime};
+use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Version, WallTime};
 
-use super::{Log, Phase, Purpose};
+use super::{Log, Phase, Purpose, WITNESS};
 use crate::format::witness::Witness;
 
-/// The witness is due.
-pub(crate) const WITNESS: Timer = Timer(11);
 /// From a change to the write that records it.
 const INTERVAL: Duration = Duration::from_millis(400);
 

@@ -16,8 +16,8 @@ use common::message::{EpochPlan, Lock, LockSource, Locked, LogState, Recruit, Re
 use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Ordered, Plant, Role, StreamId, Version};
 
 use super::LogServer;
-use super::catch_up::Follower;
 use super::push::{CheckedPush, Pusher};
+use super::repair::catch_up::Follower;
 use crate::log::Log;
 
 /// An epoch that was recruited here.

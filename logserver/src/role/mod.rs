@@ -33,31 +33,19 @@
 //! ```
 //! `known committed <= durable` is what honest proxies say; the minimum is taken all the same.
 
-mod ahead;
-mod catch_up;
-mod copy;
-mod entered;
 mod epoch;
-mod gather;
 mod ids;
-mod known;
-mod mend;
-mod pace;
 mod pull;
 mod push;
-mod rebuild;
-mod recall;
-mod scrub;
+mod repair;
 mod seek;
-mod sift;
 mod status;
 #[cfg(test)]
 mod tests;
 mod trim;
-mod trim_sync;
 
-pub use mend::MendStatus;
-pub use scrub::{ScrubPass, ScrubStatus};
+pub use repair::mend::MendStatus;
+pub use repair::scrub::{ScrubPass, ScrubStatus};
 pub use status::{LogStatus, Standing};
 
 use std::time::Duration;
@@ -67,21 +55,19 @@ use common::{
     Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, SegmentId, Timer, Version,
 };
 
-use crate::log::{Log, LogEvent, WITNESS};
-use catch_up::Follower;
-use copy::Copies;
+use crate::log::{CONDENSE, Log, LogEvent, SPARES, WITNESS};
 use epoch::{Generation, Takeover};
 use ids::Ids;
-use mend::Mends;
 use pull::Pulls;
-use rebuild::Rebuild;
-use scrub::Scrub;
+use repair::catch_up::Follower;
+use repair::copy::Copies;
+use repair::mend::Mends;
+use repair::rebuild::Rebuild;
+use repair::scrub::Scrub;
+use repair::trim_sync::TrimSync;
 use seek::Seeks;
 use trim::Trims;
-use trim_sync::TrimSync;
 
-/// Tries to make spare segments again.
-pub(crate) const SPARES: Timer = Timer(0);
 /// A waiting pull has waited long enough.
 const PULLS: Timer = Timer(1);
 /// A waiting question after an id has waited long enough.
@@ -98,13 +84,11 @@ const PACE: Timer = Timer(7);
 pub(crate) const AHEAD: Timer = Timer(10);
 /// More has become visible: consumers are served once whoever committed it has been answered.
 pub(crate) const NEWS: Timer = Timer(9);
-/// A segment of which little is live may be written again.
-pub(crate) const CONDENSE: Timer = Timer(8);
 /// Recalling ids goes on.
 const RECALL: Timer = Timer(6);
 /// Other replicas are asked for their trims again.
 const TRIM_SYNC: Timer = Timer(12);
-/// Timers are numbered from 0, [`WITNESS`] among them.
+/// Timers are numbered from 0, the log's own among them.
 const TIMER_COUNT: u32 = 13;
 
 /// The log server: a machine that keeps the log of its node.

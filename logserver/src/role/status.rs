@@ -4,9 +4,9 @@ use common::message::LogState;
 use common::{Epoch, Version};
 
 use super::LogServer;
-use super::catch_up::Follower;
-use super::mend::MendStatus;
-use super::scrub::ScrubStatus;
+use super::repair::catch_up::Follower;
+use super::repair::mend::MendStatus;
+use super::repair::scrub::ScrubStatus;
 
 /// What a log server does now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

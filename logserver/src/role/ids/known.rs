@@ -49,7 +49,7 @@ struct Run {
 
 /// Recent ids.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KnownIds {
+pub(in crate::role) struct KnownIds {
     blocks: VecDeque<IdBlock>,
     runs: VecDeque<Run>,
     young: Vec<Key>,
@@ -63,17 +63,17 @@ fn words(id: IdempotencyId) -> [u64; 2] {
 
 impl KnownIds {
     /// How many.
-    pub(super) const fn len(&self) -> usize {
+    pub(in crate::role) const fn len(&self) -> usize {
         self.count
     }
 
     /// The oldest version that has ids.
-    pub(super) fn first(&self) -> Option<Version> {
+    pub(in crate::role) fn first(&self) -> Option<Version> {
         self.blocks.front().map(|block| block.version)
     }
 
     /// Enters the ids of a version.
-    pub(super) fn enter(&mut self, version: Version, ids: &[IdempotencyId]) {
+    pub(in crate::role) fn enter(&mut self, version: Version, ids: &[IdempotencyId]) {
         if let Some(last) = self.blocks.back() {
             assert!(last.version < version, "I1: ids of {version} after {}", last.version);
         }
@@ -103,7 +103,7 @@ impl KnownIds {
     }
 
     /// The newest version at or below `through` that has the id.
-    pub(super) fn find(&self, id: IdempotencyId, through: Version) -> Option<Version> {
+    pub(in crate::role) fn find(&self, id: IdempotencyId, through: Version) -> Option<Version> {
         let (id, first) = (words(id), self.first()?);
         let from = Key { id, version: first };
         let in_runs = self.runs.iter().flat_map(|run| {
@@ -116,7 +116,7 @@ impl KnownIds {
     }
 
     /// Forgets the oldest version that has ids.
-    pub(super) fn forget_first(&mut self) -> Option<Version> {
+    pub(in crate::role) fn forget_first(&mut self) -> Option<Version> {
         let block = self.blocks.pop_front()?;
         self.count -= block.count as usize;
         while self.runs.front().is_some_and(|run| run.last <= block.version) {
@@ -129,7 +129,7 @@ impl KnownIds {
     }
 
     /// Versions above `version` are no part of history.
-    pub(super) fn drop_above(&mut self, version: Version) {
+    pub(in crate::role) fn drop_above(&mut self, version: Version) {
         while let Some(block) = self.blocks.pop_back_if(|block| block.version > version) {
             self.count -= block.count as usize;
         }
@@ -142,7 +142,7 @@ impl KnownIds {
     }
 
     /// The state's ordering chain.
-    pub(super) fn check(&self) {
+    pub(in crate::role) fn check(&self) {
         assert!(
             self.young.len() < YOUNG_MAX && self.runs.len() <= 64 + self.count / (RUN_MAX / 4),
             "{} young ids and {} runs of {} ids",

@@ -11,6 +11,9 @@
 //! first offset plus the ordinal is the section's first offset. Ids are remembered for `id_life_versions`,
 //! each with its version; the rest is read when somebody asks. The server trims their stream itself.
 
+mod known;
+mod recall;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -21,9 +24,9 @@ use common::{
     Code, Cx, Endpoint, IdempotencyId, Note, Plant, Position, RequestId, StreamId, Time, Version,
 };
 
-use super::known::KnownIds;
-use super::mend::Finder;
-use super::recall::Recall;
+use self::known::KnownIds;
+use self::recall::Recall;
+use super::repair::mend::Finder;
 use super::seek::Then;
 use super::{FINDS, LogServer};
 use crate::log::filed::Found;

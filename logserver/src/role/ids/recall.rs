@@ -22,13 +22,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{Cx, Mark, Plant, SegmentId, StreamId, Version};
 
-use super::gather::gather;
-use super::ids::Ids;
-use super::mend::Finder;
-use super::seek::Then;
-use super::{LogServer, RECALL};
 use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId};
+use crate::role::ids::Ids;
+use crate::role::pull::gather::gather;
+use crate::role::repair::mend::Finder;
+use crate::role::seek::Then;
+use crate::role::{LogServer, RECALL};
 
 /// Blocks that are read at once.
 const BLOCKS_MAX: usize = 256;
@@ -37,7 +37,7 @@ const TRIES_MAX: u32 = 10;
 
 /// Blocks of ids that are not entered yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Recall {
+pub(in crate::role) struct Recall {
     /// Found when the log was opened: those above `after`, up to `through`, are left.
     after: Version,
     through: Version,
@@ -64,20 +64,20 @@ enum Step {
 
 impl Recall {
     /// Whether ids may be missing yet.
-    pub(super) const fn is_going_on(&self) -> bool {
+    pub(in crate::role) const fn is_going_on(&self) -> bool {
         !matches!(self.step, Step::Idle)
     }
 
-    pub(super) fn is_reading(&self, id: ReadId) -> bool {
+    pub(in crate::role) fn is_reading(&self, id: ReadId) -> bool {
         matches!(&self.step, Step::Reading(reading, _) if *reading == id)
     }
 
     /// Behind which version ids are still to be read, and up to which.
-    pub(super) fn left(&self) -> Option<(Version, Version)> {
+    pub(in crate::role) fn left(&self) -> Option<(Version, Version)> {
         (self.after < self.through).then_some((self.after, self.through))
     }
 
-    pub(super) fn push_behind(&mut self, version: Version, body: &Bytes) {
+    pub(in crate::role) fn push_behind(&mut self, version: Version, body: &Bytes) {
         if let Some((last, _)) = self.behind.back() {
             assert!(*last < version, "I1: ids of {version} after {last}");
         }
@@ -85,24 +85,24 @@ impl Recall {
         self.behind.push_back((version, Bytes::copy_from_slice(body)));
     }
 
-    pub(super) fn behind_count(&self) -> usize {
+    pub(in crate::role) fn behind_count(&self) -> usize {
         self.behind.len()
     }
 
     /// Reads no more: the last version that will not be known.
-    pub(super) fn give_up(&mut self) -> Option<Version> {
+    pub(in crate::role) fn give_up(&mut self) -> Option<Version> {
         let left = self.left();
         self.after = self.through;
         left.map(|(_, through)| through)
     }
 
     /// Versions above `version` are no part of history.
-    pub(super) fn drop_above(&mut self, version: Version) {
+    pub(in crate::role) fn drop_above(&mut self, version: Version) {
         self.through = self.through.min(version);
         while self.behind.pop_back_if(|(at, _)| *at > version).is_some() {}
     }
 
-    pub(super) fn check(&self) {
+    pub(in crate::role) fn check(&self) {
         let behind = self.behind.front().map_or(Version(u64::MAX), |(version, _)| *version);
         assert!(
             self.through < behind,
@@ -115,7 +115,7 @@ impl Recall {
 
 impl LogServer {
     /// The log is open.
-    pub(super) fn begin_recall(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn begin_recall(&mut self, cx: &mut Cx<'_>) {
         if cx.planted(Plant::IdsLost) {
             return;
         }
@@ -127,7 +127,7 @@ impl LogServer {
     }
 
     /// Reads the next blocks, or enters what came meanwhile.
-    pub(super) fn recall_more(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn recall_more(&mut self, cx: &mut Cx<'_>) {
         assert!(!matches!(self.ids.recall.step, Step::Reading(..)), "one read at a time");
         while let Some((after, through)) = self.ids.recall.left() {
             // Meanwhile some may have been trimmed.
@@ -154,7 +154,7 @@ impl LogServer {
     }
 
     /// The disk has answered.
-    pub(super) fn handle_recalled(
+    pub(in crate::role) fn handle_recalled(
         &mut self,
         cx: &mut Cx<'_>,
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
@@ -205,12 +205,12 @@ impl LogServer {
     }
 
     /// Where blocks of ids lie in a segment is lost.
-    pub(super) fn recall_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+    pub(in crate::role) fn recall_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         let end = self.log.end_of_segment(segment);
         self.recall_later(cx, end.unwrap_or(self.ids.recall.through));
     }
 
-    pub(super) fn handle_recall_timer(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_recall_timer(&mut self, cx: &mut Cx<'_>) {
         if self.log.is_open() && !self.log.is_stopping() {
             self.recall_more(cx);
         }
@@ -230,7 +230,7 @@ impl LogServer {
 
 impl Ids {
     /// Whether ids may be missing yet.
-    pub(super) fn is_recalling(&self) -> bool {
+    pub(in crate::role) fn is_recalling(&self) -> bool {
         self.recall.is_going_on()
     }
 }

@@ -22,9 +22,9 @@ use common::message::Pull;
 use common::{Cx, Endpoint, Mark, Peer, Time, Version};
 
 use super::gather::{Gathered, Room};
-use super::pull::{READING_MAX, Reading, Wanted};
-use super::seek::Then;
-use super::{AHEAD, LogServer};
+use crate::role::pull::{READING_MAX, Reading, Wanted};
+use crate::role::seek::Then;
+use crate::role::{AHEAD, LogServer};
 
 /// Answers of one consumer that are read or kept ahead of its pulls: while one is on its way, the disk must
 /// have enough to do.
@@ -35,7 +35,7 @@ const LIFE: Duration = Duration::from_secs(1);
 
 /// An answer, or a part of one, with what the disk had of it.
 #[derive(Clone, Debug)]
-pub(super) struct Read {
+pub(in crate::role) struct Read {
     answer: Gathered,
     /// One for each block of the answer.
     bodies: Vec<Bytes>,
@@ -44,7 +44,7 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) fn new(answer: Gathered, bodies: Vec<Bytes>) -> Self {
+    pub(in crate::role) fn new(answer: Gathered, bodies: Vec<Bytes>) -> Self {
         assert_eq!(bodies.len(), answer.blocks.len(), "each block was read");
         Self { bytes: answer.read_bytes(), answer, bodies }
     }
@@ -69,7 +69,7 @@ struct Kept {
 
 /// All answers that nobody has asked for yet, the oldest first, and what will be read next.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ahead {
+pub(in crate::role) struct Ahead {
     kept: VecDeque<Kept>,
     bytes: u64,
     /// Pulls that were answered, and through where: what follows has to be looked for.
@@ -77,7 +77,7 @@ pub(super) struct Ahead {
 }
 
 impl Ahead {
-    pub(super) const fn bytes(&self) -> u64 {
+    pub(in crate::role) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -98,7 +98,7 @@ impl Ahead {
     }
 
     /// The peer is gone.
-    pub(super) fn forget(&mut self, peer: Peer) {
+    pub(in crate::role) fn forget(&mut self, peer: Peer) {
         self.retain(|kept| kept.from.peer() != peer);
         self.plans.retain(|(from, ..)| from.peer() != peer);
     }
@@ -108,7 +108,7 @@ impl Ahead {
         self.bytes = self.kept.iter().map(|kept| kept.read.bytes).sum();
     }
 
-    pub(super) fn check(&self) {
+    pub(in crate::role) fn check(&self) {
         let bytes: u64 = self.kept.iter().map(|kept| kept.read.bytes).sum();
         assert_eq!(bytes, self.bytes, "what is kept counts its bytes");
     }
@@ -123,7 +123,7 @@ fn is_expected(expected: &Pull, pull: &Pull) -> bool {
 
 impl LogServer {
     /// Answers a pull by what was read ahead, or lets it take over the read of it. `Err` gives it back.
-    pub(super) fn serve_ahead(
+    pub(in crate::role) fn serve_ahead(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -157,7 +157,7 @@ impl LogServer {
 
     /// Answers a pull by what was read for it. A busy server gives a part, and keeps the rest for the next
     /// pull.
-    pub(super) fn answer_read(
+    pub(in crate::role) fn answer_read(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -193,7 +193,7 @@ impl LogServer {
         }
     }
 
-    pub(super) fn handle_ahead_timer(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_ahead_timer(&mut self, cx: &mut Cx<'_>) {
         if let Some((from, pull, after)) = self.pulls.ahead.plans.pop_front() {
             self.read_ahead(cx, from, pull, after);
         }
@@ -223,7 +223,7 @@ impl LogServer {
     }
 
     /// Begins to read what the consumer will ask for behind `after`, if it is on the disk and there is room.
-    pub(super) fn read_ahead(
+    pub(in crate::role) fn read_ahead(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -273,7 +273,13 @@ impl LogServer {
     }
 
     /// Keeps what nobody has asked for yet.
-    pub(super) fn keep_ahead(&mut self, cx: &Cx<'_>, from: Endpoint, pull: Pull, read: Read) {
+    pub(in crate::role) fn keep_ahead(
+        &mut self,
+        cx: &Cx<'_>,
+        from: Endpoint,
+        pull: Pull,
+        read: Read,
+    ) {
         let ahead = &mut self.pulls.ahead;
         assert!(
             ahead.bytes + read.bytes <= cx.knobs.read_ahead_bytes_max

@@ -16,14 +16,14 @@ use common::{Endpoint, Peer, StreamId};
 const RESTING_STREAMS_MAX: usize = if cfg!(test) { 3 } else { 65_536 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct PullId(u64);
+pub(in crate::role) struct PullId(u64);
 
 /// One of an endpoint's pulls, by its first stream.
 type Key = (Endpoint, StreamId);
 
 /// The pulls that wait or rest, by their streams.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Entered {
+pub(in crate::role) struct Entered {
     by_stream: BTreeMap<StreamId, BTreeSet<PullId>>,
     resting: BTreeMap<Key, Rest>,
     /// The oldest first.
@@ -42,12 +42,12 @@ struct Rest {
 
 impl Entered {
     /// Those that wait for a stream; some of them may rest.
-    pub(super) fn of(&self, stream: StreamId) -> impl Iterator<Item = PullId> + '_ {
+    pub(in crate::role) fn of(&self, stream: StreamId) -> impl Iterator<Item = PullId> + '_ {
         self.by_stream.get(&stream).into_iter().flatten().copied()
     }
 
     /// The id under which a pull is found from now on: the one that rests, or a new one.
-    pub(super) fn enter(&mut self, from: Endpoint, streams: &[StreamId]) -> PullId {
+    pub(in crate::role) fn enter(&mut self, from: Endpoint, streams: &[StreamId]) -> PullId {
         if let Some(first) = streams.first()
             && self.resting.get(&(from, *first)).is_some_and(|rest| rest.streams == streams)
         {
@@ -61,7 +61,7 @@ impl Entered {
     }
 
     /// An answered pull stays; others make room. One with too many streams goes.
-    pub(super) fn rest(&mut self, from: Endpoint, id: PullId, streams: &[StreamId]) {
+    pub(in crate::role) fn rest(&mut self, from: Endpoint, id: PullId, streams: &[StreamId]) {
         let Some(first) = streams.first() else { return };
         let key = (from, *first);
         self.end_rest(key);
@@ -79,7 +79,7 @@ impl Entered {
     }
 
     /// Nobody is found under this id any more.
-    pub(super) fn leave(&mut self, id: PullId, streams: &[StreamId]) {
+    pub(in crate::role) fn leave(&mut self, id: PullId, streams: &[StreamId]) {
         for stream in streams {
             let ids = self.by_stream.get_mut(stream).expect("whoever waits or rests is entered");
             ids.remove(&id);
@@ -90,7 +90,7 @@ impl Entered {
     }
 
     /// The peer is gone: nothing of it rests.
-    pub(super) fn forget(&mut self, peer: Peer) {
+    pub(in crate::role) fn forget(&mut self, peer: Peer) {
         let is_its = |(from, _): &Key| from.peer() == peer;
         let its: Vec<Key> = self.resting.keys().copied().filter(is_its).collect();
         its.into_iter().for_each(|key| self.end_rest(key));
@@ -114,14 +114,14 @@ impl Entered {
         self.next
     }
 
-    pub(super) fn check(&self) {
+    pub(in crate::role) fn check(&self) {
         let (count, max) = (self.resting_streams, RESTING_STREAMS_MAX);
         assert!(count <= max, "pulls of {count} streams rest, of {max} may");
         assert_eq!(self.order.len(), self.resting.len(), "each that rests has its place");
     }
 
     /// What takes too long for each step: all that is entered waits, by so many streams, or rests.
-    pub(super) fn check_all(&self, waiting_streams: usize) {
+    pub(in crate::role) fn check_all(&self, waiting_streams: usize) {
         let resting: usize = self.resting.values().map(|rest| rest.streams.len()).sum();
         assert_eq!(resting, self.resting_streams, "what rests is counted");
         let entered: usize = self.by_stream.values().map(BTreeSet::len).sum();

@@ -21,15 +21,15 @@ use crate::log::{is_near, read_bytes};
 
 /// What an answer will consist of.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gathered {
-    pub(super) through: Version,
-    pub(super) versions: Vec<PulledVersion>,
-    pub(super) blocks: Vec<(StreamId, BlockRef)>,
+pub(in crate::role) struct Gathered {
+    pub(in crate::role) through: Version,
+    pub(in crate::role) versions: Vec<PulledVersion>,
+    pub(in crate::role) blocks: Vec<(StreamId, BlockRef)>,
 }
 
 impl Gathered {
     /// Memory that it takes to read all of it, and to keep a part: more than the bodies have.
-    pub(super) fn read_bytes(&self) -> u64 {
+    pub(in crate::role) fn read_bytes(&self) -> u64 {
         self.read_bytes_of(0..self.blocks.len())
     }
 
@@ -39,13 +39,13 @@ impl Gathered {
     }
 
     /// What was read, by the block that it belongs to.
-    pub(super) fn bodies(&self, read: Vec<Bytes>) -> BTreeMap<(StreamId, Version), Bytes> {
+    pub(in crate::role) fn bodies(&self, read: Vec<Bytes>) -> BTreeMap<(StreamId, Version), Bytes> {
         let keys = self.blocks.iter().map(|(stream, block)| (*stream, block.version));
         keys.zip(read).collect()
     }
 
     /// What of it is below `version`, if there is any.
-    pub(super) fn before(mut self, version: Version) -> Option<Self> {
+    pub(in crate::role) fn before(mut self, version: Version) -> Option<Self> {
         assert!(
             version <= self.through,
             "{version} is no part of an answer through {}",
@@ -59,7 +59,7 @@ impl Gathered {
 
     /// Keeps the whole versions that there is room for, and at least one; gives back the rest, if there is
     /// any.
-    pub(super) fn split_off(&mut self, room: Room) -> Option<Self> {
+    pub(in crate::role) fn split_off(&mut self, room: Room) -> Option<Self> {
         let (mut taken, mut block_count, mut version_count) = (Room::default(), 0, 0);
         for version in &self.versions {
             let end = block_count + version.block_count as usize;
@@ -81,7 +81,7 @@ impl Gathered {
     }
 
     /// In how many places on the disk its blocks lie, about: each takes a read.
-    pub(super) fn place_count(&self) -> u64 {
+    pub(in crate::role) fn place_count(&self) -> u64 {
         self.places(0..self.blocks.len())
     }
 
@@ -97,18 +97,18 @@ impl Gathered {
 
 /// What an answer off the disk may take.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Room {
-    pub(super) bytes: u64,
+pub(in crate::role) struct Room {
+    pub(in crate::role) bytes: u64,
     /// On the disk.
-    pub(super) places: u64,
+    pub(in crate::role) places: u64,
     /// Of memory, to read it. Small blocks that lie near each other are read with all that is between them:
     /// for an answer full of those that is thirty times its bytes.
-    pub(super) read_bytes: u64,
+    pub(in crate::role) read_bytes: u64,
 }
 
 impl Room {
     /// For an answer that nothing else holds back.
-    pub(super) const fn of_answer(pull_bytes_max: u64) -> Self {
+    pub(in crate::role) const fn of_answer(pull_bytes_max: u64) -> Self {
         let read_bytes = pull_bytes_max.saturating_mul(2);
         Self { bytes: u64::MAX, places: u64::MAX, read_bytes }
     }
@@ -120,7 +120,7 @@ impl Room {
     }
 
     /// So many times as much.
-    pub(super) const fn times(self, count: u64) -> Self {
+    pub(in crate::role) const fn times(self, count: u64) -> Self {
         let Self { bytes, places, read_bytes } = self;
         Self {
             bytes: bytes.saturating_mul(count),
@@ -132,7 +132,7 @@ impl Room {
 
 /// The blocks of the streams above `after` and up to `limit`, by version, then by stream: whole
 /// versions up to `bytes_max`, and at least one if there is any. Old ones come a segment at a time.
-pub(super) fn gather(
+pub(in crate::role) fn gather(
     log: &Log,
     streams: &[StreamId],
     after: Version,

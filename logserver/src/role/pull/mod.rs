@@ -16,6 +16,12 @@
 //! of its streams, not all (see `entered`). Nothing of its other streams is new then, so they are not looked
 //! at: a consumer of fifty streams costs no more than one of a single stream.
 
+mod ahead;
+mod entered;
+pub(super) mod gather;
+mod pace;
+mod sift;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -25,13 +31,13 @@ use common::{
     Code, Cx, Endpoint, Mark, Note, Payload, Peer, Plant, RequestId, Role, StreamId, Time, Version,
 };
 
-use super::ahead::{Ahead, Read};
-use super::entered::{Entered, PullId};
-use super::gather::{Gathered, Room, gather};
-use super::mend::Finder;
-use super::pace::Pace;
+use self::ahead::{Ahead, Read};
+use self::entered::{Entered, PullId};
+use self::gather::{Gathered, Room, gather};
+use self::pace::Pace;
+use self::sift::{Sifted, sift};
+use super::repair::mend::Finder;
 use super::seek::Then;
-use super::sift::{Sifted, sift};
 use super::{LogServer, NEWS, PULLS};
 use crate::log::filed::Found;
 use crate::log::index::Index;

@@ -23,8 +23,8 @@ use common::message::Pull;
 use common::{Cx, Endpoint, Mark, Time};
 
 use super::gather::Room;
-use super::pull::is_urgent;
-use super::{LogServer, PACE};
+use crate::role::pull::is_urgent;
+use crate::role::{LogServer, PACE};
 
 /// A server counts as busy for so long after a push with records.
 const BUSY: Duration = Duration::from_millis(20);
@@ -51,7 +51,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// When the next answer off the disk may be given.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pace {
+pub(in crate::role) struct Pace {
     last_push: Option<Time>,
     window_began: Time,
     /// What was pushed since: bytes, and users' blocks, each of which may be a place to read.
@@ -66,7 +66,7 @@ pub(super) struct Pace {
 
 impl Pace {
     /// A push with records was taken.
-    pub(super) fn pushed(&mut self, now: Time, bytes: u64, block_count: u64) {
+    pub(in crate::role) fn pushed(&mut self, now: Time, bytes: u64, block_count: u64) {
         let passed = now.since(self.window_began);
         if passed >= WINDOW {
             let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
@@ -81,7 +81,7 @@ impl Pace {
         self.last_push = Some(now);
     }
 
-    pub(super) fn is_busy(&self, now: Time) -> bool {
+    pub(in crate::role) fn is_busy(&self, now: Time) -> bool {
         self.last_push.is_some_and(|last| last.plus(BUSY) > now)
     }
 
@@ -90,7 +90,7 @@ impl Pace {
     }
 
     /// How much one answer off the disk may take, unless one version has more.
-    pub(super) fn answer_room(&self, cx: &Cx<'_>) -> Room {
+    pub(in crate::role) fn answer_room(&self, cx: &Cx<'_>) -> Room {
         if !self.holds_back(cx) {
             return Room::of_answer(cx.knobs.pull_bytes_max);
         }
@@ -102,14 +102,14 @@ impl Pace {
     }
 
     /// How much may be read ahead of a pull at once, with the same exception.
-    pub(super) fn read_room(&self, cx: &Cx<'_>) -> Room {
+    pub(in crate::role) fn read_room(&self, cx: &Cx<'_>) -> Room {
         let answer_count = if self.holds_back(cx) { BUSY_READ_ANSWERS } else { 1 };
         self.answer_room(cx).times(answer_count)
     }
 
     /// An answer that covers so many versions came off the disk, and has taken this. So many consumers are
     /// behind, with the one that gets it.
-    pub(super) fn charge(&mut self, cx: &Cx<'_>, taken: Room, covered: u64, behind: u64) {
+    pub(in crate::role) fn charge(&mut self, cx: &Cx<'_>, taken: Room, covered: u64, behind: u64) {
         let at_least = cx.knobs.pull_disk_bytes_per_second;
         if !self.holds_back(cx) {
             (self.next_at, self.gap_until) = (cx.now, cx.now);
@@ -139,7 +139,7 @@ impl Pace {
 
 impl LogServer {
     /// Until when an answer off the disk has to wait, if it has to.
-    pub(super) fn held_until(&self, now: Time) -> Option<Time> {
+    pub(in crate::role) fn held_until(&self, now: Time) -> Option<Time> {
         let pace = &self.pulls.pace;
         let until = if self.is_writing() { pace.gap_until } else { pace.next_at };
         (until > now).then_some(until)
@@ -150,7 +150,12 @@ impl LogServer {
     }
 
     /// Lets a pull wait that would need the disk before its time; gives back all others.
-    pub(super) fn pace(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) -> Option<Pull> {
+    pub(in crate::role) fn pace(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        pull: Pull,
+    ) -> Option<Pull> {
         if self.held_until(cx.now).is_none() || is_urgent(from) || !self.is_behind(&pull) {
             return Some(pull);
         }
@@ -172,20 +177,20 @@ impl LogServer {
             })
     }
 
-    pub(super) fn arm_pace(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn arm_pace(&mut self, cx: &mut Cx<'_>) {
         if !core::mem::replace(&mut self.pulls.pace.is_armed, true) {
             cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
         }
     }
 
     /// Nothing is being written any more: those who are behind need not wait for that.
-    pub(super) fn use_gap(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn use_gap(&mut self, cx: &mut Cx<'_>) {
         if self.pulls.pace.is_armed && !self.is_writing() {
             cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
         }
     }
 
-    pub(super) fn handle_pace_timer(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_pace_timer(&mut self, cx: &mut Cx<'_>) {
         self.pulls.pace.is_armed = false;
         self.serve_queued(cx);
     }

@@ -22,14 +22,14 @@ const UNPACKED_PER_BYTE: u64 = 4;
 
 /// An answer's bodies after sifting.
 #[derive(Debug)]
-pub(super) struct Sifted {
-    pub(super) payload: Payload,
+pub(in crate::role) struct Sifted {
+    pub(in crate::role) payload: Payload,
     /// What the loop has gone through beside the bodies.
-    pub(super) unpacked_bytes: u64,
+    pub(in crate::role) unpacked_bytes: u64,
 }
 
 /// Leaves blocks out that the filter does not want. `bytes_max` is what the answer might have held.
-pub(super) fn sift(
+pub(in crate::role) fn sift(
     cx: &mut Cx<'_>,
     filter: &Filter,
     bytes_max: u64,

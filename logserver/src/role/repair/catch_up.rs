@@ -38,9 +38,9 @@ use common::{
     Role, StreamId, Time, Version, WallTime, placement,
 };
 
-use super::epoch::Stuck;
-use super::{COPIES, LogServer};
 use crate::log::{Accepted, AcceptedBlock};
+use crate::role::epoch::Stuck;
+use crate::role::{COPIES, LogServer};
 
 /// A server whose disk is full of what others may have trimmed asks again so much later.
 const FULL_REST: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ const PATIENCE_ROUNDS: u32 = 10;
 
 /// What catching up is for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Aim {
+pub(in crate::role) enum Aim {
     /// To follow the live epoch.
     Live,
     /// To be whole up to the recovery version, and then to answer the leader.
@@ -61,7 +61,7 @@ pub(super) enum Aim {
 
 /// A server that catches up.
 #[derive(Clone, Debug)]
-pub(super) struct Follower {
+pub(in crate::role) struct Follower {
     /// The epoch that frames are written under.
     epoch: Epoch,
     /// What was locked when it began: a later lock ends it.
@@ -91,14 +91,20 @@ pub(super) struct Follower {
 }
 
 /// The answers of all sources to one round.
-pub(super) struct Round {
-    pub(super) answers: Vec<Copied>,
+pub(in crate::role) struct Round {
+    pub(in crate::role) answers: Vec<Copied>,
     /// A source that could not read a block.
-    pub(super) damaged: Option<NodeId>,
+    pub(in crate::role) damaged: Option<NodeId>,
 }
 
 impl Follower {
-    pub(super) fn new(plan: &EpochPlan, me: NodeId, aim: Aim, at: Version, locked: Epoch) -> Self {
+    pub(in crate::role) fn new(
+        plan: &EpochPlan,
+        me: NodeId,
+        aim: Aim,
+        at: Version,
+        locked: Epoch,
+    ) -> Self {
         let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
         let whole: Vec<Endpoint> = plan.log_servers.iter().copied().filter(is_whole).collect();
         let others: Vec<NodeId> = plan.absent.iter().chain(&plan.returning).copied().collect();
@@ -127,7 +133,7 @@ impl Follower {
     }
 
     /// Begins a round, or asks the sources again that have not answered the current one.
-    pub(super) fn ask(&mut self, cx: &mut Cx<'_>, last_round: &mut u64) {
+    pub(in crate::role) fn ask(&mut self, cx: &mut Cx<'_>, last_round: &mut u64) {
         assert!(self.trims.is_none(), "one round at a time");
         if !self.is_asking {
             *last_round += 1;
@@ -158,7 +164,7 @@ impl Follower {
     }
 
     /// Takes one source's answer; the round, if it was the last.
-    pub(super) fn take_answer(
+    pub(in crate::role) fn take_answer(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -193,17 +199,17 @@ impl Follower {
     }
 
     /// Moves past a round without storing it: when the throttle allows the next one.
-    pub(super) fn skip(&mut self, answers: &[Copied]) -> Time {
+    pub(in crate::role) fn skip(&mut self, answers: &[Copied]) -> Time {
         self.at = answers.iter().map(|copied| copied.through).min().unwrap_or(self.at);
         self.not_before
     }
 
-    pub(super) const fn at(&self) -> Version {
+    pub(in crate::role) const fn at(&self) -> Version {
         self.at
     }
 
     /// Follows the live epoch: what it has is certain.
-    pub(super) fn is_live(&self) -> bool {
+    pub(in crate::role) fn is_live(&self) -> bool {
         self.aim == Aim::Live
     }
 
@@ -236,14 +242,14 @@ impl Follower {
     }
 
     /// The whole log servers that hold `stream`, best first.
-    pub(super) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
+    pub(in crate::role) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
         let whole: Vec<NodeId> = self.whole.iter().map(|server| server.node).collect();
         let places =
             placement::holders(stream, &self.seats, &whole, &self.others, self.replication);
         places.into_iter().map(|place| self.whole[place]).collect()
     }
 
-    pub(super) fn waits(&self) -> String {
+    pub(in crate::role) fn waits(&self) -> String {
         let (whole, _) = self.sources();
         let silent = whole.iter().filter(|server| !self.answers.contains_key(&server.node));
         let silent: Vec<String> = silent.map(|server| server.node.to_string()).collect();
@@ -261,7 +267,7 @@ impl Follower {
 }
 
 impl LogServer {
-    pub(super) fn handle_catch_up(
+    pub(in crate::role) fn handle_catch_up(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -349,7 +355,7 @@ impl LogServer {
     }
 
     /// Cuts off what is not certain and begins an epoch there. Whether there was anything.
-    pub(super) fn begin_own_epoch(&mut self, epoch: Epoch, certain: Version) -> bool {
+    pub(in crate::role) fn begin_own_epoch(&mut self, epoch: Epoch, certain: Version) -> bool {
         let is_cut = self.log.begin_epoch(epoch, certain);
         self.ids.drop_above(certain);
         self.pulls.drop_above(certain);
@@ -357,7 +363,7 @@ impl LogServer {
     }
 
     /// Goes on as far as the disk and the answers allow.
-    pub(super) fn progress_follower(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn progress_follower(&mut self, cx: &mut Cx<'_>) {
         let Some(follower) = &mut self.follower else { return };
         if follower.is_over(self.locked) || !self.log.is_open() || self.log.is_stopping() {
             return;
@@ -403,7 +409,7 @@ impl LogServer {
         self.ask_for_copies(cx);
     }
 
-    pub(super) fn handle_copies_timer(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_copies_timer(&mut self, cx: &mut Cx<'_>) {
         let Some(follower) = &mut self.follower else { return };
         if follower.is_over(self.locked) {
             return;
@@ -446,7 +452,7 @@ impl LogServer {
         self.follower.as_mut().expect("it catches up").ask(cx, &mut self.last_round);
     }
 
-    pub(super) fn handle_copied(
+    pub(in crate::role) fn handle_copied(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -575,7 +581,7 @@ impl LogServer {
     }
 
     /// One more asker of a return that goes on.
-    pub(super) fn is_returning_to(&mut self, from: Endpoint, epoch: Epoch) -> bool {
+    pub(in crate::role) fn is_returning_to(&mut self, from: Endpoint, epoch: Epoch) -> bool {
         let Some(follower) = &mut self.follower else { return false };
         let Aim::Return(plan, askers) = &mut follower.aim else { return false };
         if plan.epoch != epoch {
@@ -588,7 +594,12 @@ impl LogServer {
     }
 
     /// Begins to return to `plan`'s epoch, whose start is persisted.
-    pub(super) fn begin_return(&mut self, cx: &Cx<'_>, plan: EpochPlan, askers: Vec<Endpoint>) {
+    pub(in crate::role) fn begin_return(
+        &mut self,
+        cx: &Cx<'_>,
+        plan: EpochPlan,
+        askers: Vec<Endpoint>,
+    ) {
         let at = self.log.last();
         assert!(at <= plan.recovery_version, "I9: {at} is certain, RV {}", plan.recovery_version);
         let aim = Aim::Return(Box::new(plan.clone()), askers);
@@ -596,7 +607,7 @@ impl LogServer {
     }
 
     /// Tells an askers' leader that it is recruited.
-    pub(super) fn answer_recruits(cx: &mut Cx<'_>, epoch: Epoch, askers: &[Endpoint]) {
+    pub(in crate::role) fn answer_recruits(cx: &mut Cx<'_>, epoch: Epoch, askers: &[Endpoint]) {
         for asker in askers {
             cx.send(*asker, epoch, Recruited { role: Role::LogServer });
         }

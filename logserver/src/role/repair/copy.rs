@@ -14,10 +14,10 @@ use bytes::Bytes;
 use common::message::{Copied, CopiedTrim, Copy};
 use common::{Code, Cx, Endpoint, Epoch, Plant, RequestId, StreamId, Version, placement};
 
-use super::LogServer;
-use super::gather::{Gathered, Room, gather};
 use super::mend::Finder;
 use crate::log::{ReadFailure, ReadId};
+use crate::role::LogServer;
+use crate::role::pull::gather::{Gathered, Room, gather};
 
 /// Copies that read at once; who asks beyond that asks again.
 const COPIES_READING_MAX: usize = 8;
@@ -33,26 +33,26 @@ struct Reading {
 
 /// Copies that are being read.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Copies {
+pub(in crate::role) struct Copies {
     reading: BTreeMap<ReadId, Reading>,
 }
 
 impl Copies {
-    pub(super) fn is_reading(&self, id: ReadId) -> bool {
+    pub(in crate::role) fn is_reading(&self, id: ReadId) -> bool {
         self.reading.contains_key(&id)
     }
 
-    pub(super) fn reading_count(&self) -> usize {
+    pub(in crate::role) fn reading_count(&self) -> usize {
         self.reading.len()
     }
 
-    pub(super) fn check(&self) {
+    pub(in crate::role) fn check(&self) {
         assert!(self.reading.len() <= COPIES_READING_MAX, "{} copies read", self.reading.len());
     }
 }
 
 impl LogServer {
-    pub(super) fn handle_copy(
+    pub(in crate::role) fn handle_copy(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -152,7 +152,13 @@ impl LogServer {
     }
 
     /// What would be copied can't be found any more: somebody else may have it.
-    pub(super) fn copy_damaged(&self, cx: &mut Cx<'_>, to: Endpoint, epoch: Epoch, copy: &Copy) {
+    pub(in crate::role) fn copy_damaged(
+        &self,
+        cx: &mut Cx<'_>,
+        to: Endpoint,
+        epoch: Epoch,
+        copy: &Copy,
+    ) {
         let copied = Copied {
             round: copy.round,
             after: copy.after,
@@ -168,7 +174,7 @@ impl LogServer {
     }
 
     /// The disk has answered a copy's read. Damage ends the answer before it: somebody else may have it.
-    pub(super) fn handle_copy_read(
+    pub(in crate::role) fn handle_copy_read(
         &mut self,
         cx: &mut Cx<'_>,
         id: ReadId,

@@ -27,9 +27,9 @@ use common::{
     SegmentId, StreamId, Time, Version,
 };
 
-use super::{LogServer, MENDS};
 use crate::log::index::BlockRef;
 use crate::log::{MendId, MendOutcome, ReadFailure, ReadId};
+use crate::role::{LogServer, MENDS};
 
 /// Damaged blocks that are remembered; more are found again when these are mended.
 const WOUNDS_MAX: usize = 1024;
@@ -47,7 +47,7 @@ type Place = (StreamId, Version);
 
 /// Who met the damage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Finder {
+pub(in crate::role) enum Finder {
     Pull,
     Copy,
     Fetch,
@@ -97,7 +97,7 @@ struct Fetching {
 
 /// Damaged blocks, and what becomes of them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Mends {
+pub(in crate::role) struct Mends {
     wounds: BTreeMap<Place, Wound>,
     queue: BTreeSet<(Time, Place)>,
     under_way: BTreeMap<MendId, Place>,
@@ -123,20 +123,20 @@ pub struct MendStatus {
 }
 
 impl Mends {
-    pub(super) fn is_fetching(&self, id: ReadId) -> bool {
+    pub(in crate::role) fn is_fetching(&self, id: ReadId) -> bool {
         self.fetching.contains_key(&id)
     }
 
-    pub(super) fn held_count(&self) -> usize {
+    pub(in crate::role) fn held_count(&self) -> usize {
         self.held.len()
     }
 
     /// The peer is gone: nobody waits for these answers.
-    pub(super) fn forget(&mut self, peer: Peer) {
+    pub(in crate::role) fn forget(&mut self, peer: Peer) {
         self.held.retain(|held| held.from.peer() != peer);
     }
 
-    pub(super) fn status(&self) -> MendStatus {
+    pub(in crate::role) fn status(&self) -> MendStatus {
         let named = self.wounds.iter().take(NAMED_MAX);
         let named = named.map(|((stream, version), wound)| {
             let Wound { block, found_by, what, since, step, .. } = wound;
@@ -161,7 +161,7 @@ impl Mends {
         }
     }
 
-    pub(super) fn check(&self, mends_on_disk: usize) {
+    pub(in crate::role) fn check(&self, mends_on_disk: usize) {
         assert!(self.wounds.len() <= WOUNDS_MAX, "{} wounds", self.wounds.len());
         assert!(self.under_way.len() <= MENDS_MAX, "{} mends", self.under_way.len());
         assert_eq!(self.under_way.len(), mends_on_disk, "each mend is of a wound");
@@ -217,7 +217,7 @@ impl Finder {
 
 impl LogServer {
     /// Notes damage that a read has met; how many of the blocks were not known to be damaged.
-    pub(super) fn find_damage(
+    pub(in crate::role) fn find_damage(
         &mut self,
         cx: &mut Cx<'_>,
         failures: &[ReadFailure],
@@ -245,7 +245,7 @@ impl LogServer {
     }
 
     /// A pull that begins with damage: waits for the mend, or is refused.
-    pub(super) fn hold_pull(
+    pub(in crate::role) fn hold_pull(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -283,7 +283,7 @@ impl LogServer {
     }
 
     /// Begins the mends that are due.
-    pub(super) fn progress_mends(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn progress_mends(&mut self, cx: &mut Cx<'_>) {
         if !self.log.is_open() || self.log.is_stopping() {
             return;
         }
@@ -317,7 +317,12 @@ impl LogServer {
     }
 
     /// The disk has something to say of a mend.
-    pub(super) fn handle_mend(&mut self, cx: &mut Cx<'_>, id: MendId, outcome: MendOutcome) {
+    pub(in crate::role) fn handle_mend(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: MendId,
+        outcome: MendOutcome,
+    ) {
         let place = self.mends.under_way[&id];
         let (stream, version) = place;
         match outcome {
@@ -390,7 +395,7 @@ impl LogServer {
     }
 
     /// Another holder has answered.
-    pub(super) fn handle_fetched(
+    pub(in crate::role) fn handle_fetched(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -441,7 +446,7 @@ impl LogServer {
         }
     }
 
-    pub(super) fn handle_mends_timer(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_mends_timer(&mut self, cx: &mut Cx<'_>) {
         self.mends.armed = None;
         let late = |place: &Place| match &self.mends.wounds[place].step {
             Step::Asking { id, rest, deadline, .. } if *deadline <= cx.now => {
@@ -464,7 +469,7 @@ impl LogServer {
     }
 
     /// Another log server's disk has lost a block.
-    pub(super) fn handle_fetch(
+    pub(in crate::role) fn handle_fetch(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -503,13 +508,18 @@ impl LogServer {
     }
 
     /// The block can't be found any more.
-    pub(super) fn fetch_damaged(cx: &mut Cx<'_>, to: Endpoint, epoch: Epoch, fetch: FetchBlock) {
+    pub(in crate::role) fn fetch_damaged(
+        cx: &mut Cx<'_>,
+        to: Endpoint,
+        epoch: Epoch,
+        fetch: FetchBlock,
+    ) {
         let FetchBlock { number, version, .. } = fetch;
         cx.send(to, epoch, FetchedBlock { number, version, ..nothing() });
     }
 
     /// The disk has answered a fetch's read.
-    pub(super) fn handle_fetch_read(
+    pub(in crate::role) fn handle_fetch_read(
         &mut self,
         cx: &mut Cx<'_>,
         id: ReadId,

@@ -17,14 +17,14 @@ use common::message::{CatchUp, Confirm, Copied, Lock, LogDamaged, Message};
 use common::{Code, Cx, Endpoint, Epoch, Note, Role, SegmentId, Timer, Version};
 
 use super::catch_up::{Aim, Follower, Round};
-use super::{COPIES, LogServer, TIMER_COUNT};
+use crate::role::{COPIES, LogServer, TIMER_COUNT};
 
 /// Rounds in a row, `mend_retry_ms` apart, in which the sources may fail to read the next block.
 const FAILED_ROUNDS_MAX: u32 = 20;
 
 /// The dry run.
 #[derive(Clone, Debug)]
-pub(super) struct Rebuild {
+pub(in crate::role) struct Rebuild {
     /// Copies without storing anything.
     reader: Follower,
     epoch: Epoch,
@@ -41,7 +41,7 @@ impl Rebuild {
 }
 
 impl LogServer {
-    pub(super) fn handle_damaged(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_damaged(&mut self, cx: &mut Cx<'_>) {
         let detail = self.log.damage().expect("the log is damaged").detail.clone();
         cx.note(Note::Warning { code: "log_damaged", detail });
         if let Some((leader, epoch, lock)) = self.early_lock.take() {
@@ -49,7 +49,7 @@ impl LogServer {
         }
     }
 
-    pub(super) fn hear_while_damaged(
+    pub(in crate::role) fn hear_while_damaged(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
@@ -77,25 +77,25 @@ impl LogServer {
     }
 
     /// Neither the index nor the frames of a segment of the open log can be read.
-    pub(super) fn note_unreadable(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+    pub(in crate::role) fn note_unreadable(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         self.unreadable = Some(self.unreadable().map_or(segment, |other| other.min(segment)));
         self.report_damage(cx);
     }
 
-    pub(super) fn unreadable(&self) -> Option<SegmentId> {
+    pub(in crate::role) fn unreadable(&self) -> Option<SegmentId> {
         self.unreadable.filter(|id| self.log.segment_from(*id) == Some(*id))
     }
 
     /// Asks the leader for a generation without this server.
-    pub(super) fn report_damage(&self, cx: &mut Cx<'_>) {
-        let plan = self.generation.as_ref().map(super::Generation::plan);
+    pub(in crate::role) fn report_damage(&self, cx: &mut Cx<'_>) {
+        let plan = self.generation.as_ref().map(crate::role::Generation::plan);
         if let Some(plan) = plan.filter(|plan| plan.replication > 1) {
             cx.send(plan.leader, plan.epoch, LogDamaged::Open);
         }
     }
 
     /// Starts over as after a restart, with `segment` and all after it counted as damaged.
-    pub(super) fn close_damaged(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+    pub(in crate::role) fn close_damaged(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         (0..TIMER_COUNT).for_each(|timer| cx.disarm(Timer(timer)));
         let old = core::mem::replace(self, Self::new(cx.me.node));
         (self.log, self.locked, self.last_round) = (old.log, old.locked, old.last_round);
@@ -143,7 +143,7 @@ impl LogServer {
     }
 
     /// Sends the next requests, or the unanswered ones again.
-    pub(super) fn progress_rebuild(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn progress_rebuild(&mut self, cx: &mut Cx<'_>) {
         let Some(rebuild) = &mut self.rebuild else { return };
         if !rebuild.has_read_all() {
             return rebuild.reader.ask(cx, &mut self.last_round);

@@ -18,10 +18,10 @@ use bytes::Bytes;
 use common::{Cx, Mark, Note, Plant, SegmentId, StreamId, Time};
 
 use super::mend::Finder;
-use super::seek::Then;
-use super::{LogServer, SCRUB};
 use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId};
+use crate::role::seek::Then;
+use crate::role::{LogServer, SCRUB};
 
 /// After a start, clients come first.
 const SETTLING: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ pub struct ScrubPass {
 
 /// Where reading through is.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Scrub {
+pub(in crate::role) struct Scrub {
     /// The segment that is being read.
     segment: SegmentId,
     /// What is left of it, in the order of the file.
@@ -68,16 +68,16 @@ pub struct ScrubStatus {
 }
 
 impl Scrub {
-    pub(super) fn is_reading(&self, id: ReadId) -> bool {
+    pub(in crate::role) fn is_reading(&self, id: ReadId) -> bool {
         self.reading.is_some_and(|(reading, _, _)| reading == id)
     }
 
-    pub(super) fn status(&self) -> ScrubStatus {
+    pub(in crate::role) fn status(&self) -> ScrubStatus {
         let segment = self.pass.map(|_| self.segment);
         ScrubStatus { pass: self.pass, segment, last: self.last }
     }
 
-    pub(super) fn check(&self) {
+    pub(in crate::role) fn check(&self) {
         assert!(self.reading.is_none() || self.pass.is_some(), "a read is part of a pass");
         for pass in self.pass.iter().chain(&self.last) {
             assert!(pass.damaged <= pass.blocks, "{} of {} are bad", pass.damaged, pass.blocks);
@@ -87,7 +87,7 @@ impl Scrub {
 
 impl LogServer {
     /// The log is open.
-    pub(super) fn begin_scrub(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn begin_scrub(&mut self, cx: &mut Cx<'_>) {
         assert!(self.scrub.pass.is_none(), "the first pass comes later");
         if cx.knobs.scrub_bytes_per_second > 0 {
             cx.arm_after(SCRUB, SETTLING.min(Duration::from_millis(cx.knobs.scrub_rest_ms)));
@@ -95,7 +95,7 @@ impl LogServer {
     }
 
     /// Reads the next blocks, or ends the pass.
-    pub(super) fn handle_scrub_timer(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn handle_scrub_timer(&mut self, cx: &mut Cx<'_>) {
         assert!(self.scrub.reading.is_none(), "one read at a time");
         if !self.log.is_open() || self.log.is_stopping() {
             return;
@@ -161,7 +161,7 @@ impl LogServer {
     }
 
     /// Reads a segment whose leaves are in memory, if it has any.
-    pub(super) fn list_segment(&mut self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn list_segment(&mut self, cx: &mut Cx<'_>) {
         match self.log.blocks_of(self.scrub.segment) {
             Ok(blocks) => self.scrub.blocks = blocks.into(),
             Err(missing) => return self.seek(cx, missing, Then::Scrub),
@@ -174,13 +174,13 @@ impl LogServer {
     }
 
     /// What a segment holds is lost here: its pulls say so.
-    pub(super) fn scrub_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+    pub(in crate::role) fn scrub_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         assert_eq!(segment, self.scrub.segment, "a pass has asked");
         cx.arm_after(SCRUB, Duration::ZERO);
     }
 
     /// The disk has answered a read of a pass.
-    pub(super) fn handle_scrub_read(
+    pub(in crate::role) fn handle_scrub_read(
         &mut self,
         cx: &mut Cx<'_>,
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,

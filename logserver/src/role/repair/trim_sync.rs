@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use common::message::{Describe, Described};
 use common::{Cx, Endpoint, Mark, RequestId, StreamId};
 
-use super::{LogServer, TRIM_SYNC};
+use crate::role::{LogServer, TRIM_SYNC};
 
 /// The comparison with the other replicas.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TrimSync {
+pub(in crate::role) struct TrimSync {
     /// The trims come from the disk and have not been compared yet.
-    pub(super) is_due: bool,
+    pub(in crate::role) is_due: bool,
     /// Streams still to compare with each peer, and the request in flight for the first of them.
     pending: BTreeMap<Endpoint, (RequestId, Vec<StreamId>)>,
     last_request: RequestId,
@@ -25,7 +25,7 @@ pub(super) struct TrimSync {
 
 impl LogServer {
     /// An epoch was recruited here.
-    pub(super) fn plan_trim_sync(&mut self, cx: &Cx<'_>) {
+    pub(in crate::role) fn plan_trim_sync(&mut self, cx: &Cx<'_>) {
         let (sync, generation) = (&mut self.trim_sync, self.generation.as_ref());
         sync.pending.clear();
         let Some(generation) = generation.filter(|of| sync.is_due && of.plan().replication > 1)
@@ -42,18 +42,18 @@ impl LogServer {
         sync.is_due = !sync.pending.is_empty();
     }
 
-    pub(super) fn is_syncing_trims(&self) -> bool {
+    pub(in crate::role) fn is_syncing_trims(&self) -> bool {
         !self.trim_sync.pending.is_empty() || self.log.persisted() < self.trim_sync.ticket
     }
 
-    pub(super) fn ask_for_trims(&self, cx: &mut Cx<'_>) {
+    pub(in crate::role) fn ask_for_trims(&self, cx: &mut Cx<'_>) {
         if self.serves() && !self.trim_sync.pending.is_empty() {
             self.trim_sync.pending.keys().for_each(|peer| self.ask_peer_for_trims(cx, *peer));
             cx.arm_after(TRIM_SYNC, Duration::from_millis(cx.knobs.retransmit_ms));
         }
     }
 
-    pub(super) fn handle_described(
+    pub(in crate::role) fn handle_described(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,

@@ -1,0 +1,13 @@
+//! Keeping this replica complete.
+//!
+//! - [`scrub`] finds corrupt blocks, and [`mend`] repairs them in place
+//! - [`catch_up`] fetches missed versions, which [`copy`] serves on the other replicas
+//! - [`rebuild`] discards damage that block repair cannot fix, so that catching up replaces it
+//! - [`trim_sync`] restores trims that a restarted replica lacks
+
+pub(super) mod catch_up;
+pub(super) mod copy;
+pub(super) mod mend;
+pub(super) mod rebuild;
+pub(super) mod scrub;
+pub(super) mod trim_sync;
