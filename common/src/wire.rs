@@ -355,6 +355,22 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_of_protocol_2_are_frozen() {
+        use crate::message::{LockSource, LogDamaged};
+        let frozen: [(Message, u16, [u8; 2]); 5] = [
+            (LockSource::Memory.into(), 100, [0, 0]),
+            (LockSource::Disk { downtime_us: 7 }.into(), 100, [1, 7]),
+            (LockSource::OldRelease.into(), 100, [2, 0]),
+            (LogDamaged::Closed { known_committed: Version(9) }.into(), 101, [0, 9]),
+            (LogDamaged::Open.into(), 101, [1, 0]),
+        ];
+        for (message, number, start) in frozen {
+            assert_eq!((message.protocol(), message.number()), (2, number));
+            assert_eq!(message.encode_body(Vec::new()), [&start[..], &[0; 7]].concat());
+        }
+    }
+
+    #[test]
     fn the_bytes_of_resolving_and_settling_are_frozen() {
         let settlement = Settlement::new(Version(0x0a), [true, false, true]);
         let transaction = ResolveTransaction {

@@ -25,7 +25,7 @@ const _: () = assert!(LAG_VERSIONS_MAX < FENCE_JUMP_VERSIONS);
 
 /// Versions skipped for each microsecond of downtime. A running cluster uses 1, and `FENCE_JUMP_VERSIONS` for
 /// each recovery, so a restored backup starts above every version of the history that it replaces unless
-/// that history averaged more than one recovery a second.
+/// there was more than about one recovery a second, averaged from the backup to the restore.
 const VERSIONS_PER_DOWNTIME_US: u64 = 32;
 /// Limits what a wrong clock can skip: one year.
 const DOWNTIME_US_MAX: u64 = 365 * 86_400 * 1_000_000;
@@ -76,10 +76,11 @@ impl Start {
             logs.iter().partition(|log| log.end >= recovery_version);
         let is_near = |log: &&LogEnd| recovery_version.since(log.end) <= LAG_VERSIONS_MAX;
         let downtime_us = logs.iter().map(|log| log.downtime_us().unwrap_or(0)).min();
-        let skipped = downtime_us.unwrap_or(0).min(DOWNTIME_US_MAX) * VERSIONS_PER_DOWNTIME_US;
+        let downtime_us = downtime_us.unwrap_or(0).min(DOWNTIME_US_MAX);
+        let jump = (FENCE_JUMP_VERSIONS + downtime_us).max(VERSIONS_PER_DOWNTIME_US * downtime_us);
         Self {
             recovery_version,
-            first_version: recovery_version.plus(FENCE_JUMP_VERSIONS + skipped),
+            first_version: recovery_version.plus(jump),
             whole: whole.iter().map(|log| log.node).collect(),
             lagging: short.iter().filter(is_near).map(|log| log.node).collect(),
         }
@@ -141,7 +142,8 @@ mod tests {
     #[test]
     fn versions_skip_the_time_in_which_every_log_was_down() {
         let mut logs = restarted(&[5, 5], 1_000_000);
-        assert_eq!(Start::at(Version(5), &logs).first_version, Version(52_000_005));
+        assert_eq!(Start::at(Version(5), &logs).first_version, Version(32_000_005));
+        assert_eq!(Start::at(Version(5), &restarted(&[5], 100)).first_version, Version(20_000_105));
         logs[0].source = Some(LockSource::Memory);
         assert_eq!(Start::at(Version(5), &logs).first_version, Version(20_000_005));
         assert!(Start::at(Version(5), &restarted(&[5], u64::MAX)).first_version.0 < 1 << 50);

@@ -1,6 +1,6 @@
 //! Going on without a log server, and taking it back.
 
-use common::message::CaughtUp;
+use common::message::{CaughtUp, LockSource, LogDamaged};
 use common::register::Generation;
 
 use super::*;
@@ -237,4 +237,55 @@ fn a_return_that_is_refused_costs_one_attempt_and_then_waits() {
     let epoch = world.leader.epoch.0;
     world.run(Some(from_rival(Role::LogServer, epoch, near)));
     assert_eq!(world.leader.status().phase, "serving", "it tries again later");
+}
+
+/// The rival answers the lock of `epoch` with a log that lacks the last version.
+fn lock_with_a_short_rival(world: &mut World, epoch: u64) {
+    let view = sign_of_life(world);
+    world.fates.push(("Lock", Fate::Lose));
+    world.run(Some(from_rival(Role::Node, epoch, view)));
+    let locked = |end| Locked { durable: Version(end), known_committed: Version(OLD_END - 1) };
+    let (from, message) = (world.peer().endpoint(Role::LogServer), locked(OLD_END).into());
+    world.run(Some(Event::Message { from, epoch: Epoch(epoch), message }));
+    world.run(Some(from_rival(Role::LogServer, epoch, locked(OLD_END - 1))));
+}
+
+#[test]
+fn a_short_log_copies_during_recovery_or_is_left_out_if_it_cannot() {
+    let mut world = after_a_generation_of_both(2);
+    lock_with_a_short_rival(&mut world, 2);
+    let plan = world.leader.plan.clone().unwrap();
+    assert_eq!((plan.recovery_version, plan.returning), (Version(OLD_END), vec![RIVAL]));
+    let refused =
+        Refused { request: RequestId::ZERO, refusal: Refusal::new(Code::NotHere, "full") };
+    world.run(Some(from_rival(Role::LogServer, 2, refused)));
+    lock_with_a_short_rival(&mut world, 3);
+    let last = last_generation(&world);
+    assert_eq!((last.begin, last.absent), (Version(OLD_END), vec![RIVAL]));
+}
+
+#[test]
+fn a_log_that_does_not_open_still_shows_that_the_other_was_rolled_back() {
+    for (known, phase) in [(OLD_END, "announcing"), (OLD_END + 1, "locking_logs")] {
+        let mut world = after_a_generation_of_both(2);
+        let view = sign_of_life(&mut world);
+        world.run(Some(from_rival(Role::Node, 2, view)));
+        let closed = LogDamaged::Closed { known_committed: Version(known) };
+        world.run(Some(from_rival(Role::LogServer, 2, closed)));
+        assert_eq!(world.leader.status().phase, phase);
+    }
+}
+
+#[test]
+fn a_restarted_log_decides_alone_only_after_a_wait() {
+    let mut world = after_a_generation_of_both(2);
+    world.fates.push(("Lock", Fate::Lose));
+    pass_finding(&mut world);
+    let (from, message) =
+        (world.peer().endpoint(Role::LogServer), LockSource::Disk { downtime_us: 0 }.into());
+    world.run(Some(Event::Message { from, epoch: Epoch(2), message }));
+    (0..5).for_each(|_| pass_finding(&mut world));
+    assert_eq!(world.leader.status().phase, "locking_logs");
+    (0..6).for_each(|_| pass_finding(&mut world));
+    assert_eq!(last_generation(&world).absent, [RIVAL]);
 }
