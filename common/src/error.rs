@@ -22,12 +22,12 @@ pub enum Class {
 }
 
 macro_rules! codes {
-    ($($(#[$doc:meta])* $number:literal $name:ident $text:literal $class:ident),* $(,)?) => {
+    ($($(#[doc = $doc:literal])* $number:literal $name:ident $text:literal $class:ident),* $(,)?) => {
         /// A stable code. Numbers and names are never reused.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[non_exhaustive]
         pub enum Code {
-            $($(#[$doc])* $name = $number),*
+            $($(#[doc = $doc])* $name = $number),*
         }
 
         impl Code {
@@ -44,6 +44,12 @@ macro_rules! codes {
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $text),* }
+            }
+
+            /// The cause and the remedy, as the reference lists them.
+            #[must_use]
+            pub const fn description(self) -> &'static str {
+                match self { $(Self::$name => concat!($($doc),*).trim_ascii()),* }
             }
 
             /// What the reader should do.
@@ -65,79 +71,90 @@ macro_rules! codes {
 }
 
 codes! {
-    /// A read range was written since the read version.
+    /// A read range was written after the read version. Get a new read version, read and commit again.
     100 Conflict "conflict" Retry,
-    /// The read version left the conflict window, or belongs to an earlier epoch.
+    /// The read version left the conflict window or belongs to an earlier epoch. Read again, and commit
+    /// within 5 s.
     101 TooOld "too_old" Retry,
-    /// A queue is at its limit.
+    /// The queue named in the detail is full. Wait `retry_after_ms` (100) and reduce concurrency.
     102 Overloaded "overloaded" Retry,
-    /// An earlier commit of the same ordered lane failed; nothing of the lane after it commits.
+    /// An earlier commit of the ordered lane failed, so no later one commits. Open a new lane and resume
+    /// after the last success.
     103 LaneBroken "lane_broken" Retry,
-    /// A key is longer than `key_bytes_max`.
+    /// A key exceeds `key_bytes_max`. Shorten or hash it.
     200 KeyTooLong "key_too_long" FixRequest,
-    /// A range begins after its end.
+    /// A range begins after its end. Swap the bounds.
     201 RangeInverted "range_inverted" FixRequest,
-    /// A transaction is larger than `transaction_bytes_max`.
+    /// A transaction or input line is too large for `transaction_bytes_max`. Split it, or raise the knob on
+    /// the nodes and in the client.
     202 TransactionTooLarge "transaction_too_large" FixRequest,
-    /// No stream of that id or name.
+    /// No stream has this name or id. Check the name, or create the stream.
     203 UnknownStream "unknown_stream" FixRequest,
-    /// A read version that has not been handed out yet.
+    /// The version has not been assigned yet, or a view has not reached it. Use `read_version()`, or let
+    /// the view catch up.
     204 FutureVersion "future_version" FixRequest,
-    /// Bytes that are no frame or no message.
+    /// A frame, message or input line cannot be parsed, or a request is inconsistent. Fix the sender or the
+    /// input.
     205 Malformed "malformed" FixRequest,
-    /// A message type that this build does not know.
+    /// The message type or file format is unknown to this build. Upgrade the older side.
     206 Unsupported "unsupported" FixRequest,
-    /// No common protocol version.
+    /// The two sides share no protocol version. Upgrade the older side.
     207 ProtocolMismatch "protocol_mismatch" FixRequest,
-    /// A frame larger than `frame_bytes_max`.
+    /// A frame exceeds `frame_bytes_max` (64 MiB). Send less per request.
     208 FrameTooLarge "frame_too_large" FixRequest,
-    /// A stream of that name exists.
+    /// A stream with this name or id exists. Use it, or choose another name.
     209 StreamExists "stream_exists" FixRequest,
-    /// A name that is empty, too long, or has characters outside `[A-Za-z0-9._/-]`.
+    /// A name is empty, exceeds 200 bytes or has characters outside `A-Za-z0-9._/-`. Choose another.
     210 BadName "bad_name" FixRequest,
-    /// The records from that version on have been trimmed in part.
+    /// Some records after this version have been trimmed. Start at the trim position, or load a checkpoint.
     211 Trimmed "trimmed" FixRequest,
-    /// A write to a system stream that only the system may write.
+    /// The request writes or trims a system stream. User streams have ids from 16.
     212 SystemStream "system_stream" FixRequest,
-    /// More streams, ranges or transactions than a limit allows.
+    /// There are too many streams, ranges, lanes, headers or filter terms. Stay within the limit in the
+    /// detail.
     213 LimitExceeded "limit_exceeded" FixRequest,
-    /// A key from `ff` on, which only the system uses.
+    /// A key or range reaches the system keys, which start with byte `ff`. Use lower keys.
     214 SystemKey "system_key" FixRequest,
-    /// The two sides belong to different clusters.
+    /// The two sides belong to different clusters. Give both the same cluster configuration.
     215 WrongCluster "wrong_cluster" FixRequest,
-    /// Two processes claim to be the same node, or a node is not the one that its address stands for.
+    /// Two processes claim one node id, or an address or directory belongs to another node or cluster. Stop
+    /// the wrong process.
     216 IdentityClash "identity_clash" FixRequest,
-    /// Who claims to be a node has not shown a certificate of the nodes' CA.
+    /// A connecting or joining node is not authenticated. Give it a certificate for its name from the
+    /// nodes' CA.
     217 NotVouched "not_vouched" FixRequest,
-    /// No node of that number is in the cluster.
+    /// No node with this id is configured or has joined. See `millrace node list`.
     218 UnknownNode "unknown_node" FixRequest,
-    /// The cluster can't do without the node: it is the only one that may lead, or holds the only copies.
+    /// The node is the last live leader candidate or holds the only replica of a stream. Keep it, or start
+    /// another candidate.
     219 NodeNeeded "node_needed" FixRequest,
-    /// The node was removed, and does not come back under its number.
+    /// The node was removed and its id cannot be reused. Give it an empty directory, then join it or
+    /// configure a new id.
     220 NodeRemoved "node_removed" FixRequest,
-    /// A cursor of that name exists.
+    /// A cursor with this name exists. Resume from the position in the detail, or choose another name.
     221 CursorExists "cursor_exists" FixRequest,
-    /// No cursor of that name: it was dropped, or its lease is over.
+    /// The cursor does not exist; it may have been dropped when its lease expired. Create it again; its
+    /// records may have been trimmed.
     222 UnknownCursor "unknown_cursor" FixRequest,
-    /// A cursor holds what should be trimmed.
+    /// The trim would pass a cursor; the detail names the lowest. Advance or drop it first.
     223 CursorHolds "cursor_holds" FixRequest,
-    /// The log's disk is full: trim, or make room.
+    /// A log server has no space for another segment. Trim or free space; writes resume automatically.
     300 DiskFull "disk_full" Wait,
-    /// No epoch is serving now.
+    /// No epoch is serving. Wait; `millrace status` shows the recovery phase.
     301 Recovering "recovering" Wait,
-    /// No answer within the client's deadline.
+    /// No response arrived before the client's deadline. Check that the nodes are running, and retry.
     302 TimedOut "timed_out" Wait,
-    /// The receiver belongs to another epoch.
+    /// The receiver is in another epoch. The client finds the current one automatically.
     400 WrongEpoch "wrong_epoch" Fenced,
-    /// The log server is locked for that epoch.
+    /// A recovery has locked the log server against this epoch. The client finds the new one automatically.
     401 Locked "locked" Fenced,
-    /// The receiver does not play that role.
+    /// The receiver does not run this role. The client finds the right node automatically.
     402 NotHere "not_here" Fenced,
-    /// A checksum does not fit its data.
+    /// A checksum does not match, or offsets have a gap. Run `millrace inspect verify`.
     500 Corrupt "corrupt" Corrupt,
-    /// A log server was part of a newer generation than the register holds.
+    /// The register is older than a log server's data. Stop all nodes and run `millrace cluster recover`.
     501 RegisterBehind "register_behind" Corrupt,
-    /// A bug in Millrace.
+    /// A bug in Millrace, or a code unknown to this build. Report it with the detail.
     600 Internal "internal" Internal,
 }
 

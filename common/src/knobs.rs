@@ -12,7 +12,35 @@ pub const FENCE_JUMP_VERSIONS: u64 = 20_000_000;
 // older than FENCE_JUMP - LIFE > LIFE, thus too old by the first decision of an empty conflict set.
 const _: () = assert!(FENCE_JUMP_VERSIONS > 2 * LIFE_VERSIONS_MAX);
 
+/// A knob's entry in the reference.
+#[derive(Clone, Copy, Debug)]
+pub struct KnobInfo {
+    /// The section that lists it.
+    pub group: &'static str,
+    /// The name.
+    pub name: &'static str,
+    /// The default value.
+    pub default: u64,
+    /// The field's documentation.
+    pub description: &'static str,
+}
+
 macro_rules! knobs {
+    ($([$group:literal]
+        $($(#[doc = $doc:literal])* $name:ident = $default:expr, $low:expr => $high:expr;)*
+    )+) => {
+        knobs! { $($($(#[doc = $doc])* $name = $default, $low => $high;)*)+ }
+
+        impl Knobs {
+            /// Describes every knob.
+            pub const REFERENCE: &[KnobInfo] = &[$($(KnobInfo {
+                group: $group,
+                name: stringify!($name),
+                default: $default,
+                description: concat!($($doc),*).trim_ascii(),
+            },)*)+];
+        }
+    };
     ($($(#[$doc:meta])* $name:ident = $default:expr, $low:expr => $high:expr;)*) => {
         /// Limits and intervals of all roles.
         #[derive(Clone, PartialEq, Eq, Debug, Hash)]
@@ -59,148 +87,155 @@ macro_rules! knobs {
     };
 }
 
+// The simulator draws knobs in this order: moving one changes what every seed does.
 knobs! {
-    // Sequencer.
-    /// How fast versions advance, versions a second of the sequencer's clock.
+    ["Sequencer"]
+    /// Versions per second of the sequencer's clock.
     versions_per_second = 1_000_000, 1_000_000 => 1_000_000;
-    /// LIFE: versions between a read version and a commit version, at most.
+    /// Conflict window: the maximum number of versions between a read and its commit.
     life_versions = LIFE_VERSIONS_MAX, 50_000 => LIFE_VERSIONS_MAX;
-    /// The loads of the resolvers are compared this often, ms; 0: never, and no share moves.
+    /// Interval between comparisons of resolver load; 0 disables rebalancing.
     balance_ms = 1000, 5 => 100;
-    /// A border moves when two neighbours' loads differ by more than this, percent of both together.
+    /// Load difference between adjacent resolvers, in percent of their sum, above which their split key
+    /// moves.
     balance_percent = 25, 5 => 40;
-    /// And by more than so many ranges since they were compared last.
+    /// Load difference, in ranges since the last comparison, that a move must also exceed.
     balance_ranges_min = 10_000, 1 => 20;
 
-    // Transactions.
-    /// Keys, records and entries of a transaction, bytes.
+    ["Transactions"]
+    /// Maximum size of a transaction: keys, records and per-stream entries.
     transaction_bytes_max = 48 << 20, 16 << 10 => 64 << 10;
-    /// One key, bytes.
+    /// Maximum size of a conflict key.
     key_bytes_max = 10 << 10, 64 => 512;
-    /// Read or write ranges of a transaction, each.
+    /// Maximum read ranges, and maximum write ranges, per transaction.
     transaction_ranges_max = 100_000, 64 => 1000;
 
-    // Proxy.
-    /// Transactions in a batch, at most.
+    ["Proxy"]
+    /// Maximum transactions per batch.
     batch_transactions_max = 4096, 1 => 16;
-    /// What pulls get off the disk while others commit, all together, bytes a second; for each consumer that
-    /// is behind twice what is being committed of its streams, where that is more; 0: no bound.
+
+    ["Log server"]
+    /// Total disk read rate for lagging consumers while commits are running; 0 is unlimited. Each consumer
+    /// may still read at twice the write rate of its streams.
     pull_disk_bytes_per_second = 32 << 20, 1 << 20 => 64 << 20;
-    /// Blocks of at least so many bytes are compressed where that makes them smaller; 0: none are.
+
+    ["Proxy"]
+    /// Minimum block size for LZ4 compression, which is kept only if it saves space; 0 disables it.
     packed_block_bytes_min = 0, 0 => 400;
-    /// Bytes of a batch after which it closes.
+    /// Size at which a batch closes.
     batch_bytes_max = 1 << 20, 1 << 10 => 64 << 10;
-    /// Batches between version and reply, at most; the next one gathers meanwhile.
+    /// Maximum batches in the commit pipeline; the next batch fills meanwhile.
     batches_in_flight_max = 16, 1 => 4;
-    /// Settlements that a resolver has not confirmed, beyond which a proxy has one batch in flight.
+    /// Batch outcomes unconfirmed by a resolver above which a proxy keeps only one batch in flight.
     settlements_max = 1024, 2 => 64;
-    /// Bytes of all requests that a proxy has not answered, at most.
+    /// Maximum total size of a proxy's open requests; further commits get `overloaded`.
     proxy_bytes_max = 256 << 20, 128 << 10 => 1 << 20;
-    /// Bytes of outcomes kept for retransmissions, beyond which a proxy refuses new commits.
+    /// Memory for outcomes kept for retransmission. Above it, or an eighth of it for one client, commits
+    /// get `overloaded`. Refusals may use as much again, plus 4 KiB per client.
     proxy_outcome_bytes_max = 256 << 20, 16 << 10 => 256 << 10;
-    /// Requests of one client that are not settled, at most.
+    /// Maximum open requests, and maximum ordered lanes, per client.
     client_requests_max = 4096, 16 => 64;
-    /// Clients that a proxy keeps state for, at most.
+    /// Maximum clients tracked by a proxy.
     proxy_clients_max = 65_536, 64 => 64;
-    /// An idle proxy commits an empty batch this often, ms.
+    /// Interval between the empty batches of an idle proxy.
     heartbeat_ms = 1000, 20 => 500;
-    /// A request to another role is sent again after this long without an answer, ms.
+    /// Delay before an unanswered request to another role is resent.
     retransmit_ms = 500, 5 => 100;
-    /// Read versions that wait for one round of proof, at most.
+    /// Maximum read version requests waiting for an epoch liveness check.
     read_versions_waiting_max = 65_536, 4 => 64;
-    /// How long a proxy's pull of the catalog waits for news, ms.
+    /// Long-poll time of a proxy's catalog pull.
     catalog_wait_ms = 1000, 10 => 200;
 
-    // Log server.
-    /// A segment file, bytes; a multiple of 4096.
+    ["Log server"]
+    /// Size of a segment file; a multiple of 4096.
     segment_bytes = 64 << 20, 256 << 10 => 256 << 10;
-    /// Frames are gathered into one flush up to this, bytes.
+    /// Maximum size of one group commit.
     flush_bytes_max = 4 << 20, 4 << 10 => 64 << 10;
-    /// Accepted but not yet flushed, bytes; beyond it pushes wait.
+    /// Accepted but unflushed data above which writes from proxies wait.
     unflushed_bytes_max = 128 << 20, 256 << 10 => 1 << 20;
-    /// Frames kept in memory for consumers of the tail, bytes.
+    /// Cache of recent frames for tailing consumers.
     tail_bytes_max = 128 << 20, 4 << 10 => 64 << 10;
-    /// Where old blocks lie, kept in memory once it was read, bytes.
+    /// Cache of index pages of sealed segments.
     index_bytes_max = 64 << 20, 4 << 10 => 64 << 10;
-    /// One segment of which little is live is written again without the rest this often, ms; 0: never.
+    /// Minimum interval between segment compactions; 0 disables them. A segment qualifies once at most a
+    /// quarter of it has been live for ten intervals.
     condense_ms = 1000, 1 => 100;
-    /// Zero-written segments kept ready.
+    /// Number of preallocated, zero-filled segments.
     spare_segments = 2, 1 => 2;
-    /// Recycled segments kept beyond that, at most; more are removed.
+    /// Maximum recycled segments kept in addition; the rest are deleted.
     spare_segments_max = 16, 2 => 4;
-    /// Scanning and catch-up read this much at once, bytes; a multiple of 4096.
+    /// Read size for scans and catch-up; a multiple of 4096.
     read_bytes = 2 << 20, 8 << 10 => 64 << 10;
-    /// Reads in flight while scanning.
+    /// Maximum concurrent reads of a scan.
     scan_reads_max = 4, 1 => 4;
-    /// Pulls that wait or read, at most.
+    /// Maximum pulls waiting or reading; further pulls get `overloaded`.
     pulls_waiting_max = 16_384, 8 => 64;
-    /// One answer to a pull, bytes, at most; one version always fits.
+    /// Maximum size of a pull response; a larger single version is still sent whole.
     pull_bytes_max = 4 << 20, 1 << 10 => 64 << 10;
-    /// Memory of answers that were read ahead of the pulls of consumers that catch up, bytes; 0: none.
+    /// Read-ahead memory for lagging consumers; 0 disables read-ahead.
     read_ahead_bytes_max = 32 << 20, 0 => 256 << 10;
-    /// A pull waits for news at most this long, ms.
+    /// Maximum long-poll time of a pull.
     pull_wait_ms_max = 10_000, 10 => 1000;
-    /// An absent log server that has caught up asks for news this often, ms; one that waits for an answer
-    /// asks again after ten times as long.
+    /// Poll interval of a log server that has caught up but not rejoined. An unanswered request is resent
+    /// after ten intervals.
     copy_ms = 20, 5 => 50;
-    /// A damaged block that no other log server could give is asked for again after this long, ms.
+    /// Delay before retrying the repair of a corrupt block that no replica could supply.
     mend_retry_ms = 5000, 20 => 300;
-    /// A pull that meets a damaged block waits at most this long for it to be mended, ms.
+    /// Maximum time that a pull waits for the repair of a corrupt block.
     mend_wait_ms = 500, 1 => 200;
-    /// The log is read through at this pace to find damage, bytes a second; 0: never.
+    /// Read rate of the background checksum scrub; 0 disables it.
     scrub_bytes_per_second = 8 << 20, 64 << 10 => 8 << 20;
-    /// Between two passes of that over the log, ms.
+    /// Pause between scrub passes.
     scrub_rest_ms = 86_400_000, 10 => 1000;
-    /// One that catches up copies at most so many bytes a second, so that others can serve; what it takes to
-    /// be recruited is copied as fast as it goes.
+    /// Maximum copy rate of a replica that is catching up. Data needed to recruit it is not throttled.
     copy_bytes_per_second = 128 << 20, 16 << 10 => 64 << 20;
-    /// Streams in one transaction, pull or description, at most.
+    /// Maximum streams per transaction, pull or describe request.
     pull_streams_max = 10_000, 16 => 64;
-    /// Pushes that wait for their predecessor, at most.
+    /// Maximum out-of-order batches buffered by a log server.
     pushes_waiting_max = 1024, 4 => 64;
-    /// Idempotency ids are remembered for this many versions.
+    /// Time to live of idempotency ids, in versions; the default is about 10 minutes.
     id_life_versions = 600_000_000, 30_000_000 => 60_000_000;
-    /// Idempotency ids in memory, at most; the oldest go first.
+    /// Maximum idempotency ids in memory; the oldest are evicted first.
     ids_max = 4_000_000, 1000 => 1000;
 
-    // Resolver.
-    /// Batches that wait for their predecessor, at most.
+    ["Resolver"]
+    /// Maximum out-of-order batches buffered by a resolver.
     resolves_waiting_max = 1024, 4 => 64;
-    /// Write ranges of batches that are not settled, bytes, beyond which the next batch waits.
+    /// Size of write ranges with unknown outcome above which the next batch waits.
     unsettled_bytes_max = 64 << 20, 256 => 64 << 10;
-    /// One range of so many, on average, is remembered to know where a share could be cut.
+    /// On average one in this many ranges is sampled to choose split keys.
     sampled_ranges = 64, 1 => 4;
-    /// Entries that eviction looks at after each batch, beside one for every four written since.
+    /// Entries checked for eviction after each batch, plus one per four entries written.
     eviction_entries = 256, 1 => 64;
-    /// Memory of the conflict set, bytes, beyond which the resolver pushes back.
+    /// Memory of the conflict set above which the conflict window shrinks.
     conflict_set_bytes_max = 4 << 30, 4 << 30 => 4 << 30;
 
-    // Leader.
-    /// A phase of recovery is tried again after this long, ms.
+    ["Leader"]
+    /// Delay before a recovery phase is retried.
     recovery_retry_ms = 1000, 20 => 200;
-    /// Waiting before a failed register operation is tried again, ms, at most.
+    /// Maximum backoff after a failed register operation.
     register_backoff_ms_max = 2000, 20 => 200;
-    /// A leader says that it lives this often, ms.
+    /// Interval between leader heartbeats.
     leader_beat_ms = 50, 10 => 100;
-    /// A candidate that hears no leader for this long, and up to half as long again, takes over, ms.
+    /// Election timeout: a candidate takes over after 1 to 1.5 times this long without a heartbeat.
     leader_silence_ms = 250, 200 => 2000;
-    /// A leader whose recovery takes longer than this falls silent, so that another one may try, ms.
+    /// Recovery time after which a leader stops its heartbeats so that another candidate can try.
     recovery_patience_ms = 10_000, 2000 => 10_000;
-    /// A leader asks after its nodes this often, ms; one that has not answered six times in a row is gone.
+    /// Interval between the leader's health checks; a node that misses six in a row has failed.
     watch_ms = 50, 20 => 200;
-    /// A proxy whose oldest batch waits this long for roles that don't answer tells its leader, ms.
+    /// Time that a batch may wait for unresponsive roles before the proxy asks for a new epoch.
     stall_ms = 5000, 1000 => 8000;
-    /// A recovery waits this long for nodes that it could do without, ms.
+    /// Time that a recovery waits for optional nodes that are not known to have failed.
     finding_ms = 200, 20 => 1000;
-    /// A log server that has been silent for this long loses its seat to a spare node, ms; 0 for never.
+    /// Downtime after which a standby node replaces a log server; 0 disables replacement.
     replace_after_ms = 600_000, 700 => 15_000;
 
-    // Client.
-    /// A request is given up, and its outcome found out, after this long, ms.
+    ["Client"]
+    /// Request timeout; after it the client looks up the outcome of a commit.
     client_timeout_ms = 5000, 50 => 500;
-    /// Waiting between attempts, ms, at most.
+    /// Maximum backoff between attempts.
     client_backoff_ms_max = 1000, 20 => 200;
-    /// Requests of a session that are not answered, at most.
+    /// Maximum requests in flight per client.
     client_in_flight_max = 2048, 4 => 16;
 }
 
@@ -242,56 +277,55 @@ impl Knobs {
     /// # Errors
     /// The first relation that does not hold, with its numbers.
     pub fn check(&self) -> Result<(), String> {
-        let rules: &[(bool, &str, u64, u64)] = &[
+        for (name, value, max) in [
+            ("life_versions", self.life_versions, LIFE_VERSIONS_MAX),
+            // An index in a batch takes two bytes.
+            ("batch_transactions_max", self.batch_transactions_max, 65_535),
+        ] {
+            if !(1..=max).contains(&value) {
+                return Err(format!("{name} ({value}) must be from 1 to {max}"));
+            }
+        }
+        for (name, value) in
+            [("segment_bytes", self.segment_bytes), ("read_bytes", self.read_bytes)]
+        {
+            if !value.is_multiple_of(4096) {
+                return Err(format!("{name} ({value}) must be a multiple of 4096 (whole pages)"));
+            }
+        }
+        // A batch closes at batch_bytes_max but may hold one more transaction of the largest size.
+        let batch_bytes = self.transaction_bytes_max.saturating_add(self.batch_bytes_max);
+        for (name, value, min, purpose) in [
             (
-                self.life_versions <= LIFE_VERSIONS_MAX && self.life_versions > 0,
-                "life_versions is at most LIFE_VERSIONS_MAX",
-                self.life_versions,
-                LIFE_VERSIONS_MAX,
-            ),
-            (
-                self.batch_transactions_max <= 65_535 && self.batch_transactions_max > 0,
-                "a place in the batch takes two bytes",
-                self.batch_transactions_max,
-                65_535,
-            ),
-            (
-                self.segment_bytes.is_multiple_of(4096) && self.read_bytes.is_multiple_of(4096),
-                "segment_bytes and read_bytes are whole pages",
+                "segment_bytes",
                 self.segment_bytes,
-                self.read_bytes,
+                batch_bytes.saturating_add(batch_bytes / 4 + (64 << 10)),
+                "hold the largest batch (see transaction_bytes_max and batch_bytes_max)",
             ),
             (
-                // A batch closes at batch_bytes_max but may hold one more transaction of the largest size.
-                (self.transaction_bytes_max + self.batch_bytes_max) * 5 / 4 + (64 << 10)
-                    <= self.segment_bytes,
-                "the largest batch fits a segment",
-                self.transaction_bytes_max,
-                self.segment_bytes,
-            ),
-            (
-                self.id_life_versions >= FENCE_JUMP_VERSIONS + LIFE_VERSIONS_MAX,
-                "ids outlive a recovery",
+                "id_life_versions",
                 self.id_life_versions,
-                FENCE_JUMP_VERSIONS,
+                FENCE_JUMP_VERSIONS + LIFE_VERSIONS_MAX,
+                "keep idempotency ids across a recovery",
             ),
             (
-                self.leader_silence_ms >= 2 * self.leader_beat_ms,
-                "one beat may be lost",
+                "leader_silence_ms",
                 self.leader_silence_ms,
-                self.leader_beat_ms,
+                self.leader_beat_ms.saturating_mul(2),
+                "tolerate one lost heartbeat (see leader_beat_ms)",
             ),
             (
-                self.proxy_bytes_max >= self.transaction_bytes_max,
-                "a proxy can hold the largest transaction",
+                "proxy_bytes_max",
                 self.proxy_bytes_max,
                 self.transaction_bytes_max,
+                "hold the largest transaction (see transaction_bytes_max)",
             ),
-        ];
-        match rules.iter().find(|rule| !rule.0) {
-            None => Ok(()),
-            Some((_, text, left, right)) => Err(format!("{text} ({left}, {right})")),
+        ] {
+            if value < min {
+                return Err(format!("{name} ({value}) must be at least {min} to {purpose}"));
+            }
         }
+        Ok(())
     }
 }
 
@@ -307,6 +341,25 @@ mod tests {
             knobs.randomize(&mut Prng::new(seed));
             knobs.check().unwrap();
         }
+    }
+
+    #[test]
+    fn an_error_names_the_knob_its_value_and_the_limit() {
+        for (name, value, limit) in [
+            ("life_versions", 0, "from 1 to 5000000"),
+            ("batch_transactions_max", 65_536, "from 1 to 65535"),
+            ("read_bytes", 1, "a multiple of 4096"),
+            ("segment_bytes", 4096, "at least 64290816"),
+            ("id_life_versions", 24_999_999, "at least 25000000"),
+            ("leader_silence_ms", 99, "at least 100"),
+            ("proxy_bytes_max", 1, "at least 50331648"),
+        ] {
+            let mut knobs = Knobs::default();
+            assert!(knobs.set(name, value));
+            let error = knobs.check().unwrap_err();
+            assert!(error.starts_with(&format!("{name} ({value}) must be {limit}")), "{error}");
+        }
+        assert!(Knobs { transaction_bytes_max: u64::MAX, ..Knobs::default() }.check().is_err());
     }
 
     #[test]

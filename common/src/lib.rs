@@ -64,7 +64,7 @@ pub use ids::{
     Endpoint, Epoch, IdempotencyId, Incarnation, NodeId, Offset, Peer, Position, RequestId, Role,
     SegmentId, Sequence, StreamId, Version,
 };
-pub use knobs::{FENCE_JUMP_VERSIONS, Knobs, LIFE_VERSIONS_MAX};
+pub use knobs::{FENCE_JUMP_VERSIONS, KnobInfo, Knobs, LIFE_VERSIONS_MAX};
 pub use machine::{Cx, Event, Halt, Output, Timer};
 pub use mark::{Mark, Rarity};
 pub use message::Message;
