@@ -101,7 +101,9 @@ impl Block {
         let sections = sections(body).map_err(|error| corrupt(error.to_string()))?;
         let counted: u64 = sections.iter().map(|section| u64::from(section.record_count)).sum();
         if counted != u64::from(record_count) || record_count == 0 {
-            return Err(corrupt(format!("{record_count} records claimed, {counted} in sections")));
+            return Err(corrupt(format!(
+                "the block declares {record_count} records, but its sections hold {counted}"
+            )));
         }
         if !sections.windows(2).all(|pair| pair[0].index < pair[1].index) {
             return Err(corrupt("sections out of order".to_owned()));
@@ -141,7 +143,7 @@ impl Block {
                 decode_records(&section.records).map_err(|error| corrupt(error.to_string()))?;
             if records.len() as u64 != u64::from(section.record_count) {
                 return Err(corrupt(format!(
-                    "{} records claimed, {} found",
+                    "the section declares {} records, but holds {}",
                     section.record_count,
                     records.len()
                 )));

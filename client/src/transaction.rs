@@ -151,7 +151,10 @@ impl Transaction {
         if record.headers.len() > usize::from(u16::MAX)
             || record.headers.iter().any(|(name, _)| name.len() > usize::from(u16::MAX))
         {
-            return self.fail(Code::LimitExceeded, "more than 65,535 headers or bytes of a name");
+            return self.fail(
+                Code::LimitExceeded,
+                "a record is limited to 65,535 headers, and a header name to 65,535 bytes",
+            );
         }
         let records = self.sections.entry(stream).or_default();
         record.encode(&mut records.tail);
@@ -215,7 +218,10 @@ impl Transaction {
             return Err(refusal.into());
         }
         if !self.reads.bounds.is_empty() && self.read_version.is_none() {
-            return Err(Error::new(Code::Malformed, "reads without a read version"));
+            return Err(Error::new(
+                Code::Malformed,
+                "a transaction with reads needs a read version",
+            ));
         }
         // The proxy adds reads to what the system itself keeps in streams: what was decided at the read
         // version must not be committed at a later one.
@@ -238,7 +244,10 @@ impl Transaction {
         transaction::validate(&request, knobs)?;
         for (stream, records) in self.sections {
             if !stream.takes_records() {
-                return Err(Error::new(Code::SystemStream, format!("{stream} is the system's")));
+                return Err(Error::new(
+                    Code::SystemStream,
+                    format!("{stream} is reserved for the system"),
+                ));
             }
             let before = request.payload.len();
             records.pieces.into_iter().for_each(|piece| request.payload.push(piece));
@@ -248,7 +257,10 @@ impl Transaction {
         }
         let bytes = transaction::request_bytes(&request);
         if bytes > knobs.transaction_bytes_max {
-            let detail = format!("{bytes} bytes; the limit is {}", knobs.transaction_bytes_max);
+            let detail = format!(
+                "the transaction has {bytes} bytes; transaction_bytes_max is {}",
+                knobs.transaction_bytes_max
+            );
             return Err(Error::new(Code::TransactionTooLarge, detail));
         }
         Ok(Sealed { request, id: self.id, pinned, bytes })

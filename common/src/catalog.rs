@@ -36,14 +36,20 @@ impl StreamDefinition {
     /// The refusal for a record that defines no stream.
     pub fn from_record(record: &Record) -> Result<Self, Refusal> {
         let name = std::str::from_utf8(&record.key)
-            .map_err(|_| Refusal::new(Code::BadName, "a name that is no UTF-8"))?;
+            .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
         check_name(name)?;
         let (Op::Put, Ok(id)) = (record.op, <[u8; 8]>::try_from(&record.value[..])) else {
-            return Err(Refusal::new(Code::Malformed, "a catalog record is a put of 8 bytes"));
+            return Err(Refusal::new(
+                Code::Malformed,
+                "a catalog record must be a put with an 8-byte value",
+            ));
         };
         let stream = StreamId(u64::from_be_bytes(id));
         if stream.is_system() {
-            return Err(Refusal::new(Code::SystemStream, format!("{stream} is the system's")));
+            return Err(Refusal::new(
+                Code::SystemStream,
+                format!("{stream} is reserved for the system"),
+            ));
         }
         Ok(Self { name: name.to_owned(), stream })
     }
@@ -56,7 +62,8 @@ impl StreamDefinition {
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._/-".contains(&byte);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(good) {
-        let detail = format!("{name:?}: 1 to {NAME_BYTES_MAX} characters of A-Za-z0-9._/-");
+        let detail =
+            format!("name {name:?} must have 1 to {NAME_BYTES_MAX} characters from A-Za-z0-9._/-");
         return Err(Refusal::new(Code::BadName, detail));
     }
     Ok(())

@@ -155,7 +155,7 @@ impl Filter {
         // What begins with a prefix stands right behind it, so neighbours tell all.
         let is_wrong = |pair: &[Vec<u8>]| pair[0] >= pair[1] || pair[1].starts_with(&pair[0]);
         if self.key_prefixes.windows(2).any(is_wrong) {
-            let detail = "key prefixes that don't ascend, or begin with each other";
+            let detail = "key prefixes must be sorted, and none may be a prefix of another";
             return Err(Refusal::new(Code::Malformed, detail));
         }
         Ok(())

@@ -55,11 +55,14 @@ impl NodeCard {
         let port = self.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         if !is_name(&self.address) || !is_short(&self.address) || port.is_none_or(|port| port == 0)
         {
-            return Err(format!("{:?} is no host:port", self.address));
+            return Err(format!("address {:?} must be host:port", self.address));
         }
         if !is_name(&self.tls_name) || !is_short(&self.tls_name) || !is_short(&self.label) {
             let (name, label) = (&self.tls_name, &self.label);
-            return Err(format!("a TLS name {name:?} or a label {label:?} that is empty or long"));
+            return Err(format!(
+                "TLS name {name:?} must have 1 to {CARD_TEXT_BYTES_MAX} bytes, and label \
+                {label:?} at most {CARD_TEXT_BYTES_MAX}"
+            ));
         }
         Ok(())
     }

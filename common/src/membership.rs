@@ -190,7 +190,7 @@ impl Membership {
         let nodes: std::collections::BTreeSet<NodeId> =
             self.seats.0.iter().map(|sitting| sitting.node).collect();
         if nodes.len() != self.seats.0.len() {
-            return Err(format!("a node sits twice: {:?}", self.seats.0));
+            return Err(format!("a node holds two placement slots: {:?}", self.seats.0));
         }
         self.joined.check()?;
         match self.drained.iter().find(|node| self.removed.contains(node)) {

@@ -60,7 +60,7 @@ pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
     let bad = |what| RecordError { at: 0, what };
     let mut rest = body.clone();
     if rest.len() < HEADER_BYTES {
-        return Err(bad("a packed block is cut off"));
+        return Err(bad("a compressed block is truncated"));
     }
     let (marker, codec, raw_bytes) = (rest.get_u16_le(), rest.get_u16_le(), rest.get_u32_le());
     assert_eq!(marker, MARKER, "the caller has looked at it");
@@ -69,12 +69,12 @@ pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
     }
     let raw_bytes = raw_bytes as usize;
     if raw_bytes > rest.len().saturating_mul(GROWTH_MAX) {
-        return Err(bad("more raw bytes than a packed block can hold"));
+        return Err(bad("a compressed block declares an impossible size"));
     }
     let raw = lz4_flex::block::decompress(&rest, raw_bytes)
-        .map_err(|_| bad("a packed block that can't be unpacked"))?;
+        .map_err(|_| bad("a block cannot be decompressed"))?;
     if raw.len() != raw_bytes {
-        return Err(bad("a packed block of another length"));
+        return Err(bad("a block decompresses to the wrong length"));
     }
     Ok(raw.into())
 }

@@ -24,7 +24,7 @@ pub enum RangeError {
         end: Vec<u8>,
     },
     /// A key is longer than the limit.
-    #[error("a key of {length} bytes is over the limit of {limit}")]
+    #[error("a key has {length} bytes; key_bytes_max is {limit}")]
     KeyTooLong {
         /// The key's length in bytes.
         length: usize,
@@ -32,7 +32,7 @@ pub enum RangeError {
         limit: usize,
     },
     /// The columns don't describe the arena. Only hostile input is like that.
-    #[error("the columns of a range set do not fit its arena")]
+    #[error("the key offsets of a range set do not match its data")]
     Malformed,
 }
 

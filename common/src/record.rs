@@ -157,17 +157,17 @@ impl Record {
         let take = |body: &mut Bytes, len: usize, what| {
             if body.len() < len { Err(bad(what)) } else { Ok(body.split_to(len)) }
         };
-        let key = take(&mut body, key_len, "the key is cut off")?;
-        let value = take(&mut body, value_len, "the value is cut off")?;
+        let key = take(&mut body, key_len, "the key is truncated")?;
+        let value = take(&mut body, value_len, "the value is truncated")?;
         let mut headers = Vec::new();
         for _ in 0..header_count {
-            let mut lengths = take(&mut body, HEADER_FIXED_BYTES, "a header is cut off")?;
+            let mut lengths = take(&mut body, HEADER_FIXED_BYTES, "a header is truncated")?;
             let (name_len, len) = (lengths.get_u16_le() as usize, lengths.get_u32_le() as usize);
-            let name = take(&mut body, name_len, "a header's name is cut off")?;
-            headers.push((name, take(&mut body, len, "a header's value is cut off")?));
+            let name = take(&mut body, name_len, "a header name is truncated")?;
+            headers.push((name, take(&mut body, len, "a header value is truncated")?));
         }
         if !body.is_empty() {
-            return Err(bad("bytes behind the last header"));
+            return Err(bad("trailing bytes after the last header"));
         }
         Ok(Self { op, event_time_us, key, value, headers })
     }
@@ -260,19 +260,19 @@ pub(crate) fn labels(bytes: &[u8]) -> impl Iterator<Item = Result<Label<'_>, Rec
         if label.is_none() {
             at = bytes.len();
         }
-        Some(label.ok_or(RecordError { at: start, what: "a record that can't be looked at" }))
+        Some(label.ok_or(RecordError { at: start, what: "the record is malformed" }))
     })
 }
 
 /// The body of the record at `at`, and where the next one begins.
 fn next_record(bytes: &Bytes, at: usize) -> Result<(Bytes, usize), RecordError> {
     let Some(mut head) = bytes.get(at..at + LENGTH_BYTES) else {
-        return Err(RecordError { at, what: "the length is cut off" });
+        return Err(RecordError { at, what: "the length is truncated" });
     };
     let (start, length) = (at + LENGTH_BYTES, head.get_u32_le() as usize);
     match start.checked_add(length) {
         Some(end) if end <= bytes.len() => Ok((bytes.slice(start..end), end)),
-        _ => Err(RecordError { at, what: "the record is cut off" }),
+        _ => Err(RecordError { at, what: "the record is truncated" }),
     }
 }
 
@@ -310,7 +310,7 @@ pub fn sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
     while !rest.is_empty() {
         let at = body.len() - rest.len();
         if rest.len() < SECTION_HEADER_BYTES {
-            return Err(RecordError { at, what: "a section header is cut off" });
+            return Err(RecordError { at, what: "a section header is truncated" });
         }
         let (index, zero) = (rest.get_u16_le(), rest.get_u16_le());
         if zero != 0 {
@@ -318,7 +318,7 @@ pub fn sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
         }
         let (record_count, bytes) = (rest.get_u32_le(), rest.get_u32_le() as usize);
         if rest.len() < bytes {
-            return Err(RecordError { at, what: "a section is cut off" });
+            return Err(RecordError { at, what: "a section is truncated" });
         }
         found.push(Section { index, record_count, records: rest.split_to(bytes) });
     }

@@ -150,7 +150,7 @@ impl RegisterState {
             return Ok(Self::empty());
         }
         if bytes.len() < HEADER_BYTES || bytes[..4] != MAGIC {
-            return Err("not a register of Millrace".to_owned());
+            return Err("not a Millrace register".to_owned());
         }
         let format = u16::from_le_bytes([bytes[4], bytes[5]]);
         if format != FORMAT {

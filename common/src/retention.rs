@@ -241,16 +241,19 @@ impl Change {
         let malformed = |what: &str| Refusal::new(Code::Malformed, format!("retention: {what}"));
         let mut key = &record.key[..];
         if key.len() < 9 {
-            return Err(malformed("a key of less than 9 bytes"));
+            return Err(malformed("the key is shorter than 9 bytes"));
         }
         let (kind, stream) = (key.get_u8(), StreamId(key.get_u64()));
         if stream.is_system() {
-            return Err(Refusal::new(Code::SystemStream, format!("{stream} is the system's")));
+            return Err(Refusal::new(
+                Code::SystemStream,
+                format!("{stream} is reserved for the system"),
+            ));
         }
         let subject = match (kind, key) {
             (b'c', name) => {
                 let name = std::str::from_utf8(name)
-                    .map_err(|_| Refusal::new(Code::BadName, "a name that is no UTF-8"))?;
+                    .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
                 check_name(name)?;
                 Subject::Cursor(name.to_owned())
             }
@@ -264,7 +267,9 @@ impl Change {
             Value::Cursor(_) | Value::Begin(_) => false,
         };
         let value = match (record.op, &subject) {
-            (Op::Delete, Subject::Floor) => return Err(malformed("a floor does not go")),
+            (Op::Delete, Subject::Floor) => {
+                return Err(malformed("a trim floor cannot be deleted"));
+            }
             (Op::Delete, _) => None,
             (Op::Append, _) => return Err(malformed("an append")),
             (Op::Put, _) => {

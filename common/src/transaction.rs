@@ -67,20 +67,26 @@ pub fn request_bytes(request: &CommitRequest) -> u64 {
 pub fn validate(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
     let bytes = request_bytes(request);
     if bytes > knobs.transaction_bytes_max {
-        let detail = format!("{bytes} bytes; the limit is {}", knobs.transaction_bytes_max);
+        let detail = format!(
+            "the transaction has {bytes} bytes; transaction_bytes_max is {}",
+            knobs.transaction_bytes_max
+        );
         return Err(Refusal::new(Code::TransactionTooLarge, detail));
     }
     for ranges in [&request.reads, &request.writes] {
         validate_ranges(ranges, knobs)?;
     }
     if request.kind != CommitKind::User && !request.sections.is_empty() {
-        return Err(Refusal::new(Code::Malformed, "only a user's transaction has records"));
+        return Err(Refusal::new(Code::Malformed, "only user transactions may carry records"));
     }
     // Each section costs a log server more than the bytes that are counted here: a batch of the largest
     // transactions must fit a segment.
     if request.sections.len() as u64 > knobs.pull_streams_max {
-        let detail =
-            format!("{} streams; the limit is {}", request.sections.len(), knobs.pull_streams_max);
+        let detail = format!(
+            "the transaction writes {} streams; pull_streams_max is {}",
+            request.sections.len(),
+            knobs.pull_streams_max
+        );
         return Err(Refusal::new(Code::LimitExceeded, detail));
     }
     validate_sections(request)
@@ -96,12 +102,18 @@ fn validate_ranges(ranges: &Ranges, knobs: &Knobs) -> Result<(), Refusal> {
         Refusal::new(code, error.to_string())
     })?;
     if ranges.len() as u64 > knobs.transaction_ranges_max {
-        let detail =
-            format!("{} ranges; the limit is {}", ranges.len(), knobs.transaction_ranges_max);
+        let detail = format!(
+            "the transaction has {} ranges; transaction_ranges_max is {}",
+            ranges.len(),
+            knobs.transaction_ranges_max
+        );
         return Err(Refusal::new(Code::LimitExceeded, detail));
     }
     if ranges.iter().any(reaches_system_keys) {
-        return Err(Refusal::new(Code::SystemKey, "keys from ff on are the system's"));
+        return Err(Refusal::new(
+            Code::SystemKey,
+            "keys starting with byte 0xff are reserved for the system",
+        ));
     }
     Ok(())
 }
@@ -121,13 +133,16 @@ fn validate_sections(request: &CommitRequest) -> Result<(), Refusal> {
             return Err(Refusal::new(Code::Malformed, format!("{stream} has two sections")));
         }
         if !stream.takes_records() {
-            return Err(Refusal::new(Code::SystemStream, format!("{stream} is the system's")));
+            return Err(Refusal::new(
+                Code::SystemStream,
+                format!("{stream} is reserved for the system"),
+            ));
         }
         let bytes = section.bytes as usize;
         let Some(records) = request.payload.slice(start, bytes) else {
             return Err(Refusal::new(
                 Code::Malformed,
-                format!("the records of {stream} are cut off"),
+                format!("the records of {stream} are truncated"),
             ));
         };
         start += bytes;
@@ -135,14 +150,14 @@ fn validate_sections(request: &CommitRequest) -> Result<(), Refusal> {
             Ok(count) if count == section.record_count && count > 0 => {}
             Ok(count) => {
                 let detail =
-                    format!("{stream} has {count} records, {} claimed", section.record_count);
+                    format!("{stream} has {count} records, but declares {}", section.record_count);
                 return Err(Refusal::new(Code::Malformed, detail));
             }
             Err(error) => return Err(Refusal::new(Code::Malformed, format!("{stream}: {error}"))),
         }
     }
     if start != request.payload.len() {
-        return Err(Refusal::new(Code::Malformed, "bytes behind the last section"));
+        return Err(Refusal::new(Code::Malformed, "trailing bytes after the last section"));
     }
     Ok(())
 }

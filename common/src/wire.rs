@@ -200,7 +200,10 @@ pub fn decode(frame: &Bytes, peer: Peer, node: NodeId) -> Result<Envelope, WireE
     let mut header = &frame[..FRAME_HEADER_BYTES];
     let (length, stored) = (header.get_u32_le() as usize, header.get_u32_le());
     if length != frame.len() {
-        return Err(WireError::Malformed(format!("{} bytes claim to be {length}", frame.len())));
+        return Err(WireError::Malformed(format!(
+            "the frame has {} bytes, but declares {length}",
+            frame.len()
+        )));
     }
     let (_protocol, number) = (header.get_u16_le(), header.get_u16_le());
     let header_bytes = header.get_u16_le() as usize;
@@ -212,7 +215,7 @@ pub fn decode(frame: &Bytes, peer: Peer, node: NodeId) -> Result<Envelope, WireE
     // Where the body ends has to be believed before it is checked: a damaged one fails the checksum.
     let body_end = header_bytes.checked_add(body_bytes).filter(|end| *end <= frame.len());
     let Some(body_end) = body_end.filter(|_| header_bytes >= FRAME_HEADER_BYTES) else {
-        return Err(malformed("the body lies outside"));
+        return Err(malformed("the body extends past the frame"));
     };
     let checked_end = if flags & PAYLOAD_HAS_CHECKSUMS == 0 { frame.len() } else { body_end };
     let computed = crc32c::crc32c(&frame[CHECKED_FROM..checked_end]);

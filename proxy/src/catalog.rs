@@ -111,8 +111,13 @@ impl CatalogView {
     /// A stream or name that the transaction creates and that exists.
     fn existing(&self, transaction: &Transaction) -> Option<Refusal> {
         transaction.definitions.iter().find_map(|StreamDefinition { name, stream }| {
-            let by_name = self.catalog.find(name).map(|id| format!("{name} is {id}"));
-            let by_id = || self.catalog.name(*stream).map(|name| format!("{stream} is {name}"));
+            let by_name =
+                self.catalog.find(name).map(|id| format!("stream {name:?} already exists as {id}"));
+            let by_id = || {
+                self.catalog
+                    .name(*stream)
+                    .map(|name| format!("{stream} already exists with the name {name:?}"))
+            };
             by_name.or_else(by_id).map(|detail| Refusal::new(Code::StreamExists, detail))
         })
     }
@@ -178,7 +183,9 @@ impl Proxy {
             if read_version > version.plus(cx.knobs.life_versions) {
                 let waiter = self.catalog.waiters.remove(&ticket).expect("just seen");
                 cx.mark(Mark::FutureVersion);
-                let detail = format!("read version {read_version}, known {version}");
+                let detail = format!(
+                    "read version {read_version} is ahead of the latest known version {version}"
+                );
                 let refusal = Refusal::new(Code::FutureVersion, detail);
                 return self.late(cx, waiter.transaction, Err(refusal));
             }
@@ -208,7 +215,7 @@ impl Proxy {
                 match (self.catalog.existing(&transaction), self.catalog.unknown(&transaction)) {
                     (Some(refusal), _) => Err(refusal),
                     (None, Some(stream)) => {
-                        let detail = format!("no {stream} at {through}");
+                        let detail = format!("stream {stream} does not exist at {through}");
                         Err(Refusal::new(Code::UnknownStream, detail))
                     }
                     (None, None) => Ok(()),
@@ -350,21 +357,28 @@ fn what_it_changes(
         };
         match section.stream {
             StreamId::CATALOG if section.record_count as usize > DEFINITIONS_MAX => {
-                let detail = format!("{} streams; {DEFINITIONS_MAX} at once", section.record_count);
+                let detail = format!(
+                    "the transaction creates {} streams; the limit is {DEFINITIONS_MAX}",
+                    section.record_count
+                );
                 return Err(Refusal::new(Code::LimitExceeded, detail));
             }
             StreamId::CATALOG => {
                 for record in of_system() {
                     let new = StreamDefinition::from_record(&record)?;
                     if !names.insert(new.name.clone()) || !streams.insert(new.stream) {
-                        let detail = format!("{} or {} twice", new.name, new.stream);
+                        let detail =
+                            format!("the transaction defines {} or {} twice", new.name, new.stream);
                         return Err(Refusal::new(Code::Malformed, detail));
                     }
                     found.push(new);
                 }
             }
             StreamId::RETENTION if section.record_count as usize > CHANGES_MAX => {
-                let detail = format!("{} changes; {CHANGES_MAX} at once", section.record_count);
+                let detail = format!(
+                    "the transaction has {} retention changes; the limit is {CHANGES_MAX}",
+                    section.record_count
+                );
                 return Err(Refusal::new(Code::LimitExceeded, detail));
             }
             StreamId::RETENTION => {
@@ -384,13 +398,13 @@ fn read_definitions(pulled: &Pulled) -> Result<Vec<StreamDefinition>, String> {
     let (mut start, mut found) = (0, Vec::new());
     for block in &pulled.blocks {
         let bytes = block.bytes as usize;
-        let body = pulled.payload.slice(start, bytes).ok_or("a block is cut off")?;
+        let body = pulled.payload.slice(start, bytes).ok_or("a block is truncated")?;
         start += bytes;
         if block.stream != StreamId::CATALOG {
-            return Err(format!("{} was not asked for", block.stream));
+            return Err(format!("{} was not requested", block.stream));
         }
         if crc32c::crc32c(&body) != block.checksum {
-            return Err(format!("a wrong checksum at {}", block.base_offset));
+            return Err(format!("checksum mismatch at {}", block.base_offset));
         }
         for section in sections(&body).map_err(|error| error.to_string())? {
             let records = decode_records(&section.records).map_err(|error| error.to_string())?;

@@ -316,17 +316,26 @@ impl Proxy {
         let overloaded = |detail| Some(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS));
         let is_recovery = request.kind == CommitKind::Recovery;
         if is_recovery && client != self.plan.leader {
-            return Some(Refusal::new(Code::Malformed, "only the leader recovers"));
+            return Some(Refusal::new(
+                Code::Malformed,
+                "only the leader may send a recovery commit",
+            ));
         }
         if self.is_fenced || !(self.is_serving || is_recovery) {
             return Some(self.recovering());
         }
         if open >= knobs.client_requests_max {
-            return overloaded(format!("{open} requests of this client are not answered"));
+            return overloaded(format!(
+                "this client has {open} open requests; client_requests_max is {}",
+                knobs.client_requests_max
+            ));
         }
         let taken = self.door.bytes + request_bytes(request);
         if taken > knobs.proxy_bytes_max {
-            return overloaded(format!("{taken} bytes; the limit is {}", knobs.proxy_bytes_max));
+            return overloaded(format!(
+                "open requests need {taken} bytes; proxy_bytes_max is {}",
+                knobs.proxy_bytes_max
+            ));
         }
         // What changes cursors and floors is small, and without it nothing could be trimmed.
         let is_retention = |section: &SectionEntry| section.stream == StreamId::RETENTION;
@@ -334,7 +343,7 @@ impl Proxy {
         let leaves_record = !makes_room && (!request.sections.is_empty() || request.id.is_some());
         let full = self.log_servers.iter().find(|server| server.state == LogState::Full);
         if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind) {
-            let detail = format!("log server {}", full.endpoint.node);
+            let detail = format!("log server {} is out of disk space", full.endpoint.node);
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));
         }
         let state = self.door.clients.get(&client)?;
@@ -343,14 +352,18 @@ impl Proxy {
             && state.lanes.len() as u64 >= knobs.client_requests_max
             && state.quiet_lane().is_none()
         {
-            let detail = format!("{} lanes of this client", state.lanes.len());
+            let detail = format!(
+                "this client has {} ordered lanes; client_requests_max is {}",
+                state.lanes.len(),
+                knobs.client_requests_max
+            );
             return Some(Refusal::new(Code::LimitExceeded, detail));
         }
         validate(request, knobs).err()
     }
 
     pub(crate) fn recovering(&self) -> Refusal {
-        let why = if self.is_fenced { "is over" } else { "does not serve yet" };
+        let why = if self.is_fenced { "is over" } else { "is not serving yet" };
         let detail = format!("epoch {} {why}", self.plan.epoch);
         Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
     }
@@ -373,7 +386,10 @@ impl Proxy {
             || (order.sequence == lane.next && lane.is_at_gate)
             || lane.waiting.contains_key(&order.sequence);
         if is_taken {
-            let detail = format!("place {} of lane {} is taken", order.sequence, order.lane);
+            let detail = format!(
+                "sequence number {} of lane {} is already used",
+                order.sequence, order.lane
+            );
             let refusal = Refusal::new(Code::Malformed, detail);
             return self.finish(cx, transaction, CommitOutcome::Refused(refusal));
         }

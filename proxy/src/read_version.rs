@@ -105,7 +105,10 @@ impl Proxy {
         let refusal = if self.is_fenced || !self.is_serving {
             self.recovering()
         } else if waiting as u64 >= cx.knobs.read_versions_waiting_max {
-            let detail = format!("{waiting} questions wait");
+            let detail = format!(
+                "{waiting} requests are waiting; read_versions_waiting_max is {}",
+                cx.knobs.read_versions_waiting_max
+            );
             Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS)
         } else {
             let (client, request) = (from, request.request);

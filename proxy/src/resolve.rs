@@ -242,7 +242,10 @@ fn refuse_future(cx: &mut Cx<'_>, transaction: &mut Transaction, version: Versio
     let has_reads = !request.reads.is_empty() || !system_keys(transaction).is_empty();
     if has_reads && request.read_version >= version {
         cx.mark(Mark::FutureVersion);
-        let detail = format!("read version {} at version {version}", request.read_version);
+        let detail = format!(
+            "read version {} must be below the commit version {version}",
+            request.read_version
+        );
         let refusal = Refusal::new(Code::FutureVersion, detail);
         transaction.failed = Some(CommitOutcome::Refused(refusal));
     }

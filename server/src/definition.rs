@@ -83,26 +83,26 @@ pub enum DefinitionError {
     Syntax(String),
     /// The cluster's name.
     #[error(
-        "cluster_name: a cluster's name has 1 to {NAME_BYTES_MAX} bytes, no slash and one line"
+        "cluster_name: `cluster` must have 1 to {NAME_BYTES_MAX} bytes and no slash or line break"
     )]
     Name,
     /// No nodes, or too many.
-    #[error("cluster_node_count: {0} nodes; a cluster has 1 to {NODES_MAX}")]
+    #[error("cluster_node_count: `nodes` has {0} entries; it must have 1 to {NODES_MAX}")]
     NodeCount(usize),
     /// An id that is out of range or taken.
-    #[error("cluster_node_id: {0}: ids are 1 to {NODE_ID_MAX}, each once")]
+    #[error("cluster_node_id: `id` ({0}) must be unique and from 1 to {NODE_ID_MAX}")]
     NodeId(u64),
     /// An address that is none or taken.
-    #[error("cluster_node_address: {0}: an address is host:port, each once")]
+    #[error("cluster_node_address: `address` ({0}) must be a unique host:port")]
     Address(String),
     /// A label that is too long, or a TLS name that is none.
     #[error("cluster_node_name: {0}")]
     NodeName(String),
     /// A certificate without a key, or the other way round.
-    #[error("cluster_node_certificate: {0}: a certificate comes with its key")]
+    #[error("cluster_node_certificate: {0} must set both `certificate` and `key`, or neither")]
     Certificate(NodeId),
     /// A role is given to a node that is not there.
-    #[error("cluster_unknown_node: {role}: there is no node {id}")]
+    #[error("cluster_unknown_node: `{role}` names node {id}, which is not in `nodes`")]
     UnknownNode {
         /// The key of the role.
         role: &'static str,
@@ -110,30 +110,36 @@ pub enum DefinitionError {
         id: u64,
     },
     /// Nobody may lead, or somebody twice.
-    #[error("cluster_leaders: at least one node leads, and each is named once")]
+    #[error("cluster_leaders: `leaders` must list at least one node, without duplicates")]
     Leaders,
     /// No proxy, or too many.
-    #[error("cluster_proxies: {0}; there are 1 to {ROLES_MAX}")]
+    #[error("cluster_proxies: `proxies` has {0} entries; it must have 1 to {ROLES_MAX}")]
     Proxies(usize),
     /// No resolver, too many, or shares that do not cover the key space in order.
     #[error(
-        "cluster_resolvers: 1 to {ROLES_MAX}, the first without `begin`, then in ascending order"
+        "cluster_resolvers: `resolvers` must have 1 to {ROLES_MAX} entries, the first without \
+        `begin` and the rest in ascending order of `begin`"
     )]
     Resolvers,
     /// No log server, or one twice.
-    #[error("cluster_log_servers: at least one, and each node once")]
+    #[error("cluster_log_servers: `log_servers` must list at least one node, without duplicates")]
     LogServers,
     /// More copies than log servers, or none.
-    #[error("cluster_replication: {0} copies on {1} log servers")]
+    #[error(
+        "cluster_replication: `replication` ({0}) must be from 1 to the log server count ({1})"
+    )]
     Replication(u64, usize),
     /// The register's URL.
     #[error("cluster_register: {0}")]
     Register(#[from] RegisterUrlError),
     /// A register that only one node can reach.
-    #[error("cluster_register: `file` is for a node alone: file:///PATH, postgres:// or etcd://")]
+    #[error(
+        "cluster_register: `file` supports only a single node; use file:///PATH, postgres:// or \
+        etcd://"
+    )]
     RegisterNotShared,
     /// A node that is started is not in the file.
-    #[error("cluster_this_node: there is no node {0} in this cluster")]
+    #[error("cluster_this_node: --node ({0}) is not in the cluster configuration")]
     ThisNode(u64),
 }
 
@@ -283,8 +289,12 @@ fn nodes(raw: Vec<RawNode>, directory: &Path) -> Result<Vec<DefinedNode>, Defini
             }
             let tls_name = node.tls_name.unwrap_or_else(|| quic::host(&node.address).to_owned());
             if !is_name(&tls_name) || node.label.len() > NAME_BYTES_MAX {
-                let what =
-                    format!("{id}: a label or a TLS name of 0 or over {NAME_BYTES_MAX} bytes");
+                let what = format!(
+                    "{id}: `tls_name` ({} bytes) must have 1 to {NAME_BYTES_MAX} bytes, and \
+                        `label` ({} bytes) at most {NAME_BYTES_MAX}",
+                    tls_name.len(),
+                    node.label.len()
+                );
                 return Err(DefinitionError::NodeName(what));
             }
             let identity = match (node.certificate, node.key) {

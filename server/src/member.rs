@@ -114,7 +114,8 @@ impl Member {
             (Stored::Missing, Stored::Missing) => {
                 if directory.join("identity").exists() {
                     let what = format!(
-                        "{} is the directory of a node that is alone or in a definition",
+                        "cannot use --join: {} belongs to a standalone node or one in a cluster \
+                        file",
                         directory.display()
                     );
                     return Err(Refusal::new(Code::IdentityClash, what).into());

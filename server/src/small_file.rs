@@ -34,7 +34,7 @@ pub(crate) fn read<T>(
 pub(crate) fn check_format(found: Option<u64>, supported: u64) -> Result<()> {
     let Some(found) = found.filter(|found| *found > supported) else { return Ok(()) };
     let detail = format!("format {found}; this build reads format {supported}");
-    Err(Refusal::new(Code::Unsupported, detail).into())
+    Err(Refusal::new(Code::Unsupported, detail)).context("unknown_format")
 }
 
 /// Replaces a file in one step. It is durable when this returns.

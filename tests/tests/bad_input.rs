@@ -363,7 +363,7 @@ fn who_lies_about_itself_is_sent_away() {
         let (code, reason) = late.closed().await;
         assert_eq!(code, u64::from(CloseCode::PROTOCOL_MISMATCH.0), "{reason}");
         let (low, high) = (PROTOCOL + 1, PROTOCOL + 5);
-        assert!(reason.contains(&format!("protocol {low} to {high}")), "{reason}");
+        assert!(reason.contains(&format!("protocols {low} to {high}")), "{reason}");
 
         assert_eq!(append(&client, stream, "x").await.unwrap(), 0, "the node goes on");
         client.close().await;

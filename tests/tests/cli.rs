@@ -132,7 +132,7 @@ fn check_benches(node: &Node) {
     let pulled = node.cli(&["bench", "pull", "--bytes", "200000", "--streams", "4"]).one_json();
     assert_eq!(pulled["records"], 200_000_u64.div_ceil(512).div_ceil(4));
     let restart = node.try_cli(&["bench", "pull", "--bytes", "1000", "--cold"]);
-    assert!(restart.with_code(2).stderr.contains("of the bench's own"));
+    assert!(restart.with_code(2).stderr.contains("--cold restarts the node"));
 }
 
 /// Every record of an open loop is committed and consumed, and is known to the consumer no earlier.
@@ -159,7 +159,7 @@ fn check_fanout(node: &Node) {
     assert!(run["with"]["lagging_bytes_per_s"].as_f64() > Some(0.0), "{run}");
     assert!(run["p99_ratio"].as_f64() > Some(0.0), "{run}");
     let refused = node.try_cli(&["bench", "fanout", "--streams", "3", "--consumers", "4"]);
-    assert!(refused.with_code(2).stderr.contains("4 consumers of 3 streams"));
+    assert!(refused.with_code(2).stderr.contains("(4) must be at most --streams (3)"));
 }
 
 /// A soak of seconds: one kill, one stop, and everything is there once.

@@ -265,7 +265,7 @@ fn many_large_transactions_at_once_break_no_link() {
         client.close().await;
     });
     for id in 1..=3 {
-        assert!(!cluster.stderr(id).contains("the connection ends"), "{}", cluster.stderr(id));
+        assert!(!cluster.stderr(id).contains("is not reading"), "{}", cluster.stderr(id));
     }
 }
 

@@ -89,7 +89,7 @@ fn after_a_log_server_is_lost_and_repaired_a_second_one_can_be_lost() {
     assert_eq!(removed.code, Some(0), "{removed:?}");
     let described = cluster.cli(&["cluster", "describe"]).one_json();
     let waiting = described["members"]["seats_waiting"].to_string();
-    assert!(waiting.contains("the seat of n3 waits for a spare node"), "{described}");
+    assert!(waiting.contains("n3 needs a live standby node"), "{described}");
     assert_eq!(described["members"]["removed"].to_string(), r#"["n2","n3"]"#);
 }
 

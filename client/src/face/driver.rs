@@ -83,9 +83,10 @@ pub(super) async fn run(
     driver.serve(&endpoint, &mut inputs, options.connect_timeout).await;
     inputs.commands.close();
     for connection in driver.links.connections() {
-        let _ = connection.drain(CloseCode::SHUTDOWN, "the client ends", DRAIN_DEADLINE).await;
+        let _ =
+            connection.drain(CloseCode::SHUTDOWN, "the client is closing", DRAIN_DEADLINE).await;
     }
-    endpoint.close(CloseCode::SHUTDOWN, "the client ends");
+    endpoint.close(CloseCode::SHUTDOWN, "the client is closing");
     endpoint.wait_idle(DRAIN_DEADLINE).await;
 }
 

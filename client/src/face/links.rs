@@ -223,7 +223,8 @@ impl Links {
         match (envelope.message, peer) {
             (Message::Hello(hello), None) => self.link(place, connection, me, hello),
             (_, None) | (Message::Hello(_), Some(_)) => {
-                connection.close(CloseCode::PROTOCOL, "a hello comes first, and once");
+                connection
+                    .close(CloseCode::PROTOCOL, "expected exactly one hello, as the first message");
                 Heard::Nothing
             }
             (message, Some(_)) => {

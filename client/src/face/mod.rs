@@ -89,7 +89,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Bind(#[from] BindError),
     /// No node has answered in time.
-    #[error("no node has answered: {0}")]
+    #[error("cannot reach any node: {0}")]
     Unreachable(String),
 }
 
@@ -130,7 +130,7 @@ fn closed() -> Error {
 }
 
 fn misfit(answer: &Answer) -> Error {
-    Error::new(Code::Internal, format!("{answer:?} answers something else"))
+    Error::new(Code::Internal, format!("unexpected response {answer:?}"))
 }
 
 macro_rules! expect_answer {
@@ -164,7 +164,9 @@ impl Client {
         match connected.await {
             Ok(Ok(())) => Ok(Self { commands, ended }),
             Ok(Err(why)) => Err(ConnectError::Unreachable(why)),
-            Err(_) => Err(ConnectError::Unreachable("the driver has ended".to_owned())),
+            Err(_) => Err(ConnectError::Unreachable(
+                "the client's background task has stopped".to_owned(),
+            )),
         }
     }
 

@@ -106,7 +106,10 @@ impl Session {
 
     fn define(&mut self, cx: &mut Cx<'_>, key: Key, name: String, read_version: Version) {
         if let Some(stream) = self.catalog.catalog.find(&name) {
-            let error = Error::new(Code::StreamExists, format!("{name} is {stream}"));
+            let error = Error::new(
+                Code::StreamExists,
+                format!("stream {name:?} already exists as {stream}"),
+            );
             return self.finish_errand(key, Err(error));
         }
         let definition = StreamDefinition { name, stream: self.catalog.catalog.next_id() };

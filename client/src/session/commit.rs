@@ -165,7 +165,8 @@ impl Commit {
         let IdFound { through, forgotten_through, .. } = *reply;
         if through < self.absent_through || forgotten_through > self.absent_through {
             let detail = format!(
-                "ids through {forgotten_through} are forgotten; this one is unused only through {}",
+                "idempotency ids through {forgotten_through} have expired, and this id is known \
+                to be unused only through {}",
                 self.absent_through
             );
             return Err(Error::Unknown(Refusal::new(Code::TimedOut, detail)));
@@ -353,7 +354,9 @@ impl Session {
         let Some(commit) = self.commits.get_mut(&key) else { return };
         if commit.is_harmless() {
             if commit.deadline <= cx.now {
-                let detail = "no proxy took the transaction within client_timeout_ms";
+                let ms = cx.knobs.client_timeout_ms;
+                let detail =
+                    format!("no proxy accepted the transaction within client_timeout_ms ({ms})");
                 return self.finish_commit(cx, key, Err(Error::new(Code::TimedOut, detail)));
             }
             self.alarms.set(Item::Commit(key), commit.deadline);
@@ -397,7 +400,10 @@ impl Session {
             let Some(commit) = self.commits.get_mut(&key) else { continue };
             assert!(commit.sent().is_some(), "{key:?} was not sent: {:?}", commit.phase);
             if commit.request.id.is_none() {
-                let refusal = Refusal::new(Code::TimedOut, "no verdict, and no idempotency id");
+                let refusal = Refusal::new(
+                    Code::TimedOut,
+                    "the response was lost and the transaction has no idempotency id",
+                );
                 self.finish_commit(cx, key, Err(Error::Unknown(refusal)));
                 continue;
             }
@@ -479,12 +485,15 @@ impl Session {
                 let conflicts =
                     ranges.into_iter().filter(|range| reports && *range < read_count).collect();
                 let read_version = commit.request.read_version;
-                let detail = format!("read at {read_version}, written since; decided at {version}");
+                let detail = format!("read at {read_version}, but overwritten by {version}");
                 let refusal = Refusal::new(Code::Conflict, detail);
                 self.finish_commit(cx, key, Err(Error::Retry { refusal, conflicts }));
             }
             CommitOutcome::TooOld { version } => {
-                let detail = format!("{} is too old at {version}", commit.request.read_version);
+                let detail = format!(
+                    "read version {} is outside the conflict window (life_versions) at {version}",
+                    commit.request.read_version
+                );
                 if commit.pinned {
                     let error = Error::new(Code::TooOld, detail);
                     return self.finish_commit(cx, key, Err(error));
@@ -665,7 +674,8 @@ impl Session {
             return self.finish_commit(cx, key, Err(lane::broken(lane)));
         }
         if commit.attempts >= ATTEMPTS_MAX || (commit.pinned && commit.has_callers_id()) {
-            let detail = "the outcome was unknown and has been settled: not committed";
+            let detail =
+                "the response was lost; the log confirms that the transaction did not commit";
             return self.finish_commit(cx, key, Err(Error::new(Code::Conflict, detail)));
         }
         if commit.pinned {

@@ -77,8 +77,11 @@ impl Session {
         if let Work::Describe { streams, .. } = &errand.work
             && streams.len() as u64 > cx.knobs.pull_streams_max
         {
-            let detail =
-                format!("{} streams; {} at once", streams.len(), cx.knobs.pull_streams_max);
+            let detail = format!(
+                "the request names {} streams; pull_streams_max is {}",
+                streams.len(),
+                cx.knobs.pull_streams_max
+            );
             return self.complete(errand.call, Err(Error::new(Code::LimitExceeded, detail)));
         }
         self.errands.insert(key, Errand { deadline, ..errand });
@@ -191,7 +194,7 @@ impl Session {
             }
             (Work::Retention(_), Reply::Message(Message::Described(described))) => {
                 let [state] = described.streams[..] else {
-                    let detail = "a description of more or less than the ledger";
+                    let detail = "expected a description of exactly the retention stream";
                     return self.finish_errand(key, Err(Error::new(Code::Internal, detail)));
                 };
                 self.handle_ledger_described(&state);
@@ -222,7 +225,8 @@ impl Session {
             Work::Trim(_) | Work::Locate { .. } | Work::Describe { .. } => false,
         };
         if errand.deadline <= cx.now && !is_committing {
-            let detail = "not done within client_timeout_ms";
+            let ms = cx.knobs.client_timeout_ms;
+            let detail = format!("the operation did not finish within client_timeout_ms ({ms})");
             return self.finish_errand(key, Err(Error::new(Code::TimedOut, detail)));
         }
         if errand.deadline > cx.now {

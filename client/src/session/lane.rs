@@ -108,7 +108,10 @@ impl Session {
             }
         }
         if self.lanes.len() >= LANES_MAX {
-            return Err(Error::new(Code::LimitExceeded, format!("{LANES_MAX} lanes are open")));
+            return Err(Error::new(
+                Code::LimitExceeded,
+                format!("the client has reached its limit of {LANES_MAX} ordered lanes"),
+            ));
         }
         let lane = LaneId(self.key().0);
         self.lanes.insert(lane, Lane::default());

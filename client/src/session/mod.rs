@@ -456,7 +456,8 @@ impl Session {
         if calls >= calls_max || (self.bytes > 0 && self.bytes + bytes > bytes_max) {
             let lane = if let Task::Commit(_, lane) = task { lane } else { None };
             let detail = format!(
-                "{calls} calls wait, of {calls_max}; {} bytes in flight, of {bytes_max}",
+                "the client's queue is full: {calls} calls (limit {calls_max}), {} bytes \
+                (proxy_bytes_max is {bytes_max})",
                 self.bytes
             );
             return self.refuse_call(cx, call, lane, Error::new(Code::Overloaded, detail));

@@ -172,14 +172,20 @@ impl Session {
     /// ([`Filter::check`]); [`Code::UnknownStream`] for no stream.
     pub fn open_puller(&mut self, cx: &mut Cx<'_>, from: PullFrom) -> Result<PullerId, Error> {
         if self.pullers.len() >= PULLERS_MAX {
-            return Err(Error::new(Code::LimitExceeded, format!("{PULLERS_MAX} pullers are open")));
+            return Err(Error::new(
+                Code::LimitExceeded,
+                format!("the client has reached its limit of {PULLERS_MAX} open pulls"),
+            ));
         }
         let (count, max) = (from.streams.len(), cx.knobs.pull_streams_max);
         if count as u64 > max {
-            return Err(Error::new(Code::LimitExceeded, format!("{count} streams; {max} at once")));
+            return Err(Error::new(
+                Code::LimitExceeded,
+                format!("the pull names {count} streams; pull_streams_max is {max}"),
+            ));
         }
         if count == 0 {
-            return Err(Error::new(Code::UnknownStream, "a pull of no stream"));
+            return Err(Error::new(Code::UnknownStream, "a pull needs at least one stream"));
         }
         from.filter.check()?;
         Ok(self.insert_puller(cx, from))
@@ -218,7 +224,8 @@ impl Session {
         match self.pullers.get(&puller) {
             None => self.complete(call, Err(Error::new(Code::Internal, "the puller is closed"))),
             Some(found) if found.waiter.is_some() => {
-                let error = Error::new(Code::LimitExceeded, "a pull of the same puller waits");
+                let error =
+                    Error::new(Code::LimitExceeded, "this puller already has a pending pull");
                 self.complete(call, Err(error));
             }
             Some(_) => {
@@ -567,7 +574,10 @@ impl Group {
         let mut batches = Vec::with_capacity(pulled.versions.len());
         for version in &pulled.versions {
             if version.version <= last || version.version > pulled.through {
-                return Err(corrupt(format!("{} behind {last}", version.version)));
+                return Err(corrupt(format!(
+                    "version {} is out of order after {last}",
+                    version.version
+                )));
             }
             last = version.version;
             let mut blocks: Vec<Block> = Vec::with_capacity(version.block_count as usize);
@@ -575,11 +585,11 @@ impl Group {
                 let entry =
                     entries.next().ok_or_else(|| corrupt("a block is missing".to_owned()))?;
                 let body = pulled.payload.slice(at, entry.bytes as usize);
-                let body = body.ok_or_else(|| corrupt("a body is cut off".to_owned()))?;
+                let body = body.ok_or_else(|| corrupt("a block body is truncated".to_owned()))?;
                 at += body.len();
                 let in_order = blocks.last().is_none_or(|before| before.stream < entry.stream);
                 if !in_order || self.streams.binary_search(&entry.stream).is_err() {
-                    return Err(corrupt(format!("{} was not asked for", entry.stream)));
+                    return Err(corrupt(format!("{} was not requested", entry.stream)));
                 }
                 blocks.push(Block::check(version.version, entry, &body, filter)?);
             }
@@ -590,7 +600,7 @@ impl Group {
             });
         }
         if entries.next().is_some() || at != pulled.payload.len() {
-            return Err(corrupt("bytes behind the last block".to_owned()));
+            return Err(corrupt("trailing bytes after the last block".to_owned()));
         }
         let is_progress = pulled.through > self.through;
         self.through = pulled.through;

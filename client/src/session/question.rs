@@ -327,7 +327,8 @@ impl Session {
     pub(super) fn handle_question_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
         let Some(question) = self.questions.get_mut(&key) else { return };
         if question.deadline.is_some_and(|deadline| deadline <= cx.now) {
-            let detail = "no answer within client_timeout_ms";
+            let ms = cx.knobs.client_timeout_ms;
+            let detail = format!("no response within client_timeout_ms ({ms})");
             return self.deliver(cx, key, Reply::Refused(Refusal::new(Code::TimedOut, detail)));
         }
         let given_up = question.patience(cx);
@@ -457,12 +458,10 @@ impl Session {
 pub(super) fn unexpected(reply: Reply) -> crate::Error {
     match reply {
         Reply::Refused(refusal) => refusal.into(),
-        Reply::Lost => crate::Error::new(Code::TimedOut, "the server that was asked is gone"),
-        Reply::Late => {
-            crate::Error::new(Code::TimedOut, "the server that was asked takes too long")
-        }
+        Reply::Lost => crate::Error::new(Code::TimedOut, "the connection to the server was lost"),
+        Reply::Late => crate::Error::new(Code::TimedOut, "the server did not respond in time"),
         Reply::Message(message) => {
-            let detail = format!("{} is no answer to what was asked", message.name());
+            let detail = format!("unexpected response {}", message.name());
             crate::Error::new(Code::Internal, detail)
         }
     }

@@ -231,7 +231,8 @@ impl Session {
 
     fn retain(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, want: Want) {
         if stream.is_system() && stream != StreamId::RETENTION {
-            let error = Error::new(Code::SystemStream, format!("{stream} is the system's"));
+            let error =
+                Error::new(Code::SystemStream, format!("{stream} is reserved for the system"));
             return self.complete(call, Err(error));
         }
         let work = RetentionWork {
@@ -338,7 +339,8 @@ impl Session {
         }
         let RetentionWork { want, located, has_written, .. } = work.clone();
         let no_cursor = |name: &str| {
-            let error = Error::new(Code::UnknownCursor, format!("no cursor {name} of {stream}"));
+            let error =
+                Error::new(Code::UnknownCursor, format!("{stream} has no cursor named {name:?}"));
             Decision::Answer(Err(error))
         };
         match want {
@@ -366,7 +368,10 @@ impl Session {
             Want::Advance { name, through } => match entry.cursors.get(&name) {
                 None => no_cursor(&name),
                 Some(_) if through > read_version => {
-                    let detail = format!("{name} to {through}; {read_version} is committed");
+                    let detail = format!(
+                        "cannot advance cursor {name:?} to {through}: the latest committed \
+                        version is {read_version}"
+                    );
                     Decision::Answer(Err(Error::new(Code::FutureVersion, detail)))
                 }
                 Some(cursor) if cursor.lease_ms == 0 && through <= cursor.through => {
@@ -651,18 +656,33 @@ fn judge_new(
 ) -> Result<(), Error> {
     let error = |code, detail| Err(Error::new(code, detail));
     if let Some(found) = entry.cursors.get(name) {
-        return error(Code::CursorExists, format!("{name} is at {}", found.through));
+        return error(
+            Code::CursorExists,
+            format!("cursor {name:?} already exists at {}", found.through),
+        );
     }
     let count = entry.cursors.len();
     if count >= CURSORS_OF_STREAM_MAX || entry_count >= ENTRIES_MAX {
-        return error(Code::LimitExceeded, format!("{count} cursors, {entry_count} entries"));
+        return error(
+            Code::LimitExceeded,
+            format!(
+                "the stream has {count} cursors (limit {CURSORS_OF_STREAM_MAX}) and the cluster \
+            {entry_count} retention entries (limit {ENTRIES_MAX})"
+            ),
+        );
     }
     if through < entry.floor {
-        let detail = format!("{name} at {through}; trimmed through {}", entry.floor);
+        let detail = format!(
+            "cannot create cursor {name:?} at {through}: the stream is trimmed through {}",
+            entry.floor
+        );
         return error(Code::Trimmed, detail);
     }
     if through > read_version {
-        let detail = format!("{name} at {through}; {read_version} is committed");
+        let detail = format!(
+            "cannot create cursor {name:?} at {through}: the latest committed version is \
+            {read_version}"
+        );
         return error(Code::FutureVersion, detail);
     }
     Ok(())
@@ -676,7 +696,8 @@ fn decide_trim(cx: &mut Cx<'_>, stream: StreamId, entry: &Retention, through: Ve
         && cursor.through < through
     {
         cx.mark(Mark::TrimHeld);
-        let detail = format!("{name} is at {}; the trim is to {through}", cursor.through);
+        let detail =
+            format!("cannot trim through {through}: cursor {name:?} is at {}", cursor.through);
         return Decision::Answer(Err(Error::new(Code::CursorHolds, detail)));
     }
     Decision::Commit(vec![Change::floor(stream, through)], Outcome::Trim(through))

@@ -89,17 +89,17 @@ pub enum CloseReason {
         reason: String,
     },
     /// The peer does not know the connection any more: it has restarted.
-    #[error("the peer is gone: it does not know this connection any more")]
+    #[error("connection reset by the peer")]
     PeerGone,
     /// The peer has been silent for [`Options::idle`](super::Options::idle): dead, hung, or cut
     /// off.
-    #[error("the peer has been silent for too long")]
+    #[error("the connection timed out")]
     IdleTimeout,
     /// The peer takes no more connections.
-    #[error("the peer takes no more connections")]
+    #[error("the peer is at its connection limit")]
     Refused,
     /// The peer broke the framing, or QUIC itself.
-    #[error("the peer broke the protocol: {0}")]
+    #[error("protocol violation by the peer: {0}")]
     Protocol(String),
     /// The two sides have no protocol version in common.
     #[error("no common protocol: this side speaks {ours}, the peer {theirs}")]

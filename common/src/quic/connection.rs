@@ -44,13 +44,13 @@ const READ_CHUNKS_MAX: usize = 256;
 #[must_use]
 pub enum SendError {
     /// The lane's queue is at its limit of bytes or frames: the peer or the network is slower.
-    #[error("the lane's queue is full")]
+    #[error("the QUIC stream's send queue is full")]
     Full,
     /// The connection is over or draining.
     #[error("the connection is closed")]
     Closed,
     /// The frame is longer than `frame_bytes_max`; the peer would close the connection.
-    #[error("the frame is longer than the limit")]
+    #[error("the frame exceeds frame_bytes_max")]
     TooLong,
 }
 
@@ -259,7 +259,7 @@ struct PanicGuard<'a>(&'a Shared);
 impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let what = "the task of a lane panicked";
+            let what = "a QUIC stream's task panicked";
             self.0.close(CloseReason::Internal(what.to_owned()), CloseCode::INTERNAL, what);
         }
     }
@@ -346,7 +346,9 @@ async fn write_lane(
         Ok(()) => {}
         // The supervisor reports it.
         Err(WriteError::ConnectionLost(_)) => {}
-        Err(error) => shared.close_for_protocol(&format!("lane {lane:?}, sending: {error}")),
+        Err(error) => {
+            shared.close_for_protocol(&format!("sending on QUIC stream {lane:?}: {error}"))
+        }
     }
 }
 
@@ -420,12 +422,14 @@ async fn read_lane(lane: Lane, mut stream: RecvStream, shared: Arc<Shared>, cont
         let chunk_count = match stream.read_chunks(&mut chunks).await {
             Ok(Some(chunk_count)) => chunk_count,
             Ok(None) if cutter.is_inside_frame() => {
-                return shared.close_for_protocol(&format!("lane {lane:?} ended inside a frame"));
+                return shared
+                    .close_for_protocol(&format!("QUIC stream {lane:?} ended inside a frame"));
             }
             // The peer drains: nothing more comes on this lane.
             Ok(None) | Err(ReadError::ConnectionLost(_)) => return,
             Err(error) => {
-                return shared.close_for_protocol(&format!("lane {lane:?}, receiving: {error}"));
+                return shared
+                    .close_for_protocol(&format!("receiving on QUIC stream {lane:?}: {error}"));
             }
         };
         let mut frames = Vec::new();
@@ -438,7 +442,7 @@ async fn read_lane(lane: Lane, mut stream: RecvStream, shared: Arc<Shared>, cont
             return shared.close(CloseReason::Local, CloseCode::SHUTDOWN, "nobody receives");
         }
         if let Err(bad_length) = cut {
-            return shared.close_for_protocol(&format!("lane {lane:?}: {bad_length}"));
+            return shared.close_for_protocol(&format!("QUIC stream {lane:?}: {bad_length}"));
         }
     }
 }
@@ -470,7 +474,7 @@ async fn supervise(
     // A peer that drains closes right after. One that ended its lanes and stays is of no use.
     let idle = context.options.idle;
     if timeout(idle, shared.quinn.closed()).await.is_err() {
-        shared.close_for_protocol("all lanes ended and the connection stayed");
+        shared.close_for_protocol("the peer closed all QUIC streams but not the connection");
     }
     let error = shared.quinn.closed().await;
     // Whoever hears of the end finds the queues closed. Writers end with the connection, if not before.

@@ -99,16 +99,16 @@ pub enum ConnectFailure {
     #[error("name: {0}")]
     Name(String),
     /// No connection with open lanes within the time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Deadline(Duration),
     /// The connection ended before its lanes were open.
     #[error(transparent)]
     Closed(CloseReason),
     /// This endpoint has dialed `connections_max` connections.
-    #[error("this side has {0} connections already, its limit")]
+    #[error("connections_max ({0}) is reached")]
     TooMany(usize),
     /// This endpoint is closed, or it was bound without `ClientTls`, or the server name is no name.
-    #[error("can't dial: {0}")]
+    #[error("cannot connect: {0}")]
     Local(String),
 }
 
@@ -197,7 +197,7 @@ impl QuicEndpoint {
         let (endpoint, owner) = (quinn.clone(), context.events.clone());
         tokio::spawn(async move {
             owner.closed().await;
-            endpoint.close(VarInt::from(CloseCode::SHUTDOWN), b"the endpoint's owner is gone");
+            endpoint.close(VarInt::from(CloseCode::SHUTDOWN), b"the endpoint is closed");
         });
         Ok((Self { quinn, dialing: dialing.map(Arc::new), context }, events))
     }
@@ -379,7 +379,7 @@ async fn welcome(
     let opening = async {
         let connecting = incoming.accept_with(config).map_err(|error| context.reason(&error))?;
         let Ok(shaken) = timeout(deadline, connecting).await else {
-            return Err(CloseReason::protocol("the handshake did not end in time"));
+            return Err(CloseReason::protocol("the handshake timed out"));
         };
         let quinn = shaken.map_err(|error| context.reason(&error))?;
         if spoken(&quinn) == PROTOCOL_PROBE.as_bytes() {
@@ -391,7 +391,7 @@ async fn welcome(
         match timeout(deadline, accept_lanes(&quinn)).await {
             Ok(Ok(streams)) => Ok((quinn, streams)),
             Ok(Err(what)) => Err(fail(&quinn, &context, what)),
-            Err(_) => Err(fail(&quinn, &context, "the lanes did not open in time".to_owned())),
+            Err(_) => Err(fail(&quinn, &context, "opening the QUIC streams timed out".to_owned())),
         }
     };
     match opening.await {
@@ -437,7 +437,7 @@ async fn open_lanes(quinn: &quinn::Connection) -> Result<Streams, String> {
     for (lane, _, receive) in &mut streams {
         let echo = first_byte(receive).await?;
         if echo != lane.byte() {
-            return Err(format!("lane {lane:?} was answered by the byte {echo}"));
+            return Err(format!("QUIC stream {lane:?} was acknowledged with the wrong tag {echo}"));
         }
     }
     Ok(all_lanes(streams))
@@ -449,9 +449,10 @@ async fn accept_lanes(quinn: &quinn::Connection) -> Result<Streams, String> {
     while streams.len() < LANES {
         let (send, mut receive) = quinn.accept_bi().await.map_err(|error| error.to_string())?;
         let byte = first_byte(&mut receive).await?;
-        let lane = Lane::from_byte(byte).ok_or_else(|| format!("no lane has the byte {byte}"))?;
+        let lane =
+            Lane::from_byte(byte).ok_or_else(|| format!("unknown QUIC stream tag {byte}"))?;
         if streams.iter().any(|(taken, ..)| *taken == lane) {
-            return Err(format!("lane {lane:?} was opened twice"));
+            return Err(format!("QUIC stream {lane:?} was opened twice"));
         }
         streams.push((lane, send, receive));
     }
@@ -489,7 +490,7 @@ async fn resolve(address: &str, deadline: Duration) -> Result<Vec<SocketAddr>, C
         Ok(Ok(found)) => {
             let found: Vec<_> = found.take(ADDRESSES_PER_NAME_MAX).collect();
             if found.is_empty() {
-                return Err(ConnectFailure::Name("it has no address".to_owned()));
+                return Err(ConnectFailure::Name("the name resolves to no address".to_owned()));
             }
             Ok(found)
         }

@@ -117,7 +117,7 @@ pub(super) struct Cutter {
 
 /// A length that no frame has. Nothing behind it can be trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a frame of {frame_bytes} bytes; from {FRAME_BYTES_MIN} to {frame_bytes_max} are allowed")]
+#[error("frame size ({frame_bytes}) must be {FRAME_BYTES_MIN} to {frame_bytes_max} bytes")]
 pub(super) struct BadLength {
     pub(super) frame_bytes: usize,
     pub(super) frame_bytes_max: usize,

@@ -95,7 +95,7 @@ pub enum TlsError {
         source: pem::Error,
     },
     /// A file holds no certificate.
-    #[error("{}: no certificate in it", path.display())]
+    #[error("{}: the file contains no certificate", path.display())]
     Empty {
         /// The file.
         path: PathBuf,

@@ -10,7 +10,7 @@
 //! One that has joined is a spare: it stands in for roles whose home is not there, and may inherit a seat.
 //! It never leads, since it is in nobody's definition.
 
-use common::joined::{NODE_ID_MAX, NodeCard};
+use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};
 use common::membership::Membership;
 use common::message::{ClusterView, Join, Joined, Members, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal};
@@ -56,7 +56,7 @@ impl Leader {
             }
             Judgement::No(code, detail) => Refusal::new(code, detail),
             Judgement::New => {
-                let detail = format!("{} is about to join", card.address);
+                let detail = format!("{} is already joining", card.address);
                 self.changes.push(Change::Join(Box::new(card)));
                 self.recover(cx, "node_joined");
                 Refusal::new(Code::Recovering, detail)
@@ -81,11 +81,14 @@ impl Leader {
                 Judgement::No(Code::NodeRemoved, format!("{} was removed", known.node))
             }
             Some(known) if known.card == *card => Judgement::Decided,
-            _ if membership.is_full() => {
-                Judgement::No(Code::LimitExceeded, "the register is full of nodes".to_owned())
-            }
+            _ if membership.is_full() => Judgement::No(
+                Code::LimitExceeded,
+                "the register's membership list is full".to_owned(),
+            ),
             None if membership.joined.is_full() || self.last_number() >= NODE_ID_MAX => {
-                let detail = "as many nodes have joined as can, or numbers are used up".to_owned();
+                let detail = format!(
+                    "the limit of {JOINED_MAX} joined nodes or of id {NODE_ID_MAX} is reached"
+                );
                 Judgement::No(Code::LimitExceeded, detail)
             }
             _ => Judgement::New,

@@ -83,7 +83,7 @@ impl Leader {
             return no;
         }
         if !self.nodes().contains(&node) && !self.placed().contains(&node) {
-            let detail = format!("{node} is not in the definition, and has not joined");
+            let detail = format!("{node} is not in the cluster configuration and has not joined");
             return Judgement::No(Code::UnknownNode, detail);
         }
         if membership.is_decided(node, change) {
@@ -116,16 +116,18 @@ impl Leader {
         let stays = |other: &NodeId| *other != node && !membership.is_leaving(*other);
         let replication = self.state.generations.last().map_or(1, |last| last.replication);
         if membership.is_full() {
-            return Judgement::No(Code::LimitExceeded, "the register is full of nodes".to_owned());
+            return Judgement::No(
+                Code::LimitExceeded,
+                "the register's membership list is full".to_owned(),
+            );
         }
         let can_lead = |other: &NodeId| stays(other) && self.lives.contains_key(other);
         if !self.topology.candidates.iter().any(can_lead) {
-            let detail = format!("nobody who lives could lead without {node}");
+            let detail = format!("{node} is the last live leader candidate");
             return Judgement::No(Code::NodeNeeded, detail);
         }
         if replication < 2 && self.placed().contains(&node) {
-            let detail =
-                format!("{node} holds the only copy of its share: there is 1 copy of each");
+            let detail = format!("{node} holds the only replica of its streams: replication is 1");
             return Judgement::No(Code::NodeNeeded, detail);
         }
         Judgement::New
@@ -332,11 +334,13 @@ impl Leader {
     pub(super) fn seats_waiting(&self) -> Vec<String> {
         let membership = &self.state.membership;
         let waits = |of: NodeId| match membership.seats.heir(of) {
-            None => format!("the seat of {of} waits for a spare node that lives"),
+            None => format!("{of} needs a live standby node to replace it"),
             Some(heir) if self.plan_with_heir(of).is_none() => {
-                format!("{heir} waits to copy the share of {of}: too many copies are missing")
+                format!(
+                    "{heir} is waiting to copy the streams of {of}: too many replicas are missing"
+                )
             }
-            Some(heir) => format!("{heir} copies the share of {of}"),
+            Some(heir) => format!("{heir} is copying the streams of {of}"),
         };
         self.passing_seats().into_iter().map(waits).collect()
     }

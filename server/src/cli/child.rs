@@ -53,7 +53,7 @@ impl ChildNode {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
         let status = self.child.wait()?;
-        ensure!(status.success(), "the node ended with {status}");
+        ensure!(status.success(), "the node exited with {status}");
         Ok(())
     }
 
@@ -82,7 +82,7 @@ fn spawn(directory: &Path, listen: &str, options: &[String]) -> Result<(Child, S
         .stdout(Stdio::piped())
         .spawn()
         .context("starting the node")?;
-    let stdout = child.stdout.take().context("the pipe that was asked for")?;
+    let stdout = child.stdout.take().context("the node has no stdout pipe")?;
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line)?;
     if line.is_empty() {
@@ -90,6 +90,7 @@ fn spawn(directory: &Path, listen: &str, options: &[String]) -> Result<(Child, S
         anyhow::bail!("the node did not start: {status}");
     }
     let ready: Value = serde_json::from_str(&line)?;
-    let address = ready["serving"].as_str().context("the node's address")?.to_owned();
+    let address =
+        ready["serving"].as_str().context("the node did not report its address")?.to_owned();
     Ok((child, address))
 }

@@ -20,25 +20,25 @@ use crate::host::development_tls;
 /// Where the cluster is and whom to trust.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ConnectArgs {
-    /// Addresses of nodes, `host:port`, by commas: one that answers tells where the others are.
+    /// Bootstrap nodes, comma-separated `host:port`; overrides the addresses in --dir.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "MILLRACE_CONNECT")]
     pub(crate) connect: Vec<String>,
-    /// The directory of a node on this machine, or of `cluster start-local`: addresses and whom to trust.
+    /// Reads the addresses and CA from the directory of a local node or `cluster start-local`.
     #[arg(long, value_name = "DIR", env = "MILLRACE_DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// The CA that nodes have their certificate from, PEM.
+    /// CA that signed the nodes' certificates (PEM).
     #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_CA")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// A client certificate, PEM, for clusters that ask for one.
+    /// Client certificate for mutual TLS (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Its key, PEM.
+    /// Private key for --tls-cert (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// The name in the nodes' certificates, when it is not the host that is dialed.
+    /// Name expected in the nodes' certificates (default: the host name).
     #[arg(long, value_name = "NAME")]
     pub(crate) tls_name: Option<String>,
-    /// How long to wait for a first answer, seconds.
+    /// Seconds to wait for a node to start and respond.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(crate) connect_seconds: u64,
 }
@@ -55,7 +55,7 @@ impl ConnectArgs {
             return Ok(self.connect.clone());
         }
         let Some(directory) = &self.dir else {
-            let what = "say where the cluster is: --connect HOST:PORT or --dir DIR";
+            let what = "no cluster given: use --connect HOST:PORT or --dir DIR";
             return Err(Failure::usage(what).into());
         };
         if let Some(definition) = local_definition(directory)? {
@@ -88,7 +88,10 @@ impl ConnectArgs {
                 .with_context(|| format!("no certificate in {}", directory.display()))?
                 .client(),
             (None, None) => {
-                return Err(Failure::usage("say whom to trust: --tls-ca FILE or --dir DIR").into());
+                return Err(Failure::usage(
+                    "no CA certificate given: use --tls-ca FILE or --dir DIR",
+                )
+                .into());
             }
         };
         if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {

@@ -63,14 +63,14 @@ Example:
   millrace quickstart -o json
 
 Exit codes:
-  0   done
-  1   the answer is no: a wrong row, a conflict, a finding of verify
-  2   the command line is wrong
-  3   refused as it is (unknown stream, key too long, ...): fix the request
-  4   not now (no server, recovering, overloaded, disk full): try again
-  5   data is damaged
-  6   a newer epoch or owner has taken over
-  70  anything else";
+  0   success
+  1   negative result: a conflict, an expired read version, a broken lane, a wrong row
+  2   invalid command line or configuration
+  3   invalid request (unknown stream, key too long, trimmed, ...): fix it
+  4   unavailable (no server, recovering, overloaded, disk full, timed out): retry
+  5   corrupt data, including any finding of `inspect verify`
+  6   fenced by a newer epoch or owner
+  70  any other error";
 
 impl Exit {
     /// The exit code of an error code.

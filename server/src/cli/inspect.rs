@@ -21,10 +21,10 @@ use crate::register::{Register, RegisterOptions, RegisterUrl};
 /// What to look at.
 #[derive(Subcommand, Debug)]
 pub(crate) enum InspectVerb {
-    /// The segments: versions, frames, how much of them is live.
+    /// Lists segments with their versions, frame counts and live bytes.
     #[command(after_help = "Example:\n  millrace inspect segments ./data")]
     Segments(Directory),
-    /// The frames: one version each.
+    /// Lists frames; each holds one version.
     #[command(after_help = "Example:\n  millrace inspect frames ./data --segment 3 -o json")]
     Frames {
         #[command(flatten)]
@@ -33,10 +33,10 @@ pub(crate) enum InspectVerb {
         #[arg(long)]
         segment: Option<u64>,
     },
-    /// The streams: names, offsets, versions, how much of them is live.
+    /// Lists streams with their offsets, versions and live bytes.
     #[command(after_help = "Example:\n  millrace inspect streams ./data -o json")]
     Streams(Directory),
-    /// The records of a stream, or of all.
+    /// Prints the records of one stream or all streams.
     #[command(
         visible_alias = "dump",
         after_help = "Examples:\n  \
@@ -44,10 +44,10 @@ pub(crate) enum InspectVerb {
         millrace inspect dump ./data --decoder hex"
     )]
     Records(RecordsArgs),
-    /// Checks every checksum, the chain of frames, the footers and the offsets. A finding is exit code 5.
+    /// Checks checksums, the frame chain, footers and offsets; exits with 5 on corruption.
     #[command(after_help = "Example:\n  millrace inspect verify ./data && echo sound")]
     Verify(Directory),
-    /// What the register holds; with a file, only while no node runs on the directory.
+    /// Prints the register; for a file register, stop the node first.
     #[command(after_help = "Examples:\n  millrace inspect register ./data -o json\n  \
         millrace inspect register ./data --register postgres://millrace@db1/log")]
     Register {
@@ -63,16 +63,16 @@ pub(crate) enum InspectVerb {
 pub(crate) struct RecordsArgs {
     #[command(flatten)]
     directory: Directory,
-    /// Only this stream: its name, or its id, `16` or `s16`.
+    /// Only this stream, by name or id (`16` or `s16`).
     #[arg(long)]
     stream: Option<String>,
-    /// How keys, values and headers are read.
+    /// How to display keys, values and headers.
     #[arg(long, value_enum, default_value_t = Decoder::Text)]
     decoder: Decoder,
     /// Only records with at least this offset.
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     from_offset: u64,
-    /// No more than so many.
+    /// Maximum number of records.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
 }
@@ -80,11 +80,11 @@ pub(crate) struct RecordsArgs {
 /// What the bytes of a record are taken for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Decoder {
-    /// UTF-8; what is none is replaced.
+    /// UTF-8; other bytes are escaped or encoded as by `pull`.
     Text,
-    /// Two digits a byte: nothing is lost.
+    /// Hexadecimal.
     Hex,
-    /// JSON where it is JSON, otherwise as text.
+    /// Parsed JSON where valid, otherwise text.
     Json,
 }
 
@@ -102,7 +102,7 @@ impl Decoder {
 /// A node's data directory.
 #[derive(Args, Debug)]
 pub(crate) struct Directory {
-    /// What `serve --dir` was given.
+    /// The node's data directory.
     directory: PathBuf,
 }
 
@@ -259,9 +259,7 @@ fn frames(log: &Path, segment: Option<SegmentId>, output: Output) -> Result<Exit
         until_gone(&mut printed, step)
     })?;
     if let Some(segment) = segment.filter(|_| count == 0) {
-        return Err(
-            Failure::usage(format!("{segment} has no frames here, or there is none")).into()
-        );
+        return Err(Failure::usage(format!("{segment} does not exist or has no frames")).into());
     }
     printed.map(|()| Exit::Done)
 }
@@ -394,7 +392,7 @@ fn show_register(directory: &Path, options: &RegisterOptions, output: Output) ->
         RegisterOutcome::Unavailable(what) => {
             return Err(Failure::unavailable(format!("{}: {what}", options.url)).into());
         }
-        other => anyhow::bail!("no answer to a read: {other:?}"),
+        other => anyhow::bail!("unexpected response to a register read: {other:?}"),
     };
     let state =
         RegisterState::decode(&bytes).map_err(anyhow::Error::msg).context("the register")?;

@@ -34,24 +34,23 @@ const VIEW_PAUSE: Duration = Duration::from_millis(100);
 /// How a node joins.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct JoinArgs {
-    /// Joins the cluster that these nodes are of, `host:port`, by commas. The node gets a number for good,
-    /// plays roles where others are away, and inherits seats of the log.
+    /// Joins a running cluster as a standby node, through these comma-separated `host:port`.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', conflicts_with_all = ["cluster", "node"],
         requires_all = ["tls_ca", "tls_cert", "tls_key", "listen"])]
     pub(crate) join: Vec<String>,
-    /// Where the others reach this node, when it is not where it listens.
+    /// Address at which others reach this node (default: --listen).
     #[arg(long, value_name = "ADDRESS", requires = "join")]
     advertise: Option<String>,
-    /// What fails together has one label: a rack, a zone.
+    /// Failure domain, such as a rack or zone.
     #[arg(long, value_name = "LABEL", requires = "join", default_value = "")]
     label: String,
-    /// The name in this node's certificate; the host of its address if not said.
+    /// Name in this node's certificate (default: the host of its address).
     #[arg(long, value_name = "NAME", requires = "join")]
     tls_name: Option<String>,
-    /// The CA of the nodes' certificates, PEM.
+    /// CA that signed the nodes' certificates (PEM).
     #[arg(long, value_name = "FILE", requires = "join")]
     tls_ca: Option<PathBuf>,
-    /// The name in the certificates of the nodes that it asks, when it is not the host that is dialed.
+    /// Name expected in the certificates of the --join nodes (default: the host name).
     #[arg(long, value_name = "NAME", requires = "join")]
     join_tls_name: Option<String>,
 }
@@ -78,7 +77,7 @@ impl JoinArgs {
         let mut member = Member::open(&directory, card, DiskId(crate::host::seed()))?;
         let card = member.card().map_err(|error| Failure::usage(format!("join_card: {error}")))?;
         let known = member.place(ca.clone(), &lock);
-        output.say(&format!("asking {} for a number", self.join.join(", ")));
+        output.say(&format!("requesting a node id from {}", self.join.join(", ")));
         let mut options = ConnectOptions::new(ca.clone());
         options.tls = ClientTls {
             ca: ca.clone(),
@@ -102,10 +101,13 @@ impl JoinArgs {
                 // Persisted before it starts: the number is the register's, and this directory's.
                 member.take(&directory, standing(node, &view, &member))?;
                 output.say(&format!("{} has joined cluster {:?}", NodeId(node), view.cluster));
-                member.place(ca, &lock).context("it has joined")
+                member.place(ca, &lock).context("the node has not joined")
             }
             (Err(error), Some(known)) if Exit::of(error.code()) == Exit::Unavailable => {
-                output.say(&format!("{error}: {} starts with what it knows", known.node));
+                output.say(&format!(
+                    "{error}: {} is starting with its stored membership",
+                    known.node
+                ));
                 Ok(known)
             }
             (Err(error), _) => Err(error.into()),

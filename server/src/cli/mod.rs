@@ -30,10 +30,10 @@ use crate::register::{RegisterError, RegisterSetupError};
 #[derive(Parser, Debug)]
 #[command(name = "millrace", version, about, after_help = exit::HELP)]
 struct Cli {
-    /// The form of results.
+    /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Form::Text)]
     output: Form,
-    /// What to log on stderr, as `tracing` filters: warn, info, millrace=debug, ...
+    /// Log filter for stderr, such as warn, info or millrace=debug.
     #[arg(long, global = true, value_name = "FILTER", default_value = "warn")]
     log: String,
     #[command(subcommand)]
@@ -44,52 +44,52 @@ struct Cli {
 enum Verb {
     /// Runs a node.
     Serve(serve::ServeArgs),
-    /// Starts a cluster on this machine, and describes clusters.
+    /// Starts, describes or recovers a cluster.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace cluster start-local --nodes 3 --dir ./local &\n  \
             millrace cluster describe --dir ./local"
     )]
     Cluster(cluster::ClusterVerb),
-    /// Lists, drains and removes the nodes of a cluster.
+    /// Lists, drains, restores or removes nodes.
     #[command(
         subcommand,
         after_help = "Examples:\n  millrace node list --dir ./local -o json\n  \
         millrace node remove 2 --dir ./local --wait 600"
     )]
     Node(cluster::NodeVerb),
-    /// Proves on real PostgreSQL DML what the log promises.
+    /// Ingests a PostgreSQL capture into a new node, kills the node, and verifies every row.
     Quickstart(quickstart::QuickstartArgs),
-    /// Appends records.
+    /// Appends records to a stream, one commit per value or line of stdin.
     Append(stream::AppendArgs),
-    /// Prints records by version.
+    /// Prints the records of streams in commit order.
     Pull(stream::PullArgs),
     /// Runs transactions from a script.
     Txn(txn::TxnArgs),
-    /// Creates, lists, describes and trims streams.
+    /// Manages streams and their retention.
     #[command(subcommand, after_help = "Example:\n  millrace stream create orders --dir ./data")]
     Stream(stream::StreamVerb),
-    /// Creates, advances, drops and lists consumers' durable places.
+    /// Manages cursors, the stored positions of consumers.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace cursor create orders engine --dir ./data"
     )]
     Cursor(retention::CursorVerb),
-    /// Tells how a node stands.
+    /// Shows a node's state.
     Status(stream::StatusArgs),
-    /// Looks into a log directory, offline.
+    /// Reads a data directory without connecting to a node.
     #[command(subcommand, after_help = "Example:\n  millrace inspect verify ./data")]
     Inspect(inspect::InspectVerb),
-    /// Brings an upstream's changes into streams, exactly once.
+    /// Loads a database's change feed into streams, exactly once.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace ingest wal2json changes.jsonl.zst --dir ./data"
     )]
     Ingest(ingest::IngestVerb),
-    /// Measures.
+    /// Runs benchmarks.
     #[command(subcommand, after_help = "Example:\n  millrace bench append --clients 1,64")]
     Bench(bench::BenchVerb),
-    /// Lists the knobs and their defaults.
+    /// Lists the knobs (tunable settings) and their defaults.
     #[command(after_help = "Example:\n  millrace knobs -o json")]
     Knobs,
 }

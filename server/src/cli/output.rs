@@ -11,10 +11,10 @@ use serde_json::Value;
 /// The form of results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub(crate) enum Form {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON value a line.
+    /// One JSON value per line.
     Json,
 }
 

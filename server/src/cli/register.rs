@@ -27,10 +27,9 @@ pub(crate) const EXAMPLES: &str =
 /// Where the register is.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RegisterArgs {
-    /// Where the cluster's register is: file (in the data directory, for one node), file:///PATH (shared by
-    /// the nodes of one machine), postgres://USER@HOST,HOST/DATABASE or
-    /// etcd://USER@HOST:PORT,HOST:PORT/PREFIX. A password may follow the user after a colon, but others can
-    /// read a command line.
+    /// Store for cluster metadata: file (single node), file:///PATH (nodes on one host),
+    /// postgres://USER@HOST,HOST/DATABASE or etcd://USER@HOST:PORT,HOST:PORT/PREFIX. USER:PASSWORD works,
+    /// but is visible in the process list.
     #[arg(
         long,
         value_name = "URL",
@@ -40,20 +39,19 @@ pub(crate) struct RegisterArgs {
         hide_env_values = true
     )]
     register: Secret,
-    /// A file that holds the password of the register's user. Without it the environment variable
-    /// MILLRACE_REGISTER_PASSWORD does.
+    /// File with the register password (default: the variable MILLRACE_REGISTER_PASSWORD).
     #[arg(long, value_name = "FILE")]
     register_password_file: Option<PathBuf>,
-    /// The CA that the register's server is verified by, PEM: turns TLS on.
+    /// CA that signed the register server's certificate (PEM); enables TLS.
     #[arg(long, value_name = "FILE")]
     register_tls_ca: Option<PathBuf>,
-    /// A client certificate for the register, PEM.
+    /// Client certificate for the register (PEM).
     #[arg(long, value_name = "FILE", requires_all = ["register_tls_ca", "register_tls_key"])]
     register_tls_cert: Option<PathBuf>,
-    /// Its key, PEM.
+    /// Private key for --register-tls-cert (PEM).
     #[arg(long, value_name = "FILE", requires = "register_tls_cert")]
     register_tls_key: Option<PathBuf>,
-    /// The cluster's name in the register: clusters that share a PostgreSQL or etcd differ in it.
+    /// Cluster name; must be unique among clusters that share a PostgreSQL or etcd.
     #[arg(long, value_name = "NAME", default_value = CLUSTER_NAME)]
     cluster_name: String,
 }
@@ -70,7 +68,7 @@ impl RegisterArgs {
         let cluster = &self.cluster_name;
         if cluster.is_empty() || cluster.contains(['/', '\0']) {
             return Err(Failure::usage(
-                "register_url: a cluster's name is not empty and has no slash",
+                "register_url: --cluster-name must not be empty or contain a slash",
             )
             .into());
         }
@@ -84,8 +82,8 @@ impl RegisterArgs {
     pub(crate) fn options_of(&self, definition: &Definition) -> Result<RegisterOptions> {
         let names_one = self.register.reveal() != "file" || self.cluster_name != CLUSTER_NAME;
         if names_one {
-            let what = "cluster_conflict: the definition names the register and the cluster: \
-                without --register, MILLRACE_REGISTER and --cluster-name";
+            let what = "cluster_conflict: --cluster sets the register and the name; remove --register, \
+                MILLRACE_REGISTER and --cluster-name";
             return Err(Failure::usage(what).into());
         }
         self.at(definition.register.clone(), &definition.cluster)
@@ -97,8 +95,8 @@ impl RegisterArgs {
     /// A failure of usage when these options name one.
     pub(crate) fn refuse_beside_join(&self) -> Result<()> {
         if self.register.reveal() != "file" {
-            let what = "cluster_conflict: a node that joins asks the cluster, not its register: \
-                without --register and MILLRACE_REGISTER";
+            let what = "cluster_conflict: --join does not use the register; remove --register and \
+                MILLRACE_REGISTER";
             return Err(Failure::usage(what).into());
         }
         Ok(())
@@ -109,7 +107,7 @@ impl RegisterArgs {
             self.register_tls_ca.is_some() || self.register_password_file.is_some();
         let is_file = matches!(url, RegisterUrl::File | RegisterUrl::SharedFile(_));
         if is_file && has_server_options {
-            let what = "register_url: a file has no password and no TLS";
+            let what = "register_url: a file register takes no password or TLS options";
             return Err(Failure::usage(what).into());
         }
         let files = self.register_tls_cert.clone().zip(self.register_tls_key.clone());

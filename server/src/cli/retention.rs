@@ -18,55 +18,55 @@ use super::output::Output;
 /// What to do with cursors.
 #[derive(Subcommand, Debug)]
 pub(crate) enum CursorVerb {
-    /// Creates a consumer's durable place: the stream is not trimmed above it.
+    /// Creates a cursor; like a replication slot, it retains the records after its position.
     #[command(
         after_help = "Example:\n  millrace cursor create orders engine --lease 60s --dir ./data"
     )]
     Create {
-        /// The stream's name, or its id as `s17`.
+        /// Stream name, or an id such as `s17`.
         stream: String,
-        /// The cursor's name: A-Za-z0-9._/-
+        /// Cursor name, from the characters A-Za-z0-9._/-
         name: String,
-        /// Begins behind this version; without it at the oldest data that is left.
+        /// Starts after this version (default: at the oldest retained record).
         #[arg(long, value_name = "VERSION", conflicts_with = "newest")]
         from: Option<u64>,
-        /// Begins behind everything that is committed.
+        /// Starts after the latest committed version.
         #[arg(long)]
         newest: bool,
-        /// How often the consumer advances it at least: 90s, 10m, 6h, 7d; 0s for no limit.
+        /// Expires if not advanced for this long, such as 90s, 10m, 6h or 7d; 0s never expires.
         #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1d")]
         lease: u64,
-        /// What happens when it does not: it holds its data and is reported, or it is dropped.
+        /// Action when the lease expires.
         #[arg(long, value_enum, default_value_t = OnExpiry::Hold)]
         on_expiry: OnExpiry,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Says that the consumer is done with everything at or below a version.
+    /// Marks all records through a version as consumed.
     #[command(
         after_help = "Example:\n  millrace cursor advance orders engine 20000017 --dir ./data"
     )]
     Advance {
-        /// The stream's name, or its id as `s17`.
+        /// Stream name, or an id such as `s17`.
         stream: String,
-        /// The cursor's name.
+        /// Cursor name.
         name: String,
-        /// The version, inclusive.
+        /// Last consumed version.
         through: u64,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Drops a cursor: what it has held may go.
+    /// Drops a cursor and releases the records that it retains.
     #[command(after_help = "Example:\n  millrace cursor drop orders engine --dir ./data")]
     Drop {
-        /// The stream's name, or its id as `s17`.
+        /// Stream name, or an id such as `s17`.
         stream: String,
-        /// The cursor's name.
+        /// Cursor name.
         name: String,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Lists cursors, policies and floors.
+    /// Lists cursors, overdue leases, retention policies and trim positions.
     #[command(after_help = "Example:\n  millrace cursor list --dir ./data -o json")]
     List {
         #[command(flatten)]
@@ -77,26 +77,25 @@ pub(crate) enum CursorVerb {
 /// What happens to a cursor whose lease is over.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OnExpiry {
-    /// It holds its data, and is reported as overdue.
+    /// Keeps the records and reports the cursor as overdue.
     Hold,
-    /// It is dropped.
+    /// Drops the cursor.
     Drop,
 }
 
 /// How long a stream's data stays.
 #[derive(Args, Debug)]
-#[command(
-    after_help = "Example:\n  millrace stream retain orders --age 7d --bytes 10737418240 --dir ./data\n\n\
-    Without --age and --bytes the policy ends: then only cursors and trims let data go.\n\
-    What a cursor holds stays, whatever the policy says."
-)]
+#[command(after_help = "Example:\n  \
+        millrace stream retain orders --age 7d --bytes 10737418240 --dir ./data\n\n\
+        Omit both --age and --bytes to remove the policy; then only cursors and trims release data.\n\
+        A policy never deletes records that a cursor still needs.")]
 pub(crate) struct RetainArgs {
-    /// The stream's name, or its id as `s17`.
+    /// Stream name, or an id such as `s17`.
     name: String,
-    /// Data older than this may go: 90s, 10m, 6h, 7d.
+    /// Trims records older than this, such as 90s, 10m, 6h or 7d.
     #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0s")]
     age: u64,
-    /// The oldest data may go as long as so many bytes stay.
+    /// Trims the oldest records while at least this many bytes remain.
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     bytes: u64,
     #[command(flatten)]
@@ -108,7 +107,7 @@ pub(crate) struct RetainArgs {
 #[command(after_help = "Examples:\n  millrace stream locate orders --ago 1h --dir ./data\n  \
     millrace stream locate orders --offset 1000000 --dir ./data")]
 pub(crate) struct LocateArgs {
-    /// The stream's name, or its id as `s17`.
+    /// Stream name, or an id such as `s17`.
     name: String,
     #[command(flatten)]
     place: PlaceArgs,
@@ -120,16 +119,16 @@ pub(crate) struct LocateArgs {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 struct PlaceArgs {
-    /// What was committed at that time or later, microseconds since 1970.
+    /// Starts at this commit time, in microseconds since 1970.
     #[arg(long, value_name = "US")]
     time_us: Option<u64>,
-    /// What was committed in the last while: 90s, 10m, 6h, 7d.
+    /// Starts this long ago, such as 90s, 10m, 6h or 7d.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     ago: Option<u64>,
-    /// The record with this offset and what follows.
+    /// Starts at this offset.
     #[arg(long, value_name = "OFFSET")]
     offset: Option<u64>,
-    /// The newest records, so many bytes of them at least.
+    /// Starts at least this many bytes before the end.
     #[arg(long, value_name = "BYTES")]
     bytes: Option<u64>,
 }
@@ -141,9 +140,11 @@ fn parse_time(text: &str) -> Result<u64, String> {
     let (_, factor) = units
         .into_iter()
         .find(|(unit, _)| text[digits.len()..] == **unit)
-        .ok_or("a number and ms, s, m, h or d")?;
+        .ok_or("expected a number followed by ms, s, m, h or d")?;
     let number: u64 = digits.parse().map_err(|error| format!("{digits:?}: {error}"))?;
-    number.checked_mul(factor).ok_or_else(|| format!("{text} is too long"))
+    number
+        .checked_mul(factor)
+        .ok_or_else(|| format!("duration {text} overflows 64 bits of milliseconds"))
 }
 
 /// Runs `cursor`.
@@ -305,9 +306,10 @@ impl PlaceArgs {
             (_, _, Some(offset), _) => Place::Offset(Offset(offset)),
             (_, _, _, Some(bytes)) => Place::Bytes(bytes),
             _ => {
-                return Err(
-                    Failure::usage("say where: --time-us, --ago, --offset or --bytes").into()
-                );
+                return Err(Failure::usage(
+                    "one of --time-us, --ago, --offset or --bytes is required",
+                )
+                .into());
             }
         })
     }

@@ -31,7 +31,7 @@ const REJOINS_MAX: u32 = 3;
 enum EngineChoice {
     /// io_uring.
     Ring,
-    /// Plain reads and writes.
+    /// Blocking reads and writes.
     Plain,
 }
 
@@ -51,72 +51,71 @@ enum BarrierChoice {
     \x20 millrace serve --join 10.0.0.1:7070 --dir ./node --listen 10.0.0.9:7070 --tls-ca ca.pem \
     --tls-cert node.pem --tls-key node.key\n\
     {EXAMPLES}\n\n\
-    Prints one line when the first epoch serves, and stops in good order on SIGTERM or SIGINT."))]
+    Prints one line once it is serving, and shuts down gracefully on SIGTERM or SIGINT."))]
 pub(crate) struct ServeArgs {
-    /// Where everything is kept; made when it does not exist.
+    /// Data directory; created if missing.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// The cluster's definition, a TOML file: the book's page `cluster` draws it.
+    /// Cluster configuration file (TOML).
     #[arg(long, value_name = "FILE", requires = "node")]
     pub(crate) cluster: Option<PathBuf>,
-    /// Which of its nodes this is.
+    /// This node's id in the --cluster file.
     #[arg(long, value_name = "ID", requires = "cluster")]
     pub(crate) node: Option<u64>,
-    /// Where clients, and the other nodes, connect; port 0 picks one. Without it 127.0.0.1:7070, or the
-    /// node's address in the cluster's definition.
+    /// UDP address for clients and nodes; port 0 picks a free one (default: the address in --cluster, or
+    /// 127.0.0.1:7070).
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<SocketAddr>,
-    /// A TOML file with `knobs = { name = value }`.
+    /// TOML file with a `[knobs]` table.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Sets a knob (see `millrace knobs`); wins over the file.
+    /// Sets a knob, overriding --config; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE", value_parser = parse_knob)]
     pub(crate) knobs: Vec<(String, u64)>,
-    /// Bytes that the log may use.
+    /// Maximum disk space for the log, in bytes.
     #[arg(long, value_name = "BYTES")]
     pub(crate) quota_bytes: Option<u64>,
-    /// Bytes of the file system that no segment takes: they are left to others, and to what must be written
-    /// when the log is full.
+    /// Bytes to keep free on the file system, for metadata and other programs.
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20)]
     reserve_free_bytes: u64,
-    /// How long the node looks for work before it sleeps, in microseconds, while there is some again and
-    /// again: takes some 150 us off a commit where clients are few, for as much of a core. 0 never does.
+    /// Microseconds to busy-poll before sleeping while requests keep arriving; 0 disables. Trades CPU for
+    /// about 150 us of commit latency with few clients.
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 300)]
     idle_poll_us: u64,
-    /// Reads the whole log and checks every checksum before opening it. Without it, sealed segments are
-    /// opened by their footers, and a rotten block in them is found when it is read.
+    /// Verifies every checksum before starting; otherwise corruption in sealed segments is found when they
+    /// are read.
     #[arg(long)]
     verify: bool,
-    /// Forces an engine instead of choosing one.
+    /// Disk I/O engine (default: detected).
     #[arg(long, value_enum)]
     engine: Option<EngineChoice>,
-    /// Forces a barrier instead of measuring.
+    /// Sync method (default: chosen by measurement).
     #[arg(long, value_enum)]
     barrier: Option<BarrierChoice>,
-    /// Serves health, status and metrics over HTTP there: /livez, /readyz, /status, /metrics. Without TLS
-    /// and password: for loopback, or a trusted network. Port 0 picks one.
+    /// Serves /livez, /readyz, /status and /metrics here; port 0 picks a free one. No TLS or
+    /// authentication: use a trusted network.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     #[command(flatten)]
     register: RegisterArgs,
     #[command(flatten)]
     join: JoinArgs,
-    /// A certificate chain of a real CA, PEM.
+    /// Server certificate chain (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// Its key, PEM.
+    /// Private key for --tls-cert (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Only clients with a certificate of this CA connect.
+    /// Requires client certificates signed by this CA (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
-    /// Seconds between two passes over all cursors and policies; 0 for none: then somebody else has to trim.
+    /// Seconds between retention passes; 0 disables automatic trimming on this node.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     retention_seconds: u64,
-    /// Stops in good order when stdin ends: with whoever has started the node.
+    /// Shuts down gracefully when stdin closes.
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
-    /// A name or address that the development certificate also holds.
+    /// Extra host name or address for the development certificate.
     #[arg(long = "tls-dev-name", value_name = "NAME")]
     names: Vec<String>,
 }
@@ -135,7 +134,7 @@ impl ServeArgs {
         }
         for (name, value) in &self.knobs {
             if !knobs.set(name, *value) {
-                let what = format!("no knob {name:?}; `millrace knobs` lists them");
+                let what = format!("unknown knob {name:?}; see `millrace knobs`");
                 return Err(Failure::usage(what).into());
             }
         }
@@ -143,7 +142,7 @@ impl ServeArgs {
         let least_bytes = logserver::least_bytes(&knobs);
         if let Some(quota) = self.quota_bytes.filter(|quota| *quota < least_bytes) {
             let what = format!(
-                "--quota-bytes {quota} holds no log: it takes {least_bytes}, with segments of {} bytes",
+                "--quota-bytes ({quota}) must be at least {least_bytes} when segment_bytes is {}",
                 knobs.segment_bytes
             );
             return Err(Failure::usage(what).into());
@@ -213,9 +212,10 @@ impl ServeArgs {
         let found = address.to_socket_addrs().map(|mut found| found.next());
         match found {
             Ok(Some(found)) => Ok(found),
-            Ok(None) => {
-                Err(Failure::usage(format!("listen_address: {address}: no address")).into())
-            }
+            Ok(None) => Err(Failure::usage(format!(
+                "listen_address: {address} does not resolve; use --listen"
+            ))
+            .into()),
             Err(error) => Err(Failure::usage(format!("listen_address: {address}: {error}")).into()),
         }
     }
@@ -228,13 +228,14 @@ fn read_config(path: &Path, knobs: &mut Knobs) -> Result<()> {
         text.parse().map_err(|error: toml::de::Error| wrong(error.to_string()))?;
     for (section, value) in config {
         let Some(table) = value.as_table().filter(|_| section == "knobs") else {
-            return Err(wrong(format!("unknown key {section:?}")).into());
+            return Err(wrong(format!("unknown key {section:?}; expected a [knobs] table")).into());
         };
         for (name, value) in table {
             let number = value.as_integer().and_then(|number| u64::try_from(number).ok());
-            let number = number.ok_or_else(|| wrong(format!("{name} is no number")))?;
+            let number = number
+                .ok_or_else(|| wrong(format!("{name} ({value}) must be a non-negative integer")))?;
             if !knobs.set(name, number) {
-                return Err(wrong(format!("no knob {name:?}")).into());
+                return Err(wrong(format!("unknown knob {name:?}; see `millrace knobs`")).into());
             }
         }
     }

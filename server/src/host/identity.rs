@@ -74,7 +74,10 @@ pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
         if (old.peer.node, found) != (node, cluster) {
             let path = directory.join(FILE);
             let (path, is) = (path.display(), old.peer.node);
-            let what = format!("{path} is that of {is} of {found:?}, not of {node} of {cluster:?}");
+            let what = format!(
+                "{path} belongs to {is} of cluster {found:?}, not to {node} of cluster \
+                {cluster:?}"
+            );
             return Err(Refusal::new(Code::IdentityClash, what).into());
         }
     }

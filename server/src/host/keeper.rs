@@ -99,7 +99,7 @@ impl KeeperThread {
                 });
                 runtime.shutdown_background();
             })
-            .context("the thread of retention")?;
+            .context("starting the retention thread")?;
         Ok(Self { report, stop: Some(stop), thread: Some(thread) })
     }
 
@@ -216,7 +216,7 @@ async fn pass(
         if count > report.overdue_count {
             tracing::warn!(
                 code = "cursors_overdue",
-                "{count} cursors hold data though their lease is over"
+                "{count} cursors with expired leases are retaining data"
             );
         }
         (report.cursors, report.overdue_count) = (cursors, count);
@@ -266,7 +266,7 @@ async fn enforce(
         match enforced {
             Ok(Enforced { floor, dropped }) => {
                 for name in &dropped {
-                    tracing::warn!(%stream, cursor = name, "dropped: its lease is over");
+                    tracing::warn!(%stream, cursor = name, "cursor dropped: its lease expired");
                 }
                 with(report, |report| report.dropped += dropped.len() as u64);
                 done.carried_out.insert(stream, floor);

@@ -301,7 +301,7 @@ impl Mesh {
                     link.differs = None;
                 } else if link.differs.replace(hello.definition) != Some(hello.definition) {
                     tracing::warn!(
-                        "definition_differs: {} was started with another definition than {}",
+                        "definition_differs: {} and {} have different cluster configurations",
                         hello.peer.node,
                         self.me.node
                     );
@@ -326,34 +326,40 @@ impl Mesh {
         let (me, claimed) = (self.me.node, hello.peer.node);
         let Some(protocol) = negotiate(hello.protocol_min, hello.protocol_max) else {
             let (low, high) = (hello.protocol_min, hello.protocol_max);
-            let why = format!("{low} to {high}; {me} speaks {PROTOCOL_MIN} to {PROTOCOL}");
+            let why = format!(
+                "the peer supports protocols {low} to {high}; {me} supports {PROTOCOL_MIN} to \
+                {PROTOCOL}"
+            );
             return refuse(Code::ProtocolMismatch, why);
         };
         // Who has not shown one is told nothing about this cluster, not even its name.
         if dialed.is_none() && chain.is_empty() {
-            let why = "a node shows a certificate of its cluster's CA".to_owned();
+            let why = "a node must present a certificate signed by the cluster's CA".to_owned();
             return refuse(Code::NotVouched, why);
         }
         if hello.cluster != self.place.cluster {
             let ours = &self.place.cluster;
             return refuse(
                 Code::WrongCluster,
-                format!("{me} is of {ours:?}, not {:?}", hello.cluster),
+                format!("{me} belongs to cluster {ours:?}, not {:?}", hello.cluster),
             );
         }
         // Nobody's identity is in doubt: this node has the address of one that is gone.
         if hello.to != me {
-            return refuse(Code::NotHere, format!("{me} is here, and not {}", hello.to));
+            return refuse(
+                Code::NotHere,
+                format!("this address belongs to {me}, not {}", hello.to),
+            );
         }
         if claimed == me {
-            return refuse(Code::IdentityClash, format!("{me} is here"));
+            return refuse(Code::IdentityClash, format!("the peer claims this node's id, {me}"));
         }
         if let Some(dialed) = dialed.filter(|dialed| *dialed != claimed) {
-            let why = format!("at the address of {dialed} there is {claimed}");
+            let why = format!("expected {dialed} at this address, found {claimed}");
             return refuse(Code::IdentityClash, why);
         }
         let Some(link) = self.links.get(&claimed) else {
-            return refuse(Code::NotVouched, format!("{me} knows of no {claimed}"));
+            return refuse(Code::NotVouched, format!("{claimed} is unknown to {me}"));
         };
         // The certificate of who was dialed was verified for this name by TLS.
         if dialed.is_none()
@@ -363,12 +369,14 @@ impl Mesh {
         }
         let (life, stamp) = (hello.peer.incarnation, hello.stamp);
         match link.newest {
-            Some((newest, _)) if newest > life => {
-                refuse(Code::IdentityClash, format!("a later life of {claimed} is there: {newest}"))
-            }
-            Some((newest, known)) if newest == life && known != stamp => {
-                refuse(Code::IdentityClash, format!("another {claimed} is there: {life}"))
-            }
+            Some((newest, _)) if newest > life => refuse(
+                Code::IdentityClash,
+                format!("a newer incarnation of {claimed} has connected: {newest}"),
+            ),
+            Some((newest, known)) if newest == life && known != stamp => refuse(
+                Code::IdentityClash,
+                format!("another process is connected as {claimed}: {life}"),
+            ),
             _ => Ok(protocol),
         }
     }

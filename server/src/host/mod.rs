@@ -309,7 +309,7 @@ impl Host {
                     self.with_node(|node, s| node.shut_down(s));
                 }
                 () = sleep_until(stop_by), if stop_by.is_some() => {
-                    let detail = "the stop took too long".to_owned();
+                    let detail = "shutdown timed out".to_owned();
                     return Halt { reason: "stop_timed_out", detail };
                 }
                 // Few come of these two, and a flood of the third must not hold them up.
@@ -409,7 +409,7 @@ impl Host {
         }
         self.completions = completions;
         if !self.driver.is_alive() {
-            let detail = "a thread of the disk driver has ended".to_owned();
+            let detail = "a disk I/O thread has stopped".to_owned();
             self.halt.get_or_insert(Halt { reason: "disk_driver_ended", detail });
         }
     }
@@ -489,7 +489,7 @@ impl Host {
             NodeOutput::Register(request) => {
                 let asked = self.register.as_mut().map(|register| register.ask(request));
                 if !matches!(asked, Some(Ok(()))) {
-                    let detail = "the register's thread has ended".to_owned();
+                    let detail = "the register thread has stopped".to_owned();
                     self.halt.get_or_insert(Halt { reason: "register_ended", detail });
                 }
             }

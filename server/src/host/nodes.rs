@@ -38,7 +38,7 @@ impl Host {
             Err(error) => return mesh.fail(node, &error, &mut self.rng),
         };
         if !is_knock && mesh.greet(node) == Dialed::Superfluous {
-            return connection.close(CloseCode::REPLACED, "a faster one is there");
+            return connection.close(CloseCode::REPLACED, "replaced by a faster connection");
         }
         self.say_hello(&connection, node);
         self.peers.insert(Known { dialed: Some(node), is_knock, ..Known::new(connection) });
@@ -58,7 +58,7 @@ impl Host {
         if known.held.len() < HELD_FRAMES_MAX {
             known.held.push(frame.clone());
         } else {
-            known.connection.close(CloseCode::PROTOCOL, "a hello comes first");
+            known.connection.close(CloseCode::PROTOCOL, "the first message must be a hello");
         }
     }
 
@@ -66,16 +66,17 @@ impl Host {
         let Some(known) = self.peers.get(id) else { return };
         let (connection, dialed) = (known.connection.clone(), known.dialed);
         if known.peer.is_some() {
-            return connection.close(CloseCode::PROTOCOL, "a hello comes once");
+            return connection.close(CloseCode::PROTOCOL, "duplicate hello");
         }
         let believed = match &mut self.mesh {
             Some(mesh) => mesh.believe(hello, dialed, &connection.peer_certificates()),
-            None => Err(Refusal::new(Code::NotVouched, "this node is alone and knows no others")),
+            None => Err(Refusal::new(Code::NotVouched, "a standalone node accepts no peers")),
         };
         let protocol = match believed {
             Ok(Believed::Linked { protocol }) => protocol,
             Ok(Believed::Knocked) => {
-                return connection.close(CloseCode::REPLACED, "the lower id dials");
+                return connection
+                    .close(CloseCode::REPLACED, "the node with the lower id opens the connection");
             }
             Err(refusal) => {
                 let code = CloseCode::refusal(refusal.code());
@@ -99,7 +100,7 @@ impl Host {
     /// Earlier lives of a peer, and an earlier connection of this one: nothing of them is heard from here on.
     pub(super) fn end_lives_before(&mut self, peer: Peer) {
         for (other, connection) in self.peers.take_lives_until(peer) {
-            connection.close(CloseCode::REPLACED, "a later connection of this peer is here");
+            connection.close(CloseCode::REPLACED, "replaced by a newer connection from this peer");
             self.step(NodeEvent::PeerDown(other));
         }
     }
@@ -123,7 +124,7 @@ impl Host {
         // That node is authenticated, whichever side dialed, and knows another incarnation of this one.
         let clash = refusal.filter(|refusal| refusal.code() == Code::IdentityClash);
         if let Some(refusal) = clash {
-            let detail = format!("{node} says: {}", refusal.detail);
+            let detail = format!("{node} reports: {}", refusal.detail);
             self.halt.get_or_insert(Halt { reason: "identity_clash", detail });
         }
     }

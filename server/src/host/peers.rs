@@ -140,7 +140,7 @@ impl Peers {
         if let Some(oldest) = nameless.next()
             && nameless.count() >= NAMELESS_MAX
         {
-            oldest.connection.close(CloseCode::PROTOCOL, "a hello comes first, and soon");
+            oldest.connection.close(CloseCode::PROTOCOL, "timed out waiting for a hello");
         }
     }
 
@@ -236,7 +236,7 @@ impl Peers {
         let has_more = connection.queued_bytes(Lane::Pull) > 0;
         let share = if has_more { ANSWERS_BYTES_MAX / 2 } else { ANSWERS_BYTES_MAX };
         if waiting > 0 && waiting + bytes > share {
-            return Err(format!("{waiting} bytes of answers wait for slow links"));
+            return Err(format!("{waiting} bytes of responses are queued for slow connections"));
         }
         trace_sent(envelope);
         match connection.try_send(Lane::Pull, wire::encode(envelope)) {
@@ -264,8 +264,8 @@ pub(super) fn send_on(connection: &Connection, envelope: &Envelope) {
         Ok(()) | Err(SendError::Closed) => {}
         // Whoever lets what it is sent pile up loses the connection, not the others their memory.
         Err(error) => {
-            tracing::warn!(to = ?envelope.to, %error, "what was sent was not taken: the connection ends");
-            connection.close(CloseCode::PROTOCOL, &format!("answers not taken: {error}"));
+            tracing::warn!(to = ?envelope.to, %error, "closing the connection: the peer is not reading");
+            connection.close(CloseCode::PROTOCOL, &format!("cannot send responses: {error}"));
         }
     }
 }
@@ -353,19 +353,21 @@ impl Host {
             _ => {}
         }
         if known.peer.is_none() {
-            return known.connection.close(CloseCode::PROTOCOL, "the first message is a hello");
+            return known
+                .connection
+                .close(CloseCode::PROTOCOL, "the first message must be a hello");
         }
         if known.is_client && envelope.from.role != Role::Client {
             let role = envelope.from.role;
             return known
                 .connection
-                .close(CloseCode::IDENTITY, &format!("a client can't speak as {role:?}"));
+                .close(CloseCode::IDENTITY, &format!("a client cannot send as {role:?}"));
         }
         if let Message::Join(join) = &envelope.message {
             let chain = known.connection.peer_certificates();
             let vouched = match &self.mesh {
                 Some(mesh) => mesh.vouch_for(&chain, &join.card),
-                None => Err("this node is alone: nobody joins it".to_owned()),
+                None => Err("a standalone node cannot be joined".to_owned()),
             };
             if let Err(why) = vouched {
                 let refusal = Refusal::new(Code::NotVouched, why);
@@ -411,8 +413,10 @@ impl Host {
         let connection = known.connection.clone();
         let Some(protocol) = wire::negotiate(hello.protocol_min, hello.protocol_max) else {
             let (low, high) = (hello.protocol_min, hello.protocol_max);
-            let why =
-                format!("protocol {low} to {high}; this node speaks {PROTOCOL_MIN} to {PROTOCOL}");
+            let why = format!(
+                "the client supports protocols {low} to {high}; this node supports \
+                    {PROTOCOL_MIN} to {PROTOCOL}"
+            );
             return connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
         };
         let node = hello.peer.node;
@@ -420,14 +424,15 @@ impl Host {
         let is_node = self.mesh.is_some() && node.0 <= NODE_ID_MAX;
         let is_lie = node == self.peers.me.node || is_node || known.peer.is_some();
         if is_lie || known.dialed.is_some() || self.peers.by_peer.contains_key(&hello.peer) {
-            return connection.close(CloseCode::IDENTITY, "that is somebody else");
+            return connection
+                .close(CloseCode::IDENTITY, "the peer claims an identity that is not its own");
         }
         // Roles trust each other: a node says so by another hello, and proves it.
         if !hello.is_client {
-            return connection.close(CloseCode::IDENTITY, "a node says a node's hello");
+            return connection.close(CloseCode::IDENTITY, "a node must use the node hello");
         }
         if self.peers.client_count() >= CLIENTS_MAX {
-            let why = format!("{CLIENTS_MAX} clients are connected, the limit");
+            let why = format!("the limit of {CLIENTS_MAX} client connections is reached");
             return connection.close(CloseCode::refusal(Code::Overloaded), &why);
         }
         let reply = Hello {

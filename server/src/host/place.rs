@@ -77,7 +77,10 @@ impl Place {
         let defined: Option<Identity> =
             self.known(self.node).and_then(|known| known.identity.clone());
         let identity = given.map(|tls| tls.identity.clone()).or(defined).with_context(|| {
-            format!("cluster_node_certificate: {} has no certificate: nodes show one", self.node)
+            format!(
+                "cluster_node_certificate: {} has no certificate; set `certificate` or --tls-cert",
+                self.node
+            )
         })?;
         let ca = self.ca.clone();
         let dialing = ClientTls {

@@ -106,7 +106,7 @@ impl RegisterThread {
                 // A name look-up may take its time yet.
                 runtime.shutdown_background();
             })
-            .context("the register's thread")?;
+            .context("starting the register thread")?;
         Ok(Self {
             questions: Some(questions),
             answers,
@@ -126,7 +126,7 @@ impl RegisterThread {
         match questions.try_send(request) {
             Ok(()) => {}
             Err(TrySendError::Full(RegisterRequest { id, .. })) => {
-                let what = "it has not answered the questions before".to_owned();
+                let what = "earlier register requests are still pending".to_owned();
                 let outcome = RegisterOutcome::Unavailable(what);
                 self.refusals.push_back(RegisterAnswer { id, outcome });
             }
@@ -220,7 +220,7 @@ impl History {
             RegisterOutcome::Value(..) | RegisterOutcome::Written(_) | RegisterOutcome::Lost => {
                 self.answers += 1;
                 if self.enter(Reach::Reachable) == Reach::Unreachable {
-                    tracing::warn!("the register answers again");
+                    tracing::warn!("the register is reachable again");
                 }
                 return;
             }

@@ -71,7 +71,7 @@ impl HttpThread {
     /// When the address can't be listened on.
     pub(crate) fn start(listen: SocketAddr) -> Result<(Self, mpsc::Receiver<Question>)> {
         let listener = TcpListener::bind(listen)
-            .with_context(|| format!("http_address: {listen} can't be listened on"))?;
+            .with_context(|| format!("http_address: cannot listen on {listen}"))?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
@@ -90,7 +90,7 @@ impl HttpThread {
                 });
                 runtime.shutdown_background();
             })
-            .context("the thread of HTTP")?;
+            .context("starting the HTTP thread")?;
         Ok((Self { address, stop: Some(stop), thread: Some(thread) }, asked))
     }
 
@@ -123,13 +123,13 @@ impl Desk {
         let (answer, answered) = oneshot::channel();
         let asked = self.questions.try_send(Question(answer));
         asked.map_err(|error| match error {
-            TrySendError::Full(_) => Refused("too many questions wait for the node's loop"),
+            TrySendError::Full(_) => Refused("too many status requests are pending"),
             TrySendError::Closed(_) => Refused("the node is stopping"),
         })?;
         match tokio::time::timeout(LOOP_PATIENCE, answered).await {
             Ok(Ok(status)) => Ok(status),
             Ok(Err(_)) => Err(Refused("the node is stopping")),
-            Err(_) => Err(Refused("the node's loop does not answer")),
+            Err(_) => Err(Refused("the node's event loop is not responding")),
         }
     }
 }
@@ -187,7 +187,7 @@ async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
 async fn accept(listener: TcpListener, router: Router) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "http does not listen"),
+        Err(error) => return tracing::error!(%error, "the HTTP listener failed"),
     };
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -242,8 +242,8 @@ mod tests {
         let answers: Vec<_> = askers.into_iter().map(|asker| asker.join().unwrap()).collect();
         assert!(answers.iter().all(|(code, _)| code == "503"), "{answers:?}");
         let count = |why: &str| answers.iter().filter(|(_, body)| body.contains(why)).count();
-        assert_eq!(count("does not answer"), QUESTIONS_MAX, "{answers:?}");
-        assert_eq!(count("too many questions"), 4, "{answers:?}");
+        assert_eq!(count("not responding"), QUESTIONS_MAX, "{answers:?}");
+        assert_eq!(count("too many status requests"), 4, "{answers:?}");
         // The loop goes on: what nobody waits for any more does no harm.
         while let Ok(question) = asked.try_recv() {
             question.answer(json!({"serving": false}));

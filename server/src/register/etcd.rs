@@ -128,7 +128,7 @@ impl EtcdRegister {
             failure = match timeout_at(share, self.look_once()).await {
                 Ok(Ok(seen)) => return Ok(seen),
                 Ok(Err(what)) => what,
-                Err(_) => format!("no answer within {} ms", self.timeout.as_millis()),
+                Err(_) => format!("no response within {} ms", self.timeout.as_millis()),
             };
             self.client = None;
             self.first = (self.first + 1) % self.endpoints.len();
@@ -178,7 +178,7 @@ impl EtcdRegister {
             Ok(Err(error)) if is_refused(&error) => RegisterOutcome::Unavailable(tell(&error)),
             Ok(Err(error)) => RegisterOutcome::Indeterminate(tell(&error)),
             Err(_) => {
-                let silence = format!("no answer within {} ms", self.timeout.as_millis());
+                let silence = format!("no response within {} ms", self.timeout.as_millis());
                 RegisterOutcome::Indeterminate(silence)
             }
         };

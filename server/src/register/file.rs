@@ -52,7 +52,7 @@ pub enum RegisterError {
         source: io::Error,
     },
     /// Both slots are damaged, or a truncation has removed one.
-    #[error("corrupt_register: {}: neither slot is whole, or the file is truncated", path.display())]
+    #[error("corrupt_register: {}: both slots are corrupt, or the file is truncated", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,

@@ -241,7 +241,10 @@ impl PostgresRegister {
                     Ok(revision) => return RegisterOutcome::Written(revision),
                     Err(what) => RegisterOutcome::Indeterminate(what),
                 },
-                _ => RegisterOutcome::Indeterminate(format!("{} rows have one name", rows.len())),
+                _ => RegisterOutcome::Indeterminate(format!(
+                    "{} rows have the same cluster name",
+                    rows.len()
+                )),
             },
             Ok(Err(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
                 let hint = "an earlier write may be waiting for a synchronous standby";
@@ -304,7 +307,7 @@ impl PostgresRegister {
     }
 
     fn silence(&self) -> String {
-        format!("no answer within {} ms", self.timeout.as_millis())
+        format!("no response within {} ms", self.timeout.as_millis())
     }
 }
 

@@ -85,22 +85,22 @@ pub struct ServerUrl {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RegisterUrlError {
     /// Neither `file` nor a scheme that is known.
-    #[error("a register is file, file:///PATH, postgres://... or etcd://...")]
+    #[error("the register must be file, file:///PATH, postgres://... or etcd://...")]
     Scheme,
     /// A reserved character stands where it can't be told from a part of the password.
     #[error("@ : / ? # and % in a register's user and password must be percent-encoded")]
     Encoding,
     /// No server, or too many, or one without a name or with a port that is no number.
-    #[error("a register's servers are host or host:port, by commas, {} at most", HOSTS_MAX)]
+    #[error("register servers must be a comma-separated list of at most {} host[:port]", HOSTS_MAX)]
     Hosts,
     /// A path that is not absolute: nodes may start in different directories.
-    #[error("a register's path begins with a slash: file:///PATH")]
+    #[error("the register path must be absolute: file:///PATH")]
     Path,
     /// An option that this register does not have.
-    #[error("a register of this kind has no option {0:?}")]
+    #[error("unknown option {0:?} for this kind of register")]
     Option(String),
     /// An option's value makes no sense.
-    #[error("a register's option {name}: {rule}")]
+    #[error("register option {name}: {rule}")]
     Value {
         /// The option.
         name: &'static str,
@@ -226,7 +226,7 @@ impl ServerUrl {
     pub fn timeout(&self) -> Result<Duration, RegisterUrlError> {
         let Some(text) = self.options.get("timeout_ms") else { return Ok(ANSWER_TIMEOUT) };
         let number = text.parse().ok().filter(|number| ANSWER_TIMEOUT_MS.contains(number));
-        let rule = "milliseconds, 50 to 60000";
+        let rule = "must be 50 to 60000 milliseconds";
         number
             .map(Duration::from_millis)
             .ok_or(RegisterUrlError::Value { name: "timeout_ms", rule })

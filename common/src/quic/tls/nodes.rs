@@ -42,7 +42,7 @@ impl Voucher {
     /// What is wrong with it, for people.
     pub fn vouch(&self, chain: &[CertificateDer<'_>], name: &str) -> Result<(), String> {
         let Some((own, rest)) = chain.split_first() else {
-            return Err("no certificate was shown".to_owned());
+            return Err("the peer presented no certificate".to_owned());
         };
         self.verifier
             .verify_client_cert(own, rest, UnixTime::now())

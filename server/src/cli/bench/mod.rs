@@ -86,62 +86,60 @@ impl Latencies {
 /// What to measure.
 #[derive(Subcommand, Debug)]
 pub(crate) enum BenchVerb {
-    /// Durable appends, one record a commit.
+    /// Throughput and latency of single-record commits.
     #[command(
         after_help = "Example:\n  millrace bench append --clients 1,16,64,256 --size 512 -o json"
     )]
     Append {
         #[command(flatten)]
         load: LoadArgs,
-        /// Bytes of a record's value.
+        /// Value size in bytes.
         #[arg(long, default_value_t = 512)]
         size: usize,
     },
-    /// Durable appends, many records a commit.
+    /// Throughput and latency of multi-record commits.
     #[command(after_help = "Example:\n  millrace bench batch --records 100 --clients 1,16 -o json")]
     Batch {
         #[command(flatten)]
         load: LoadArgs,
-        /// Records of a commit.
+        /// Records per commit.
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         records: u64,
-        /// Bytes of a record's value.
+        /// Value size in bytes.
         #[arg(long, default_value_t = 512)]
         size: usize,
     },
-    /// How late records are durable, and how late a consumer has them, at a fixed rate: an open loop.
+    /// Commit and delivery latency at a fixed rate (open loop).
     #[command(
         after_help = "Example:\n  millrace bench tail --rate 1000,5000 --duration 10 -o json"
     )]
     Tail(tail::TailArgs),
-    /// Transactions that read two of many keys and write both if nobody else has.
+    /// Throughput and conflict rate of transactions that read and write two keys.
     #[command(after_help = "Example:\n  millrace bench txn --clients 64 --keys 100000")]
     Txn {
         #[command(flatten)]
         load: LoadArgs,
-        /// How many keys there are.
+        /// Number of distinct keys.
         #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(2..))]
         keys: u64,
     },
-    /// Catching up: reads streams from their beginning.
+    /// Throughput of consumers that read from the start.
     #[command(
         visible_alias = "catch-up",
         after_help = "Example:\n  \
         millrace bench pull --bytes 1073741824 --size 512 --cold -o json"
     )]
     Pull(pull::PullArgs),
-    /// Many streams and consumers: what those at the tail feel of one that is far behind.
+    /// Latency impact of one lagging consumer.
     #[command(after_help = "Example:\n  millrace bench fanout --duration 10 --rounds 3 -o json")]
     Fanout(fanout::FanoutArgs),
-    /// Kills nodes of a cluster of its own, by role: how long nothing is acknowledged, and whether anything
-    /// is lost or doubled.
+    /// Failover time by role, with a check for lost and duplicated records.
     #[command(after_help = failover::HELP)]
     Failover(failover::FailoverArgs),
-    /// Mixed load for long, on a node of its own that is killed and stopped: whether anything is lost or
-    /// doubled, and whether the node's memory is flat.
+    /// Long mixed load with restarts; checks for loss, duplicates and memory growth.
     #[command(after_help = soak::HELP)]
     Soak(soak::SoakArgs),
-    /// The conflict set alone: no node, one thread, CPU time.
+    /// CPU cost of conflict detection, without a node.
     #[command(after_help = "Example:\n  millrace bench resolver --workload P1 -o json")]
     Resolver(resolver::ResolverArgs),
 }
@@ -151,13 +149,13 @@ pub(crate) enum BenchVerb {
 pub(crate) struct TargetArgs {
     #[command(flatten)]
     connect: ConnectArgs,
-    /// Where a node of the bench's own keeps its data, when none is named; a temporary directory by default.
+    /// Data directory of the node started without --dir or --connect (default: temporary).
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
-    /// Sets a knob of the bench's own node (see `millrace knobs`).
+    /// Sets a knob on the node that the benchmark starts; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE")]
     knobs: Vec<String>,
-    /// How long the bench's own node looks for work before it sleeps: see `millrace serve --help`.
+    /// Sets `serve --idle-poll-us` on the node that the benchmark starts.
     #[arg(long, value_name = "MICROSECONDS")]
     idle_poll_us: Option<u64>,
 }
@@ -167,16 +165,16 @@ pub(crate) struct TargetArgs {
 pub(crate) struct LoadArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// Callers at once; one run for each.
+    /// Concurrent clients, comma-separated; one run per value.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
     clients: Vec<usize>,
-    /// Connections that they share; at most one each.
+    /// Connections shared by the clients; at most one per client.
     #[arg(long, default_value_t = 4)]
     connections: usize,
-    /// How long each run is measured, seconds.
+    /// Measured seconds per run.
     #[arg(long, visible_alias = "duration", default_value_t = 5)]
     seconds: u64,
-    /// How long each run goes on before it is measured, seconds.
+    /// Warm-up seconds per run.
     #[arg(long, default_value_t = 1)]
     warm_up_seconds: u64,
 }
@@ -195,7 +193,7 @@ impl Target {
         let connect = args.connect.clone();
         if !connect.connect.is_empty() || connect.dir.is_some() {
             if !args.knobs.is_empty() || args.idle_poll_us.is_some() {
-                let what = "--knob and --idle-poll-us are for a node of the bench's own";
+                let what = "--knob and --idle-poll-us cannot be used with --dir or --connect";
                 return Err(Failure::usage(what).into());
             }
             let device = connect.dir.as_deref().and_then(accounts::device_of);
@@ -207,7 +205,7 @@ impl Target {
         };
         let directory =
             args.scratch.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned()));
-        let directory = directory.context("one of the two is there")?;
+        let directory = directory.context("no data directory")?;
         let knobs = args.knobs.iter().flat_map(|knob| ["--knob".to_owned(), knob.clone()]);
         let poll = args.idle_poll_us.into_iter();
         let poll = poll.flat_map(|us| ["--idle-poll-us".to_owned(), us.to_string()]);
@@ -223,7 +221,7 @@ impl Target {
 
     /// Kills the bench's own node and starts it again: its memory is empty then.
     fn restart(&mut self) -> Result<()> {
-        let what = "only a node of the bench's own can be killed: leave --dir and --connect out";
+        let what = "--cold restarts the node, so it cannot be used with --dir or --connect";
         self.child.as_mut().ok_or_else(|| Failure::usage(what))?.kill_and_restart()
     }
 

@@ -37,19 +37,19 @@ const SETTLE_LOOK: Duration = Duration::from_millis(20);
 pub(crate) struct PullArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// Bytes to write first.
+    /// Bytes to write before reading.
     #[arg(long, default_value_t = 64 << 20)]
     bytes: u64,
-    /// Bytes of a record's value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 512)]
     size: usize,
-    /// Streams that the records are spread over, each commit over all of them.
+    /// Number of streams; every commit writes to all of them.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=STREAMS_MAX))]
     streams: u64,
-    /// Consumers at once, each with a connection of its own; each reads one stream.
+    /// Concurrent consumers, each reading one stream over its own connection.
     #[arg(long, default_value_t = 1)]
     consumers: usize,
-    /// Kills the node before the streams are read, so that everything comes from its disk.
+    /// Restarts the node before reading, so that all reads go to disk.
     #[arg(long)]
     cold: bool,
 }
@@ -159,7 +159,7 @@ async fn settle(client: &Client) -> Result<()> {
         }
         tokio::time::sleep(SETTLE_LOOK).await;
     }
-    bail!("the node still reads for itself after {SETTLE_LOOKS_MAX} looks")
+    bail!("the node is still reading in the background after {SETTLE_LOOKS_MAX} checks")
 }
 
 /// What consumers got.

@@ -21,22 +21,22 @@ use crate::cli::output::{Output, progress};
 /// What to measure.
 #[derive(Args, Debug)]
 pub(crate) struct ResolverArgs {
-    /// The workload, or `all`.
+    /// Workload name, or `all`.
     #[arg(long, default_value = "all")]
     workload: String,
-    /// How often, one result each.
+    /// Number of runs.
     #[arg(long, default_value_t = 1)]
     repeat: usize,
-    /// Over so many resolvers at once, a thread each; one result for each count.
+    /// Resolver counts, one thread per resolver; one run per value.
     #[arg(long, value_delimiter = ',', value_name = "COUNT")]
     shards: Vec<usize>,
-    /// With `--shards`: the resolvers are told what became of a batch so many batches later.
+    /// With `--shards`: batches that pass before resolvers learn a batch's outcome.
     #[arg(long, value_name = "BATCHES", requires = "shards")]
     settle: Option<std::num::NonZeroUsize>,
-    /// With `--settle`: over so many proxies, whose batches take turns.
+    /// With `--settle`: number of proxies, which send batches round-robin.
     #[arg(long, value_name = "COUNT", default_value = "1", requires = "settle")]
     proxies: std::num::NonZeroU8,
-    /// Measures the machine instead: dependent cache misses and sorting.
+    /// Measures the host's memory latency and sorting speed instead.
     #[arg(long)]
     calibrate: bool,
 }
@@ -62,7 +62,7 @@ pub(super) fn run(args: &ResolverArgs, output: Output) -> Result<()> {
         vec![workload]
     } else {
         let names: Vec<_> = WORKLOADS.iter().map(|workload| workload.name).collect();
-        bail!("no workload {}; there are {}", args.workload, names.join(", "));
+        bail!("unknown --workload {}; choose from {}", args.workload, names.join(", "));
     };
     for _ in 0..args.repeat {
         for workload in &chosen {

@@ -54,7 +54,7 @@ pub(super) async fn ensure_streams(client: &Client, names: &[String]) -> Result<
             }
         }
     }
-    bail!("others have defined streams meanwhile, {TURNS_MAX} times");
+    bail!("creating streams conflicted with other clients {TURNS_MAX} times");
 }
 
 const fn is_race(code: Code) -> bool {

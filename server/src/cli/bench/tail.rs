@@ -33,23 +33,23 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) struct TailArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// Records a second; one run for each.
+    /// Records per second; one run per value.
     #[arg(long, value_delimiter = ',', default_values_t = [1000],
         value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: Vec<u64>,
-    /// Bytes of a record's value; at least 16.
+    /// Value size in bytes; at least 16.
     #[arg(long, default_value_t = 512)]
     size: usize,
-    /// How long each run is measured, seconds.
+    /// Measured seconds per run.
     #[arg(long, visible_alias = "duration", default_value_t = 5)]
     seconds: u64,
-    /// How long each run goes on before it is measured, seconds.
+    /// Warm-up seconds per run.
     #[arg(long, default_value_t = 1)]
     warm_up_seconds: u64,
 }
 
 pub(super) async fn run(args: &TailArgs, output: Output) -> Result<()> {
-    ensure!(args.seconds > 0, "a run of no seconds measures nothing");
+    ensure!(args.seconds > 0, "--seconds (0) must be at least 1");
     let target = Target::open(&args.target)?;
     for (number, rate) in (1_u64..).zip(&args.rate) {
         let handles = target.connections(2).await?;
@@ -115,13 +115,16 @@ impl Run {
                 self.append(client, issued, schedule, &seen).await;
                 issued += 1;
                 if seen.borrow().open > OPEN_MAX {
-                    bail!("{OPEN_MAX} commits are open: the node does not keep up with this rate");
+                    bail!(
+                        "--rate is too high for the node: the limit of {OPEN_MAX} open commits is \
+                        reached"
+                    );
                 }
             }
             bar.set_position(issued);
         }
         let consumed = tokio::time::timeout(PATIENCE, consumer).await;
-        consumed.context("the consumer has not got every record in time")???;
+        consumed.context("the consumer timed out before receiving every record")???;
         let costs = sampler.await??;
         while seen.borrow().open > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;

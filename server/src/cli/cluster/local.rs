@@ -45,30 +45,31 @@ const STOP_PATIENCE: Duration = Duration::from_secs(15);
 
 /// Makes a cluster on this machine and runs its nodes.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  millrace cluster start-local --nodes 3 --dir ./local\n  \
+#[command(after_help = "Examples:\n  \
+    millrace cluster start-local --nodes 3 --dir ./local\n  \
     millrace cluster start-local --register postgres://millrace@127.0.0.1/log\n\n\
-    Started again on the same directory, the same cluster goes on. Prints a line when all nodes serve.")]
+    Prints the addresses once all nodes are serving. Reusing a directory restarts its cluster.")]
 pub(crate) struct StartLocalArgs {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, value_name = "COUNT", default_value_t = 3,
         value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     nodes: u64,
-    /// Where everything is kept; a temporary directory, removed at the end, when there is none.
+    /// Directory for the nodes' data and logs (default: temporary, removed on exit).
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Copies of each stream; 2 when there are so many nodes.
+    /// Replicas per stream (default: 2, if there are enough nodes).
     #[arg(long, value_name = "COUNT")]
     replication: Option<u64>,
-    /// How many nodes, the last ones, keep the log; all of them when not said.
+    /// Number of log servers, placed on the last nodes (default: all nodes).
     #[arg(long, value_name = "COUNT")]
     log_servers: Option<u64>,
-    /// The port of the first node, those of the others follow; free ones are picked when not said.
+    /// Port of the first node; the others count up from it (default: free ports).
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// The register: postgres://... or etcd://...; a file that the nodes share when not said.
+    /// Register URL, postgres://... or etcd://... (default: a shared file).
     #[arg(long, value_name = "URL")]
     register: Option<Secret>,
-    /// Sets a knob of every node; see `millrace knobs`.
+    /// Sets a knob on every node; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE")]
     knobs: Vec<String>,
 }
@@ -109,7 +110,7 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
         None => Some(tempfile::tempdir()?),
     };
     let given = args.dir.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
-    let directory = given.context("one of the two")?;
+    let directory = given.context("no data directory")?;
     common::durable::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     let directory = directory.canonicalize()?;
     let definition = make(args, &directory)?;
@@ -159,7 +160,7 @@ async fn watch(
             node.ended = Some(status);
             let log = log_file(directory, node.id);
             complain(&format!(
-                "millrace: node {} has ended: {status}; see {}",
+                "millrace: node {} exited: {status}; see {}",
                 node.id,
                 log.display()
             ));
@@ -249,7 +250,7 @@ pub(crate) fn start(
         command.args(["--knob", knob]);
     }
     let mut child = command.spawn().context("starting a node")?;
-    let stdout = child.stdout.take().context("the pipe that was asked for")?;
+    let stdout = child.stdout.take().context("the node has no stdout pipe")?;
     std::thread::Builder::new().name(format!("node {id}")).spawn(move || {
         let mut line = String::new();
         let read = BufReader::new(stdout).read_line(&mut line);
@@ -278,7 +279,7 @@ pub(crate) async fn stop(running: &mut [Running]) -> Result<()> {
                 break;
             }
             if Instant::now() > deadline {
-                complain(&format!("millrace: node {} does not stop and is killed", node.id));
+                complain(&format!("millrace: node {} did not stop in time; killing it", node.id));
                 node.child.kill()?;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -314,7 +315,7 @@ pub(crate) fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition
     let there = definition.nodes.len() as u64;
     if there != args.nodes {
         let what = format!(
-            "cluster_conflict: {} has {there} nodes, not {}: say --nodes {there}",
+            "cluster_conflict: {} has {there} nodes, but --nodes is {}; use --nodes {there}",
             file.display(),
             args.nodes
         );
@@ -334,7 +335,11 @@ fn definition_text(args: &StartLocalArgs, directory: &Path) -> Result<String> {
         None => format!("file://{}", encode(&directory.join("register"))),
     };
     if register.parse() == Ok(RegisterUrl::File) {
-        return Err(Failure::usage("cluster_register: `file` is for a node alone").into());
+        return Err(Failure::usage(
+            "cluster_register: `file` supports only a single node; use file:///PATH, postgres:// \
+            or etcd://",
+        )
+        .into());
     }
     let log_servers = args.log_servers.unwrap_or(count).clamp(1, count);
     let replication = args.replication.unwrap_or_else(|| log_servers.min(2));
@@ -370,7 +375,10 @@ fn ports(args: &StartLocalArgs) -> Result<Vec<u16>> {
     if let Some(first) = args.port {
         let last = u64::from(first) + args.nodes - 1;
         if u16::try_from(last).is_err() {
-            return Err(Failure::usage(format!("there is no port {last}")).into());
+            return Err(Failure::usage(format!(
+                "--port is too high: the last node would need port {last}; the limit is 65535"
+            ))
+            .into());
         }
         return Ok((0..args.nodes).map(|place| first + place as u16).collect());
     }

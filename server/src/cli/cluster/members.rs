@@ -62,7 +62,8 @@ async fn wait_for_seat(args: &MemberArgs, node: NodeId) -> Result<Vec<Value>> {
                 Ok(seen) => seen["members"]["seats_waiting"].to_string(),
                 Err(error) => format!("{error:#}"),
             };
-            let what = format!("{node} still has its seat after {} s: {waits}", args.wait);
+            let what =
+                format!("{node} has not been replaced within --wait ({} s): {waits}", args.wait);
             return Err(Failure::unavailable(what).into());
         }
         tokio::time::sleep(LOOK_EVERY).await;

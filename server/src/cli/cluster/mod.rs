@@ -19,9 +19,9 @@ pub(crate) const DEFINITION_FILE: &str = "cluster.toml";
 /// What `cluster` does.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterVerb {
-    /// Makes a cluster on this machine and runs its nodes until SIGINT or SIGTERM.
+    /// Runs a cluster on this host until SIGINT or SIGTERM.
     StartLocal(local::StartLocalArgs),
-    /// Tells who plays which role, how the epoch stands, and why the last one ended.
+    /// Shows the epoch, the role assignments and the cause of the last recovery.
     Describe(ReachArgs),
     /// Rebuilds the register from the logs of stopped nodes, or accepts a loss and salvages the rest.
     Recover(recover::RecoverArgs),
@@ -30,13 +30,13 @@ pub(crate) enum ClusterVerb {
 /// What `node` does.
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeVerb {
-    /// Lists the nodes: address, standing, roles, links. Asks each of them.
+    /// Lists each node's address, state, roles and connections.
     List(ReachArgs),
-    /// Takes a node's roles away, to stop it for a while; its seat in the log passes to a spare node.
+    /// Moves a node's roles and replicas to other nodes, for maintenance.
     Drain(MemberArgs),
-    /// Lets a drained node play roles again.
+    /// Makes a drained node eligible for roles again.
     Restore(MemberArgs),
-    /// Gives a node up for good: a spare node copies its share of the log and takes its seat.
+    /// Removes a node permanently; a standby node takes over its replicas.
     Remove(MemberArgs),
 }
 
@@ -51,15 +51,16 @@ pub(crate) struct ReachArgs {
 
 /// Which node, and where its cluster is.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  millrace node drain 2 --dir ./local\n  \
+#[command(after_help = "Examples:\n  \
+    millrace node drain 2 --dir ./local\n  \
     millrace node remove 2 --dir ./local --wait 600\n\n\
-    With --wait the command ends once the node sits in no seat of the log any more: then every\n\
-    stream has all its copies elsewhere, and the node's directory may go.")]
+    With --wait, success means that the node's streams are fully replicated elsewhere\n\
+    and its directory can be deleted.")]
 pub(crate) struct MemberArgs {
-    /// The node's id, `2` or `n2`.
+    /// Node id, such as `2` or `n2`.
     #[arg(value_name = "NODE", value_parser = node_id)]
     pub(super) node: u64,
-    /// Wait so many seconds for the seat to have passed on; 0: as soon as it is decided.
+    /// Seconds to wait for the replicas to move; 0 returns once the change is recorded.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     pub(super) wait: u64,
     #[command(flatten)]
@@ -68,7 +69,7 @@ pub(crate) struct MemberArgs {
 
 fn node_id(text: &str) -> Result<u64, String> {
     let digits = text.strip_prefix('n').unwrap_or(text);
-    digits.parse().map_err(|_| format!("{text:?} is no node: 2 or n2"))
+    digits.parse().map_err(|_| format!("{text:?} is not a node id such as 2 or n2"))
 }
 
 /// Runs a verb of `cluster`.

@@ -42,7 +42,7 @@ async fn survey(connect: &ConnectArgs) -> Result<Vec<Surveyed>> {
             let answer = tokio::time::timeout(NODE_PATIENCE, asked).await;
             let status = match answer {
                 Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-                Err(_) => Err(format!("no answer within {NODE_PATIENCE:?}")),
+                Err(_) => Err(format!("no response within {NODE_PATIENCE:?}")),
             };
             (place, Surveyed { node: told.node.to_string(), address: told.address, status })
         });

@@ -63,7 +63,7 @@ impl Cluster {
     /// Starts a node, or starts it again.
     pub(super) fn start_node(&mut self, id: u64) -> Result<()> {
         self.running.retain(|node| node.id != id || node.ended.is_none());
-        ensure!(self.running.iter().all(|node| node.id != id), "node {id} runs");
+        ensure!(self.running.iter().all(|node| node.id != id), "node {id} is already running");
         self.running.push(local::start(&self.args, &self.directory, id, self.lines.clone())?);
         Ok(())
     }
@@ -71,14 +71,14 @@ impl Cluster {
     /// Sends a node this signal.
     pub(super) fn signal(&self, id: u64, signal: Signal) -> Result<()> {
         let node = self.running.iter().find(|node| node.id == id && node.ended.is_none());
-        let node = node.with_context(|| format!("node {id} does not run"))?;
+        let node = node.with_context(|| format!("node {id} is not running"))?;
         // It is ours until it is waited for, so its pid is nobody else's.
         Ok(kill_process(Pid::from_child(&node.child), signal)?)
     }
 
     /// Whether a node's process has ended.
     pub(super) fn has_ended(&mut self, id: u64) -> Result<bool> {
-        let node = self.running.iter_mut().find(|node| node.id == id).context("a node of ours")?;
+        let node = self.running.iter_mut().find(|node| node.id == id).context("unknown node")?;
         if node.ended.is_none() {
             node.ended = node.child.try_wait()?;
         }
@@ -108,13 +108,13 @@ impl Cluster {
                 let log = local::log_file(&self.directory, id);
                 ensure!(
                     !self.has_ended(id)?,
-                    "node {id} has ended by itself; see {}",
+                    "node {id} exited unexpectedly; see {}",
                     log.display()
                 );
             }
             ensure!(
                 Instant::now() < deadline,
-                "not every node serves with every log server: {statuses:#?}"
+                "the cluster did not become healthy within {WHOLE_PATIENCE:?}: {statuses:#?}"
             );
             tokio::time::sleep(LOOK).await;
         }

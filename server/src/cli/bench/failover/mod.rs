@@ -31,14 +31,12 @@ use crate::cli::output::{Output, complain};
 use crate::ingest::ensure_stream;
 use crate::register::Secret;
 
-pub(super) const HELP: &str = "\
-Examples:
-  millrace bench failover --kills 50 -o json
-  millrace bench failover --kills 20 --role leader --role handover
-
-It runs five nodes of its own on this machine: three keep the log, two copies of each stream. Roles: leader,
-log-server, proxy, resolver: SIGKILL of the node that has it; handover: SIGTERM of the leader. The exit code
-is 1 when anything is lost, doubled or misplaced, or a caller has seen an error.";
+pub(super) const HELP: &str = "Examples:\n  \
+    millrace bench failover --kills 50 -o json\n  \
+    millrace bench failover --kills 20 --role leader --role handover\n\n\
+    Starts five local nodes, three of them log servers, with replication 2.\n\
+    The node with the role gets SIGKILL; for handover, the leader gets SIGTERM.\n\
+    Exits with 1 if a record is lost, duplicated or misplaced, or a client sees an error.";
 
 /// Acknowledgements that every caller has before a kill, and after it.
 const ACKNOWLEDGEMENTS: usize = 5;
@@ -53,17 +51,17 @@ const LOOK: Duration = Duration::from_millis(5);
 /// What goes.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 enum Role {
-    /// The node that leads; the sequencer lives there.
+    /// The leader, which also runs the sequencer.
     Leader,
-    /// A node that keeps the log.
+    /// A log server.
     LogServer,
-    /// A node with a proxy.
+    /// A proxy.
     Proxy,
-    /// The resolver's node.
+    /// The resolver.
     Resolver,
-    /// The leader, asked to stop.
+    /// The leader, stopped gracefully.
     Handover,
-    /// Each of them in turn.
+    /// Each role in turn.
     All,
 }
 
@@ -103,31 +101,30 @@ impl Role {
 /// How often, and whom.
 #[derive(Args, Debug)]
 pub(crate) struct FailoverArgs {
-    /// Kills of each role.
+    /// Number of kills per role.
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     kills: u64,
-    /// Which role; several are possible.
+    /// Role to kill; repeatable.
     #[arg(long, value_enum, default_values_t = [Role::All])]
     role: Vec<Role>,
-    /// Callers in closed loops.
+    /// Concurrent clients, each with one commit in flight.
     #[arg(long, value_name = "COUNT", default_value_t = 8,
         value_parser = clap::value_parser!(u64).range(1..=256))]
     clients: u64,
-    /// Connections that they share.
+    /// Connections shared by the clients.
     #[arg(long, value_name = "COUNT", default_value_t = 2,
         value_parser = clap::value_parser!(u64).range(1..=16))]
     connections: u64,
-    /// The register: postgres://... or etcd://...; a file that the nodes share when not said.
+    /// Register URL, postgres://... or etcd://... (default: a shared file).
     #[arg(long, value_name = "URL")]
     register: Option<Secret>,
-    /// Sets a knob of every node; see `millrace knobs`.
+    /// Sets a knob on every node; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE")]
     knobs: Vec<String>,
-    /// Where the nodes keep everything, with their logs; a temporary directory, removed at the end, when not
-    /// said.
+    /// Directory for the nodes' data and logs (default: temporary, removed on exit).
     #[arg(long, value_name = "DIR")]
     scratch: Option<std::path::PathBuf>,
-    /// Tells of each kill on stderr.
+    /// Reports each kill on stderr.
     #[arg(long)]
     verbose: bool,
 }
@@ -152,7 +149,7 @@ pub(super) fn run(args: &FailoverArgs, output: Output) -> Result<Exit> {
         None => Some(tempfile::Builder::new().prefix("millrace-failover-").tempdir()?),
     };
     let directory = args.scratch.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
-    let directory = directory.context("one of the two")?;
+    let directory = directory.context("no data directory")?;
     common::durable::create_dir_all(directory)?;
     let directory = directory.canonicalize()?;
     let roles: Vec<Role> =
@@ -214,13 +211,13 @@ async fn kill(
         let before = cluster.whole().await?;
         tokio::time::sleep(REST).await;
         go_on(&section.load, Instant::now()).await?;
-        let victim = role.victim(&before, turn).context("every role is somewhere")?;
+        let victim = role.victim(&before, turn).context("no node has this role")?;
         let at = Instant::now();
         cluster.signal(victim, role.signal())?;
         go_on(&section.load, at).await?;
         tokio::time::sleep(WATCH).await;
         while !cluster.has_ended(victim)? {
-            ensure!(at.elapsed() < PATIENCE, "node {victim} does not end");
+            ensure!(at.elapsed() < PATIENCE, "node {victim} did not exit");
             tokio::time::sleep(LOOK).await;
         }
         // What follows from its end, too.

@@ -88,7 +88,7 @@ impl Lagging {
 fn give_way() -> Result<()> {
     let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
     set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy)
-        .map_err(|error| anyhow!("the lagging consumer cannot be made to give way: {error:?}"))
+        .map_err(|error| anyhow!("cannot lower the lagging consumer's priority: {error:?}"))
 }
 
 /// Reads the backlog once, or until told to stop.

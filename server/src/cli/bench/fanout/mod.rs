@@ -43,35 +43,35 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) struct FanoutArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// Streams; commits go to one after the other.
+    /// Number of streams, written round-robin.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     streams: u64,
-    /// Consumers at the tail, each with a connection of its own and its equal share of the streams.
+    /// Tailing consumers, each with its own connection and an equal part of the streams.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     consumers: u64,
-    /// Commits a second, of one record each.
+    /// Single-record commits per second.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: u64,
-    /// Bytes of a record's value; at least 16.
+    /// Value size in bytes; at least 16.
     #[arg(long, default_value_t = 512)]
     size: usize,
-    /// What one more consumer is behind by, seconds of this load: commits to all streams.
+    /// Lag of the extra consumer, in seconds of this load.
     #[arg(long, default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     behind_seconds: u64,
-    /// Instead, so many bytes of its own streams, which lie side by side.
+    /// Sets the lag in contiguous bytes of the consumer's own streams instead.
     #[arg(long, value_name = "BYTES", conflicts_with = "behind_seconds")]
     backlog_bytes: Option<u64>,
-    /// Written behind the backlog to another stream, so that no log server has it in memory.
+    /// Bytes written to another stream to evict the backlog from the cache.
     #[arg(long, value_name = "BYTES", default_value_t = default_cover_bytes())]
     cover_bytes: u64,
-    /// How long each phase is measured, seconds.
+    /// Measured seconds per phase.
     #[arg(long, visible_alias = "duration", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// How long each phase goes on before it is measured, seconds.
+    /// Warm-up seconds per phase.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(0..=3600))]
     warm_up_seconds: u64,
-    /// Pairs of phases.
+    /// Number of rounds, each one phase without and one with the lagging consumer.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
 }
@@ -123,14 +123,19 @@ fn check(args: &FanoutArgs) -> Result<()> {
     let (each, max) = (args.streams.div_ceil(args.consumers), Knobs::default().pull_streams_max);
     let refuse = |what: String| Err(Failure::usage(what).into());
     if args.consumers > args.streams {
-        return refuse(format!("{} consumers of {} streams", args.consumers, args.streams));
+        return refuse(format!(
+            "--consumers ({}) must be at most --streams ({})",
+            args.consumers, args.streams
+        ));
     }
     if each > max {
-        return refuse(format!("{each} streams a consumer; pull_streams_max is {max}"));
+        return refuse(format!(
+            "each consumer would pull {each} streams; pull_streams_max is {max}"
+        ));
     }
     let record_bytes = args.size.max(STAMP_BYTES) as u64;
     if let Some(bytes) = args.backlog_bytes.filter(|bytes| *bytes < record_bytes) {
-        return refuse(format!("a backlog of {bytes} bytes is none"));
+        return refuse(format!("the backlog ({bytes} bytes) is too small to measure"));
     }
     Ok(())
 }

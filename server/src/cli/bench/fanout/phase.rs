@@ -159,7 +159,10 @@ impl Phase<'_> {
                 return Err(failure);
             }
             if board.borrow().open > OPEN_MAX {
-                bail!("{OPEN_MAX} commits are open: the node does not keep up with this rate");
+                bail!(
+                    "--rate is too high for the node: the limit of {OPEN_MAX} open commits is \
+                    reached"
+                );
             }
             bar.set_position(issued);
         }
@@ -174,7 +177,7 @@ impl Phase<'_> {
             }
             ensure!(
                 last.elapsed() < PATIENCE,
-                "{missing} records have not come in {PATIENCE:?}, {open} are not acknowledged"
+                "after {PATIENCE:?}, {missing} records are undelivered and {open} unacknowledged"
             );
             tokio::time::sleep(LOOK).await;
         }

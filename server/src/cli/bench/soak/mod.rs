@@ -39,13 +39,11 @@ use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, complain, progress};
 
-pub(super) const HELP: &str = "\
-Examples:
-  millrace bench soak -o json
-  millrace bench soak --duration 180 --restart-every 40 --scratch DIR -o json
-
-It runs a node of its own on this machine. The exit code is 1 when anything is lost, doubled or out of order,
-or anybody has seen an error.";
+pub(super) const HELP: &str = "Examples:\n  \
+    millrace bench soak -o json\n  \
+    millrace bench soak --duration 180 --restart-every 40 --scratch DIR -o json\n\n\
+    Starts a local node. Exits with 1 if a record is lost, duplicated or out of order,\n\
+    or a client sees an error.";
 
 /// Streams that one tail consumer follows.
 const STREAMS_OF_CONSUMER: usize = 4;
@@ -59,41 +57,40 @@ const SETTLE_SECONDS_MAX: u64 = 600;
 /// How long, how hard, and how often the node starts again.
 #[derive(Args, Debug)]
 pub(crate) struct SoakArgs {
-    /// How long it runs, seconds.
+    /// Run time in seconds.
     #[arg(long, visible_alias = "duration", default_value_t = 1800,
         value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
     seconds: u64,
-    /// Between two restarts, seconds: by turns SIGKILL and SIGTERM.
+    /// Seconds between restarts, which alternate between SIGKILL and SIGTERM.
     #[arg(long, value_name = "SECONDS", default_value_t = 120,
         value_parser = clap::value_parser!(u64).range(1..))]
     restart_every: u64,
-    /// Commits a second, of all writers together, at most.
+    /// Maximum total commits per second.
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: u64,
-    /// Callers with one commit on its way each; every fourth runs transactions that conflict.
+    /// Concurrent writers; every fourth runs conflicting transactions.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=4096))]
     writers: u64,
-    /// Streams that they write to.
+    /// Number of streams.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=1000))]
     streams: u64,
-    /// Bytes of a record's value; at least 16.
+    /// Value size in bytes; at least 16.
     #[arg(long, default_value_t = 1024)]
     size: usize,
-    /// How often the consumer that follows everything comes, seconds.
+    /// Seconds between runs of the catch-up consumer.
     #[arg(long, value_name = "SECONDS", default_value_t = 60,
         value_parser = clap::value_parser!(u64).range(1..))]
     catch_up_every: u64,
-    /// Memory is compared from then on, seconds; a third of the run when not said, at most ten minutes.
+    /// Seconds before memory is compared (default: a third of the run, at most 600).
     #[arg(long, value_name = "SECONDS")]
     settle_seconds: Option<u64>,
-    /// Sets a knob of the node; see `millrace knobs`.
+    /// Sets a knob on the node that the benchmark starts; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE")]
     knobs: Vec<String>,
-    /// Where the node keeps its data: a directory that is empty or not there; a temporary one, removed at
-    /// the end, when not said.
+    /// New or empty data directory (default: temporary, removed on exit).
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
-    /// Tells of each restart on stderr.
+    /// Reports each restart on stderr.
     #[arg(long)]
     verbose: bool,
 }
@@ -115,10 +112,10 @@ pub(super) fn run(args: &SoakArgs, output: Output) -> Result<Exit> {
         None => Some(tempfile::Builder::new().prefix("millrace-soak-").tempdir()?),
     };
     let directory = args.scratch.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
-    let directory = directory.context("one of the two")?;
+    let directory = directory.context("no data directory")?;
     common::durable::create_dir_all(directory)?;
     if std::fs::read_dir(directory)?.next().is_some() {
-        return Err(Failure::usage("--scratch names a directory that is not empty").into());
+        return Err(Failure::usage("the --scratch directory must be empty").into());
     }
     block_on(async {
         let mut node = Soaked::start(directory, &args.knobs)?;
@@ -181,7 +178,7 @@ async fn soak(args: &SoakArgs, directory: &Path, node: &mut Soaked) -> Result<Ru
         // What did not come in time is lost, as far as anybody can tell.
         let late = tokio::time::timeout(PATIENCE, consumer).await;
         if late.is_err() {
-            ledger.borrow_mut().error("a consumer", &"it has not come to the end in time");
+            ledger.borrow_mut().error("a consumer", &"timed out before the end of the log");
         }
     }
     sampling.abort();

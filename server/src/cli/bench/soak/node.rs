@@ -54,7 +54,7 @@ impl Soaked {
 
     /// Ends this life, by turns hard and in good order, and begins the next.
     pub(super) async fn restart(&mut self) -> Result<()> {
-        let mut child = self.child.take().context("the node runs")?;
+        let mut child = self.child.take().context("the node is not running")?;
         self.life.set(None);
         let is_kill = {
             let mut watch = self.watch.borrow_mut();
@@ -82,7 +82,7 @@ impl Soaked {
 
     /// Ends the node for good, in good order.
     pub(super) fn stop(mut self) -> Result<()> {
-        let child = self.child.take().context("the node runs")?;
+        let child = self.child.take().context("the node is not running")?;
         self.watch.borrow_mut().bytes_written += bytes_written(child.id()).unwrap_or(0);
         self.life.set(None);
         child.stop()

@@ -75,7 +75,10 @@ impl Inputs {
             match named.unwrap_or((None, argument)) {
                 (node, path) if path.is_dir() => inputs.read_directory(path, node)?,
                 (_, path) => inputs.logs.extend(read_summaries(path).map_err(|error| {
-                    invalid(format!("{} is no directory or summary: {error}", path.display()))
+                    invalid(format!(
+                        "{} is neither a directory nor a summary: {error}",
+                        path.display()
+                    ))
                 })?),
             }
         }
@@ -133,7 +136,9 @@ impl Inputs {
             ))
         })?;
         if named.is_some_and(|named| named != node) {
-            return Err(Failure::refused(format!("identity_clash: {shown} is {node}'s")).into());
+            return Err(
+                Failure::refused(format!("identity_clash: {shown} belongs to {node}")).into()
+            );
         }
         if self.locals.contains_key(&node) {
             return Err(invalid(format!("{node} is given twice")).into());
