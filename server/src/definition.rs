@@ -25,6 +25,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use cli_support::toml_file;
 use common::joined::NODE_ID_MAX;
 use common::quic;
 use common::{NodeId, quic::tls::Identity};
@@ -183,9 +184,14 @@ impl Definition {
     /// # Errors
     /// The first mistake; see [`DefinitionError`].
     pub fn read(path: &Path) -> Result<Self, DefinitionError> {
-        let text = std::fs::read_to_string(path)
+        let text = toml_file::read(path)
             .map_err(|error| DefinitionError::File(format!("{}: {error}", path.display())))?;
-        Self::parse(&text, path.parent().unwrap_or(Path::new("")))
+        Self::parse(&text, path.parent().unwrap_or(Path::new(""))).map_err(|error| match error {
+            DefinitionError::Syntax(what) => {
+                DefinitionError::Syntax(format!("{}: {what}", path.display()))
+            }
+            other => other,
+        })
     }
 
     /// Checks a definition whose paths are relative to `directory`.
@@ -193,11 +199,7 @@ impl Definition {
     /// # Errors
     /// The first mistake; see [`DefinitionError`].
     pub fn parse(text: &str, directory: &Path) -> Result<Self, DefinitionError> {
-        let raw: Raw = toml::from_str(text).map_err(|error| {
-            // Not the line itself: it may be the one with the register's password.
-            let line = error.span().map_or(0, |span| text[..span.start].matches('\n').count() + 1);
-            DefinitionError::Syntax(format!("line {line}: {}", error.message()))
-        })?;
+        let raw: Raw = toml_file::parse(text).map_err(DefinitionError::Syntax)?;
         if !is_name(&raw.cluster) || raw.cluster.contains(['/', '\0', '\n', '\r']) {
             return Err(DefinitionError::Name);
         }

@@ -16,8 +16,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("client", &["common"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
     ("sim", &["common", "node", "client", "sequencer", "logserver"]),
-    // The resolver only for its benchmark.
-    ("millrace", &["common", "node", "client", "sequencer", "logserver", "resolver"]),
+    ("cli-support", &["common", "client"]),
+    ("bench", &["common", "client", "cli-support", "resolver"]),
+    ("millrace", &["common", "node", "client", "sequencer", "logserver", "cli-support", "bench"]),
 ];
 
 /// What no machine crate may reach, at any depth, in the features that the simulator uses.

@@ -7,12 +7,12 @@ use clap::{Args, Subcommand};
 use client::face::Client;
 use serde_json::json;
 
-use super::bench::Latencies;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::{Output, progress};
 use crate::ingest::wal2json::Transactions;
 use crate::ingest::{Ingester, Source, input};
+use bench::Latencies;
 
 /// Where the changes come from.
 #[derive(Subcommand, Debug)]

@@ -1,14 +1,9 @@
 //! The command line: one module a verb, data on stdout, everything else on stderr.
 
-mod bench;
-mod child;
 mod cluster;
-mod connect;
-mod exit;
 mod ingest;
 mod inspect;
 mod join;
-mod output;
 mod quickstart;
 mod register;
 mod retention;
@@ -19,6 +14,7 @@ mod txn;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use cli_support::{child, connect, exit, output};
 use common::Knobs;
 use serde_json::json;
 
@@ -128,7 +124,7 @@ fn dispatch(verb: &Verb, output: Output) -> anyhow::Result<Exit> {
         Verb::Status(args) => stream::status(args, output),
         Verb::Inspect(verb) => inspect::run(verb, output),
         Verb::Ingest(verb) => ingest::run(verb, output),
-        Verb::Bench(verb) => bench::run(verb, output),
+        Verb::Bench(verb) => bench::run(verb, cluster::local::create, output),
         Verb::Knobs => knobs(output),
     }
 }

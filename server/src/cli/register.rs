@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
+use cli_support::REGISTER_VARIABLE;
 use common::quic::tls::Identity;
 
 use super::exit::Failure;
@@ -12,8 +13,6 @@ use crate::register::{
     CLUSTER_NAME, RegisterOptions, RegisterTls, RegisterUrl, RegisterUrlError, Secret,
 };
 
-/// The environment variable that says where the register is.
-pub(crate) const REGISTER_VARIABLE: &str = "MILLRACE_REGISTER";
 /// The environment variable that holds the password.
 pub(crate) const PASSWORD_VARIABLE: &str = "MILLRACE_REGISTER_PASSWORD";
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
+use cli_support::layout::ADDRESS_FILE;
+use cli_support::toml_file;
 use common::quic::tls::{Identity, ServerTls};
 use common::{Halt, Knobs};
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
@@ -19,8 +21,6 @@ use super::register::{EXAMPLES, RegisterArgs};
 use crate::definition::{Definition, DefinitionError};
 use crate::host::{Host, HostOptions, Place, Rejoin, belong_to};
 
-/// The file in the data directory that names the address of the node that runs there.
-pub(crate) const ADDRESS_FILE: &str = "address";
 /// Where a node listens that nobody has told.
 const LISTEN: &str = "127.0.0.1:7070";
 /// Restarts with a higher incarnation in one process, at most. One is enough if all peers respond.
@@ -223,9 +223,8 @@ impl ServeArgs {
 
 fn read_config(path: &Path, knobs: &mut Knobs) -> Result<()> {
     let wrong = |what: String| Failure::usage(format!("{}: {what}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-    let config: toml::Table =
-        text.parse().map_err(|error: toml::de::Error| wrong(error.to_string()))?;
+    let text = toml_file::read(path).map_err(|error| wrong(error.to_string()))?;
+    let config: toml::Table = toml_file::parse(&text).map_err(wrong)?;
     for (section, value) in config {
         let Some(table) = value.as_table().filter(|_| section == "knobs") else {
             return Err(wrong(format!("unknown key {section:?}; expected a [knobs] table")).into());

@@ -21,7 +21,6 @@ mod mesh;
 mod nodes;
 mod peers;
 mod place;
-pub mod process;
 mod register;
 mod rejoin;
 mod report;
@@ -58,6 +57,8 @@ use self::report::Meters;
 use self::timers::Timers;
 use crate::http::{HttpThread, Question};
 use crate::register::{RegisterOptions, corruption};
+pub use cli_support::layout::development_tls;
+pub use cli_support::process;
 
 /// Network events that one turn takes before timers get theirs.
 const EVENTS_PER_TURN: usize = 64;
@@ -98,12 +99,6 @@ pub struct HostOptions {
     pub retention_pass: Duration,
     /// The cluster that it is a node of; alone without one. Its certificate is in `tls` or in the definition.
     pub place: Option<Place>,
-}
-
-/// The development certificate's directory of a node.
-#[must_use]
-pub fn development_tls(directory: &Path) -> PathBuf {
-    directory.join("tls")
 }
 
 /// A node with its hardware, open but not running yet.

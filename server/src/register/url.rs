@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub use cli_support::Secret;
 use thiserror::Error;
 
 use super::libpq;
@@ -26,30 +27,6 @@ pub(super) const HOSTS_MAX: usize = 16;
 /// The time that a question may take, if the URL does not say: see [`ServerUrl::timeout`].
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT_MS: core::ops::RangeInclusive<u64> = 50..=60_000;
-
-/// Something that must not be printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    /// The text itself: only for whom it is meant.
-    #[must_use]
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl From<String> for Secret {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
 
 /// Where the register is.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -188,7 +165,7 @@ impl ServerUrl {
                 None => (credentials, None),
             };
             user = Some(decode(name)?);
-            password = secret.map(decode).transpose()?.map(Secret);
+            password = secret.map(decode).transpose()?.map(Secret::from);
         }
         let mut options = BTreeMap::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -210,7 +187,7 @@ impl ServerUrl {
         }
         let url = Self {
             user: options.remove("user").or(user),
-            password: options.remove("password").map(Secret).or(password),
+            password: options.remove("password").map(Secret::from).or(password),
             hosts,
             path: options.remove("dbname").unwrap_or(decode(path)?),
             options,

@@ -10,25 +10,21 @@
 //! Each node is a child process in a process group of its own, so that Ctrl-C reaches only this one, which
 //! then asks each child by its pid. A child also stops when this process is gone: its stdin ends.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{BufRead, BufReader};
+use std::fs::{self, File};
 use std::net::UdpSocket;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use cli_support::cluster_node::{Running, start, stop};
+use cli_support::layout::{DEFINITION_FILE, log_file, node_directory};
 use common::quic::tls::make_development_cluster;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::DEFINITION_FILE;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, complain};
-use crate::cli::register::REGISTER_VARIABLE;
 use crate::cli::serve::stop_signal;
 use crate::definition::Definition;
 use crate::host::development_tls;
@@ -40,8 +36,6 @@ const NODES_MAX: u64 = 16;
 const JOINERS: u64 = 2;
 /// How often the children are looked after.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long they are given to stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(15);
 
 /// Makes a cluster on this machine and runs its nodes.
 #[derive(Args, Debug)]
@@ -74,32 +68,6 @@ pub(crate) struct StartLocalArgs {
     knobs: Vec<String>,
 }
 
-impl StartLocalArgs {
-    /// A cluster that another verb runs for itself.
-    pub(crate) fn of(
-        (nodes, log_servers, replication): (u64, u64, u64),
-        register: Option<Secret>,
-        knobs: Vec<String>,
-    ) -> Self {
-        Self {
-            nodes,
-            dir: None,
-            replication: Some(replication),
-            log_servers: Some(log_servers),
-            port: None,
-            register,
-            knobs,
-        }
-    }
-}
-
-/// A node of ours.
-pub(crate) struct Running {
-    pub(crate) id: u64,
-    pub(crate) child: Child,
-    pub(crate) ended: Option<ExitStatus>,
-}
-
 /// Makes the cluster when it is not there, and runs it.
 ///
 /// # Errors
@@ -119,7 +87,7 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
         let (lines, mut serving) = mpsc::unbounded_channel();
         let mut running: Vec<Running> = Vec::new();
         let started = definition.nodes.iter().try_for_each(|node| {
-            running.push(start(args, &directory, node.id.0, lines.clone())?);
+            running.push(start(&args.knobs, &directory, node.id.0, lines.clone())?);
             anyhow::Ok(())
         });
         drop(lines);
@@ -130,6 +98,20 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
         stop(&mut running).await?;
         watched
     })
+}
+
+/// Creates the cluster of `bench failover`; see [`bench::CreateCluster`].
+pub(crate) fn create(spec: bench::ClusterSpec, directory: &Path) -> Result<Vec<String>> {
+    let args = StartLocalArgs {
+        nodes: spec.nodes,
+        dir: None,
+        replication: Some(spec.replication),
+        log_servers: Some(spec.log_servers),
+        port: None,
+        register: spec.register,
+        knobs: Vec::new(),
+    };
+    Ok(make(&args, directory)?.nodes.into_iter().map(|node| node.address).collect())
 }
 
 /// Prints when all nodes serve; returns when asked to stop, or when none is left.
@@ -222,77 +204,11 @@ fn tell(
     })
 }
 
-/// Starts a node, which tells its id when it serves.
-///
-/// # Errors
-/// When there is no process for it.
-pub(crate) fn start(
-    args: &StartLocalArgs,
-    directory: &Path,
-    id: u64,
-    lines: mpsc::UnboundedSender<u64>,
-) -> Result<Running> {
-    let log = OpenOptions::new().create(true).append(true).open(log_file(directory, id))?;
-    let mut command = Command::new(std::env::current_exe()?);
-    command
-        .args(["serve", "-o", "json", "--log", "warn,millrace=info", "--stop-with-stdin"])
-        .arg("--cluster")
-        .arg(directory.join(DEFINITION_FILE))
-        .args(["--node", &id.to_string(), "--dir"])
-        .arg(node_directory(directory, id))
-        // The definition says where it is.
-        .env_remove(REGISTER_VARIABLE)
-        .process_group(0)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(log);
-    for knob in &args.knobs {
-        command.args(["--knob", knob]);
-    }
-    let mut child = command.spawn().context("starting a node")?;
-    let stdout = child.stdout.take().context("the node has no stdout pipe")?;
-    std::thread::Builder::new().name(format!("node {id}")).spawn(move || {
-        let mut line = String::new();
-        let read = BufReader::new(stdout).read_line(&mut line);
-        if read.is_ok() && !line.is_empty() {
-            // Nobody waits any more when this process is about to end.
-            let _ = lines.send(id);
-        }
-    })?;
-    Ok(Running { id, child, ended: None })
-}
-
-/// Asks every child to stop, and ends those that do not.
-///
-/// # Errors
-/// When a child can't be waited for.
-pub(crate) async fn stop(running: &mut [Running]) -> Result<()> {
-    for node in running.iter_mut().filter(|node| node.ended.is_none()) {
-        // It may just have ended: it is ours until it is waited for, so its pid is nobody else's.
-        let _ = kill_process(Pid::from_child(&node.child), Signal::TERM);
-    }
-    let deadline = Instant::now() + STOP_PATIENCE;
-    for node in running.iter_mut().filter(|node| node.ended.is_none()) {
-        loop {
-            if let Some(status) = node.child.try_wait()? {
-                node.ended = Some(status);
-                break;
-            }
-            if Instant::now() > deadline {
-                complain(&format!("millrace: node {} did not stop in time; killing it", node.id));
-                node.child.kill()?;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-    Ok(())
-}
-
 /// The cluster in the directory, which is made when there is none.
 ///
 /// # Errors
 /// When it can't be made, or is another one.
-pub(crate) fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition> {
+fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition> {
     let file = directory.join(DEFINITION_FILE);
     let wrong = |what: String| Failure::usage(what);
     if !file.exists() {
@@ -392,14 +308,6 @@ fn ports(args: &StartLocalArgs) -> Result<Vec<u16>> {
 
 fn stem(id: u64) -> String {
     format!("node-{id}")
-}
-
-fn node_directory(directory: &Path, id: u64) -> PathBuf {
-    directory.join(stem(id))
-}
-
-pub(crate) fn log_file(directory: &Path, id: u64) -> PathBuf {
-    directory.join(format!("{}.log", stem(id)))
 }
 
 /// A path as a URL has it.

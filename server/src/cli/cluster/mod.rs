@@ -13,9 +13,6 @@ use super::connect::ConnectArgs;
 use super::exit::Exit;
 use super::output::Output;
 
-/// The file in the directory of a local cluster that defines it.
-pub(crate) const DEFINITION_FILE: &str = "cluster.toml";
-
 /// What `cluster` does.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterVerb {

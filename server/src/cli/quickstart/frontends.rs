@@ -16,10 +16,10 @@ use common::{Code, StreamId, Version};
 use serde_json::{Value, json};
 
 use super::tpcb::{BALANCES, Capture, Transfer};
-use crate::cli::bench::Latencies;
 use crate::cli::connect::ConnectArgs;
 use crate::cli::output::progress;
 use crate::ingest::ensure_stream;
+use bench::Latencies;
 
 const STREAMS: [&str; 4] =
     ["frontends/accounts", "frontends/tellers", "frontends/branches", "frontends/history"];

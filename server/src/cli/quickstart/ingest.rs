@@ -8,11 +8,11 @@ use common::{StreamId, Version};
 use serde_json::{Map, Value, json};
 
 use super::tpcb::{BALANCES, Capture, HISTORY, integer};
-use crate::cli::bench::Latencies;
 use crate::cli::child::ChildNode;
 use crate::cli::connect::ConnectArgs;
 use crate::cli::output::progress;
 use crate::ingest::{Ingester, Source, Table, ensure_stream, parse_position, position_stream};
+use bench::Latencies;
 
 const SOURCE: &str = "pgbench";
 

@@ -1,0 +1,293 @@
+//! `millrace bench`: closed and open loops against a node in another process.
+//!
+//! A *client* is one caller that has one request on its way at a time. Callers share connections, as the
+//! tasks of a service do. Figures depend on the machine: compare them only within one run.
+#![forbid(unsafe_code)]
+
+mod accounts;
+mod append;
+mod failover;
+mod fanout;
+mod pull;
+mod resolver;
+mod schedule;
+mod soak;
+mod streams;
+mod tail;
+mod txn;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::{Args, Subcommand};
+use cli_support::child::ChildNode;
+use cli_support::connect::{ConnectArgs, block_on};
+use cli_support::exit::{Exit, Failure};
+use cli_support::output::Output;
+use client::face::Client;
+use hdrhistogram::Histogram;
+use serde_json::{Value, json};
+
+use accounts::Observers;
+pub use failover::{ClusterSpec, CreateCluster};
+
+/// Latencies in microseconds.
+#[derive(Debug)]
+pub struct Latencies {
+    histogram: Histogram<u64>,
+}
+
+impl Default for Latencies {
+    fn default() -> Self {
+        let histogram = Histogram::new(3).expect("3 digits are allowed");
+        Self { histogram }
+    }
+}
+
+impl Latencies {
+    /// Counts one.
+    pub fn record(&mut self, latency: Duration) {
+        let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        // A histogram that resizes takes any value.
+        let _ = self.histogram.record(us.max(1));
+    }
+
+    /// How many were counted.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.histogram.len()
+    }
+
+    /// A quantile in microseconds; 0 when nothing was counted.
+    #[must_use]
+    pub fn quantile_us(&self, quantile: f64) -> u64 {
+        self.histogram.value_at_quantile(quantile)
+    }
+
+    /// Counts what another one has counted.
+    pub fn add(&mut self, other: &Self) {
+        // A histogram that resizes takes any value.
+        let _ = self.histogram.add(&other.histogram);
+    }
+
+    /// As it stands in a result.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        json!({
+            "p50_us": self.quantile_us(0.5),
+            "p90_us": self.quantile_us(0.9),
+            "p99_us": self.quantile_us(0.99),
+            "p999_us": self.quantile_us(0.999),
+            "max_us": self.histogram.max(),
+        })
+    }
+}
+
+/// What to measure.
+#[derive(Subcommand, Debug)]
+pub enum BenchVerb {
+    /// Throughput and latency of single-record commits.
+    #[command(
+        after_help = "Example:\n  millrace bench append --clients 1,16,64,256 --size 512 -o json"
+    )]
+    Append {
+        /// The target and the concurrency.
+        #[command(flatten)]
+        load: LoadArgs,
+        /// Value size in bytes.
+        #[arg(long, default_value_t = 512)]
+        size: usize,
+    },
+    /// Throughput and latency of multi-record commits.
+    #[command(after_help = "Example:\n  millrace bench batch --records 100 --clients 1,16 -o json")]
+    Batch {
+        /// The target and the concurrency.
+        #[command(flatten)]
+        load: LoadArgs,
+        /// Records per commit.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+        records: u64,
+        /// Value size in bytes.
+        #[arg(long, default_value_t = 512)]
+        size: usize,
+    },
+    /// Commit and delivery latency at a fixed rate (open loop).
+    #[command(
+        after_help = "Example:\n  millrace bench tail --rate 1000,5000 --duration 10 -o json"
+    )]
+    Tail(tail::TailArgs),
+    /// Throughput and conflict rate of transactions that read and write two keys.
+    #[command(after_help = "Example:\n  millrace bench txn --clients 64 --keys 100000")]
+    Txn {
+        /// The target and the concurrency.
+        #[command(flatten)]
+        load: LoadArgs,
+        /// Number of distinct keys.
+        #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(2..))]
+        keys: u64,
+    },
+    /// Throughput of consumers that read from the start.
+    #[command(
+        visible_alias = "catch-up",
+        after_help = "Example:\n  \
+        millrace bench pull --bytes 1073741824 --size 512 --cold -o json"
+    )]
+    Pull(pull::PullArgs),
+    /// Latency impact of one lagging consumer.
+    #[command(after_help = "Example:\n  millrace bench fanout --duration 10 --rounds 3 -o json")]
+    Fanout(fanout::FanoutArgs),
+    /// Failover time by role, with a check for lost and duplicated records.
+    #[command(after_help = failover::HELP)]
+    Failover(failover::FailoverArgs),
+    /// Long mixed load with restarts; checks for loss, duplicates and memory growth.
+    #[command(after_help = soak::HELP)]
+    Soak(soak::SoakArgs),
+    /// CPU cost of conflict detection, without a node.
+    #[command(after_help = "Example:\n  millrace bench resolver --workload P1 -o json")]
+    Resolver(resolver::ResolverArgs),
+}
+
+/// Which node to measure.
+#[derive(Args, Debug)]
+pub struct TargetArgs {
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// Data directory of the node started without --dir or --connect (default: temporary).
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+    /// Sets a knob on the node that the benchmark starts; see `millrace knobs`.
+    #[arg(long = "knob", value_name = "NAME=VALUE")]
+    knobs: Vec<String>,
+    /// Sets `serve --idle-poll-us` on the node that the benchmark starts.
+    #[arg(long, value_name = "MICROSECONDS")]
+    idle_poll_us: Option<u64>,
+}
+
+/// How hard.
+#[derive(Args, Debug)]
+pub struct LoadArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Concurrent clients, comma-separated; one run per value.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
+    clients: Vec<usize>,
+    /// Connections shared by the clients; at most one per client.
+    #[arg(long, default_value_t = 4)]
+    connections: usize,
+    /// Measured seconds per run.
+    #[arg(long, visible_alias = "duration", default_value_t = 5)]
+    seconds: u64,
+    /// Warm-up seconds per run.
+    #[arg(long, default_value_t = 1)]
+    warm_up_seconds: u64,
+}
+
+/// The node under measurement; one of our own ends with it.
+struct Target {
+    connect: ConnectArgs,
+    child: Option<ChildNode>,
+    /// Where the system counts what its disk does.
+    device: Option<PathBuf>,
+    _temporary: Option<tempfile::TempDir>,
+}
+
+impl Target {
+    fn open(args: &TargetArgs) -> Result<Self> {
+        let connect = args.connect.clone();
+        if !connect.connect.is_empty() || connect.dir.is_some() {
+            if !args.knobs.is_empty() || args.idle_poll_us.is_some() {
+                let what = "--knob and --idle-poll-us cannot be used with --dir or --connect";
+                return Err(Failure::usage(what).into());
+            }
+            let device = connect.dir.as_deref().and_then(accounts::device_of);
+            return Ok(Self { connect, child: None, device, _temporary: None });
+        }
+        let temporary = match args.scratch {
+            Some(_) => None,
+            None => Some(tempfile::Builder::new().prefix("millrace-bench-").tempdir()?),
+        };
+        let directory =
+            args.scratch.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned()));
+        let directory = directory.context("no data directory")?;
+        let knobs = args.knobs.iter().flat_map(|knob| ["--knob".to_owned(), knob.clone()]);
+        let poll = args.idle_poll_us.into_iter();
+        let poll = poll.flat_map(|us| ["--idle-poll-us".to_owned(), us.to_string()]);
+        let child = Some(ChildNode::start_with(&directory, knobs.chain(poll).collect())?);
+        let device = accounts::device_of(&directory);
+        Ok(Self { connect: ConnectArgs::local(&directory), child, device, _temporary: temporary })
+    }
+
+    /// Who tells what a run costs.
+    async fn observers(&self) -> Result<Observers> {
+        Observers::open(&self.connect, self.device.as_deref()).await
+    }
+
+    /// Kills the bench's own node and starts it again: its memory is empty then.
+    fn restart(&mut self) -> Result<()> {
+        let what = "--cold restarts the node, so it cannot be used with --dir or --connect";
+        self.child.as_mut().ok_or_else(|| Failure::usage(what))?.kill_and_restart()
+    }
+
+    async fn connections(&self, count: usize) -> Result<Vec<Client>> {
+        let mut clients = Vec::new();
+        for _ in 0..count {
+            clients.push(self.connect.open().await?);
+        }
+        Ok(clients)
+    }
+
+    fn close(self) -> Result<()> {
+        self.child.map_or(Ok(()), ChildNode::stop)
+    }
+}
+
+/// Adds the fields of one JSON object to another.
+fn extend(json: &mut Value, rest: Value) {
+    if let (Value::Object(json), Value::Object(rest)) = (json, rest) {
+        json.extend(rest);
+    }
+}
+
+/// The machine's load in the last minute, by the system; null where it does not tell.
+fn load_average() -> Option<f64> {
+    std::fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
+}
+
+/// A number with so many digits behind the point.
+fn round(value: f64, digits: i32) -> f64 {
+    let scale = 10_f64.powi(digits);
+    (value * scale).round() / scale
+}
+
+/// Runs `bench`.
+///
+/// # Errors
+/// When the node can't be reached or a request fails.
+pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> Result<Exit> {
+    if let BenchVerb::Resolver(args) = verb {
+        resolver::run(args, output)?;
+        return Ok(Exit::Done);
+    }
+    if let BenchVerb::Failover(args) = verb {
+        return failover::run(args, create_cluster, output);
+    }
+    if let BenchVerb::Soak(args) = verb {
+        return soak::run(args, output);
+    }
+    block_on(async {
+        match verb {
+            BenchVerb::Append { load, size } => append::run(load, 1, *size, output).await,
+            BenchVerb::Batch { load, records, size } => {
+                append::run(load, *records, *size, output).await
+            }
+            BenchVerb::Tail(args) => tail::run(args, output).await,
+            BenchVerb::Txn { load, keys } => txn::run(load, *keys, output).await,
+            BenchVerb::Pull(args) => pull::run(args, output).await,
+            BenchVerb::Fanout(args) => fanout::run(args, output).await,
+            // They have nodes of their own, or none, and were run above.
+            BenchVerb::Failover(_) | BenchVerb::Soak(_) | BenchVerb::Resolver(_) => Ok(()),
+        }
+    })?;
+    Ok(Exit::Done)
+}

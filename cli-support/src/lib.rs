@@ -1,0 +1,17 @@
+//! Code shared by the commands in `millrace` and `bench`.
+#![forbid(unsafe_code)]
+
+pub mod child;
+pub mod cluster_node;
+pub mod connect;
+pub mod exit;
+pub mod layout;
+pub mod output;
+pub mod process;
+mod secret;
+pub mod toml_file;
+
+pub use secret::Secret;
+
+/// The environment variable that sets `serve --register`.
+pub const REGISTER_VARIABLE: &str = "MILLRACE_REGISTER";
