@@ -27,14 +27,18 @@ pub(crate) fn read<T>(
         Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(Stored::Damaged),
         Err(error) => Err(error.into()),
     };
-    stored.with_context(|| path.display().to_string())
+    stored.map_err(|error| {
+        let is_newer = error.downcast_ref().map(Refusal::code) == Some(Code::Unsupported);
+        let name = if is_newer { "unknown_format: " } else { "" };
+        error.context(format!("{name}{}", path.display()))
+    })
 }
 
 /// Refuses a format number above the one that this build writes.
 pub(crate) fn check_format(found: Option<u64>, supported: u64) -> Result<()> {
     let Some(found) = found.filter(|found| *found > supported) else { return Ok(()) };
     let detail = format!("format {found}; this build reads format {supported}");
-    Err(Refusal::new(Code::Unsupported, detail)).context("unknown_format")
+    Err(Refusal::new(Code::Unsupported, detail).into())
 }
 
 /// Replaces a file in one step. It is durable when this returns.

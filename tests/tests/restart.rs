@@ -259,6 +259,7 @@ fn damaged_files_beside_the_log_are_repaired_or_named() {
     }
     fs::write(&identity, "millrace 2\n").unwrap();
     halts(3, "unsupported: format 2");
+    halts(3, "millrace: unknown_format: ");
     assert_eq!(fs::read(&identity).unwrap(), b"millrace 2\n");
     for file in ["identity", "log/meta-0", "log/meta-1"] {
         fs::remove_file(directory.join(file)).unwrap();

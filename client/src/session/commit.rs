@@ -400,10 +400,7 @@ impl Session {
             let Some(commit) = self.commits.get_mut(&key) else { continue };
             assert!(commit.sent().is_some(), "{key:?} was not sent: {:?}", commit.phase);
             if commit.request.id.is_none() {
-                let refusal = Refusal::new(
-                    Code::TimedOut,
-                    "the response was lost and the transaction has no idempotency id",
-                );
+                let refusal = Refusal::new(Code::TimedOut, "no response and no idempotency id");
                 self.finish_commit(cx, key, Err(Error::Unknown(refusal)));
                 continue;
             }
@@ -674,8 +671,7 @@ impl Session {
             return self.finish_commit(cx, key, Err(lane::broken(lane)));
         }
         if commit.attempts >= ATTEMPTS_MAX || (commit.pinned && commit.has_callers_id()) {
-            let detail =
-                "the response was lost; the log confirms that the transaction did not commit";
+            let detail = "the response was lost, and the transaction did not commit";
             return self.finish_commit(cx, key, Err(Error::new(Code::Conflict, detail)));
         }
         if commit.pinned {

@@ -11,7 +11,7 @@
 //! It never leads, since it is in nobody's definition.
 
 use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};
-use common::membership::Membership;
+use common::membership::{MEMBERS_PAST_MAX, Membership};
 use common::message::{ClusterView, Join, Joined, Members, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal};
 
@@ -83,7 +83,9 @@ impl Leader {
             Some(known) if known.card == *card => Judgement::Decided,
             _ if membership.is_full() => Judgement::No(
                 Code::LimitExceeded,
-                "the register's membership list is full".to_owned(),
+                format!(
+                    "the limit of {MEMBERS_PAST_MAX} drained, removed or replaced nodes is reached"
+                ),
             ),
             None if membership.joined.is_full() || self.last_number() >= NODE_ID_MAX => {
                 let detail = format!(

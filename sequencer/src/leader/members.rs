@@ -20,7 +20,7 @@
 use core::time::Duration;
 
 use common::joined::NodeCard;
-use common::membership::{MemberChange, Membership};
+use common::membership::{MEMBERS_PAST_MAX, MemberChange, Membership};
 use common::message::{CatchUp, ChangeMember, EpochPlan, HandOver, MemberChanged, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal, Role, Time, Version};
 
@@ -118,7 +118,9 @@ impl Leader {
         if membership.is_full() {
             return Judgement::No(
                 Code::LimitExceeded,
-                "the register's membership list is full".to_owned(),
+                format!(
+                    "the limit of {MEMBERS_PAST_MAX} drained, removed or replaced nodes is reached"
+                ),
             );
         }
         let can_lead = |other: &NodeId| stays(other) && self.lives.contains_key(other);

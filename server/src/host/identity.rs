@@ -218,7 +218,10 @@ mod tests {
         assert!(begin_life(directory.path(), at_home).is_ok());
         belong_to(directory.path(), "b").unwrap();
         let error = begin_life(directory.path(), Claim::Defined(NodeId(77), "a")).unwrap_err();
-        assert!(error.to_string().contains("of \"b\", not of n77 of \"a\""), "{error}");
+        assert!(
+            error.to_string().contains("of cluster \"b\", not to n77 of cluster \"a\""),
+            "{error}"
+        );
         assert_eq!(begin_life(directory.path(), at_home).unwrap().incarnation, Incarnation(5));
         fs::write(directory.path().join(FILE), "hello").unwrap();
         let error = begin_life(directory.path(), Claim::Fresh(1)).unwrap_err();

@@ -124,7 +124,7 @@ impl Host {
         // That node is authenticated, whichever side dialed, and knows another incarnation of this one.
         let clash = refusal.filter(|refusal| refusal.code() == Code::IdentityClash);
         if let Some(refusal) = clash {
-            let detail = format!("{node} reports: {}", refusal.detail);
+            let detail = format!("{node} says: {}", refusal.detail);
             self.halt.get_or_insert(Halt { reason: "identity_clash", detail });
         }
     }
