@@ -1,7 +1,7 @@
 //! Reaching a cluster from the command line.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -11,12 +11,16 @@ use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, Identity};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::runtime::{Builder, LocalOptions};
+use tokio::time::sleep;
 
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::layout::{ADDRESS_FILE, DEFINITION_FILE, development_tls};
 use crate::toml_file;
 
-/// Where the cluster is and whom to trust.
+/// How often the files of a starting node are checked.
+const START_POLL: Duration = Duration::from_millis(20);
+
+/// Connection options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ConnectArgs {
     /// Bootstrap nodes, comma-separated `host:port`; overrides the addresses in --dir.
@@ -61,10 +65,18 @@ impl ConnectArgs {
             return Ok(definition.nodes.into_iter().map(|node| node.address).collect());
         }
         let file = directory.join(ADDRESS_FILE);
-        let address = std::fs::read_to_string(&file).map_err(|error| {
-            Failure::unavailable(format!("no node serves on {}: {error}", directory.display()))
-        })?;
-        Ok(vec![address.trim().to_owned()])
+        let cause = match std::fs::read_to_string(&file) {
+            Ok(address) if !address.is_empty() => return Ok(vec![address.trim().to_owned()]),
+            Ok(_) => "the file is empty".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let what = format!(
+            "no node serves on {} after --connect-seconds ({}): {}: {cause}",
+            directory.display(),
+            self.connect_seconds,
+            file.display()
+        );
+        Err(Failure::unavailable(what).into())
     }
 
     fn tls(&self) -> Result<ClientTls> {
@@ -107,9 +119,7 @@ impl ConnectArgs {
     /// # Errors
     /// When it is not said where, or nobody answers.
     pub async fn open(&self) -> Result<Client> {
-        let addresses = self.addresses()?;
-        let options = self.options(Duration::from_secs(self.connect_seconds))?;
-        Ok(Client::connect(addresses, options).await?)
+        self.open_when_started(true).await
     }
 
     /// Connects to the nodes that were named and to no others.
@@ -117,10 +127,44 @@ impl ConnectArgs {
     /// # Errors
     /// When it is not said where, or nobody answers.
     pub async fn open_named(&self) -> Result<Client> {
-        let addresses = self.addresses()?;
-        let mut options = self.options(Duration::from_secs(self.connect_seconds))?;
-        options.discover = false;
-        Ok(Client::connect(addresses, options).await?)
+        self.open_when_started(false).await
+    }
+
+    async fn open_when_started(&self, discover: bool) -> Result<Client> {
+        let began = Instant::now();
+        let left = || Duration::from_secs(self.connect_seconds).saturating_sub(began.elapsed());
+        loop {
+            while self.lacks_files() && !left().is_zero() {
+                sleep(START_POLL).await;
+            }
+            let addresses = self.addresses()?;
+            let mut options = self.options(left())?;
+            options.discover = discover;
+            // A killed node leaves its address behind, and may restart on another port.
+            let moved = async {
+                while self.addresses().is_ok_and(|current| current == addresses) {
+                    sleep(START_POLL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                client = Client::connect(addresses.clone(), options) => return Ok(client?),
+                () = moved => {}
+            }
+        }
+    }
+
+    /// Whether a file is missing that a starting node would create.
+    fn lacks_files(&self) -> bool {
+        let is_pending = |error: anyhow::Error| {
+            error.downcast_ref::<Failure>().is_some_and(|failure| failure.exit == Exit::Unavailable)
+        };
+        match (self.addresses(), &self.tls_ca, &self.dir) {
+            (Err(error), ..) => is_pending(error),
+            (Ok(_), Some(ca), _) => !ca.exists(),
+            (Ok(_), None, Some(directory)) => !development_tls(directory).exists(),
+            (Ok(_), None, None) => false,
+        }
     }
 
     /// Connects to the node at this address and to no other.
