@@ -4,6 +4,7 @@
 pub mod child;
 pub mod cluster_node;
 pub mod connect;
+pub mod escape;
 pub mod exit;
 pub mod layout;
 pub mod output;

@@ -8,6 +8,8 @@ use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
+use crate::escape;
+
 /// The form of results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Form {
@@ -43,6 +45,7 @@ impl Output {
     /// When stdout can't be written, for example since its reader has gone.
     pub fn print(self, json: &Value, text: impl FnOnce() -> String) -> Result<()> {
         let line = if self.is_json() { json.to_string() } else { text() };
+        let line = if self.is_json() { escape::json(&line) } else { escape::lines(&line) };
         let mut out = io::stdout().lock();
         out.write_all(line.as_bytes())?;
         out.write_all(b"\n")?;
@@ -61,7 +64,7 @@ impl Output {
 /// A line on stderr.
 pub fn complain(line: &str) {
     // Nobody is left to tell when stderr is gone.
-    let _ = writeln!(io::stderr().lock(), "{line}");
+    let _ = writeln!(io::stderr().lock(), "{}", escape::lines(line));
 }
 
 /// A progress bar on a terminal, nothing in a pipe. `total` 0 is unknown.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand, ValueEnum};
-use common::record::Op;
+use cli_support::escape;
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
 use common::{Code, Refusal, SegmentId, StreamId};
 use logserver::format::inspect::{self, Seal, SegmentReport};
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, complain};
+use super::record_json;
 use super::register::RegisterArgs;
 use crate::register::{Register, RegisterOptions, RegisterUrl};
 
@@ -322,15 +323,11 @@ fn records(args: &RecordsArgs, output: Output) -> Result<Exit> {
             return ControlFlow::Continue(());
         }
         left -= 1;
-        let op = match line.record.op {
-            Op::Append => "append",
-            Op::Put => "put",
-            Op::Delete => "delete",
-        };
+        let op = record_json::op_name(line.record.op);
         let headers = line.record.headers.iter();
         let headers: Vec<Value> =
             headers.map(|(name, value)| json!([decode(name), decode(value)])).collect();
-        let json = json!({
+        let mut json = json!({
             "segment": line.segment.0,
             "epoch": line.epoch.0,
             "version": line.position.version.0,
@@ -344,14 +341,21 @@ fn records(args: &RecordsArgs, output: Output) -> Result<Exit> {
             "value": decode(&line.record.value),
             "headers": headers,
         });
+        if !matches!(args.decoder, Decoder::Hex) {
+            record_json::add_base64(&mut json, &line.record);
+        }
         let step = output.print(&json, || {
             let place = match only {
                 Some(_) => line.position.to_string(),
                 None => format!("{} {}", line.position, line.stream),
             };
-            let plain =
-                |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-            let (key, value) = (plain(&json["key"]), plain(&json["value"]));
+            let plain = |decoded: &Value, raw: &[u8]| match decoded.as_str() {
+                Some(text) if text == String::from_utf8_lossy(raw) => escape::bytes(raw),
+                Some(text) => escape::bytes(text.as_bytes()),
+                None => decoded.to_string(),
+            };
+            let key = plain(&json["key"], &line.record.key);
+            let value = plain(&json["value"], &line.record.value);
             format!("{place} {} {op} {key} {value}", line.offset.0)
         });
         until_gone(&mut printed, step)

@@ -1,19 +1,25 @@
 //! The command line: one module a verb, data on stdout, everything else on stderr.
 
+mod append;
 mod cluster;
+mod generate;
 mod ingest;
 mod inspect;
 mod join;
+mod lines;
+mod pull;
 mod quickstart;
+mod record_json;
 mod register;
 mod retention;
 mod serve;
+mod status;
 mod stream;
 mod txn;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use cli_support::{child, connect, exit, output};
 use common::Knobs;
 use serde_json::json;
@@ -57,9 +63,9 @@ enum Verb {
     /// Ingests a PostgreSQL capture into a new node, kills the node, and verifies every row.
     Quickstart(quickstart::QuickstartArgs),
     /// Appends records to a stream, one commit per value or line of stdin.
-    Append(stream::AppendArgs),
+    Append(append::AppendArgs),
     /// Prints the records of streams in commit order.
-    Pull(stream::PullArgs),
+    Pull(pull::PullArgs),
     /// Runs transactions from a script.
     Txn(txn::TxnArgs),
     /// Manages streams and their retention.
@@ -72,7 +78,7 @@ enum Verb {
     )]
     Cursor(retention::CursorVerb),
     /// Shows a node's state.
-    Status(stream::StatusArgs),
+    Status(status::StatusArgs),
     /// Reads a data directory without connecting to a node.
     #[command(subcommand, after_help = "Example:\n  millrace inspect verify ./data")]
     Inspect(inspect::InspectVerb),
@@ -88,6 +94,9 @@ enum Verb {
     /// Lists the knobs (tunable settings) and their defaults.
     #[command(after_help = "Example:\n  millrace knobs -o json")]
     Knobs,
+    /// Generates shell completions or man pages.
+    #[command(subcommand, after_help = "Example:\n  millrace generate completions bash")]
+    Generate(generate::GenerateVerb),
 }
 
 /// Parses the command line, does what it says, and says how it ended.
@@ -110,22 +119,29 @@ pub fn run() -> ExitCode {
     }
 }
 
+/// The definition of all commands and options, for generating documentation.
+#[must_use]
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
 fn dispatch(verb: &Verb, output: Output) -> anyhow::Result<Exit> {
     match verb {
         Verb::Serve(args) => serve::run(args, output),
         Verb::Cluster(verb) => cluster::cluster(verb, output),
         Verb::Node(verb) => cluster::node(verb, output),
         Verb::Quickstart(args) => quickstart::run(args, output),
-        Verb::Append(args) => stream::append(args, output),
-        Verb::Pull(args) => stream::pull(args, output),
+        Verb::Append(args) => append::run(args, output),
+        Verb::Pull(args) => pull::run(args, output),
         Verb::Txn(args) => txn::run(args, output),
         Verb::Stream(verb) => stream::stream(verb, output),
         Verb::Cursor(verb) => retention::cursor(verb, output),
-        Verb::Status(args) => stream::status(args, output),
+        Verb::Status(args) => status::run(args, output),
         Verb::Inspect(verb) => inspect::run(verb, output),
         Verb::Ingest(verb) => ingest::run(verb, output),
         Verb::Bench(verb) => bench::run(verb, cluster::local::create, output),
         Verb::Knobs => knobs(output),
+        Verb::Generate(verb) => generate::run(verb, command()),
     }
 }
 

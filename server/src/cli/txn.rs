@@ -2,31 +2,39 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::Transaction;
 use client::face::Client;
-use common::{Code, IdempotencyId, Version};
+use common::{Code, IdempotencyId, Refusal, Version};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
-use super::exit::{Exit, Failure};
+use super::exit::Exit;
+use super::lines::{Lines, check_size, excerpt, malformed};
 use super::output::Output;
+
+/// `\xNN` takes four bytes of a script.
+const ESCAPE_EXPANSION: usize = 4;
+/// The longest statement is `put STREAM KEY VALUE`.
+const STATEMENT_WORDS_MAX: usize = 4;
 
 /// Runs transactions from a script.
 #[derive(Args, Debug)]
-#[command(after_help = "A script, one statement a line, # begins a comment:\n  \
-    at VERSION | at now         the read version (default: now, when there are reads)\n  \
-    read KEY | read KEY KEY     a key or a half-open range that was read\n  \
-    write KEY | write KEY KEY   a key or a half-open range that is written\n  \
-    append STREAM VALUE         a record; so are:\n  \
-    put STREAM KEY VALUE        delete STREAM KEY\n  \
-    id 32-HEX-DIGITS            an idempotency id\n  \
-    commit                      commits, prints the outcome, begins the next transaction\n\n\
-    Keys and values may have \\xNN and \\_ (a space).\n\n\
+#[command(after_help = "Statements, one per line:\n  \
+    at VERSION | at now           sets the read version (default: now)\n  \
+    read KEY | read BEGIN END     declares a read of a key or half-open range\n  \
+    write KEY | write BEGIN END   declares a write of a key or half-open range\n  \
+    append STREAM VALUE           adds a record without a key\n  \
+    put STREAM KEY VALUE          adds a keyed record\n  \
+    delete STREAM KEY             adds a tombstone\n  \
+    id 32-HEX-DIGITS              sets the idempotency id\n  \
+    commit                        commits and prints the outcome; implied at the end\n\n\
+    A line that starts with # is a comment. In keys and values, \\xNN is a byte and \\_ a space.\n\
+    A conflict does not stop the script; the exit code is that of the last commit.\n\n\
     Example:\n  printf 'read a\\nwrite a\\nput orders a 1\\ncommit\\n' | millrace txn --dir ./data")]
 pub(crate) struct TxnArgs {
-    /// The script; stdin when there is none.
+    /// Script file (default: stdin).
     script: Option<PathBuf>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -37,39 +45,47 @@ pub(crate) struct TxnArgs {
 /// # Errors
 /// What is wrong with the script, or why there is no verdict.
 pub(crate) fn run(args: &TxnArgs, output: Output) -> Result<Exit> {
-    let script = match &args.script {
-        Some(path) => std::fs::read_to_string(path).with_context(|| path.display().to_string())?,
-        None => std::io::read_to_string(std::io::stdin())?,
-    };
     block_on(async {
+        let mut lines = Lines::open(args.script.as_deref(), ESCAPE_EXPANSION)?;
         let client = args.connect.open().await?;
         let mut draft = Draft::default();
         let mut exit = Exit::Done;
-        for (number, line) in script.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
+        while let Some(line) = lines.next().await? {
+            let at = || lines.locate(line.number);
+            let text = text_of(&line.bytes).map_err(malformed).with_context(at)?;
+            if text.is_empty() || text.starts_with('#') {
                 continue;
             }
-            let at = || format!("line {}: {line}", number + 1);
-            if line == "commit" {
+            let at = || format!("{}: {}", at(), excerpt(text));
+            if text == "commit" {
                 exit = std::mem::take(&mut draft).commit(&client, output).await.with_context(at)?;
             } else {
-                draft.take(&client, line).await.map_err(refused_unless_known).with_context(at)?;
+                draft.take(&client, text).await.map_err(with_code).with_context(at)?;
+                draft.last_line = Some(line.number);
             }
         }
-        if draft.has_statements {
-            exit = draft.commit(&client, output).await?;
+        if let Some(number) = draft.last_line {
+            exit = draft.commit(&client, output).await.with_context(|| lines.locate(number))?;
         }
         client.close().await;
         Ok(exit)
     })
 }
 
-/// What the cluster has not said is wrong with the script.
-fn refused_unless_known(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref::<client::Error>() {
-        Some(_) => error,
-        None => Failure::refused(format!("{error:#}")).into(),
+fn text_of(line: &[u8]) -> Result<&str> {
+    let text = str::from_utf8(line).context(r"save the script as UTF-8, or write bytes as \xNN")?;
+    let text = text.trim();
+    // Otherwise a leading comment would hide a whole script with CR line endings.
+    ensure!(!text.contains('\r'), "lines must end with LF or CRLF, not CR");
+    Ok(text)
+}
+
+/// An error without a code is a syntax error.
+fn with_code(error: anyhow::Error) -> anyhow::Error {
+    if error.is::<client::Error>() || error.is::<Refusal>() {
+        error
+    } else {
+        malformed(error).into()
     }
 }
 
@@ -78,51 +94,64 @@ struct Draft {
     transaction: Transaction,
     read_version: Option<Version>,
     has_reads: bool,
-    has_statements: bool,
+    /// The total size of the keys and values.
+    bytes: usize,
+    last_line: Option<u64>,
 }
 
 impl Draft {
     async fn take(&mut self, client: &Client, line: &str) -> Result<()> {
-        self.has_statements = true;
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let key = |place: usize| unescape(words[place]);
-        match (words[0], words.len()) {
-            ("at", 2) if words[1] == "now" => {
-                self.read_version = Some(client.read_version().await?)
+        let words: Vec<&str> = line.split_whitespace().take(STATEMENT_WORDS_MAX + 1).collect();
+        let mut bytes = |word: &str| {
+            // A lower bound first, so that an oversized word is not copied.
+            let escaped = word.matches('\\').count() * (ESCAPE_EXPANSION - 1);
+            check_size(word.len().saturating_sub(escaped))?;
+            let bytes = unescape(word)?;
+            self.bytes += bytes.len();
+            check_size(self.bytes)?;
+            anyhow::Ok(bytes)
+        };
+        match words[..] {
+            ["at", "now"] => self.read_version = Some(client.read_version().await?),
+            ["at", version] => {
+                let number = version.trim_start_matches('v').parse();
+                self.read_version = Some(Version(number.context("expected a version or `now`")?));
             }
-            ("at", 2) => {
-                self.read_version = Some(Version(words[1].trim_start_matches('v').parse()?))
-            }
-            ("read", 2) => {
+            ["read", key] => {
                 self.has_reads = true;
-                self.transaction.read_point(&key(1)?);
+                self.transaction.read_point(&bytes(key)?);
             }
-            ("read", 3) => {
+            ["read", begin, end] => {
                 self.has_reads = true;
-                self.transaction.read(&key(1)?, &key(2)?);
+                self.transaction.read(&bytes(begin)?, &bytes(end)?);
             }
-            ("write", 2) => {
-                self.transaction.write_point(&key(1)?);
+            ["write", key] => {
+                self.transaction.write_point(&bytes(key)?);
             }
-            ("write", 3) => {
-                self.transaction.write(&key(1)?, &key(2)?);
+            ["write", begin, end] => {
+                self.transaction.write(&bytes(begin)?, &bytes(end)?);
             }
-            ("append", 3) => {
-                let stream = find_stream(client, words[1]).await?;
-                self.transaction.append(stream, key(2)?);
+            ["append", stream, value] => {
+                self.transaction.append(find_stream(client, stream).await?, bytes(value)?);
             }
-            ("put", 4) => {
-                let stream = find_stream(client, words[1]).await?;
-                self.transaction.put(stream, key(2)?, key(3)?);
+            ["put", stream, key, value] => {
+                let stream = find_stream(client, stream).await?;
+                self.transaction.put(stream, bytes(key)?, bytes(value)?);
             }
-            ("delete", 3) => {
-                let stream = find_stream(client, words[1]).await?;
-                self.transaction.delete(stream, key(2)?);
+            ["delete", stream, key] => {
+                self.transaction.delete(find_stream(client, stream).await?, bytes(key)?);
             }
-            ("id", 2) => {
-                self.transaction.idempotency_id(parse_id(words[1])?);
+            ["id", id] => {
+                self.transaction.idempotency_id(parse_id(id)?);
             }
-            _ => bail!("no such statement; see millrace txn --help"),
+            // Keys and values may start with #, so a trailing comment would be ambiguous.
+            _ if words.iter().any(|word| word.starts_with('#')) => {
+                bail!("a comment needs its own line")
+            }
+            ["at" | "read" | "write" | "append" | "put" | "delete" | "id" | "commit", ..] => {
+                bail!(r"wrong number of arguments (write a space as \_); see `millrace txn --help`")
+            }
+            _ => bail!("unknown statement; see `millrace txn --help`"),
         }
         Ok(())
     }
@@ -167,7 +196,7 @@ impl Draft {
 }
 
 fn parse_id(hex: &str) -> Result<IdempotencyId> {
-    let number = u128::from_str_radix(hex, 16).context("32 hex digits")?;
+    let number = u128::from_str_radix(hex, 16).context("expected up to 32 hex digits")?;
     Ok(IdempotencyId(number.to_be_bytes()))
 }
 
@@ -177,7 +206,7 @@ fn unescape(word: &str) -> Result<Vec<u8>> {
         rest = match (first, tail) {
             (b'\\', [b'x', high, low, after @ ..]) => {
                 let digits = std::str::from_utf8(&[*high, *low])?.to_owned();
-                out.push(u8::from_str_radix(&digits, 16).context("\\xNN")?);
+                out.push(u8::from_str_radix(&digits, 16).context(r"\x needs two hex digits")?);
                 after
             }
             (b'\\', [b'_', after @ ..]) => {

@@ -1,0 +1,188 @@
+//! `millrace pull`: prints the records of streams in commit order.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use clap::Args;
+use cli_support::escape;
+use client::{Client, Delivered, PullFrom};
+use common::{Filter, StreamId, Version};
+use serde_json::json;
+
+use super::connect::{ConnectArgs, block_on, find_stream};
+use super::exit::{Exit, Failure};
+use super::output::Output;
+use super::record_json;
+use super::retention::PullCursor;
+
+/// Prints records by version.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Examples:\n  millrace pull orders payments --from 0 --dir ./data -o json\n  \
+    millrace pull orders --key-prefix eu/ --key-prefix us/ --header kind=refund --dir ./data\n\n\
+    Without --follow it stops at the latest version committed when it started."
+)]
+pub(crate) struct PullArgs {
+    /// Stream names, or ids such as `s17`.
+    #[arg(required = true)]
+    streams: Vec<String>,
+    /// Starts after this version (default: at each stream's oldest retained record).
+    #[arg(long, value_name = "VERSION")]
+    from: Option<u64>,
+    /// Starts at this cursor and advances it past the printed records.
+    #[arg(long, value_name = "NAME", conflicts_with = "from")]
+    cursor: Option<String>,
+    /// Keeps printing new commits.
+    #[arg(long, short)]
+    follow: bool,
+    /// Stops after this many records; with --cursor, completes the last version.
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<u64>,
+    /// Only records with this key prefix; if repeated, any may match.
+    #[arg(long = "key-prefix", value_name = "PREFIX")]
+    key_prefixes: Vec<String>,
+    /// Only records with this header (any value if omitted); if repeated, all must match.
+    #[arg(long = "header", value_name = "NAME[=VALUE]")]
+    headers: Vec<String>,
+    /// Also prints watermarks: versions through which the output is complete.
+    #[arg(long)]
+    marks: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl PullArgs {
+    fn filter(&self) -> Filter {
+        let filter = self.key_prefixes.iter().cloned().fold(Filter::new(), Filter::key_prefix);
+        self.headers.iter().fold(filter, |filter, header| match header.split_once('=') {
+            Some((name, value)) => filter.header(name, value),
+            None => filter.has_header(header.as_str()),
+        })
+    }
+}
+
+/// Runs `pull`.
+///
+/// # Errors
+/// When the streams can't be pulled.
+pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
+    block_on(async {
+        let client = args.connect.open().await?;
+        let mut names = BTreeMap::new();
+        for name in &args.streams {
+            names.entry(find_stream(&client, name).await?).or_insert(name.as_str());
+        }
+        let until = if args.follow { Version::MAX } else { client.read_version().await? };
+        let streams: Vec<StreamId> = names.keys().copied().collect();
+        let (cursor, starts) = match (&args.cursor, args.from, &streams[..]) {
+            (Some(name), _, &[stream]) => {
+                let (cursor, through) = PullCursor::find(&client, stream, name).await?;
+                (Some(cursor), BTreeMap::from([(through, streams)]))
+            }
+            (Some(_), ..) => {
+                let what = format!("--cursor takes one stream, not {}", streams.len());
+                return Err(Failure::usage(what).into());
+            }
+            (None, Some(from), _) => (None, BTreeMap::from([(Version(from), streams)])),
+            (None, None, _) => (None, by_trim_position(&client, &streams).await?),
+        };
+        let mut printer = Printer { args, output, client, names, cursor, printed: 0 };
+        // A pull has one start for all its streams, so it is reopened wherever more streams begin.
+        let ends = starts.keys().skip(1).copied().chain([until]);
+        let mut begun = Vec::new();
+        for ((from, streams), end) in starts.iter().zip(ends) {
+            begun.extend_from_slice(streams);
+            printer.print_range(begun.clone(), *from, end.min(until)).await?;
+            if printer.is_at_limit() {
+                break;
+            }
+        }
+        Ok(Exit::Done)
+    })
+}
+
+async fn by_trim_position(
+    client: &Client,
+    streams: &[StreamId],
+) -> Result<BTreeMap<Version, Vec<StreamId>>> {
+    let states = client.describe_streams(streams.iter().copied()).await?;
+    let mut starts: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (stream, state) in streams.iter().zip(states) {
+        starts.entry(state.trimmed_through).or_default().push(*stream);
+    }
+    Ok(starts)
+}
+
+struct Printer<'a> {
+    args: &'a PullArgs,
+    output: Output,
+    client: Client,
+    names: BTreeMap<StreamId, &'a str>,
+    cursor: Option<PullCursor>,
+    printed: u64,
+}
+
+impl Printer<'_> {
+    /// Prints the versions after `from` through `until`, or up to `--limit`.
+    async fn print_range(
+        &mut self,
+        streams: Vec<StreamId>,
+        from: Version,
+        until: Version,
+    ) -> Result<()> {
+        let wanted = PullFrom::after(streams, from).filter(self.args.filter());
+        let mut pull = self.client.pull_from(wanted).await?;
+        // Without an end, wait for records rather than for a watermark.
+        let want = if until == Version::MAX { Version::ZERO } else { until };
+        let mut through = from;
+        while through < until && !self.is_at_limit() {
+            let next = pull.next_until(want);
+            let pulled = match &self.cursor {
+                Some(cursor) => cursor.keep_alive(&self.client, through, next).await?,
+                None => next.await?,
+            };
+            through = pulled.through.min(until);
+            for batch in pulled.batches.iter().filter(|batch| batch.version <= until) {
+                for record in batch.records()? {
+                    // A cursor lies between versions: with one, the last version is printed whole.
+                    if !self.is_at_limit() || self.cursor.is_some() {
+                        self.print(&record)?;
+                    }
+                }
+                if self.is_at_limit() {
+                    through = batch.version;
+                    break;
+                }
+            }
+            if let Some(cursor) = &self.cursor {
+                cursor.advance(&self.client, through).await?;
+            }
+            if self.args.marks && !self.is_at_limit() {
+                let json = json!({"through": through.0});
+                self.output.print(&json, || format!("-- through {through}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_at_limit(&self) -> bool {
+        self.args.limit.is_some_and(|limit| self.printed >= limit)
+    }
+
+    fn print(&mut self, delivered: &Delivered) -> Result<()> {
+        let Delivered { stream, offset, position, record } = delivered;
+        let name = self.names[stream];
+        let mut json = record_json::encode(record);
+        json["version"] = position.version.0.into();
+        json["index"] = position.index.into();
+        json["stream"] = name.into();
+        json["offset"] = offset.0.into();
+        self.printed += 1;
+        self.output.print(&json, || {
+            let op = record_json::op_name(record.op);
+            let (key, value) = (escape::bytes(&record.key), escape::bytes(&record.value));
+            let key = if key.is_empty() { key } else { format!(" {key}") };
+            format!("{position} {name} {} {op}{key} {value}", offset.0)
+        })
+    }
+}
