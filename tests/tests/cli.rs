@@ -1,6 +1,14 @@
 //! The command line: help, forms of output, exit codes, and who gets what on which stream.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod cli {
+    mod input;
+    mod output;
+    mod readme;
+    mod reference;
+    mod shell;
+}
+
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
@@ -272,7 +280,7 @@ fn exit_codes_are_as_documented() {
     refused(millrace(&trusting), 4, "127.0.0.1:1");
     let empty = tempfile::tempdir().unwrap();
     let nowhere = empty.path().to_str().unwrap();
-    refused(millrace(&["status", "--dir", nowhere]), 4, "no node serves");
+    refused(millrace(&["status", "--dir", nowhere, "--connect-seconds", "1"]), 4, "no node serves");
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "looking makes nothing");
 
     // 70: anything else.
