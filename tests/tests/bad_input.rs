@@ -234,7 +234,7 @@ fn frames_that_are_none_close_their_connection_and_nothing_else() {
             frame[20..24].copy_from_slice(&u32::MAX.to_le_bytes());
             frame_with(frame)
         };
-        next("outside", bad_length, true).await;
+        next("extends past", bad_length, true).await;
         // No hello.
         next("hello", |frame| frame, false).await;
         client.close().await;
