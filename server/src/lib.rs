@@ -10,7 +10,8 @@ pub mod cli;
 pub mod definition;
 pub mod host;
 mod http;
-pub mod ingest;
 mod member;
 pub mod register;
 mod small_file;
+
+pub use ingest;

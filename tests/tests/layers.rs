@@ -14,11 +14,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("logserver", &["common"]),
     ("proxy", &["common"]),
     ("client", &["common"]),
+    ("ingest", &["common", "client"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
     ("sim", &["common", "node", "client", "sequencer", "logserver"]),
     ("cli-support", &["common", "client"]),
     ("bench", &["common", "client", "cli-support", "resolver"]),
-    ("millrace", &["common", "node", "client", "sequencer", "logserver", "cli-support", "bench"]),
+    (
+        "millrace",
+        &["common", "node", "client", "sequencer", "logserver", "cli-support", "bench", "ingest"],
+    ),
 ];
 
 /// What no machine crate may reach, at any depth, in the features that the simulator uses.
