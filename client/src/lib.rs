@@ -25,6 +25,7 @@ mod error;
 #[cfg(feature = "face")]
 pub mod face;
 mod interactive;
+pub mod row;
 pub mod session;
 mod transaction;
 mod view;

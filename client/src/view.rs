@@ -7,9 +7,9 @@
 //!  (stream, key) -> [(v3, value), (v7, none), (v9, value)]     newest at or below the asked one counts
 //! ```
 //!
-//! Puts and deletes count; appends pass by. Older values go when [`View::prune`] says that nobody reads below
-//! a version any more; each change costs one queue entry, so pruning costs what was written, not what is
-//! held.
+//! The view applies puts, deletes, and the partial puts and truncates of [`crate::row`]. It ignores other
+//! appends. [`View::prune`] drops old values; each change has one queue entry, so the cost of pruning depends
+//! on the number of changes, not on the size of the view.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use common::record::Op;
 use common::{Code, StreamId, Version};
 
-use crate::{Batch, Error};
+use crate::{Batch, Delivered, Error, row};
 
 type Key = (StreamId, Bytes);
 
@@ -75,16 +75,51 @@ impl View {
         if batch.version <= self.through {
             return Ok(());
         }
-        for delivered in batch.records()? {
-            let value = match delivered.record.op {
-                Op::Append => continue,
-                Op::Put => Some(delivered.record.value),
-                Op::Delete => None,
-            };
-            self.change(batch.version, (delivered.stream, delivered.record.key), value);
+        // The row that the preceding record deleted: the base of a partial put that changes its key.
+        let mut deleted: Option<(Key, Bytes)> = None;
+        for Delivered { stream, record, .. } in batch.records()? {
+            let key = (stream, record.key.clone());
+            let moved = deleted.take();
+            match record.op {
+                Op::Append if row::is_truncate(&record) => self.truncate(batch.version, stream),
+                Op::Append => {}
+                Op::Put if row::is_partial(&record) => {
+                    let previous = match row::header(&record, row::OLD_KEY) {
+                        Some(old) => moved
+                            .filter(|(from, _)| from.0 == stream && from.1 == old)
+                            .map(|(_, value)| value),
+                        None => self.latest(&key),
+                    };
+                    let merged = previous.and_then(|previous| row::merge(&previous, &record.value));
+                    self.change(batch.version, key, Some(merged.unwrap_or(record.value)));
+                }
+                Op::Put => self.change(batch.version, key, Some(record.value)),
+                Op::Delete => {
+                    deleted = self.latest(&key).map(|value| (key.clone(), value));
+                    self.change(batch.version, key, None);
+                }
+            }
         }
         self.advance(batch.version);
         Ok(())
+    }
+
+    fn latest(&self, key: &Key) -> Option<Bytes> {
+        self.values.get(key)?.last()?.1.clone()
+    }
+
+    /// Deletes each key of the stream, so that earlier versions stay readable.
+    fn truncate(&mut self, version: Version, stream: StreamId) {
+        let live: Vec<Key> = self
+            .values
+            .range((stream, Bytes::new())..)
+            .take_while(|(key, _)| key.0 == stream)
+            .filter(|(_, history)| matches!(history.last(), Some((_, Some(_)))))
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in live {
+            self.change(version, key, None);
+        }
     }
 
     fn change(&mut self, version: Version, key: Key, value: Option<Bytes>) {
@@ -213,6 +248,7 @@ mod tests {
     enum Step {
         Change(Vec<(u8, Option<u8>)>),
         Idle,
+        Truncate,
         Prune(u8),
     }
 
@@ -220,6 +256,7 @@ mod tests {
         prop_oneof![
             4 => prop::collection::vec((0_u8..4, any::<Option<u8>>()), 1..4).prop_map(Step::Change),
             1 => Just(Step::Idle),
+            1 => Just(Step::Truncate),
             1 => (0_u8..40).prop_map(Step::Prune),
         ]
     }
@@ -246,6 +283,10 @@ mod tests {
                         continue;
                     }
                     Step::Idle => view.advance(Version(version)),
+                    Step::Truncate => {
+                        view.apply(&batch(version, &[row::truncate()])).unwrap();
+                        copy.clear();
+                    }
                     Step::Change(changes) => {
                         let records: Vec<Record> =
                             changes.iter().map(|(key, value)| record(*key, *value)).collect();
@@ -279,6 +320,26 @@ mod tests {
             view.prune(last);
             prop_assert_eq!(view.key_count(), copies.last().unwrap().len(), "nothing dead is held");
         }
+    }
+
+    #[test]
+    fn a_partial_put_keeps_omitted_columns_across_a_key_change() {
+        let partial = |key: &'static str, value: &'static str| Record {
+            headers: vec![(row::PARTIAL.0.into(), row::PARTIAL.1.into())],
+            ..Record::put(key, value)
+        };
+        let mut moved = partial("b", r#"{"n":3}"#);
+        moved.headers.push((row::OLD_KEY.into(), "a".into()));
+        let mut view = View::new();
+        let first = Record::put("a", r#"{"n":1,"x":1.10e999}"#);
+        view.apply(&batch(1, &[first, partial("a", r#"{"n":2}"#)])).unwrap();
+        view.apply(&batch(2, &[Record::delete("a"), moved, partial("a", r#"{"n":4}"#)])).unwrap();
+        view.apply(&batch(3, &[partial("b", "not JSON")])).unwrap();
+        let value = |key, at| view.value(STREAM, key, Version(at)).unwrap().unwrap();
+        assert_eq!(value(b"a", 1), r#"{"n":2,"x":1.10e999}"#);
+        assert_eq!(value(b"b", 2), r#"{"n":3,"x":1.10e999}"#);
+        assert_eq!(value(b"a", 2), r#"{"n":4}"#);
+        assert_eq!(value(b"b", 3), "not JSON");
     }
 
     #[test]

@@ -1,0 +1,56 @@
+//! Records that carry changes to table rows, and how to fold them.
+//!
+//! A row is a JSON object. Headers express what a plain put or delete cannot, so a consumer that does not
+//! know them still decodes every record.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use common::record::{Op, Record};
+use serde_json::value::RawValue;
+
+/// Header of an append: `I`, `U`, `D` or `T` for insert, update, delete or truncate.
+pub const ACTION: &str = "action";
+/// Header of an update without a known key: the columns that identify the previous row, as a JSON object.
+pub const OLD: &str = "old";
+/// Header of a partial put whose key changed: the key that the preceding record of the stream deleted.
+pub const OLD_KEY: &str = "old_key";
+/// Name and value of the header that marks an update as partial: omitted columns keep their values.
+pub const PARTIAL: (&str, &str) = ("partial", "columns");
+
+/// The record that removes all rows of its stream.
+#[must_use]
+pub fn truncate() -> Record {
+    Record { headers: vec![(ACTION.into(), "T".into())], ..Record::append("{}") }
+}
+
+/// Whether the record removes all rows of its stream.
+#[must_use]
+pub fn is_truncate(record: &Record) -> bool {
+    record.op == Op::Append
+        && record.key.is_empty()
+        && record.value == "{}"
+        && header(record, ACTION).is_some_and(|action| action == "T")
+}
+
+/// Whether the record's value must be [merged](merge) over the previous row.
+#[must_use]
+pub fn is_partial(record: &Record) -> bool {
+    header(record, PARTIAL.0).is_some_and(|value| value == PARTIAL.1)
+}
+
+/// The value of the first header with this name.
+#[must_use]
+pub fn header<'a>(record: &'a Record, name: &str) -> Option<&'a Bytes> {
+    record.headers.iter().find(|(found, _)| found == name).map(|(_, value)| value)
+}
+
+/// Merges the columns of `update` over `previous`. Values are copied as text, so numbers stay exact.
+/// Returns `None` unless both are JSON objects.
+#[must_use]
+pub fn merge(previous: &[u8], update: &[u8]) -> Option<Bytes> {
+    let parse = |row| serde_json::from_slice::<BTreeMap<String, &RawValue>>(row).ok();
+    let mut columns = parse(previous)?;
+    columns.extend(parse(update)?);
+    serde_json::to_vec(&columns).ok().map(Bytes::from)
+}
