@@ -1,0 +1,186 @@
+//! Turns row changes into records, following the conventions of [`client::row`].
+//!
+//! PostgreSQL omits unchanged TOAST values from an update and does not say so. An insert lists all columns,
+//! so an update is known to be complete only if it has every column seen since the table's last insert.
+//! All other updates are marked as partial.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use client::row;
+use common::record::Record;
+use common::{Code, Refusal};
+
+use crate::change::{Action, Columns, Row, RowChange, TableName};
+use crate::identity::IdentityIndex;
+use crate::key::key_of;
+use crate::streams::stream_name;
+
+/// The encoders of a source's tables, by stream name.
+pub(crate) struct Encoders {
+    tables: BTreeMap<String, TableEncoder>,
+    keeps_dotted_schemas: bool,
+}
+
+/// Encodes the changes of one table, in commit order.
+pub(crate) struct TableEncoder {
+    /// The stream's name, without the source's prefix.
+    pub(crate) stream: String,
+    table: TableName,
+    /// Unknown until the first insert.
+    columns: Option<BTreeSet<String>>,
+    indexes: Vec<IdentityIndex>,
+    has_warned: bool,
+}
+
+impl Encoders {
+    pub(crate) const fn new(keeps_dotted_schemas: bool) -> Self {
+        Self { tables: BTreeMap::new(), keeps_dotted_schemas }
+    }
+
+    pub(crate) fn of(&mut self, table: &TableName) -> Result<&mut TableEncoder, Refusal> {
+        let entry = self.tables.entry(stream_name(table, self.keeps_dotted_schemas));
+        let encoder = entry.or_insert_with_key(|stream| TableEncoder {
+            stream: stream.clone(),
+            table: table.clone(),
+            columns: None,
+            indexes: Vec::new(),
+            has_warned: false,
+        });
+        if encoder.table != *table {
+            let detail = format!(
+                "tables {} and {table} map to the same stream {}; use a new --source and --prefix",
+                encoder.table, encoder.stream
+            );
+            return Err(Refusal::new(Code::BadName, detail));
+        }
+        Ok(encoder)
+    }
+}
+
+impl TableEncoder {
+    /// The records of a change: two if the key changed, otherwise one.
+    pub(crate) fn encode(&mut self, change: &RowChange) -> Result<Vec<Record>, Refusal> {
+        let mut records = match change.action {
+            Action::Insert => vec![self.insert(change)?],
+            Action::Update => self.update(change)?,
+            Action::Delete => vec![self.delete(change)?],
+            Action::Truncate => vec![row::truncate()],
+        };
+        for record in &mut records {
+            record.event_time_us = change.event_time_us;
+            self.indexes.iter_mut().try_for_each(|index| index.apply(record))?;
+        }
+        Ok(records)
+    }
+
+    /// The columns of an index that must be added before this change can be encoded.
+    pub(crate) fn missing_index(&self, change: &RowChange) -> Option<Vec<String>> {
+        let old = change.old.columns();
+        let has_key = change.key_columns.iter().all(|name| old.contains_key(name));
+        (!has_key && !old.is_empty() && self.index(&old).is_none())
+            .then(|| old.into_keys().collect())
+    }
+
+    /// Adds an index that reflects all records encoded so far.
+    pub(crate) fn add_index(&mut self, index: IdentityIndex) {
+        self.indexes.push(index);
+    }
+
+    fn insert(&mut self, change: &RowChange) -> Result<Record, Refusal> {
+        let new = change.new.columns();
+        let record = self.upsert(change, &new)?;
+        self.columns = Some(new.into_keys().collect());
+        Ok(record)
+    }
+
+    fn update(&mut self, change: &RowChange) -> Result<Vec<Record>, Refusal> {
+        let old = change.old.columns();
+        // A column that only the old row has is an unchanged TOAST value.
+        let mut new = old.clone();
+        new.extend(change.new.columns());
+        let mut record = self.upsert(change, &new)?;
+        let column_count = new.len();
+        let is_partial = self.columns.as_mut().is_none_or(|known| {
+            known.extend(new.into_keys());
+            known.len() > column_count
+        });
+        if is_partial {
+            record.headers.push((row::PARTIAL.0.into(), row::PARTIAL.1.into()));
+        }
+        match self.old_key(change, &old) {
+            Some(old_key) if old_key != record.key => {
+                if is_partial {
+                    record.headers.push((row::OLD_KEY.into(), old_key.clone()));
+                }
+                return Ok(vec![Record::delete(old_key), record]);
+            }
+            None if !old.is_empty() => record.headers.push((row::OLD.into(), bytes(&change.old))),
+            _ => {}
+        }
+        Ok(vec![record])
+    }
+
+    fn delete(&mut self, change: &RowChange) -> Result<Record, Refusal> {
+        let old = change.old.columns();
+        match self.old_key(change, &old) {
+            Some(key) => Ok(Record::delete(key)),
+            None if change.key_columns.is_empty() || self.index(&old).is_some() => {
+                Ok(event(Action::Delete, &change.old))
+            }
+            None => Err(self.missing_key(change)),
+        }
+    }
+
+    fn upsert(&self, change: &RowChange, columns: &Columns<'_>) -> Result<Record, Refusal> {
+        let row = Row::new(columns);
+        if change.key_columns.is_empty() {
+            return Ok(event(change.action, &row));
+        }
+        let key = key_of(&change.key_columns, columns).map(Bytes::from);
+        // If every key column is an unchanged TOAST value, the row keeps its key.
+        let is_unchanged = !change.key_columns.iter().any(|name| columns.contains_key(name));
+        let key = key.or_else(|| {
+            let old = change.old.columns();
+            self.index(&old)?.key(&old).filter(|_| is_unchanged)
+        });
+        Ok(Record::put(key.ok_or_else(|| self.missing_key(change))?, bytes(&row)))
+    }
+
+    fn old_key(&mut self, change: &RowChange, old: &Columns<'_>) -> Option<Bytes> {
+        if change.key_columns.is_empty() || old.is_empty() {
+            return None;
+        }
+        let key = key_of(&change.key_columns, old).map(Bytes::from);
+        let key = key.or_else(|| self.index(old)?.key(old));
+        if key.is_none() && !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                "the replica identity of {} lacks the primary key, and a changed row was not found in its \
+                 stream: the record names the old row by its identity instead of its key",
+                self.table
+            );
+        }
+        key
+    }
+
+    fn index(&self, identity: &Columns<'_>) -> Option<&IdentityIndex> {
+        self.indexes.iter().find(|index| index.columns.iter().eq(identity.keys()))
+    }
+
+    fn missing_key(&self, change: &RowChange) -> Refusal {
+        let detail = format!(
+            "a change to {} lacks its primary key {:?}; set the table's replica identity to DEFAULT or FULL",
+            self.table, change.key_columns
+        );
+        Refusal::new(Code::Malformed, detail)
+    }
+}
+
+fn event(action: Action, row: &Row) -> Record {
+    let headers = vec![(row::ACTION.into(), action.letter().into())];
+    Record { headers, ..Record::append(bytes(row)) }
+}
+
+fn bytes(row: &Row) -> Bytes {
+    Bytes::copy_from_slice(row.json().as_bytes())
+}

@@ -1,0 +1,227 @@
+//! Ownership of a source, and pipelined commits of records together with their position.
+//!
+//! ```text
+//! claim    read and write <source>/owner ---------------> version V
+//! resume   pull the position stream through V ----------> position p
+//! commit   read <source>/owner, add records + position -> one commit each, on one ordered lane
+//! ```
+//!
+//! - Commits of a previous owner conflict on the owner key.
+//! - After a failed commit, no later commit of the lane succeeds. So the stored position says exactly which
+//!   transactions are in the log.
+//! - An acknowledged commit proves ownership, so the read version advances. After a pause longer than the
+//!   conflict window, the next commit fails as `too_old` and the source must be claimed again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use client::face::{Client, CommitFuture, Lane};
+use client::{Error, Transaction};
+use common::record::Record;
+use common::{StreamId, Version};
+
+use crate::position::{Position, position_stream};
+use crate::streams::{ensure_stream, scan};
+use crate::wal2json::SourceTransaction;
+
+/// Commits in flight.
+pub(crate) const PIPELINE_MAX: usize = 64;
+/// Attempts at a request. Each waits for the cluster until the client's timeout.
+pub(crate) const ATTEMPTS_MAX: u32 = 50;
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
+const POSITION_KEY: &str = "position";
+
+/// An upstream, and the streams it is ingested into.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// The name under which the position is stored. One ingester at a time owns it.
+    pub name: String,
+    /// The prefix of the tables' stream names.
+    pub prefix: String,
+    /// Whether to trim superseded positions to free disk space.
+    pub trims_positions: bool,
+}
+
+/// An ingester that owns its source.
+pub struct Ingester<'a> {
+    client: &'a Client,
+    source: &'a Source,
+    streams: BTreeMap<String, StreamId>,
+    position_stream: StreamId,
+    lane: Lane,
+    /// No other ingester has claimed the source up to this version.
+    owned_through: Version,
+    stored: Position,
+    /// The version of the commit that wrote `stored`.
+    stored_at: Version,
+    in_flight: VecDeque<(Position, Instant, CommitFuture)>,
+}
+
+impl<'a> Ingester<'a> {
+    /// Takes over the source and reads its position. Waits through recoveries.
+    ///
+    /// # Errors
+    /// When the cluster stays unavailable, or the stored position is invalid.
+    pub async fn claim(client: &'a Client, source: &'a Source) -> Result<Self> {
+        retry(|| Self::try_claim(client, source, Version::ZERO)).await
+    }
+
+    /// The ordinal of the last source transaction in the log.
+    #[must_use]
+    pub const fn position(&self) -> u64 {
+        self.stored.ordinal
+    }
+
+    /// Submits a transaction after the earlier ones, unless it is empty or its ordinal is already in the log.
+    /// Calls `acknowledged` with the latency of each commit that completes meanwhile.
+    ///
+    /// # Errors
+    /// The first failed commit; no later one has committed. Claim the source again to continue.
+    pub async fn take(
+        &mut self,
+        transaction: &SourceTransaction,
+        acknowledged: &mut impl FnMut(Duration),
+    ) -> Result<()> {
+        let SourceTransaction { ordinal, xid, ref changes } = *transaction;
+        if changes.is_empty() || ordinal <= self.position() {
+            return Ok(());
+        }
+        let last = self.in_flight.back().map_or(0, |(position, ..)| position.ordinal);
+        ensure!(ordinal > last, "transaction {ordinal} was submitted after transaction {last}");
+        while self.in_flight.len() >= PIPELINE_MAX {
+            acknowledged(self.next_acknowledgement().await?);
+        }
+        let mut records = Vec::new();
+        for change in changes {
+            records.push((self.stream_of(&change.table).await?, change.record.clone()));
+        }
+        self.submit(&records, Position { ordinal, xid, ..Position::default() }).await;
+        Ok(())
+    }
+
+    /// Waits for all commits in flight.
+    ///
+    /// # Errors
+    /// As [`Ingester::take`].
+    pub async fn finish(&mut self, acknowledged: &mut impl FnMut(Duration)) -> Result<()> {
+        while !self.in_flight.is_empty() {
+            acknowledged(self.next_acknowledgement().await?);
+        }
+        Ok(())
+    }
+
+    pub(crate) const fn stored(&self) -> &Position {
+        &self.stored
+    }
+
+    /// Claims the source again, which fences the commits in flight. Only positions from the last known one
+    /// on are read, so a long position stream cannot make every claim outlast the conflict window.
+    pub(crate) async fn reclaim(&mut self) -> Result<()> {
+        let after = self.stored_at.minus_saturating(1);
+        let claimed = retry(|| Self::try_claim(self.client, self.source, after)).await?;
+        *self = Self { streams: std::mem::take(&mut self.streams), ..claimed };
+        Ok(())
+    }
+
+    pub(crate) async fn submit(&mut self, records: &[(StreamId, Record)], position: Position) {
+        let mut transaction = Transaction::new();
+        transaction.read_version(self.owned_through).read_point(&self.source.conflict_key("owner"));
+        transaction.write_point(&self.source.conflict_key(POSITION_KEY));
+        // The stored position resolves an unknown outcome, so no idempotency id is needed.
+        transaction.at_most_once();
+        for (stream, record) in records {
+            transaction.record(*stream, record);
+        }
+        transaction.put(self.position_stream, POSITION_KEY, position.encode());
+        let sent = Instant::now();
+        let verdict = self.lane.submit(transaction).await;
+        self.in_flight.push_back((position, sent, verdict));
+    }
+
+    /// Waits for the oldest commit in flight, and returns its latency. Cancel safe.
+    pub(crate) async fn next_acknowledgement(&mut self) -> Result<Duration> {
+        let (.., verdict) = self.in_flight.front_mut().expect("a commit is in flight");
+        let outcome = verdict.await;
+        let (position, sent, _) = self.in_flight.pop_front().expect("it was just awaited");
+        self.stored_at = outcome?.position.version;
+        self.stored = position;
+        // A later claim in the same batch has the same version, so ownership is certain only below it.
+        self.owned_through = self.owned_through.max(self.stored_at.minus_saturating(1));
+        Ok(sent.elapsed())
+    }
+
+    pub(crate) async fn stream_of(&mut self, table: &str) -> Result<StreamId> {
+        if let Some(stream) = self.streams.get(table) {
+            return Ok(*stream);
+        }
+        let name = format!("{}{table}", self.source.prefix);
+        let stream = retry(|| ensure_stream(self.client, &name)).await?;
+        self.streams.insert(table.to_owned(), stream);
+        Ok(stream)
+    }
+
+    pub(crate) async fn trim_positions(&self) {
+        if self.source.trims_positions && self.stored_at > Version::ZERO {
+            // A failure, for example because of a cursor, only costs disk space.
+            let _ =
+                self.client.trim(self.position_stream, self.stored_at.minus_saturating(1)).await;
+        }
+    }
+
+    async fn try_claim(client: &'a Client, source: &'a Source, after: Version) -> Result<Self> {
+        let name = position_stream(&source.name);
+        let position_stream = ensure_stream(client, &name).await?;
+        let owner = source.conflict_key("owner");
+        let mut transaction = Transaction::new();
+        transaction
+            .read_version(client.read_version().await?)
+            .read_point(&owner)
+            .write_point(&owner);
+        let claimed = client.commit(transaction).await?.position.version;
+        let (mut value, mut stored_at) = (None, Version::ZERO);
+        scan(client, position_stream, after, claimed, |delivered| {
+            (value, stored_at) = (Some(delivered.record.value), delivered.position.version);
+            Ok(())
+        })
+        .await?;
+        let stored = value.as_deref().map(Position::decode).transpose().context(name)?;
+        let ingester = Self {
+            client,
+            source,
+            streams: BTreeMap::new(),
+            position_stream,
+            lane: client.ordered_lane().await?,
+            owned_through: claimed,
+            stored: stored.unwrap_or_default(),
+            stored_at,
+            in_flight: VecDeque::new(),
+        };
+        ingester.trim_positions().await;
+        Ok(ingester)
+    }
+}
+
+impl Source {
+    fn conflict_key(&self, name: &str) -> Vec<u8> {
+        format!("ingest/{}/{name}", self.name).into_bytes()
+    }
+}
+
+/// Repeats an idempotent request while it fails with a transient error.
+pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
+    for _ in 1..ATTEMPTS_MAX {
+        match request().await {
+            Err(error) if transient(&error).is_some() => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    request().await
+}
+
+/// The client's error, if ingestion can continue after it.
+pub(crate) fn transient(error: &anyhow::Error) -> Option<&Error> {
+    let error = error.downcast_ref::<Error>()?;
+    (error.is_retryable() || matches!(error, Error::Unknown(_))).then_some(error)
+}

@@ -1,0 +1,111 @@
+//! The stored position of a source: a JSON object under the key `position` in the stream `ingest/SOURCE`.
+//!
+//! ```text
+//! format 1  {"ordinal":2,"xid":740}
+//! format 2  {"format":2,"ordinal":2,"xid":740,"lsn":"0/15AB780","first_lsn":"0/15AB6D0","time_us":..}
+//!           {"format":2,"ordinal":2,"xid":740,"fingerprint":"..","first_fingerprint":".."}
+//! ```
+//!
+//! Format 2 only adds keys, so readers of format 1 can parse it.
+
+use std::fmt;
+
+use anyhow::{Context, Result};
+use common::{Code, Refusal};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The newest format of a position.
+pub(crate) const FORMAT: u32 = 2;
+
+/// The name of the stream that stores a source's position.
+#[must_use]
+pub fn position_stream(source: &str) -> String {
+    format!("ingest/{source}")
+}
+
+/// The ordinal in a position record's value.
+///
+/// # Errors
+/// When the value is not a position.
+pub fn parse_position(value: &[u8]) -> Result<u64> {
+    let value: Value = serde_json::from_slice(value).context("invalid position record")?;
+    value["ordinal"].as_u64().context("the position record has no ordinal")
+}
+
+/// The last upstream transaction in the log. The default is the position of a new source.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// Absent in format 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) format: Option<u32>,
+    /// Transactions read so far, including empty and repeated ones.
+    pub(crate) ordinal: u64,
+    #[serde(default)]
+    pub(crate) xid: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lsn: Option<Lsn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) first_lsn: Option<Lsn>,
+    /// The latest commit time so far.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) time_us: Option<i64>,
+    /// Without LSNs: a hash chain over all transactions so far.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) fingerprint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) first_fingerprint: Option<String>,
+    /// The source began in format 1, and keeps the stream names it had then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) upgraded: bool,
+}
+
+impl Position {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, Refusal> {
+        let position: Self = serde_json::from_slice(value).map_err(|error| {
+            Refusal::new(Code::Malformed, format!("invalid position record: {error}"))
+        })?;
+        if let Some(format) = position.format.filter(|format| *format > FORMAT) {
+            let detail =
+                format!("the position has format {format}; this build reads up to {FORMAT}");
+            return Err(Refusal::new(Code::Unsupported, detail));
+        }
+        Ok(position)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("a struct of numbers and strings serializes")
+    }
+
+    pub(crate) const fn began_in_format_1(&self) -> bool {
+        self.upgraded || (self.format.is_none() && self.ordinal > 0)
+    }
+}
+
+/// A PostgreSQL log sequence number, written as `16/B374D848`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Lsn(u64);
+
+impl TryFrom<String> for Lsn {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let half = |hex| u32::from_str_radix(hex, 16).ok().map(u64::from);
+        text.split_once('/')
+            .and_then(|(high, low)| Some(Self((half(high)? << 32) | half(low)?)))
+            .ok_or("expected an LSN such as 16/B374D848")
+    }
+}
+
+impl From<Lsn> for String {
+    fn from(lsn: Lsn) -> Self {
+        lsn.to_string()
+    }
+}
+
+impl fmt::Display for Lsn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:X}/{:X}", self.0 >> 32, self.0 as u32)
+    }
+}

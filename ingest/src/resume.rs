@@ -1,0 +1,208 @@
+//! Decides which transactions of the input are already in the log.
+//!
+//! | stored position | skipped | evidence that the input belongs to the source |
+//! |---|---|---|
+//! | LSN | transactions at or below it | xid at that LSN, first LSN, commit times |
+//! | fingerprint | the first `ordinal` transactions | their hash chain |
+//! | format 1 | the first `ordinal` transactions | xid of the last one |
+
+use std::collections::{BTreeSet, VecDeque};
+
+use common::{Code, Refusal};
+
+use crate::change::UpstreamTransaction;
+use crate::fingerprint::fingerprint;
+use crate::position::{FORMAT, Lsn, Position};
+
+/// How many transactions back a repeat is recognized in a capture with xids but no LSNs.
+pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;
+/// Commit times follow LSN order only roughly. A larger inversion indicates a different database.
+const CLOCK_SKEW_US_MAX: i64 = 10_000_000;
+
+/// What to do with a transaction.
+#[must_use]
+pub(crate) enum Decision {
+    /// It is empty, or already in the log.
+    Skip,
+    /// Commit it with this position.
+    Commit(Position),
+    /// It is the one that a format 1 position points to. Store only this position.
+    Upgrade(Position),
+}
+
+/// Tracks the position through the input.
+pub(crate) struct Resume {
+    current: Position,
+    /// A stored position without an LSN that the input has not reached yet.
+    target: Option<Position>,
+    /// The last transaction of this file was below the current LSN.
+    is_replaying: bool,
+    /// The input has reached the stored LSN.
+    has_caught_up: bool,
+    recent: BTreeSet<u128>,
+    recent_order: VecDeque<u128>,
+}
+
+impl Resume {
+    pub(crate) fn new(stored: Position) -> Self {
+        let (current, target) = if stored.lsn.is_some() {
+            (stored, None)
+        } else {
+            let upgraded = stored.began_in_format_1();
+            let start = Position { format: Some(FORMAT), upgraded, ..Position::default() };
+            (start, (stored.ordinal > 0).then_some(stored))
+        };
+        Self {
+            has_caught_up: current.lsn.is_none(),
+            current,
+            target,
+            is_replaying: false,
+            recent: BTreeSet::new(),
+            recent_order: VecDeque::new(),
+        }
+    }
+
+    /// Starts the next file. Files that are already in the log may be left out before it.
+    pub(crate) const fn next_file(&mut self) {
+        self.is_replaying = false;
+    }
+
+    pub(crate) fn decide(
+        &mut self,
+        transaction: &UpstreamTransaction,
+    ) -> Result<Decision, Refusal> {
+        let was_caught_up = self.has_caught_up;
+        let is_new = match transaction.lsn {
+            Some(lsn) => self.advance_by_lsn(transaction, lsn)?,
+            None => self.advance_by_fingerprint(transaction)?,
+        };
+        self.current.ordinal =
+            self.current.ordinal.saturating_add((is_new || was_caught_up).into());
+        if is_new {
+            self.current.xid = transaction.xid;
+            self.current.time_us = self.current.time_us.max(transaction.commit_time_us);
+        }
+        match self.target.take() {
+            Some(target) => self.approach(target, transaction.xid),
+            None if is_new && !transaction.changes.is_empty() => {
+                Ok(Decision::Commit(self.current.clone()))
+            }
+            None => Ok(Decision::Skip),
+        }
+    }
+
+    /// Checks at the end of the input that the skipped transactions were the source's own.
+    pub(crate) fn finish(&self) -> Result<(), Refusal> {
+        let Some(target) = &self.target else { return Ok(()) };
+        // A first fingerprint that covers an xid identifies the capture.
+        let is_prefix = target.first_fingerprint.is_some() && self.current.xid != 0;
+        if is_prefix || self.current.ordinal == 0 {
+            return Ok(());
+        }
+        let (read, stored) = (self.current.ordinal, target.ordinal);
+        Err(not_a_replay(&format!("it ends at transaction {read} and the source is at {stored}")))
+    }
+
+    fn advance_by_lsn(
+        &mut self,
+        transaction: &UpstreamTransaction,
+        lsn: Lsn,
+    ) -> Result<bool, Refusal> {
+        if let Some(last) = self.current.lsn {
+            self.check_history(transaction, lsn, last)?;
+            self.is_replaying = lsn < last;
+            self.has_caught_up |= lsn >= last;
+            if lsn <= last {
+                return Ok(false);
+            }
+        }
+        if self.current.ordinal == 0 {
+            self.current.first_lsn = Some(lsn);
+        }
+        self.current.lsn = Some(lsn);
+        Ok(true)
+    }
+
+    /// Refuses a transaction that cannot be part of the history that led to the LSN `last`.
+    fn check_history(
+        &self,
+        transaction: &UpstreamTransaction,
+        lsn: Lsn,
+        last: Lsn,
+    ) -> Result<(), Refusal> {
+        let (xid, last_xid) = (transaction.xid, self.current.xid);
+        let times = transaction.commit_time_us.zip(self.current.time_us);
+        let is_later =
+            times.is_some_and(|(time, latest)| time.saturating_sub(latest) > CLOCK_SKEW_US_MAX);
+        let cause = if lsn > last && self.is_replaying {
+            format!("it passes the source's LSN {last} without a commit there")
+        } else if lsn == last && xid != last_xid && xid != 0 && last_xid != 0 {
+            format!("LSN {lsn} has xid {xid}, but had xid {last_xid} when it was ingested")
+        } else if lsn <= last && is_later {
+            format!("LSN {lsn} is not above the source's LSN {last}, but committed later")
+        } else if Some(lsn) < self.current.first_lsn && !transaction.changes.is_empty() {
+            format!("LSN {lsn} precedes the source's first transaction and was never ingested")
+        } else {
+            return Ok(());
+        };
+        Err(mismatch(&cause, "Ingest files oldest first, and use one --source for each database"))
+    }
+
+    fn advance_by_fingerprint(
+        &mut self,
+        transaction: &UpstreamTransaction,
+    ) -> Result<bool, Refusal> {
+        if let Some(last) = self.current.lsn {
+            let cause = format!("the transaction has no LSN and the source is at LSN {last}");
+            return Err(mismatch(&cause, "Capture with -o include-lsn=1"));
+        }
+        let own = transaction.fingerprint();
+        let before = self.current.fingerprint.take().unwrap_or_default();
+        let chain = format!("{:032x}", fingerprint([before.as_bytes(), &own.to_be_bytes()]));
+        self.current.first_fingerprint.get_or_insert_with(|| chain.clone());
+        self.current.fingerprint = Some(chain);
+        // Without an xid, equal content does not imply a repeat.
+        if transaction.xid == 0 {
+            return Ok(true);
+        }
+        if !self.recent.insert(own) {
+            return Ok(false);
+        }
+        if self.recent_order.len() == REPEAT_WINDOW_MAX
+            && let Some(oldest) = self.recent_order.pop_front()
+        {
+            self.recent.remove(&oldest);
+        }
+        self.recent_order.push_back(own);
+        Ok(true)
+    }
+
+    /// Handles a transaction at or before a stored position that has no LSN.
+    fn approach(&mut self, target: Position, xid: u64) -> Result<Decision, Refusal> {
+        if target.format.is_some() && target.first_fingerprint != self.current.first_fingerprint {
+            return Err(not_a_replay("it begins with a different transaction"));
+        }
+        let ordinal = self.current.ordinal;
+        if ordinal < target.ordinal {
+            self.target = Some(target);
+            return Ok(Decision::Skip);
+        }
+        match target.format {
+            None if xid == target.xid => Ok(Decision::Upgrade(self.current.clone())),
+            Some(_) if target.fingerprint == self.current.fingerprint => Ok(Decision::Skip),
+            _ => Err(not_a_replay(&format!(
+                "its first {ordinal} transactions are not those ingested"
+            ))),
+        }
+    }
+}
+
+fn not_a_replay(cause: &str) -> Refusal {
+    let remedy = "The stored position has no LSN (see -o include-lsn=1), so pass all files of the capture, \
+                  oldest first. If this input has only new transactions, use a new --source";
+    mismatch(cause, remedy)
+}
+
+fn mismatch(cause: &str, remedy: &str) -> Refusal {
+    Refusal::new(Code::Malformed, format!("the input does not match the source: {cause}. {remedy}"))
+}

@@ -1,0 +1,67 @@
+//! Naming, creating and scanning the streams of a source.
+
+use anyhow::Result;
+use client::Delivered;
+use client::face::Client;
+use common::catalog::check_name;
+use common::{Code, StreamId, Version};
+
+use crate::change::TableName;
+use crate::fingerprint::fingerprint;
+
+/// Characters of a schema or table name that a sanitized name keeps: PostgreSQL's identifier limit.
+const IDENTIFIER_CHARS_MAX: usize = 63;
+
+/// Finds the stream with this name, or creates it.
+///
+/// # Errors
+/// When the catalog cannot be read or written.
+pub async fn ensure_stream(client: &Client, name: &str) -> Result<StreamId> {
+    loop {
+        if let Some(stream) = client.find_stream(name).await? {
+            return Ok(stream);
+        }
+        match client.create_stream(name).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) if error.code() == Code::StreamExists => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// `schema.table` if that is a valid stream name whose first dot ends the schema. Otherwise a sanitized
+/// name, made unique by a fingerprint.
+pub(crate) fn stream_name(table: &TableName, keeps_dotted_schemas: bool) -> String {
+    let TableName { schema, name } = table;
+    let plain = format!("{schema}.{name}");
+    if check_name(&plain).is_ok() && (keeps_dotted_schemas || !schema.contains('.')) {
+        return plain;
+    }
+    let sanitize = |text: &str| -> String {
+        let kept = text.chars().take(IDENTIFIER_CHARS_MAX);
+        kept.map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
+    };
+    let suffix = fingerprint([schema.as_bytes(), name.as_bytes()]) >> 80;
+    format!("{}.{}-{suffix:012x}", sanitize(schema), sanitize(name))
+}
+
+/// Visits the untrimmed records of a stream with versions in `(after, through]`.
+pub(crate) async fn scan(
+    client: &Client,
+    stream: StreamId,
+    after: Version,
+    through: Version,
+    mut visit: impl FnMut(Delivered) -> Result<()>,
+) -> Result<()> {
+    let state = client.describe_streams([stream]).await?;
+    let mut reached = state.first().map_or(after, |state| state.trimmed_through.max(after));
+    let mut pull = client.pull([stream], reached).await?;
+    while reached < through {
+        let pulled = pull.next_until(through).await?;
+        for batch in pulled.batches.iter().filter(|batch| batch.version <= through) {
+            batch.records()?.into_iter().try_for_each(&mut visit)?;
+        }
+        reached = pulled.through;
+    }
+    Ok(())
+}
