@@ -1,39 +1,45 @@
-//! `millrace ingest`: an upstream's capture into streams, exactly once.
+//! `millrace ingest`: loads database changes into streams, exactly once.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use bench::Latencies;
 use clap::{Args, Subcommand};
-use client::face::Client;
+use ingest::Source;
+use ingest::capture::{self, Capture, Report, STDIN};
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::connect::{ConnectArgs, block_on};
-use super::exit::Exit;
+use super::exit::{Exit, Failure};
 use super::output::{Output, progress};
-use crate::ingest::wal2json::Transactions;
-use crate::ingest::{Ingester, Source, input};
-use bench::Latencies;
 
-/// Where the changes come from.
+/// The kind of input.
 #[derive(Subcommand, Debug)]
 pub(crate) enum IngestVerb {
-    /// A capture of wal2json, format version 2, plain or zstd.
+    /// Ingests PostgreSQL changes captured with wal2json.
     Wal2json(Wal2jsonArgs),
 }
 
-/// Ingests a capture; a second run goes on where the log stands.
+/// Ingests a capture, skipping the transactions that are already in the log.
 #[derive(Args, Debug)]
-#[command(
-    after_help = "Example:\n  millrace ingest wal2json changes.jsonl.zst --source shop --dir ./data\n\n\
-    Each table becomes a stream `schema.table`; the position is kept in the stream `ingest/SOURCE`."
-)]
+#[command(after_help = "Examples:\n  \
+    millrace ingest wal2json changes.jsonl.zst --source shop --dir ./data\n  \
+    millrace ingest wal2json shop.jsonl.1 shop.jsonl --follow --source shop --dir ./data\n\n\
+    Each table becomes a stream SCHEMA.TABLE. The position is stored in the stream ingest/SOURCE,\n\
+    and a later run resumes from it. Recommended options for pg_recvlogical:\n  \
+    -o format-version=2 -o include-pk=1 -o include-lsn=1 -o include-xids=1 -o include-timestamp=1")]
 pub(crate) struct Wal2jsonArgs {
-    /// The capture.
-    file: PathBuf,
-    /// The upstream's name: one ingester at a time owns it.
+    /// Capture files, oldest first, plain or zstd. Use - for standard input.
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    /// Keeps reading the last file as it grows or is rotated, until SIGINT or SIGTERM.
+    #[arg(long)]
+    follow: bool,
+    /// The name under which the position is stored. Use one for each replication slot.
     #[arg(long, default_value = "default")]
     source: String,
-    /// What stands in front of table names in stream names.
+    /// A prefix for the names of the tables' streams.
     #[arg(long, default_value = "")]
     prefix: String,
     #[command(flatten)]
@@ -43,65 +49,71 @@ pub(crate) struct Wal2jsonArgs {
 /// Runs `ingest`.
 ///
 /// # Errors
-/// When the capture is damaged or the cluster is out of reach.
+/// When the capture is invalid or the cluster is unavailable.
 pub(crate) fn run(verb: &IngestVerb, output: Output) -> Result<Exit> {
     let IngestVerb::Wal2json(args) = verb;
+    args.files.iter().try_for_each(|path| check_file(path))?;
     block_on(async {
         let client = args.connect.open().await?;
         let (name, prefix) = (args.source.clone(), args.prefix.clone());
         let source = Source { name, prefix, trims_positions: true };
+        let input = Capture::new(args.files.clone()).follow(args.follow);
         let mut latencies = Latencies::default();
-        let report = ingest(&client, &source, args, &mut latencies).await?;
+        let bar = progress("ingesting", 0);
+        let acknowledged = |latency| {
+            latencies.record(latency);
+            bar.inc(1);
+        };
+        let report = tokio::select! {
+            report = capture::ingest(&client, &source, input, signals(args, 1)?, acknowledged) => report,
+            () = signals(args, 2)? => Err(Failure::unavailable("interrupted; run again to resume").into()),
+        };
+        bar.finish_and_clear();
+        let Report { resumed_at, position, skipped, .. } = report?;
         client.close().await;
+        let committed = latencies.count();
         let json = json!({
-            "committed": latencies.count(),
-            "resumed_at": report.0,
-            "position": report.1,
+            "committed": committed,
+            "skipped": skipped,
+            "resumed_at": resumed_at,
+            "position": position,
             "commit_p50_us": latencies.quantile_us(0.5),
             "commit_p99_us": latencies.quantile_us(0.99),
         });
         output.print(&json, || {
-            let (from, to) = report;
-            format!("{} transactions committed, position {from} to {to}", latencies.count())
+            let text =
+                format!("{committed} transactions committed, position {resumed_at} to {position}");
+            if skipped == 0 { text } else { format!("{text}; {skipped} already in the log") }
         })?;
         Ok(Exit::Done)
     })
 }
 
-async fn ingest(
-    client: &Client,
-    source: &Source,
-    args: &Wal2jsonArgs,
-    latencies: &mut Latencies,
-) -> Result<(u64, u64)> {
-    let bar = progress("ingesting", 0);
-    let mut resumed_at = None;
-    loop {
-        let mut ingester = Ingester::claim(client, source).await?;
-        resumed_at.get_or_insert(ingester.position());
-        let mut acknowledged = |latency| {
-            latencies.record(latency);
-            bar.inc(1);
-        };
-        match pour(&mut ingester, args, &mut acknowledged).await {
-            Ok(()) => {
-                bar.finish_and_clear();
-                return Ok((resumed_at.unwrap_or(0), ingester.position()));
-            }
-            // The log knows where to go on.
-            Err(error) if super::is_interruption(&error) => {}
-            Err(error) => return Err(error),
-        }
-    }
+/// Refuses a mistyped path before the source is claimed.
+fn check_file(path: &Path) -> Result<(), Failure> {
+    let cause = match path.metadata() {
+        _ if path == Path::new(STDIN) => return Ok(()),
+        Ok(metadata) if metadata.is_dir() => "it is a directory".to_owned(),
+        Ok(_) => return Ok(()),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::refused(format!("cannot read {}: {cause}", path.display())))
 }
 
-async fn pour(
-    ingester: &mut Ingester<'_>,
-    args: &Wal2jsonArgs,
-    acknowledged: &mut impl FnMut(std::time::Duration),
-) -> Result<()> {
-    for transaction in Transactions::new(input::open(&args.file)?) {
-        ingester.take(&transaction?, acknowledged).await?;
-    }
-    ingester.finish(acknowledged).await
+/// With `--follow`, completes after `count` stop signals: the first waits for the commits in flight, the
+/// second does not. Otherwise a signal kills the process, so an incomplete run never exits with 0.
+fn signals(args: &Wal2jsonArgs, count: u32) -> Result<impl Future<Output = ()>> {
+    let listen = |kind| args.follow.then(|| signal(kind)).transpose();
+    let listeners = listen(SignalKind::interrupt())?.zip(listen(SignalKind::terminate())?);
+    Ok(async move {
+        let Some((mut interrupt, mut terminate)) = listeners else {
+            return std::future::pending().await;
+        };
+        for _ in 0..count {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+        }
+    })
 }

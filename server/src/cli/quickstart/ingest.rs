@@ -1,4 +1,4 @@
-//! Act 1: one ingester replays the upstream; the node dies in the middle; a stream engine keeps the tables.
+//! Step 1: one ingester replays the upstream; the node dies in the middle; a stream engine keeps the tables.
 
 use std::collections::BTreeMap;
 

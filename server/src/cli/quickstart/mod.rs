@@ -1,9 +1,9 @@
-//! `millrace quickstart`: the main job on real input, in two acts on a node of its own.
+//! `millrace quickstart`: the main job on real input, in two steps on a node of its own.
 //!
 //! ```text
-//! act 1, ingest     capture --Ingester--> node --SIGKILL, restart--> node --pull--> engine: rows = the
+//! step 1, ingest    capture --Ingester--> node --SIGKILL, restart--> node --pull--> engine: rows = the
 //!                   database's
-//! act 2, frontends  8 frontends: read at a version, add, commit if nobody wrote, else again --> four sums,
+//! step 2, frontends 8 frontends: read at a version, add, commit if nobody wrote, else again --> four sums,
 //!                   equal
 //! ```
 
@@ -23,7 +23,7 @@ use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::{Output, complain};
 
-/// Proves on real PostgreSQL DML what the log promises.
+/// Replays PostgreSQL transactions on a temporary node, kills the node midway, and verifies the result.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  millrace quickstart -o json\n  \
     millrace quickstart --input capture.jsonl.zst --expect rows.csv\n\n\
@@ -32,13 +32,13 @@ pub(crate) struct QuickstartArgs {
     /// A wal2json capture of pgbench's TPC-B-like transactions, plain or zstd.
     #[arg(long, value_name = "FILE", requires = "expect")]
     input: Option<PathBuf>,
-    /// The rows that the database ended with: table,key,balance; plain or zstd.
+    /// The database's final rows as table,key,balance lines, plain or zstd.
     #[arg(long, value_name = "FILE", requires = "input")]
     expect: Option<PathBuf>,
-    /// A new or empty directory for the node's data; a temporary one when not given.
+    /// A new or empty directory for the node's data. Defaults to a temporary one.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// How many frontends execute the transactions at once.
+    /// The number of concurrent clients that re-execute the transactions.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     frontends: u32,
 }
@@ -58,7 +58,10 @@ pub(crate) fn run(args: &QuickstartArgs, output: Output) -> Result<Exit> {
     };
     if let Some(directory) = args.dir.as_ref().filter(|directory| !is_fresh(directory)) {
         // What an earlier run has left would be counted again.
-        complain(&format!("millrace: {} is not empty", directory.display()));
+        complain(&format!(
+            "millrace: {} is not empty; --dir needs a new or empty directory",
+            directory.display()
+        ));
         return Ok(Exit::Refused);
     }
     let temporary = match &args.dir {
@@ -74,11 +77,12 @@ pub(crate) fn run(args: &QuickstartArgs, output: Output) -> Result<Exit> {
         let mut node = ChildNode::start(&directory)?;
         let connect = ConnectArgs::local(&directory);
         output.say(&format!(
-            "act 1: ingesting {} transactions, with a SIGKILL of the node in the middle",
+            "step 1: ingesting {} transactions, killing the node (SIGKILL) halfway",
             capture.transactions.len()
         ));
         let ingested = ingest::run(&capture, &mut node, &connect).await?;
-        output.say(&format!("act 2: {} frontends execute them anew", args.frontends));
+        output
+            .say(&format!("step 2: re-executing them from {} concurrent clients", args.frontends));
         let executed = frontends::run(&capture, &connect, args.frontends).await?;
         node.stop()?;
 

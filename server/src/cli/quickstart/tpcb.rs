@@ -1,12 +1,13 @@
 //! pgbench's TPC-B-like transactions: what a capture holds, and what the database ended with.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value};
 
+use crate::cli::exit::Failure;
 use crate::ingest::input;
 use crate::ingest::wal2json::{SourceTransaction, Transactions};
 
@@ -40,35 +41,44 @@ pub(super) struct Transfer {
 
 impl Capture {
     pub(super) fn open(capture: &Path, rows: &Path) -> Result<Self> {
-        Self::read(input::open(capture)?, input::open(rows)?)
+        let name = |path: &Path| path.display().to_string();
+        Ok(Self {
+            transactions: read_transactions(input::open(capture)?).context(name(capture))?,
+            expected: read_balances(input::open(rows)?).context(name(rows))?,
+        })
     }
 
     /// The sample that comes with the program.
     pub(super) fn sample() -> Result<Self> {
-        Self::read(input::from_reader(SAMPLE)?, BufReader::new(SAMPLE_ROWS))
+        let transactions = read_transactions(input::from_reader(SAMPLE)?)?;
+        Ok(Self { transactions, expected: read_balances(SAMPLE_ROWS)? })
     }
+}
 
-    fn read(capture: impl BufRead, rows: impl BufRead) -> Result<Self> {
-        let mut transactions = Vec::new();
-        for transaction in Transactions::new(capture) {
-            let transaction = transaction?;
-            if !transaction.changes.is_empty() {
-                transactions.push(transaction);
-            }
+fn read_transactions(capture: impl BufRead) -> Result<Vec<SourceTransaction>> {
+    let mut transactions = Transactions::new(capture).collect::<Result<Vec<_>>>()?;
+    transactions.retain(|transaction| !transaction.changes.is_empty());
+    ensure!(!transactions.is_empty(), Failure::refused("the capture has no transactions"));
+    Ok(transactions)
+}
+
+fn read_balances(rows: impl BufRead) -> Result<BTreeMap<(String, u64), i64>> {
+    let mut balances = BTreeMap::new();
+    for (number, line) in (1_u64..).zip(rows.lines()) {
+        let line = line.with_context(|| format!("line {number}"))?;
+        let fields: Vec<&str> =
+            line.trim_start_matches('\u{feff}').split(',').map(str::trim).collect();
+        if let [table, key, balance] = fields[..]
+            && let (Ok(key), Ok(balance)) = (key.parse(), balance.parse())
+        {
+            balances.insert((table.to_owned(), key), balance);
+        } else if fields != [""] {
+            let cause =
+                format!("line {number}: expected table,key,balance with integers, found {line:?}");
+            return Err(Failure::refused(cause).into());
         }
-        ensure!(!transactions.is_empty(), "the capture holds no transaction");
-        let mut expected = BTreeMap::new();
-        for line in rows.lines() {
-            let line = line?;
-            let fields: Vec<&str> = line.trim().split(',').collect();
-            let [table, key, balance] = fields[..] else {
-                anyhow::bail!("{line:?} is not table,key,balance");
-            };
-            let row = (table.to_owned(), key.parse().context("a key")?);
-            expected.insert(row, balance.parse().context("a balance")?);
-        }
-        Ok(Self { transactions, expected })
     }
+    Ok(balances)
 }
 
 impl Transfer {
