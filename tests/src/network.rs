@@ -49,7 +49,7 @@ pub fn inside(test: &str) -> Inside {
     let why = if !geteuid().is_root() {
         Some("network namespaces need root")
     } else if Command::new("ip").arg("-V").stdout(Stdio::null()).status().is_err() {
-        Some("no `ip`: scripts/setup installs iproute2")
+        Some("no `ip`: scripts/setup --install adds iproute2")
     } else {
         None
     };

@@ -7,7 +7,7 @@
 //! stop, kill, freeze ... thaw, start_again         on the same port, with the same data
 //! ```
 //!
-//! The programs are Debian's (`scripts/setup` installs them). PostgreSQL does not run as root: root starts
+//! The programs are Debian's (see `scripts/setup`). PostgreSQL does not run as root: root starts
 //! it as the user `postgres`. A server ends with the thread that started it, at the latest.
 
 use std::fs::{self, File};
@@ -429,5 +429,5 @@ fn program(name: &str) -> PathBuf {
     let packaged = versions.map(|version| version.path().join("bin").join(name));
     let newest = packaged.filter(|file| file.is_file()).max();
     let found = newest.into_iter().chain(on_path).find(|file| file.is_file());
-    found.unwrap_or_else(|| panic!("no {name}: scripts/setup installs it"))
+    found.unwrap_or_else(|| panic!("no {name}: scripts/setup --install adds it"))
 }
