@@ -1,0 +1,10 @@
+//! `millrace ingest` against a real node: exact values, exactly once, and clear refusals.
+#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+
+mod harness;
+mod live;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod refusals;
+mod resume;
+mod values;

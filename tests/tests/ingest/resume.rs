@@ -1,0 +1,107 @@
+//! Resuming by LSN, by fingerprint, and from each format of the stored position.
+
+use std::fs;
+
+use millrace::ingest::{ensure_stream, position_stream};
+use tests::run;
+
+use crate::harness::{CASES, Harness, assert_committed, assert_refused, capture};
+
+#[test]
+fn overlapping_files_are_ingested_once() {
+    let harness = Harness::start();
+    assert_committed(harness.ingest_text("s", capture([1, 2])), 2);
+    assert_committed(harness.ingest_text("s", capture([3])), 1);
+    let report = harness.ingest_text("s", capture([2, 3, 4, 3, 4, 5])).with_code(0).one_json();
+    assert_eq!(report["skipped"], 4);
+    assert_committed(harness.ingest_text("s", capture([1, 2])), 0);
+    assert_eq!(harness.numbers("s"), [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn a_transaction_may_span_files() {
+    let harness = Harness::start();
+    let text = capture([2, 3]);
+    let (begin, rest) = text.split_once('\n').unwrap();
+    let files = [harness.file("1.jsonl", capture([1]) + begin), harness.file("2.jsonl", rest)];
+    assert_refused(harness.ingest("s", &files[..1]), 4, "xid 2 has no end");
+    assert_refused(harness.ingest("s", &files[1..]), 1, "preceding file");
+    assert_committed(harness.ingest("s", &files), 2);
+    assert_committed(harness.ingest_text("s", rest.to_owned() + &capture([4])), 1);
+    assert_eq!(harness.numbers("s"), [1, 2, 3, 4]);
+}
+
+#[test]
+fn a_different_history_is_refused() {
+    let harness = Harness::start();
+    let in_year = |n, year| {
+        capture([n]).replace(r#""B""#, &format!(r#""B","timestamp":"{year}-01-01 00:00:00+00""#))
+    };
+    let files = [harness.file("2.jsonl", in_year(5, 2020)), harness.file("1.jsonl", capture([3]))];
+    assert_refused(harness.ingest("s", &files), 1, "oldest first");
+    assert_committed(harness.ingest("s", &[&files[1], &files[0]]), 2);
+    for (text, line, cause) in [
+        (capture([2]), 1, "never ingested"),
+        (capture([4, 6]), 4, "passes the source's LSN 0/5"),
+        (capture([5]).replace(r#""xid":5"#, r#""xid":9"#), 1, "has xid 9"),
+        (in_year(4, 2021), 1, "committed later"),
+        (capture([6]).replace("lsn", "unused"), 1, "include-lsn"),
+    ] {
+        assert_refused(harness.ingest_text("s", text), line, cause);
+    }
+    assert_eq!(harness.numbers("s"), [3, 5]);
+}
+
+#[test]
+fn a_capture_without_lsns_resumes_by_fingerprint() {
+    let harness = Harness::start();
+    let xids = |numbers: &[u64]| capture(numbers.iter().copied()).replace("lsn", "unused");
+    assert_committed(harness.ingest_text("xids", xids(&[1, 2, 1])), 2);
+    assert_committed(harness.ingest_text("xids", xids(&[1, 2, 1, 2, 3])), 1);
+    assert_committed(harness.ingest_text("xids", xids(&[1, 2])), 0);
+    assert_refused(harness.ingest_text("xids", xids(&[4])), 1, "begins with a different");
+    assert_eq!(harness.numbers("xids"), [1, 2, 3]);
+
+    let bare = |numbers: &[u64]| harness.ingest_text("bare", xids(numbers).replace("xid", "other"));
+    assert_committed(bare(&[1, 1, 2]), 3);
+    assert_refused(bare(&[1, 9, 2, 3]), 7, "first 3 transactions");
+    assert_refused(bare(&[1, 9]), 6, "ends at transaction 2");
+    assert_committed(bare(&[1, 1, 2, 2]), 1);
+    assert_eq!(harness.numbers("bare"), [1, 1, 2, 2]);
+}
+
+#[test]
+fn stored_positions_of_each_format_resume() {
+    let harness = Harness::start();
+    let fixtures = fs::read_to_string(format!("{CASES}/positions.txt")).unwrap();
+    for (index, line) in fixtures.lines().enumerate() {
+        let [case, count, position] = line.split(' ').collect::<Vec<_>>().try_into().unwrap();
+        let source = index.to_string();
+        store_position(&harness, &source, position);
+        let files = [1, 2].map(|part| format!("{CASES}/{case}.{part}.jsonl"));
+        assert_committed(harness.ingest(&source, &files), count.parse().unwrap());
+    }
+    store_position(&harness, "newer", r#"{"format":3,"ordinal":1}"#);
+    assert!(harness.ingest_text("newer", capture([1])).with_code(3).stderr.contains("format 3"));
+}
+
+#[test]
+fn a_format_1_position_is_upgraded_and_keeps_its_stream_names() {
+    let harness = Harness::start();
+    store_position(&harness, "s", r#"{"ordinal":2,"xid":2}"#);
+    assert_refused(harness.ingest_text("s", capture([3, 4, 5])), 4, "pass all files");
+    assert_committed(harness.ingest_text("s", capture([1, 2])), 0);
+    assert_committed(harness.ingest_text("s", capture([3]).replace("public", "a.b")), 1);
+    assert!(harness.tables("s").keys().eq(["a.b.t"]));
+    assert_refused(harness.ingest("s", &[format!("{CASES}/dotted-names.jsonl")]), 4, "same stream");
+}
+
+fn store_position(harness: &Harness, source: &str, position: &str) {
+    run(async {
+        let client = harness.node.client().await;
+        let stream = ensure_stream(&client, &position_stream(source)).await.unwrap();
+        let mut transaction = client.transaction();
+        transaction.put(stream, "position", position.to_owned());
+        transaction.commit().await.unwrap();
+    });
+}
