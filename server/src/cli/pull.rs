@@ -83,7 +83,10 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 let what = format!("--cursor takes one stream, not {}", streams.len());
                 return Err(Failure::usage(what).into());
             }
-            (None, Some(from), _) => (None, BTreeMap::from([(Version(from), streams)])),
+            (None, Some(from), _) => {
+                check_committed(&client, Version(from)).await?;
+                (None, BTreeMap::from([(Version(from), streams)]))
+            }
             (None, None, _) => (None, by_trim_position(&client, &streams).await?),
         };
         let mut printer = Printer { args, output, client, names, cursor, printed: 0 };
@@ -99,6 +102,19 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
         }
         Ok(Exit::Done)
     })
+}
+
+/// A position ahead of the log comes from another history. Waiting for it would skip records.
+async fn check_committed(client: &Client, from: Version) -> Result<()> {
+    let latest = client.read_version().await?;
+    if from <= latest {
+        return Ok(());
+    }
+    let detail = format!(
+        "--from {} is after the latest committed version, {latest}; was a backup restored?",
+        from.0
+    );
+    Err(common::Refusal::new(common::Code::FutureVersion, detail).into())
 }
 
 async fn by_trim_position(
