@@ -141,6 +141,16 @@ impl RegisterState {
         Bytes::from(out)
     }
 
+    /// Whether `bytes` are an intact value of a later release, which must not be overwritten.
+    #[must_use]
+    pub fn has_newer_format(bytes: &[u8]) -> bool {
+        bytes.split_at_checked(HEADER_BYTES).is_some_and(|(head, body)| {
+            head[..4] == MAGIC
+                && u16::from_le_bytes([head[4], head[5]]) > FORMAT
+                && head[8..] == crc32c::crc32c(body).to_le_bytes()
+        })
+    }
+
     /// The inverse of [`RegisterState::encode`]; no bytes are the empty state.
     ///
     /// # Errors

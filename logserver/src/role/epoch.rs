@@ -13,7 +13,9 @@
 use std::collections::BTreeMap;
 
 use common::message::{EpochPlan, Lock, LockSource, Locked, LogState, Recruit, Recruited, Serve};
-use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Ordered, Plant, Role, StreamId, Version};
+use common::{
+    Code, Cx, Endpoint, Epoch, Mark, Note, Ordered, Plant, Refusal, Role, StreamId, Version,
+};
 
 use super::LogServer;
 use super::push::{CheckedPush, Pusher};
@@ -250,6 +252,13 @@ impl LogServer {
         self.ask_for_trims(cx);
         if self.unreadable().is_some() {
             self.report_damage(cx);
+        }
+    }
+
+    /// The leader has found that this log lacks committed versions, and that too few others have them.
+    pub(super) fn handle_lock_refused(&self, cx: &mut Cx<'_>, epoch: Epoch, refusal: Refusal) {
+        if refusal.code() == Code::Corrupt && epoch == self.locked {
+            cx.halt("log_lost", refusal.detail);
         }
     }
 

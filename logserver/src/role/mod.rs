@@ -52,7 +52,8 @@ use std::time::Duration;
 
 use common::message::{Lock, Message, Refused};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, SegmentId, Timer, Version,
+    Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, Role, SegmentId, Timer,
+    Version,
 };
 
 use crate::log::{CONDENSE, Log, LogEvent, SPARES, WITNESS};
@@ -294,6 +295,9 @@ impl LogServer {
             Message::Describe(describe) => self.handle_describe(cx, from, describe),
             Message::Locate(locate) => self.handle_locate(cx, from, locate),
             Message::FindId(find) => self.handle_find_id(cx, from, find),
+            Message::Refused(refused) if from.role == Role::Leader => {
+                self.handle_lock_refused(cx, epoch, refused.refusal)
+            }
             Message::Refused(_) | Message::Confirmed(_) => {}
             other => {
                 let code = Code::NotHere;

@@ -179,7 +179,7 @@ impl Leader {
         self.lives = lives.answered().map(|(node, life)| (node, life.peer())).collect();
         assert!(!self.lives.is_empty(), "somebody was found");
         self.gone.clear();
-        self.replicas.begin_attempt(cx.now);
+        self.replicas.begin_attempt();
         let old = self.old_log_servers();
         if old.is_empty() {
             // The very first epoch: there is nothing to survive, and everybody is whole.

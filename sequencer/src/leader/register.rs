@@ -97,6 +97,9 @@ impl Leader {
         let checking = checking.clone();
         let state = match RegisterState::decode(bytes) {
             Ok(state) => state,
+            Err(what) if RegisterState::has_newer_format(bytes) => {
+                return cx.halt("unknown_format", what);
+            }
             Err(what) => {
                 return cx.halt("corrupt_register", format!("{what}; {REMEDY}"));
             }

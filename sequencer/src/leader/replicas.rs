@@ -29,8 +29,8 @@ pub(super) struct Replicas {
     sources: BTreeMap<NodeId, LockSource>,
     /// Of the current attempt: logs that do not open, and what they know to be committed.
     closed: BTreeMap<NodeId, Version>,
-    /// When the first attempt began to lock.
-    locking_since: Option<Time>,
+    /// When enough logs had answered for the first time.
+    enough_since: Option<Time>,
     /// Of the current attempt: members of the last generation that copy through RV.
     pub(super) lagging: Vec<NodeId>,
     /// Open logs that have reported damage.
@@ -40,8 +40,7 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    pub(super) fn begin_attempt(&mut self, now: Time) {
-        self.locking_since.get_or_insert(now);
+    pub(super) fn begin_attempt(&mut self) {
         self.sources.clear();
         self.closed.clear();
         self.lagging.clear();
@@ -72,12 +71,13 @@ impl Leader {
         let loss =
             || format!("the logs of {lost:?} are damaged, or end before committed {committed}");
         if lost.len() > self.missing_count_max(cx) {
-            return self.halt_on_loss(cx, &loss());
+            return self.halt_on_loss(cx, &lost, &loss());
         }
         let missing_count = last.log_servers.len() - logs.len();
         if missing_count > self.missing_count_max(cx) || logs.is_empty() {
             return;
         }
+        self.replicas.enough_since.get_or_insert(cx.now);
         let mut spare_count = last.spare_copies().saturating_sub(missing_count);
         logs.retain(|log| {
             let is_left_out = spare_count > 0 && self.replicas.damaged.contains(&log.node);
@@ -149,22 +149,25 @@ impl Leader {
             (RESTART_FINDINGS * cx.knobs.finding_ms).min(cx.knobs.recovery_patience_ms / 4);
         let mut shortest = logs.iter().filter(|log| log.end == version);
         shortest.all(|log| log.downtime_us().is_some())
-            && cx.now.since(self.replicas.locking_since.unwrap_or(cx.now))
+            && cx.now.since(self.replicas.enough_since.unwrap_or(cx.now))
                 < Duration::from_millis(wait_ms)
     }
 
-    /// Some stream may have no intact replica. Logs that do not open halt, since they can name the damage.
-    fn halt_on_loss(&self, cx: &mut Cx<'_>, loss: &str) {
+    /// Some stream may have no intact replica. Short logs halt, so that no later recovery trusts them while
+    /// the log that exposed them is silent. If there are none, the logs that do not open halt instead.
+    fn halt_on_loss(&self, cx: &mut Cx<'_>, lost: &[NodeId], loss: &str) {
         let detail = format!(
             "{loss}, and too few replicas are left; restore them, or see `millrace cluster recover`"
         );
-        if self.replicas.closed.is_empty() {
-            return cx.halt("log_lost", detail);
-        }
-        for node in self.replicas.closed.keys() {
+        let (closed, short): (Vec<NodeId>, Vec<NodeId>) =
+            lost.iter().partition(|node| self.replicas.closed.contains_key(node));
+        for node in if short.is_empty() { &closed } else { &short } {
             let refusal = Refusal::new(Code::Corrupt, detail.clone());
             let refused = Refused { request: RequestId::ZERO, refusal };
             cx.send(self.life(*node, Role::LogServer), self.epoch, refused);
+        }
+        if closed.is_empty() {
+            cx.halt("log_lost", detail);
         }
     }
 }

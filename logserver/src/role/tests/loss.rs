@@ -1,7 +1,7 @@
 //! Missing frames and files, and files from an earlier time.
 
 use common::disk::File;
-use common::message::{Announce, Lock, LockSource, Message, Trim};
+use common::message::{Announce, Lock, LockSource, Message, Refused, Trim};
 use common::{Code, Epoch, RequestId, SegmentId, StreamId, Version};
 
 use crate::testing::rig::{JUMP, Rig, client, leader, proxy, push};
@@ -102,6 +102,18 @@ fn a_lock_says_whether_its_answer_comes_from_the_disk() {
     rig.pass_ms(7);
     assert_eq!(source(&mut rig, 2), [], "an epoch locks one incarnation");
     assert_eq!(source(&mut rig, 3), [LockSource::Disk { downtime_us: 7000 }]);
+}
+
+#[test]
+fn a_log_halts_when_the_current_leader_finds_it_short_without_a_replica() {
+    let mut rig = witnessed();
+    rig.send(leader(), 3, Lock { generation: Epoch(1) });
+    rig.settle();
+    for (epoch, reason) in [(2, None), (3, Some("log_lost"))] {
+        let refusal = common::Refusal::new(Code::Corrupt, "short");
+        rig.send(leader(), epoch, Refused { request: RequestId::ZERO, refusal });
+        assert_eq!(rig.halts.pop().map(|halt| halt.reason), reason);
+    }
 }
 
 #[test]

@@ -273,6 +273,10 @@ fn a_log_that_does_not_open_still_shows_that_the_other_was_rolled_back() {
         let closed = LogDamaged::Closed { known_committed: Version(known) };
         world.run(Some(from_rival(Role::LogServer, 2, closed)));
         assert_eq!(world.leader.status().phase, phase);
+        assert!(
+            !world.elsewhere.contains(&(RIVAL, "Refused")),
+            "the log with the evidence stays up"
+        );
     }
 }
 
@@ -281,11 +285,21 @@ fn a_restarted_log_decides_alone_only_after_a_wait() {
     let mut world = after_a_generation_of_both(2);
     world.fates.push(("Lock", Fate::Lose));
     pass_finding(&mut world);
+    // The time that a log takes to open does not count.
+    world.now = world.now.plus(Duration::from_millis(7 * Knobs::small().finding_ms));
     let (from, message) =
         (world.peer().endpoint(Role::LogServer), LockSource::Disk { downtime_us: 0 }.into());
     world.run(Some(Event::Message { from, epoch: Epoch(2), message }));
-    (0..5).for_each(|_| pass_finding(&mut world));
-    assert_eq!(world.leader.status().phase, "locking_logs");
-    (0..6).for_each(|_| pass_finding(&mut world));
-    assert_eq!(last_generation(&world).absent, [RIVAL]);
+    pass_finding(&mut world);
+    let since = world.now;
+    while last_generation(&world).absent.is_empty() {
+        assert!(world.now.since(since) < Duration::from_secs(5), "{:?}", world.leader.status());
+        world.fates.push(("Lock", Fate::Lose));
+        pass_finding(&mut world);
+        world.fates.clear();
+        let (epoch, message) = (world.leader.epoch, LockSource::Disk { downtime_us: 0 }.into());
+        world.run(Some(Event::Message { from, epoch, message }));
+        world.run(Some(Event::Timer(RETRY)));
+    }
+    assert!(world.now.since(since) > Duration::from_millis(1900));
 }
