@@ -9,6 +9,7 @@
 
 mod bad_disks;
 mod old_register;
+mod quorums;
 #[cfg(test)]
 mod verify_tests;
 
@@ -415,7 +416,10 @@ impl Run {
             Happened::Wrote(node, request) if !self.world.is_on_foreign_disk(*node) => {
                 self.atlas.wrote(*node, request);
             }
-            Happened::Note(from, note) => self.judge_damage(*from, note)?,
+            Happened::Note(from, note) => {
+                self.judge_damage(*from, note)?;
+                self.judge_answers(*from, note)?;
+            }
             _ => {}
         }
         self.oracles.judge(happened, &Eyes(&self.world))

@@ -150,8 +150,8 @@ pub struct World<S: Spawn> {
     woken: Vec<u64>,
     /// Whose machine is gone for good, with its disk.
     lost: Option<NodeId>,
-    /// Answers to locks that have reached a leader on another node.
-    lock_answers: BTreeSet<(Epoch, NodeId)>,
+    /// Delivered answers of log servers that quorums count: receiver, message name, epoch, sender.
+    answers: BTreeSet<(NodeId, &'static str, Epoch, NodeId)>,
     effects: Vec<Effect>,
     /// Empty between sends.
     traffic: Vec<(Moment, Traffic)>,
@@ -179,7 +179,7 @@ impl<S: Spawn> World<S> {
             happened: Vec::new(),
             woken: Vec::new(),
             lost: None,
-            lock_answers: BTreeSet::new(),
+            answers: BTreeSet::new(),
             effects: Vec::new(),
             traffic: Vec::new(),
         }
@@ -217,8 +217,15 @@ impl<S: Spawn> World<S> {
         RegisterState::decode(bytes).expect("the register holds what a leader wrote")
     }
 
-    pub(crate) fn was_lock_answer_delivered(&self, epoch: Epoch, node: NodeId) -> bool {
-        self.lock_answers.contains(&(epoch, node))
+    /// Whether an answer was delivered. Messages within one node are not seen, and so always count.
+    pub(crate) fn may_have_heard(
+        &self,
+        to: NodeId,
+        name: &'static str,
+        epoch: Epoch,
+        from: NodeId,
+    ) -> bool {
+        to == from || self.answers.contains(&(to, name, epoch, from))
     }
 
     /// The register, to harm it.
@@ -488,14 +495,19 @@ impl<S: Spawn> World<S> {
             out: &mut out,
         };
         let me = life.me;
-        let lock_answer = match &input {
-            Input::Message(of) if matches!(of.message, Message::Locked(_)) => {
-                Some((of.epoch, of.from.node))
+        let answer = match &input {
+            Input::Message(of)
+                if matches!(
+                    of.message,
+                    Message::Locked(_) | Message::Confirmed(_) | Message::Copied(_)
+                ) =>
+            {
+                Some((me.node, of.message.name(), of.epoch, of.from.node))
             }
             _ => None,
         };
         life.process.step(&mut step, input);
-        self.lock_answers.extend(lock_answer);
+        self.answers.extend(answer);
         if is_check_due {
             self.unchecked.push(me.node);
         }

@@ -178,6 +178,9 @@ fn report(summary: &Summary, output: Output) -> ExitCode {
                 let some: Vec<u64> = seeds.iter().copied().take(10).collect();
                 say(&format!("{:6} x {rule}: {some:?}", seeds.len()));
             }
+            if let Some(count) = summary.faults.get("beyond_promise") {
+                say(&format!("{count} runs ended early with `replication` log servers faulty"));
+            }
             say(&format!(
                 "{} seeds, {} failed, {} simulated s in {} CPU s, {} commits, {} events, \
                  {} marks unhit {:?}, \

@@ -15,7 +15,7 @@ use super::{FAILED, Output, run_placed, say};
 #[derive(Args, Debug)]
 pub(super) struct BugsArgs {
     /// Seeds for each bug, at most
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 2_000)]
     seeds_max: u64,
     /// Go on until each is found so often; the seeds needed are the mean
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]

@@ -186,8 +186,7 @@ impl Run {
         let disks = &mut self.bad_disks;
         let Some((generation, damaged_then)) = disks.recoveries.get(&epoch) else { return Ok(()) };
         let answer = |node: &NodeId| {
-            let is_delivered =
-                *node == leader || self.world.was_lock_answer_delivered(epoch, *node);
+            let is_delivered = self.world.may_have_heard(leader, "Locked", epoch, *node);
             disks.lock_answers.get(&(epoch, *node)).copied().filter(|_| is_delivered)
         };
         let is_damaged =

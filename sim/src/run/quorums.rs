@@ -1,0 +1,42 @@
+//! Rules about which answers must have arrived, judged by what the network has delivered.
+//!
+//! Breaking one of them harms a client only in a rare race, which thousands of seeds may not produce.
+
+use common::{Endpoint, Note, Role};
+
+use super::Run;
+use crate::oracle::Violation;
+
+impl Run {
+    pub(super) fn judge_answers(&self, from: Endpoint, note: &Note) -> Result<(), Violation> {
+        let Some(last) = self.register_backups.last().and_then(|state| state.generations.last())
+        else {
+            return Ok(());
+        };
+        let answer_count = |name, epoch| {
+            let servers = last.log_servers.iter();
+            servers
+                .filter(|server| self.world.may_have_heard(from.node, name, epoch, **server))
+                .count()
+        };
+        match *note {
+            Note::ReadVersion { epoch, .. }
+                if epoch == last.epoch
+                    && answer_count("Confirmed", epoch) <= last.spare_copies() =>
+            {
+                let detail = format!("{from:?} answers before enough log servers confirm {epoch}");
+                Err(Violation { rule: "I4.quorum", detail })
+            }
+            Note::RoleChanged { role: Role::LogServer, epoch, began: true }
+                if epoch == last.epoch.plus(1)
+                    && last.absent.contains(&from.node)
+                    && answer_count("Copied", epoch) == 0 =>
+            {
+                let detail =
+                    format!("{from:?} returns in {epoch} without a locked replica's trims");
+                Err(Violation { rule: "I13.returned", detail })
+            }
+            _ => Ok(()),
+        }
+    }
+}
