@@ -53,7 +53,7 @@ pub struct Workload {
     /// Batches to measure.
     pub measured: usize,
     /// CPU time of FoundationDB's skip list, ns a transaction: with 4 KiB pages and with huge ones, as
-    /// recorded on the machine that `docs/src/resolver.md` describes.
+    /// recorded on the machine that `docs/src/benchmarks.md` describes.
     pub skip_list_ns: Option<(u32, Option<u32>)>,
     first_version: u64,
     keys: Keys,
