@@ -30,8 +30,12 @@ pub struct Survey {
     pub starts: BTreeMap<Epoch, Version>,
     /// The last version before a torn tail.
     pub last: Version,
-    /// The highest version known to be committed.
+    /// The highest version that the segments show to be committed.
     pub known_committed: Version,
+    /// The same according to the witness, which outlives lost segments.
+    pub witness_committed: Version,
+    /// The epoch of the last frame that the witness records.
+    pub witness_epoch: Epoch,
     /// The first version of each stream in the log; `Version::MAX` if only a trim is left.
     pub streams: BTreeMap<StreamId, Version>,
     /// Versions whose frames are missing or have no readable block table: (after, through].
@@ -184,6 +188,7 @@ impl Survey {
     fn finish(&mut self, walk: &Walk) {
         let witness = walk.manifest.witness;
         (self.member_of, self.served_at) = (witness.member_of, witness.served_at);
+        (self.witness_committed, self.witness_epoch) = (witness.known_committed, witness.epoch);
         if witness.sequence > walk.sequence && witness.version > walk.version {
             self.unreadable.push((walk.version, witness.version));
         }

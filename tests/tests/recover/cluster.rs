@@ -33,22 +33,22 @@ fn append_round(cluster: &Cluster, nodes: &[u64], streams: &[StreamId], round: u
     });
 }
 
-fn start(cluster: &mut Cluster, nodes: &[u64]) {
+pub(super) fn start(cluster: &mut Cluster, nodes: &[u64]) {
     nodes.iter().for_each(|id| cluster.start(*id));
     nodes.iter().for_each(|id| cluster.wait_until_serving(*id));
 }
 
-fn kill(cluster: &mut Cluster, nodes: &[u64]) -> Vec<PathBuf> {
+pub(super) fn kill(cluster: &mut Cluster, nodes: &[u64]) -> Vec<PathBuf> {
     nodes.iter().for_each(|id| cluster.kill(*id));
     nodes.iter().map(|id| cluster.node_directory(*id)).collect()
 }
 
-fn recover(cluster: &Cluster, directories: &[PathBuf], options: &[&str]) -> Ended {
+pub(super) fn recover(cluster: &Cluster, directories: &[PathBuf], options: &[&str]) -> Ended {
     let definition = cluster.definition();
     super::recover(directories, &[&["--cluster", definition.to_str().unwrap()], options].concat())
 }
 
-fn recovered(cluster: &Cluster, directories: &[PathBuf], options: &[&str]) -> Value {
+pub(super) fn recovered(cluster: &Cluster, directories: &[PathBuf], options: &[&str]) -> Value {
     recover(cluster, directories, options).with_code(0).one_json()
 }
 

@@ -1,6 +1,7 @@
 //! `millrace cluster recover` on the directories of real nodes.
 
 mod cluster;
+mod pair;
 mod single;
 
 use std::fs;

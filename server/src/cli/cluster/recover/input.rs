@@ -54,6 +54,10 @@ pub(super) struct Summary {
     pub(super) starts: BTreeMap<u64, u64>,
     pub(super) last: u64,
     pub(super) known_committed: u64,
+    #[serde(default)]
+    pub(super) witness_committed: u64,
+    #[serde(default)]
+    pub(super) witness_epoch: u64,
     pub(super) streams: BTreeMap<u64, Option<u64>>,
     /// Epoch and last version of a salvaged log that has not been swapped in.
     pub(super) staged: Option<(u64, u64)>,
@@ -87,7 +91,7 @@ impl Inputs {
             return Err(invalid(format!("{} is given twice", pair[0].id())).into());
         }
         let is_valid = |log: &Summary| {
-            let numbers = [log.locked, log.last, log.known_committed];
+            let numbers = [log.locked, log.last, log.known_committed, log.witness_committed];
             log.format == SUMMARY_FORMAT
                 && log.published <= log.locked
                 && numbers.iter().all(|number| *number < NUMBER_MAX)
@@ -176,6 +180,8 @@ impl Summary {
             starts: survey.starts.iter().map(|(epoch, start)| (epoch.0, start.0)).collect(),
             last: survey.last.0,
             known_committed: survey.known_committed.0,
+            witness_committed: survey.witness_committed.0,
+            witness_epoch: survey.witness_epoch.0,
             streams: survey.streams.iter().map(|(id, version)| (id.0, first(version))).collect(),
             staged: switch::staged(local)?,
         })

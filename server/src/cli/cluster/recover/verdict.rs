@@ -57,7 +57,8 @@ impl Verdict {
             Epoch::ZERO => 0,
             _ => last.map_or(0, |last| last.begin.0).saturating_add(FENCE_JUMP_VERSIONS),
         };
-        let committed = Version(highest(|log| log.known_committed).max(first));
+        let known = logs.iter().map(|log| log.known_committed.max(log.witness_committed));
+        let committed = Version(known.fold(first, u64::max));
         let epoch = Epoch(highest(|log| log.locked).max(old.epoch.0).saturating_add(EPOCH_MARGIN));
 
         let find = |node: &NodeId| logs.iter().find(|log| log.id() == *node);
