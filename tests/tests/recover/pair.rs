@@ -119,3 +119,39 @@ fn a_register_is_not_rebuilt_below_a_witness() {
     assert!(!root.path().join("register").exists());
     assert_eq!(recover_with(50_000_050).with_code(0).one_json()["action"], "rebuild_register");
 }
+
+#[test]
+fn a_forked_log_is_reported_and_set_aside() {
+    for is_damaged in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let (mut cluster, directories) = rolled_back(root.path());
+        start(&mut cluster, &[2]);
+        append(&cluster, "new");
+        if is_damaged {
+            remove_segments(&directories[0]);
+            assert_fails(run_to_halt(&cluster, 1), 5, "commits that the other replicas lack");
+        } else {
+            assert_fails(run_to_halt(&cluster, 1), 70, "forked_history");
+        }
+        cluster.kill(2);
+
+        let state = |name: &str| {
+            let register = fs::read(root.path().join("register")).unwrap();
+            (files(&directories[0].join(name)), files(&directories[1].join("log")), register)
+        };
+        let before = state("log");
+        assert_fails(recover(&cluster, &directories, &[]), 5, "recover_loss: [n1]");
+        for options in [&["--accept-loss", "--dry-run"][..], &["--accept-loss"]] {
+            assert!(state("log") == before);
+            assert_eq!(recovered(&cluster, &directories, options)["action"], "set_aside");
+        }
+        assert!(state("log.damaged-1") == before);
+        assert_eq!(recovered(&cluster, &directories, &[])["action"], "none");
+
+        start(&mut cluster, BOTH);
+        wait_for_both(&cluster);
+        cluster.kill(2);
+        append(&cluster, "alone");
+        assert_eq!(pulled(cluster.cli(&["pull", "orders"])), ["0:first", "1:new", "2:alone"]);
+    }
+}

@@ -3,10 +3,11 @@
 //! ```text
 //! input    lock and summarize each directory
 //! layout   who holds which streams
-//! verdict  keep the register, rebuild it, or salvage
+//! verdict  keep the register, rebuild it, set forked logs aside, or salvage
 //! switch   write new logs and swap them in; the register is written last
 //! ```
 
+mod boundary;
 mod input;
 mod layout;
 mod report;
@@ -115,15 +116,17 @@ fn recover(
     report.incomplete.clone_from(&verdict.incomplete);
     report.risk.clone_from(&verdict.risk);
     if let Some(risk) = verdict.risk.as_ref().filter(|_| !args.accept_loss) {
-        let what = format!(
-            "recover_loss: {risk}: {}. Supply or restore these logs, or preview the loss with \
-             --accept-loss --dry-run",
-            verdict.incomplete.join("; ")
-        );
+        let remedy = match verdict.end {
+            Some(_) if is_current => {
+                "The histories cannot be merged; --accept-loss keeps the cluster's"
+            }
+            _ => "Supply or restore these logs, or preview the loss with --accept-loss --dry-run",
+        };
+        let what = format!("recover_loss: {risk}: {}. {remedy}", verdict.incomplete.join("; "));
         return Err(Failure::corrupt(what).into());
     }
     let state = match verdict.end {
-        Some(_) if is_current => return Ok(()),
+        Some(_) if is_current => return set_aside(args, inputs, &verdict.forked, report),
         Some(end) => {
             report.action = Action::RebuildRegister;
             verdict.register(&layout, verdict.generation, end)
@@ -141,6 +144,23 @@ fn recover(
             Ok(replaced) => report.kept.extend(replaced.kept.map(|at| at.display().to_string())),
             Err(ReplaceError::Setup(error)) => return Err(error.into()),
             Err(error) => return Err(Failure::unavailable(error.to_string()).into()),
+        }
+    }
+    Ok(())
+}
+
+/// Gives the `forked` nodes empty logs, which catch up from the other replicas.
+fn set_aside(
+    args: &RecoverArgs,
+    inputs: &Inputs,
+    forked: &[NodeId],
+    report: &mut Report,
+) -> Result<()> {
+    let locals = forked.iter().map(|node| inputs.local(*node)).collect::<Result<Vec<_>, _>>()?;
+    for local in locals {
+        report.action = Action::SetAside;
+        if !args.dry_run {
+            report.kept.push(switch::set_aside(local)?);
         }
     }
     Ok(())

@@ -16,6 +16,7 @@ pub(super) enum Action {
     None,
     RebuildRegister,
     Salvage,
+    SetAside,
     Refuse,
 }
 
@@ -97,6 +98,8 @@ impl Report {
             (Action::Salvage, false) => {
                 "salvaged the logs; start the nodes and restart all clients"
             }
+            (Action::SetAside, true) => "would set the forked logs aside",
+            (Action::SetAside, false) => "set the forked logs aside; start the nodes",
             (Action::RebuildRegister, true) => "would rebuild the register",
             (Action::RebuildRegister, false) => "rebuilt the register; start the nodes",
             _ if self.incomplete.is_empty() => {

@@ -33,15 +33,7 @@ pub(super) fn replace_logs(
             create_like(&log, &local.directory)?;
             locks.push(lock(&log)?);
         }
-        let log = fs::canonicalize(log)?;
-        if fs::metadata(&log)?.dev() != fs::metadata(log.join(".."))?.dev() {
-            return Err(Failure::refused(format!(
-                "recover_mount_point: {} cannot be renamed; make it a symbolic link to a subdirectory \
-                 of that file system",
-                log.display()
-            ))
-            .into());
-        }
+        let log = renamable(&log)?;
         let path = log.with_added_extension("partial");
         if path.try_exists()? {
             fs::remove_dir_all(&path)?;
@@ -61,6 +53,13 @@ pub(super) fn replace_logs(
         sync_parent(log)?;
     }
     Ok((end, logs.iter().map(|log| exchange(log)).collect::<Result<_>>()?))
+}
+
+/// Swaps in an empty log. Returns where the old one is kept.
+pub(super) fn set_aside(local: &Local) -> Result<String> {
+    let log = renamable(&local.directory.join("log"))?;
+    create_like(&kept_path(&log, last_number(&log)? + 1), &log)?;
+    exchange(&log)
 }
 
 /// Whether some logs of one salvage were swapped in and others were not.
@@ -100,6 +99,20 @@ pub(super) fn staged(local: &Local) -> Result<Option<(u64, u64)>> {
 
 fn is_pending(log: &Summary, logs: &[Summary]) -> bool {
     logs.iter().any(|other| log.staged == Some((other.member_of, other.last)))
+}
+
+/// Resolves symbolic links, and refuses a mount point.
+fn renamable(log: &Path) -> Result<PathBuf> {
+    let log = fs::canonicalize(log)?;
+    if fs::metadata(&log)?.dev() != fs::metadata(log.join(".."))?.dev() {
+        return Err(Failure::refused(format!(
+            "recover_mount_point: {} cannot be renamed; make it a symbolic link to a subdirectory \
+                 of that file system",
+            log.display()
+        ))
+        .into());
+    }
+    Ok(log)
 }
 
 fn exchange(log: &Path) -> Result<String> {

@@ -8,9 +8,12 @@
 //! that fewer than `replication` logs lack (I9) as committed. The recovery then treats each shorter log as
 //! lost, whichever nodes start first: that log becomes absent and catches up from its own committed prefix.
 
+use std::collections::BTreeMap;
+
 use common::register::{Generation, RegisterState};
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version};
 
+use super::boundary::Boundary;
 use super::input::Summary;
 use super::layout::Layout;
 
@@ -30,6 +33,8 @@ pub(super) struct Verdict {
     pub(super) end: Option<Version>,
     /// What is wrong with each log that does not count as a replica.
     pub(super) incomplete: Vec<String>,
+    /// Absent logs with commits that the cluster lacks.
+    pub(super) forked: Vec<NodeId>,
     /// What may be lost.
     pub(super) risk: Option<String>,
 }
@@ -57,16 +62,27 @@ impl Verdict {
             Epoch::ZERO => 0,
             _ => last.map_or(0, |last| last.begin.0).saturating_add(FENCE_JUMP_VERSIONS),
         };
-        let known = logs.iter().map(|log| log.known_committed.max(log.witness_committed));
+        let is_absent =
+            |node: &NodeId| is_current && last.is_some_and(|last| last.absent.contains(node));
+        let forks: BTreeMap<NodeId, String> = logs
+            .iter()
+            .filter(|log| is_absent(&log.id()))
+            .filter_map(|log| Some((log.id(), Boundary::of(old, log)?.fork(log)?)))
+            .collect();
+        let forked: Vec<NodeId> = forks.keys().copied().collect();
+        let known = logs
+            .iter()
+            .filter(|log| !forked.contains(&log.id()))
+            .map(|log| log.known_committed.max(log.witness_committed));
         let committed = Version(known.fold(first, u64::max));
         let epoch = Epoch(highest(|log| log.locked).max(old.epoch.0).saturating_add(EPOCH_MARGIN));
 
         let find = |node: &NodeId| logs.iter().find(|log| log.id() == *node);
-        let is_absent = |node| is_current && last.is_some_and(|last| last.absent.contains(node));
         let (mut ends, mut incomplete) = (Vec::new(), Vec::new());
         for node in &layout.log_servers {
             let end = match find(node) {
                 None => Err("was not given".to_owned()),
+                Some(_) if forked.contains(node) => Err(forks[node].clone()),
                 Some(Summary { damage: Some(what), .. }) => Err(format!("is damaged ({what})")),
                 Some(_) if is_absent(node) => Err(format!("was absent from {generation}")),
                 Some(log) if log.end_of(generation) < committed => {
@@ -104,9 +120,12 @@ impl Verdict {
                 incomplete.extend(standbys.map(|node| format!("standby {node} has no given log")));
                 Some(format!("{unknown:?} may hold the only copy of records after {end}"))
             }
+            Some(_) if !forked.is_empty() => {
+                Some(format!("{forked:?} may hold the only copy of acknowledged records"))
+            }
             Some(_) => None,
         };
-        Self { generation, epoch, committed, end, incomplete, risk }
+        Self { generation, epoch, committed, end, incomplete, forked, risk }
     }
 
     /// A register from which a recovery keeps everything through `end` of `generation`.
