@@ -33,7 +33,11 @@ impl<'a> Merge<'a> {
             // A log that missed a published epoch does not know which of its last frames were dropped.
             let mut others = logs.iter().filter(|other| other.node != log.node);
             let is_stale = others.any(|other| other.published > log.epoch());
-            let through = if is_stale { log.known_committed } else { log.last };
+            let through = match log.boundary {
+                Some(boundary) => log.last.min(boundary),
+                None if is_stale => log.known_committed,
+                None => log.last,
+            };
             Reader { log, files: log.files.iter(), through, versions: BTreeMap::new() }
         };
         Self { readers: logs.iter().map(reader).collect(), after: Version::ZERO }

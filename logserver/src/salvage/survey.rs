@@ -44,6 +44,8 @@ pub struct Survey {
     pub has_meta: bool,
     /// The highest version that any file names.
     pub(super) highest: Version,
+    /// See [`Survey::limit_to`].
+    pub(super) boundary: Option<Version>,
     pub(super) served_at: WallTime,
     pub(super) commit_time: WallTime,
     pub(super) segment_bytes: u64,
@@ -90,6 +92,13 @@ impl Survey {
             Err(halt) => survey.halt = Some(halt),
         }
         Ok(survey)
+    }
+
+    /// Tells a salvage that the cluster kept this log's versions through `boundary`, and none after it.
+    pub fn limit_to(&mut self, boundary: Version) {
+        self.boundary = Some(boundary);
+        self.trims.retain(|trim| trim.through <= boundary);
+        self.sealed_ends.retain(|_, (version, _)| *version <= boundary);
     }
 
     /// The latest epoch that recruited the log or that it caught up in.

@@ -7,10 +7,10 @@ use std::{fs, thread};
 use common::NodeId;
 use logserver::salvage::Survey;
 use serde_json::json;
-use tests::{Cluster, Ended, HANG, Roles, Site, TINY_FILES, files};
+use tests::{Cluster, Ended, HANG, Roles, Site, TINY_FILES, files, frames, segment_path};
 
 use super::cluster::{kill, recover, recovered, start};
-use super::{assert_fails, pulled};
+use super::{assert_fails, corrupt, pulled, stream};
 
 const BOTH: &[u64] = &[1, 2];
 
@@ -154,4 +154,45 @@ fn a_forked_log_is_reported_and_set_aside() {
         append(&cluster, "alone");
         assert_eq!(pulled(cluster.cli(&["pull", "orders"])), ["0:first", "1:new", "2:alone"]);
     }
+}
+
+#[test]
+fn salvage_reads_an_absent_log_through_its_boundary() {
+    let root = tempfile::tempdir().unwrap();
+    let mut cluster = pair(root.path());
+    let directories = [1, 2].map(|id| cluster.node_directory(id));
+    let witness = directories[1].join("log/witness");
+    let earlier = fs::read(&witness).unwrap();
+    let version = append(&cluster, "second");
+    cluster.kill(2);
+    append(&cluster, "third");
+    cluster.kill(1);
+    // As if n2 had died before a later frame recorded the commit.
+    let frame = frames(&directories[1]).into_iter().find(|of| of.version == version).unwrap();
+    let segment = segment_path(&directories[1], frame.segment);
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[usize::try_from(frame.end()).unwrap()..].fill(0);
+    fs::write(segment, bytes).unwrap();
+    fs::write(witness, earlier).unwrap();
+    assert_eq!(recovered(&cluster, &directories, &[])["action"], "none");
+
+    assert!(corrupt(&directories[0], "second"));
+    let report = recovered(&cluster, &directories, &["--accept-loss"]);
+    assert!(report["logs"][1]["known_committed"].as_u64().unwrap() < version, "{report}");
+    assert_eq!(stream(&report, "orders")["lost"], json!([]));
+    start(&mut cluster, BOTH);
+    assert_eq!(pulled(cluster.cli(&["pull", "orders"])), ["0:first", "1:second", "2:third"]);
+}
+
+#[test]
+fn salvage_leaves_out_the_commits_of_a_fork() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut cluster, directories) = rolled_back(root.path());
+    start(&mut cluster, &[2]);
+    append(&cluster, "new");
+    cluster.kill(2);
+    assert!(corrupt(&directories[1], "first"));
+    assert_eq!(recovered(&cluster, &directories, &["--accept-loss"])["action"], "salvage");
+    start(&mut cluster, BOTH);
+    assert_eq!(pulled(cluster.cli(&["pull", "orders"])), ["0:first", "1:new"]);
 }

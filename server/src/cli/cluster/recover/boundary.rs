@@ -25,6 +25,15 @@ impl Boundary {
         })
     }
 
+    /// The version through which `log` is the cluster's history; `None` if the boundary does not tell.
+    pub(super) fn limit(&self, log: &Summary, is_forked: bool) -> Option<Version> {
+        if log.epoch() == self.present_in {
+            return Some(self.absent_from);
+        }
+        // A fork in another epoch may have begun anywhere.
+        is_forked.then_some(Version::ZERO)
+    }
+
     /// Describes commits of `log` that the cluster lacks. A log server tests the same before it catches up.
     pub(super) fn fork(&self, log: &Summary) -> Option<String> {
         let Self { present_in, absent_since, absent_from } = *self;

@@ -23,6 +23,7 @@ use common::{NodeId, Version};
 use logserver::salvage::Salvage;
 use tokio::runtime::Runtime;
 
+use self::boundary::Boundary;
 use self::input::Inputs;
 use self::layout::Layout;
 use self::report::{Action, Report};
@@ -132,6 +133,7 @@ fn recover(
             verdict.register(&layout, verdict.generation, end)
         }
         None => {
+            limit_to_boundaries(inputs, &old, &verdict.forked);
             let Some(end) = salvage(args, inputs, &layout, &verdict, report)? else {
                 return Ok(());
             };
@@ -164,6 +166,17 @@ fn set_aside(
         }
     }
     Ok(())
+}
+
+fn limit_to_boundaries(inputs: &mut Inputs, register: &RegisterState, forked: &[NodeId]) {
+    for log in &inputs.logs {
+        if let Some(boundary) = Boundary::of(register, log)
+            && let Some(limit) = boundary.limit(log, forked.contains(&log.id()))
+            && let Some(local) = inputs.locals.get_mut(&log.id())
+        {
+            local.survey.limit_to(limit);
+        }
+    }
 }
 
 /// Returns the last version of the new logs; `None` in a dry run.
