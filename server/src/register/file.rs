@@ -27,8 +27,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::disk::PAGE_BYTES;
 use common::durable::sync_parent;
 use common::register::{REGISTER_BYTES_MAX, RegisterOp, RegisterOutcome, Revision};
+use rustix::io::Errno;
 use thiserror::Error;
 
 const MAGIC: &[u8; 8] = b"MRREGST1";
@@ -157,6 +159,14 @@ pub(super) async fn replace(
     path: &Path,
     value: Bytes,
 ) -> Result<(RegisterOutcome, Option<PathBuf>), RegisterError> {
+    replace_with(path, value, copy_durably).await
+}
+
+async fn replace_with(
+    path: &Path,
+    value: Bytes,
+    copy: fn(&Path, &Path) -> io::Result<()>,
+) -> Result<(RegisterOutcome, Option<PathBuf>), RegisterError> {
     let io = io_error(path);
     let existed = path.try_exists().map_err(io)?;
     if !existed {
@@ -168,24 +178,33 @@ pub(super) async fn replace(
         .map(|number| path.with_added_extension(format!("replaced-{number}")))
         .find(|name| name.symlink_metadata().is_err())
         .ok_or_else(|| io(io::Error::other(format!("{KEPT_MAX} replaced files exist already"))))?;
-    let outcome = match newest(&old.0, path) {
-        // In place, so that a process that has the file open cannot continue from the old value.
-        Ok(mut newest) if newest.0.0 < u64::MAX => {
-            if existed {
-                fs::copy(path, &kept).and_then(|_| File::open(&kept)?.sync_all()).map_err(io)?;
-                sync_parent(&kept).map_err(io)?;
+    let mut must_keep = existed;
+    // In place if possible, so that a process that has the file open cannot continue from the old value.
+    if let Ok(mut newest) = newest(&old.0, path) {
+        if must_keep && copy(path, &kept).is_err() {
+            // There may be no partial copy. If one stays, `swap` reports that the name is taken.
+            let _ = fs::remove_file(&kept);
+        } else {
+            must_keep = false;
+            let op = RegisterOp::Cas { expect: newest.0, value: value.clone() };
+            if let written @ RegisterOutcome::Written(_) = carry_out(&old.0, &mut newest, op) {
+                return Ok((written, existed.then_some(kept)));
             }
-            let expect = newest.0;
-            carry_out(&old.0, &mut newest, RegisterOp::Cas { expect, value })
         }
-        _ => RegisterOutcome::Written(swap(&old.0, path, &kept, &value).map_err(io)?),
-    };
-    Ok((outcome, existed.then_some(kept)))
+    }
+    let revision = swap(&old.0, path, must_keep.then_some(kept.as_path()), &value).map_err(io)?;
+    Ok((RegisterOutcome::Written(revision), existed.then_some(kept)))
 }
 
-/// Puts a new file in the place of an unreadable one. `path` exists throughout, since a missing file would
+fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(from, to)?;
+    File::open(to)?.sync_all()?;
+    sync_parent(to)
+}
+
+/// Puts a new file in the place of a damaged one. `path` exists throughout, since a missing file would
 /// open as an empty register.
-fn swap(old: &File, path: &Path, kept: &Path, value: &[u8]) -> io::Result<Revision> {
+fn swap(old: &File, path: &Path, kept: Option<&Path>, value: &[u8]) -> io::Result<Revision> {
     let new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
     let (file, metadata) = (new.as_file(), old.metadata()?);
     // Only root may change the owner, and must, or the node could not open the file.
@@ -194,8 +213,10 @@ fn swap(old: &File, path: &Path, kept: &Path, value: &[u8]) -> io::Result<Revisi
     file.set_len(FILE_BYTES)?;
     write(file, Revision(1), value)?;
     file.sync_all()?;
-    fs::hard_link(path, kept)?;
-    sync_parent(kept)?;
+    if let Some(kept) = kept {
+        fs::hard_link(path, kept)?;
+        sync_parent(kept)?;
+    }
     new.persist(path)?;
     sync_parent(path)?;
     Ok(Revision(1))
@@ -250,6 +271,15 @@ fn newest(file: &File, path: &Path) -> Result<(Revision, Bytes), RegisterError> 
     // A writer may have been killed before its sync: persist the value before anything acts on it.
     file.sync_data().map_err(io)?;
     let is_complete = file.metadata().map_err(io)?.len() >= FILE_BYTES;
+    newest_slot(file, path, is_complete)
+}
+
+fn newest_slot(
+    file: &impl FileExt,
+    path: &Path,
+    is_complete: bool,
+) -> Result<(Revision, Bytes), RegisterError> {
+    let io = io_error(path);
     match (read_slot(file, 0).map_err(io)?, read_slot(file, 1).map_err(io)?) {
         (Slot::Whole(one, first), Slot::Whole(two, second)) => {
             Ok(if one > two { (one, first) } else { (two, second) })
@@ -295,6 +325,8 @@ fn write_slot(file: &File, place: u64, revision: Revision, value: &[u8]) -> io::
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&slot[8..20]), value);
     slot.extend_from_slice(&checksum.to_le_bytes());
     slot.extend_from_slice(value);
+    // The kernel reads a page before it overwrites a part of it, which fails on a bad sector.
+    slot.resize(slot.len().next_multiple_of(PAGE_BYTES as usize), 0);
     file.write_all_at(&slot, slot_offset(place))?;
     // Persist before anybody hears of it.
     file.sync_data()
@@ -304,13 +336,17 @@ const fn slot_offset(place: u64) -> u64 {
     place * SLOT_BYTES as u64
 }
 
-fn read_slot(file: &File, place: u64) -> io::Result<Slot> {
+fn read_slot(file: &impl FileExt, place: u64) -> io::Result<Slot> {
     let mut slot = vec![0; SLOT_BYTES];
     let mut filled = 0;
     while filled < SLOT_BYTES {
-        match file.read_at(&mut slot[filled..], slot_offset(place) + filled as u64)? {
-            0 => break,
-            count => filled += count,
+        match file.read_at(&mut slot[filled..], slot_offset(place) + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+                return Ok(Slot::Broken);
+            }
+            Err(error) => return Err(error),
         }
     }
     if slot.iter().all(|byte| *byte == 0) {
@@ -344,6 +380,54 @@ mod tests {
         match register.apply(RegisterOp::Read) {
             RegisterOutcome::Value(revision, value) => (revision.0, value),
             other => panic!("{other:?}"),
+        }
+    }
+
+    /// A file in which reads of some slots fail.
+    struct Unreadable<'a>(&'a File, &'a [u64], Errno);
+
+    impl FileExt for Unreadable<'_> {
+        fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+            if self.1.contains(&(offset / SLOT_BYTES as u64)) {
+                return Err(self.2.into());
+            }
+            self.0.read_at(buffer, offset)
+        }
+
+        fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize> {
+            self.0.write_at(buffer, offset)
+        }
+    }
+
+    #[test]
+    fn an_unreadable_slot_counts_as_broken() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("register");
+        let mut register = FileRegister::open(&path).unwrap();
+        let _ = cas(&mut register, 0, b"one");
+        let read = |slots: &[u64], error| {
+            newest_slot(&Unreadable(&register.file, slots, error), &path, true)
+        };
+        assert_eq!(read(&[0], Errno::IO).unwrap(), register.newest);
+        assert_eq!(read(&[1], Errno::IO).unwrap(), register.newest);
+        assert!(matches!(read(&[0, 1], Errno::IO), Err(RegisterError::Corrupt { .. })));
+        assert!(matches!(read(&[0], Errno::NOMEM), Err(RegisterError::Io { .. })));
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_copied_or_updated_is_swapped() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let fail: fn(&Path, &Path) -> io::Result<()> =
+            |_, to| fs::write(to, "partial").and(Err(Errno::IO.into()));
+        for (revision, copy) in [(7, fail), (u64::MAX, copy_durably)] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("register");
+            write(&open_or_make(&path).unwrap(), Revision(revision), b"old").unwrap();
+            let (before, new) = (fs::read(&path).unwrap(), Bytes::from_static(b"new"));
+            let (outcome, kept) = runtime.block_on(replace_with(&path, new.clone(), copy)).unwrap();
+            assert_eq!(outcome, RegisterOutcome::Written(Revision(1)));
+            assert!(fs::read(kept.unwrap()).unwrap() == before);
+            assert_eq!(value(&mut FileRegister::open(&path).unwrap()), (1, new));
         }
     }
 
