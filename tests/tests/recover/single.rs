@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use common::register::{RegisterOp, RegisterOutcome};
 use common::{Code, StreamId, Version};
+use millrace::register::FileRegister;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{Node, Place, TINY_FILES, files, frames, run, segment_path};
@@ -170,4 +172,30 @@ fn cursors_on_both_sides_of_a_hole_survive() {
     assert_eq!(stream(&report, "(retention)")["lost"], json!([{"start": 1, "end": 2}]));
     let listed = node.cli(&["cursor", "list"]).stdout;
     assert_eq!(names.map(|name| listed.contains(name)), [true, false, true], "{listed}");
+}
+
+#[test]
+fn a_register_of_a_newer_format_is_unchanged_unless_its_checksum_is_wrong() {
+    let (_root, directory, _) = history();
+    let path = directory.join("register");
+    let flip = |at: usize| {
+        let mut register = FileRegister::open(&path).unwrap();
+        let read = register.apply(RegisterOp::Read);
+        let RegisterOutcome::Value(expect, value) = read else { panic!("{read:?}") };
+        let mut value = value.to_vec();
+        value[at] ^= 1;
+        let written = register.apply(RegisterOp::Cas { expect, value: value.into() });
+        assert!(matches!(written, RegisterOutcome::Written(_)));
+    };
+    let (format_high_byte, checksum) = (5, 8);
+    flip(format_high_byte);
+    let before = fs::read(&path).unwrap();
+    assert_fails(Node::try_start(&directory, TINY_FILES).unwrap_err(), 3, "unknown_format");
+    assert_fails(recover(&[&directory], &[]), 3, "unknown_format");
+    assert_fails(recover(&[&directory], &["--accept-loss"]), 3, "unknown_format");
+    assert!(fs::read(&path).unwrap() == before);
+
+    flip(checksum);
+    assert_fails(Node::try_start(&directory, TINY_FILES).unwrap_err(), 5, "corrupt_register");
+    assert_eq!(recover(&[&directory], &[]).with_code(0).one_json()["action"], "rebuild_register");
 }

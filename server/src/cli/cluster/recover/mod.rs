@@ -225,7 +225,7 @@ fn read_register(
         Err(error) => Err(error.into()),
         Ok(outcome) if corruption(&outcome).is_some() => Ok(None),
         Ok(RegisterOutcome::Value(_, bytes)) => match RegisterState::decode(&bytes) {
-            Err(what) if what.starts_with("register format") => {
+            Err(what) if RegisterState::has_newer_format(&bytes) => {
                 Err(Failure::refused(format!("unknown_format: {what}")).into())
             }
             decoded => Ok(decoded.ok()),
