@@ -199,3 +199,27 @@ fn a_register_of_a_newer_format_is_unchanged_unless_its_checksum_is_wrong() {
     assert_fails(Node::try_start(&directory, TINY_FILES).unwrap_err(), 5, "corrupt_register");
     assert_eq!(recover(&[&directory], &[]).with_code(0).one_json()["action"], "rebuild_register");
 }
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_missing_or_outdated_row_in_postgres_is_rebuilt() {
+    let (root, directory, _) = history();
+    fs::remove_file(directory.join("register")).unwrap();
+    let server = tests::RegisterServer::postgres();
+    let (url, password) = (server.url_at(server.port()), root.path().join("password"));
+    fs::write(&password, tests::POSTGRES_PASSWORD).unwrap();
+    let access = ["--register", &url, "--register-password-file", password.to_str().unwrap()];
+    // Serving from the second row leaves the first behind.
+    for (row, state) in [("one", "empty"), ("two", "empty"), ("one", "outdated")] {
+        let register = [&access[..], &["--cluster-name", row]].concat();
+        let serve = [&register[..], TINY_FILES].concat();
+        assert_fails(Node::try_start(&directory, &serve).unwrap_err(), 5, "register_behind");
+        let report = recover(&[&directory], &register).with_code(0).one_json();
+        assert_eq!(report["register"], state);
+        assert_eq!(report["action"], "rebuild_register");
+        let node = Node::start(&directory, &serve);
+        assert_eq!(pulled(node.cli(&["pull", "orders"])), ORDERS);
+        node.stop();
+    }
+    assert!(!directory.join("register").exists());
+}
