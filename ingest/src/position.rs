@@ -47,6 +47,9 @@ pub(crate) struct Position {
     pub(crate) lsn: Option<Lsn>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_lsn: Option<Lsn>,
+    /// The latest LSN ranges, without their ends, between a stored position and input that began after it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gaps: Vec<(Lsn, Lsn)>,
     /// The latest commit time so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_us: Option<i64>,

@@ -18,6 +18,8 @@ use crate::position::{FORMAT, Lsn, Position};
 pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;
 /// Commit times follow LSN order only roughly. A larger inversion indicates a different database.
 const CLOCK_SKEW_US_MAX: i64 = 10_000_000;
+/// Gaps that a position remembers. Every commit carries them.
+const GAPS_MAX: usize = 8;
 
 /// What to do with a transaction.
 #[must_use]
@@ -110,6 +112,10 @@ impl Resume {
     ) -> Result<bool, Refusal> {
         if let Some(last) = self.current.lsn {
             self.check_history(transaction, lsn, last)?;
+            self.check_gaps(transaction, lsn)?;
+            if lsn > last && !self.has_caught_up {
+                self.add_gap(&transaction.origin, last, lsn);
+            }
             self.is_replaying = lsn < last;
             self.has_caught_up |= lsn >= last;
             if lsn <= last {
@@ -121,6 +127,32 @@ impl Resume {
         }
         self.current.lsn = Some(lsn);
         Ok(true)
+    }
+
+    /// LSNs are not consecutive, so only later input can show whether the gap has transactions.
+    fn add_gap(&mut self, origin: &str, last: Lsn, next: Lsn) {
+        tracing::warn!(
+            "{origin}: the input does not contain the source's LSN {last} and continues at {next}; any \
+             transactions between them are not ingested. Pass rotated files too, oldest first"
+        );
+        if self.current.gaps.len() >= GAPS_MAX {
+            self.current.gaps.remove(0);
+        }
+        self.current.gaps.push((last, next));
+    }
+
+    /// Refuses a transaction that an earlier run missed: storing it now would break the commit order.
+    fn check_gaps(&self, transaction: &UpstreamTransaction, lsn: Lsn) -> Result<(), Refusal> {
+        let gap = self.current.gaps.iter().find(|(from, to)| *from < lsn && lsn < *to);
+        let Some((from, to)) = gap.filter(|_| !transaction.changes.is_empty()) else {
+            return Ok(());
+        };
+        let cause = format!(
+            "the transaction at LSN {lsn} was never ingested, because the source went from {from} to {to}"
+        );
+        let remedy =
+            "Ingest all files with a new --source and --prefix, or leave it out to accept the loss";
+        Err(mismatch(&cause, remedy))
     }
 
     /// Refuses a transaction that cannot be part of the history that led to the LSN `last`.

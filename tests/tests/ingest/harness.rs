@@ -115,6 +115,12 @@ pub(crate) fn assert_refused(ended: Ended, line: u64, cause: &str) {
     );
 }
 
+#[track_caller]
+pub(crate) fn assert_warned(ended: Ended, warning: &str, times: usize) {
+    let stderr = ended.with_code(0).stderr;
+    assert_eq!(stderr.matches(warning).count(), times, "{stderr}");
+}
+
 pub(crate) fn parse_row(json: &[u8]) -> Row {
     let columns: BTreeMap<String, &RawValue> = serde_json::from_slice(json).unwrap();
     columns.into_iter().map(|(name, value)| (name, value.get().to_owned())).collect()

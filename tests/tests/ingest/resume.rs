@@ -5,7 +5,7 @@ use std::fs;
 use millrace::ingest::{ensure_stream, position_stream};
 use tests::run;
 
-use crate::harness::{CASES, Harness, assert_committed, assert_refused, capture};
+use crate::harness::{CASES, Harness, assert_committed, assert_refused, assert_warned, capture};
 
 #[test]
 fn overlapping_files_are_ingested_once() {
@@ -94,6 +94,17 @@ fn a_format_1_position_is_upgraded_and_keeps_its_stream_names() {
     assert_committed(harness.ingest_text("s", capture([3]).replace("public", "a.b")), 1);
     assert!(harness.tables("s").keys().eq(["a.b.t"]));
     assert_refused(harness.ingest("s", &[format!("{CASES}/dotted-names.jsonl")]), 4, "same stream");
+}
+
+#[test]
+fn a_gap_is_reported_and_a_transaction_in_it_is_named() {
+    let harness = Harness::start();
+    let warning = "does not contain the source's LSN";
+    assert_warned(harness.ingest_text("s", capture([1])), warning, 0);
+    assert_warned(harness.ingest_text("s", capture([3, 4])), warning, 1);
+    assert_warned(harness.ingest_text("s", capture([1, 3, 4, 5])), warning, 0);
+    assert_refused(harness.ingest_text("s", capture(1..=3)), 4, "LSN 0/2 was never ingested");
+    assert_eq!(harness.numbers("s"), [1, 3, 4, 5]);
 }
 
 fn store_position(harness: &Harness, source: &str, position: &str) {
