@@ -3,7 +3,7 @@
 //! ```text
 //! format 1  {"ordinal":2,"xid":740}
 //! format 2  {"format":2,"ordinal":2,"xid":740,"lsn":"0/15AB780","first_lsn":"0/15AB6D0","time_us":..}
-//!           {"format":2,"ordinal":2,"xid":740,"fingerprint":"..","first_fingerprint":".."}
+//!           {"format":2,"ordinal":2,"xid":740,"fingerprint":"..","first_fingerprint":"..","chained":2}
 //! ```
 //!
 //! Format 2 only adds keys, so readers of format 1 can parse it.
@@ -53,11 +53,14 @@ pub(crate) struct Position {
     /// The latest commit time so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_us: Option<i64>,
-    /// Without LSNs: a hash chain over all transactions so far.
+    /// Without LSNs: a hash chain over all transactions so far, except repeats.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) fingerprint: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_fingerprint: Option<String>,
+    /// The number of transactions in that chain. If absent, it is `ordinal`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) chained: Option<u64>,
     /// The source began in format 1, and keeps the stream names it had then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) upgraded: bool,
@@ -78,6 +81,10 @@ impl Position {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a struct of numbers and strings serializes")
+    }
+
+    pub(crate) fn chain_length(&self) -> u64 {
+        self.chained.unwrap_or(self.ordinal)
     }
 
     pub(crate) const fn began_in_format_1(&self) -> bool {

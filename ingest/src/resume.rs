@@ -3,8 +3,10 @@
 //! | stored position | skipped | evidence that the input belongs to the source |
 //! |---|---|---|
 //! | LSN | transactions at or below it | xid at that LSN, first LSN, commit times |
-//! | fingerprint | the first `ordinal` transactions | their hash chain |
+//! | fingerprint | the first `chained` transactions and their repeats | their hash chain |
 //! | format 1 | the first `ordinal` transactions | xid of the last one |
+//!
+//! A capture that gained LSNs midway has both: the fingerprint covers the part before the first LSN.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -35,7 +37,9 @@ pub(crate) enum Decision {
 /// Tracks the position through the input.
 pub(crate) struct Resume {
     current: Position,
-    /// A stored position without an LSN that the input has not reached yet.
+    /// No transaction has been read yet.
+    is_at_start: bool,
+    /// A stored position whose count of transactions the input has not reached yet.
     target: Option<Position>,
     /// The last transaction of this file was below the current LSN.
     is_replaying: bool,
@@ -57,6 +61,7 @@ impl Resume {
         Self {
             has_caught_up: current.lsn.is_none(),
             current,
+            is_at_start: true,
             target,
             is_replaying: false,
             recent: BTreeSet::new(),
@@ -73,6 +78,10 @@ impl Resume {
         &mut self,
         transaction: &UpstreamTransaction,
     ) -> Result<Decision, Refusal> {
+        let has_both = self.current.lsn.is_some() && self.current.fingerprint.is_some();
+        if std::mem::take(&mut self.is_at_start) && has_both && transaction.lsn.is_none() {
+            self.target = Some(std::mem::take(&mut self.current));
+        }
         let was_caught_up = self.has_caught_up;
         let is_new = match transaction.lsn {
             Some(lsn) => self.advance_by_lsn(transaction, lsn)?,
@@ -85,7 +94,7 @@ impl Resume {
             self.current.time_us = self.current.time_us.max(transaction.commit_time_us);
         }
         match self.target.take() {
-            Some(target) => self.approach(target, transaction.xid),
+            Some(target) => self.approach(target, transaction),
             None if is_new && !transaction.changes.is_empty() => {
                 Ok(Decision::Commit(self.current.clone()))
             }
@@ -93,15 +102,17 @@ impl Resume {
         }
     }
 
+    /// Whether transactions were skipped that cannot be verified until the input reaches the position.
+    pub(crate) const fn is_unverified(&self) -> bool {
+        self.target.is_some() && !self.is_at_start
+    }
+
     /// Checks at the end of the input that the skipped transactions were the source's own.
     pub(crate) fn finish(&self) -> Result<(), Refusal> {
-        let Some(target) = &self.target else { return Ok(()) };
-        // A first fingerprint that covers an xid identifies the capture.
-        let is_prefix = target.first_fingerprint.is_some() && self.current.xid != 0;
-        if is_prefix || self.current.ordinal == 0 {
+        let Some(target) = self.target.as_ref().filter(|_| self.is_unverified()) else {
             return Ok(());
-        }
-        let (read, stored) = (self.current.ordinal, target.ordinal);
+        };
+        let (read, stored) = self.progress(target);
         Err(not_a_replay(&format!("it ends at transaction {read} and the source is at {stored}")))
     }
 
@@ -126,7 +137,9 @@ impl Resume {
             self.current.first_lsn = Some(lsn);
         }
         self.current.lsn = Some(lsn);
-        Ok(true)
+        self.current.xid = transaction.xid;
+        // A capture that is restarted with LSNs repeats transactions that it wrote without them.
+        Ok(self.recent.is_empty() || !self.recent.contains(&transaction.fingerprint()))
     }
 
     /// LSNs are not consecutive, so only later input can show whether the gap has transactions.
@@ -184,22 +197,24 @@ impl Resume {
         &mut self,
         transaction: &UpstreamTransaction,
     ) -> Result<bool, Refusal> {
+        let own = transaction.fingerprint();
+        if self.recent.contains(&own) {
+            return Ok(false);
+        }
         if let Some(last) = self.current.lsn {
             let cause = format!("the transaction has no LSN and the source is at LSN {last}");
             return Err(mismatch(&cause, "Capture with -o include-lsn=1"));
         }
-        let own = transaction.fingerprint();
         let before = self.current.fingerprint.take().unwrap_or_default();
         let chain = format!("{:032x}", fingerprint([before.as_bytes(), &own.to_be_bytes()]));
         self.current.first_fingerprint.get_or_insert_with(|| chain.clone());
         self.current.fingerprint = Some(chain);
+        *self.current.chained.get_or_insert(0) += 1;
         // Without an xid, equal content does not imply a repeat.
         if transaction.xid == 0 {
             return Ok(true);
         }
-        if !self.recent.insert(own) {
-            return Ok(false);
-        }
+        self.recent.insert(own);
         if self.recent_order.len() == REPEAT_WINDOW_MAX
             && let Some(oldest) = self.recent_order.pop_front()
         {
@@ -209,21 +224,37 @@ impl Resume {
         Ok(true)
     }
 
-    /// Handles a transaction at or before a stored position that has no LSN.
-    fn approach(&mut self, target: Position, xid: u64) -> Result<Decision, Refusal> {
+    /// The transactions read, and those that `target` covers. Only format 1 counts repeats.
+    fn progress(&self, target: &Position) -> (u64, u64) {
+        match target.format {
+            None => (self.current.ordinal, target.ordinal),
+            Some(_) => (self.current.chain_length(), target.chain_length()),
+        }
+    }
+
+    /// Handles a transaction that the stored position covers by count.
+    fn approach(
+        &mut self,
+        target: Position,
+        transaction: &UpstreamTransaction,
+    ) -> Result<Decision, Refusal> {
         if target.format.is_some() && target.first_fingerprint != self.current.first_fingerprint {
             return Err(not_a_replay("it begins with a different transaction"));
         }
-        let ordinal = self.current.ordinal;
-        if ordinal < target.ordinal {
+        let (read, stored) = self.progress(&target);
+        // The chain ends at the first LSN.
+        if read < stored && (target.format.is_none() || transaction.lsn.is_none()) {
             self.target = Some(target);
             return Ok(Decision::Skip);
         }
         match target.format {
-            None if xid == target.xid => Ok(Decision::Upgrade(self.current.clone())),
-            Some(_) if target.fingerprint == self.current.fingerprint => Ok(Decision::Skip),
+            None if transaction.xid == target.xid => Ok(Decision::Upgrade(self.current.clone())),
+            Some(_) if target.fingerprint == self.current.fingerprint => {
+                self.current = Position { chained: Some(stored), ..target };
+                Ok(Decision::Skip)
+            }
             _ => Err(not_a_replay(&format!(
-                "its first {ordinal} transactions are not those ingested"
+                "its first {stored} transactions are not those ingested"
             ))),
         }
     }

@@ -55,10 +55,9 @@ fn a_different_history_is_refused() {
 #[test]
 fn a_capture_without_lsns_resumes_by_fingerprint() {
     let harness = Harness::start();
-    let xids = |numbers: &[u64]| capture(numbers.iter().copied()).replace("lsn", "unused");
     assert_committed(harness.ingest_text("xids", xids(&[1, 2, 1])), 2);
     assert_committed(harness.ingest_text("xids", xids(&[1, 2, 1, 2, 3])), 1);
-    assert_committed(harness.ingest_text("xids", xids(&[1, 2])), 0);
+    assert_refused(harness.ingest_text("xids", xids(&[1, 4])), 6, "ends at transaction 2");
     assert_refused(harness.ingest_text("xids", xids(&[4])), 1, "begins with a different");
     assert_eq!(harness.numbers("xids"), [1, 2, 3]);
 
@@ -107,6 +106,33 @@ fn a_gap_is_reported_and_a_transaction_in_it_is_named() {
     assert_eq!(harness.numbers("s"), [1, 3, 4, 5]);
 }
 
+#[test]
+fn a_capture_may_gain_lsns() {
+    let harness = Harness::start();
+    assert_committed(harness.ingest_text("resumed", xids(&[1, 2])), 2);
+    for (source, count) in [("resumed", 1), ("new", 3)] {
+        let ingest =
+            |bare: &[u64], last| harness.ingest_text(source, xids(bare) + &capture(2..=last));
+        assert_committed(ingest(&[1, 2, 1], 3), count);
+        assert_committed(ingest(&[1, 2, 1], 3), 0);
+        assert_committed(ingest(&[1, 2], 4), 1);
+        assert_committed(ingest(&[], 5), 1);
+        assert_refused(ingest(&[1, 9], 6), 4, "first 2 transactions");
+        assert_refused(ingest(&[1], 6), 4, "first 2 transactions");
+        assert_refused(ingest(&[1, 2, 9], 6), 7, "has no LSN");
+        assert_eq!(harness.numbers(source), [1, 2, 3, 4, 5]);
+    }
+}
+
+#[test]
+fn repeats_do_not_count_towards_a_fingerprint() {
+    let harness = Harness::start();
+    assert_committed(harness.ingest_text("s", xids(&[1, 2, 1, 2, 3])), 3);
+    assert_committed(harness.ingest_text("s", xids(&[1, 2, 3, 4])), 1);
+    assert_committed(harness.ingest_text("s", xids(&[1, 1, 2, 3, 2, 3, 4, 5])), 1);
+    assert_eq!(harness.numbers("s"), [1, 2, 3, 4, 5]);
+}
+
 fn store_position(harness: &Harness, source: &str, position: &str) {
     run(async {
         let client = harness.node.client().await;
@@ -115,4 +141,9 @@ fn store_position(harness: &Harness, source: &str, position: &str) {
         transaction.put(stream, "position", position.to_owned());
         transaction.commit().await.unwrap();
     });
+}
+
+/// A capture with xids but no LSNs.
+fn xids(numbers: &[u64]) -> String {
+    capture(numbers.iter().copied()).replace("lsn", "unused")
 }
