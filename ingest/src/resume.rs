@@ -248,7 +248,16 @@ impl Resume {
             return Ok(Decision::Skip);
         }
         match target.format {
-            None if transaction.xid == target.xid => Ok(Decision::Upgrade(self.current.clone())),
+            None if transaction.xid == target.xid => {
+                if target.xid == 0 {
+                    tracing::warn!(
+                        "{}: the stored position has no xid, so {stored} transactions were skipped \
+                         unverified. If this is not the original capture, they are not in the log",
+                        transaction.origin
+                    );
+                }
+                Ok(Decision::Upgrade(self.current.clone()))
+            }
             Some(_) if target.fingerprint == self.current.fingerprint => {
                 self.current = Position { chained: Some(stored), ..target };
                 Ok(Decision::Skip)

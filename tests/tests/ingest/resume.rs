@@ -133,6 +133,14 @@ fn repeats_do_not_count_towards_a_fingerprint() {
     assert_eq!(harness.numbers("s"), [1, 2, 3, 4, 5]);
 }
 
+#[test]
+fn a_format_1_position_without_an_xid_warns() {
+    let harness = Harness::start();
+    store_position(&harness, "s", r#"{"ordinal":2,"xid":0}"#);
+    let text = xids(&[7, 8, 9]).replace("xid", "other");
+    assert_warned(harness.ingest_text("s", text), "2 transactions were skipped unverified", 1);
+}
+
 fn store_position(harness: &Harness, source: &str, position: &str) {
     run(async {
         let client = harness.node.client().await;
