@@ -6,7 +6,7 @@ use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -70,6 +70,7 @@ pub async fn ingest(
     let reader = Reader {
         assembler: Assembler::new(writer.stored().lsn, row_bytes_max),
         resume: Resume::new(writer.stored().clone()),
+        is_unverified: Arc::default(),
         queue,
         queue_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
         runtime: Handle::current(),
@@ -143,6 +144,8 @@ impl Capture {
 struct Reader {
     assembler: Assembler,
     resume: Resume,
+    /// [`Resume::is_unverified`], shared with the followed file.
+    is_unverified: Arc<AtomicBool>,
     queue: mpsc::Sender<(UpstreamTransaction, Position, OwnedSemaphorePermit)>,
     queue_bytes: Arc<Semaphore>,
     runtime: Handle,
@@ -169,8 +172,12 @@ impl Reader {
         let name = || path.display().to_string();
         loop {
             let queue = self.queue.clone();
-            let file = Follow::open(path, move || queue.is_closed()).with_context(name)?;
-            self.read(&mut Lines::new(input::from_reader(file).with_context(name)?, Some(name())))?;
+            let file =
+                Follow::open(path, Arc::clone(&self.is_unverified), move || queue.is_closed())
+                    .with_context(name)?;
+            let mut lines = Lines::new(input::from_reader(file).with_context(name)?, Some(name()));
+            self.read(&mut lines)?;
+            self.resume.finish().context(lines.to_string())?;
         }
     }
 
@@ -180,6 +187,7 @@ impl Reader {
             ensure!(!self.queue.is_closed(), "ingestion has stopped");
             let decision =
                 self.resume.decide(&transaction).with_context(|| transaction.origin.clone())?;
+            self.is_unverified.store(self.resume.is_unverified(), Ordering::Relaxed);
             if !matches!(decision, Decision::Commit(_)) && !transaction.changes.is_empty() {
                 self.skipped.fetch_add(1, Ordering::Relaxed);
                 transaction.changes.clear();

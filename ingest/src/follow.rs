@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -12,12 +14,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Follow<F> {
     path: PathBuf,
     file: File,
+    /// While set, the input also ends at the end of the file, unless that is inside a line.
+    stops_at_end: Arc<AtomicBool>,
+    is_inside_line: bool,
     is_cancelled: F,
 }
 
 impl<F: Fn() -> bool> Follow<F> {
-    pub(crate) fn open(path: &Path, is_cancelled: F) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), file: File::open(path)?, is_cancelled })
+    pub(crate) fn open(
+        path: &Path,
+        stops_at_end: Arc<AtomicBool>,
+        is_cancelled: F,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            path: path.to_owned(),
+            file: File::open(path)?,
+            stops_at_end,
+            is_inside_line: false,
+            is_cancelled,
+        })
     }
 }
 
@@ -35,7 +50,11 @@ impl<F: Fn() -> bool> Read for Follow<F> {
                 named.len() > 0 && (named.dev(), named.ino()) != (open.dev(), open.ino())
             });
             let count = self.file.read(buffer)?;
-            if count > 0 || is_rotated || buffer.is_empty() {
+            if let Some(last) = buffer[..count].last() {
+                self.is_inside_line = *last != b'\n';
+            }
+            let stops = !self.is_inside_line && self.stops_at_end.load(Ordering::Relaxed);
+            if count > 0 || stops || is_rotated || buffer.is_empty() {
                 return Ok(count);
             }
             std::thread::sleep(POLL_INTERVAL);

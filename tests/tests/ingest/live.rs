@@ -68,6 +68,19 @@ fn an_overtaken_ingester_exits_without_writing() {
     assert_eq!(harness.numbers("s"), [1, 2, 3]);
 }
 
+#[test]
+fn follow_refuses_a_file_that_ends_before_the_position() {
+    let harness = Harness::start();
+    let bare = |last| capture(1..=last).replace("lsn", "unused").replace("xid", "other");
+    assert_committed(harness.ingest_text("s", bare(3)), 3);
+    let path = harness.file("live.jsonl", bare(2));
+    assert_eq!(Running::start(&harness, &[&path, "--follow"]).exit_code(), Some(3));
+
+    let path = harness.file("live.jsonl", bare(4));
+    let _ingester = Running::start(&harness, &[&path, "--follow"]);
+    wait_for_numbers(&harness, 4);
+}
+
 /// An ingester of the source `s`. It is killed when dropped.
 struct Running(Child);
 
