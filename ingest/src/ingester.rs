@@ -19,10 +19,10 @@ use anyhow::{Context, Result, ensure};
 use client::face::{Client, CommitFuture, Lane};
 use client::{Error, Transaction};
 use common::record::Record;
-use common::{StreamId, Version};
+use common::{Code, Refusal, StreamId, Version};
 
 use crate::position::{Position, position_stream};
-use crate::streams::{ensure_stream, scan};
+use crate::streams::{ensure_stream, scan, trimmed_through};
 use crate::wal2json::SourceTransaction;
 
 /// Commits in flight.
@@ -62,7 +62,7 @@ impl<'a> Ingester<'a> {
     /// Takes over the source and reads its position. Waits through recoveries.
     ///
     /// # Errors
-    /// When the cluster stays unavailable, or the stored position is invalid.
+    /// When the cluster stays unavailable, or the stored position is invalid or trimmed.
     pub async fn claim(client: &'a Client, source: &'a Source) -> Result<Self> {
         retry(|| Self::try_claim(client, source, Version::ZERO)).await
     }
@@ -185,6 +185,13 @@ impl<'a> Ingester<'a> {
             Ok(())
         })
         .await?;
+        if value.is_none() && trimmed_through(client, position_stream).await? > Version::ZERO {
+            let detail = format!(
+                "the position in {name} has been trimmed, so transactions could be stored twice. Use a new \
+                 --source with only new transactions, or a new --source and --prefix with the whole capture"
+            );
+            return Err(Refusal::new(Code::Trimmed, detail).into());
+        }
         let stored = value.as_deref().map(Position::decode).transpose().context(name)?;
         let ingester = Self {
             client,

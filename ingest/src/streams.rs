@@ -53,8 +53,7 @@ pub(crate) async fn scan(
     through: Version,
     mut visit: impl FnMut(Delivered) -> Result<()>,
 ) -> Result<()> {
-    let state = client.describe_streams([stream]).await?;
-    let mut reached = state.first().map_or(after, |state| state.trimmed_through.max(after));
+    let mut reached = trimmed_through(client, stream).await?.max(after);
     let mut pull = client.pull([stream], reached).await?;
     while reached < through {
         let pulled = pull.next_until(through).await?;
@@ -64,4 +63,9 @@ pub(crate) async fn scan(
         reached = pulled.through;
     }
     Ok(())
+}
+
+pub(crate) async fn trimmed_through(client: &Client, stream: StreamId) -> Result<Version> {
+    let state = client.describe_streams([stream]).await?;
+    Ok(state.first().map_or(Version::ZERO, |state| state.trimmed_through))
 }

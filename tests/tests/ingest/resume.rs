@@ -141,6 +141,20 @@ fn a_format_1_position_without_an_xid_warns() {
     assert_warned(harness.ingest_text("s", text), "2 transactions were skipped unverified", 1);
 }
 
+#[test]
+fn a_trimmed_position_is_refused() {
+    let harness = Harness::start();
+    assert_committed(harness.ingest_text("s", capture([1])), 1);
+    run(async {
+        let client = harness.node.client().await;
+        let stream = ensure_stream(&client, &position_stream("s")).await.unwrap();
+        client.trim(stream, client.read_version().await.unwrap()).await.unwrap();
+    });
+    let stderr = harness.ingest_text("s", capture([1, 2])).with_code(3).stderr;
+    assert!(stderr.contains("ingest/s has been trimmed"), "{stderr}");
+    assert_eq!(harness.numbers("s"), [1]);
+}
+
 fn store_position(harness: &Harness, source: &str, position: &str) {
     run(async {
         let client = harness.node.client().await;
