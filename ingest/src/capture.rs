@@ -18,9 +18,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::change::{RowChange, UpstreamTransaction};
 use crate::follow::Follow;
 use crate::lines::Lines;
-use crate::position::Position;
+use crate::position::{Lsn, Position};
 use crate::resume::{Decision, Resume};
-use crate::wal2json::{Assembler, first_commit_lsn};
+use crate::wal2json::{Assembler, Boundary, next_boundary};
 use crate::writer::Writer;
 use crate::{Source, input};
 
@@ -122,19 +122,36 @@ impl Capture {
     }
 
     /// Refuses files in the wrong order up front: once a newer file is ingested, an older one is skipped.
-    fn check_order(&self) -> Result<()> {
-        let mut previous: Option<(&Path, _)> = None;
-        for path in self.files.iter().filter(|path| self.files.len() > 1 && is_regular(path)) {
+    fn check_order(&self, stored: Option<Lsn>) -> Result<()> {
+        let files = self.files.iter().filter(|path| self.files.len() > 1 && is_regular(path));
+        let mut starts = Vec::new();
+        for path in files.clone() {
+            starts.extend(next_boundary(&mut open(path)?).and_then(|Boundary(lsn)| lsn));
+        }
+        if starts.is_sorted() {
+            return Ok(());
+        }
+        // A restarted `pg_recvlogical` goes back, but only to transactions that it has written before.
+        let mut earlier: Vec<(&Path, Lsn, Lsn)> = Vec::new();
+        for path in files {
             let mut lines = open(path)?;
-            let Some(lsn) = first_commit_lsn(&mut lines) else { continue };
-            if let Some((other, later)) = previous.filter(|(_, later)| lsn < *later) {
-                let other = other.display();
-                let detail = format!(
-                    "the file begins at LSN {lsn}, before {other} (LSN {later}); pass files oldest first"
-                );
-                return Err(Refusal::new(Code::Malformed, detail)).context(lines.to_string());
+            let mut range = None;
+            while let Some(Boundary(lsn)) = next_boundary(&mut lines) {
+                let Some(lsn) = lsn else { continue };
+                let is_repeat = Some(lsn) <= stored
+                    || earlier.iter().any(|&(_, first, last)| (first..=last).contains(&lsn));
+                let newer = earlier.iter().find(|(_, first, _)| !is_repeat && lsn < *first);
+                if let Some((other, first, _)) = newer {
+                    let other = other.display();
+                    let detail = format!(
+                        "LSN {lsn} belongs before {other} (LSN {first}); pass files oldest first"
+                    );
+                    return Err(Refusal::new(Code::Malformed, detail)).context(lines.to_string());
+                }
+                let (first, last) = range.unwrap_or((lsn, lsn));
+                range = Some((first.min(lsn), last.max(lsn)));
             }
-            previous = Some((path, lsn));
+            earlier.extend(range.map(|(first, last)| (path.as_path(), first, last)));
         }
         Ok(())
     }
@@ -154,7 +171,7 @@ struct Reader {
 
 impl Reader {
     fn run(mut self, capture: &Capture) -> Result<()> {
-        capture.check_order()?;
+        capture.check_order(self.resume.lsn())?;
         let Some((last, earlier)) = capture.files.split_last() else { return Ok(()) };
         for path in earlier {
             self.read(&mut open(path)?)?;

@@ -69,6 +69,11 @@ impl Resume {
         }
     }
 
+    /// The highest LSN so far.
+    pub(crate) const fn lsn(&self) -> Option<Lsn> {
+        self.current.lsn
+    }
+
     /// Starts the next file. Files that are already in the log may be left out before it.
     pub(crate) const fn next_file(&mut self) {
         self.is_replaying = false;

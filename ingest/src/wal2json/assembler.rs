@@ -45,6 +45,9 @@ struct Open {
     memory_bytes: usize,
 }
 
+/// The begin or commit of a transaction with this LSN.
+pub(crate) struct Boundary(pub(crate) Option<Lsn>);
+
 impl Assembler {
     pub(crate) const fn new(ingested_through: Option<Lsn>, row_bytes_max: usize) -> Self {
         Self {
@@ -209,13 +212,13 @@ impl Assembler {
     }
 }
 
-/// The LSN of a file's first transaction. Errors are left for the pass that ingests the file.
-pub(crate) fn first_commit_lsn(lines: &mut Lines<impl BufRead>) -> Option<Lsn> {
+/// Moves to the next begin or commit. Errors are left for the pass that ingests the file.
+pub(crate) fn next_boundary(lines: &mut Lines<impl BufRead>) -> Option<Boundary> {
     while lines.advance().ok()? {
         let Some(message) = Message::parse(lines.current(), &mut 0).ok()? else { continue };
         let is_boundary = matches!(message.action.as_deref(), Some("B" | "C"));
         if is_boundary || message.nextlsn.is_some() {
-            return message.nextlsn.or(message.lsn);
+            return Some(Boundary(message.nextlsn.or(message.lsn)));
         }
     }
     None

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use common::record::{Op, Record};
 use serde_json::{Map, Value};
 
-pub(crate) use self::assembler::{Assembler, first_commit_lsn};
+pub(crate) use self::assembler::{Assembler, Boundary, next_boundary};
 use crate::change::Row;
 use crate::encode::Encoders;
 use crate::lines::Lines;

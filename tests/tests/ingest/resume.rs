@@ -155,6 +155,21 @@ fn a_trimmed_position_is_refused() {
     assert_eq!(harness.numbers("s"), [1]);
 }
 
+#[test]
+fn a_file_may_go_back_only_to_repeat_transactions() {
+    let harness = Harness::start();
+    let ingest = |parts: [&[u64]; 3]| {
+        let file =
+            |n: usize| harness.file(&format!("{n}.jsonl"), capture(parts[n].iter().copied()));
+        harness.ingest("s", &[0, 1, 2].map(file))
+    };
+    assert_refused(ingest([&[1], &[3], &[2]]), 1, "oldest first");
+    assert_refused(ingest([&[1], &[3], &[1, 2, 3]]), 4, "oldest first");
+    assert_committed(ingest([&[1, 2], &[3], &[2, 3, 4]]), 4);
+    assert_committed(ingest([&[], &[3], &[2, 3, 4, 5]]), 1);
+    assert_eq!(harness.numbers("s"), [1, 2, 3, 4, 5]);
+}
+
 fn store_position(harness: &Harness, source: &str, position: &str) {
     run(async {
         let client = harness.node.client().await;
