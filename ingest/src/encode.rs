@@ -14,6 +14,7 @@ use common::{Code, Refusal};
 use crate::change::{Action, Columns, Row, RowChange, TableName};
 use crate::identity::IdentityIndex;
 use crate::key::key_of;
+use crate::layout::KeyLayout;
 use crate::streams::stream_name;
 
 /// The encoders of a source's tables, by stream name.
@@ -29,6 +30,8 @@ pub(crate) struct TableEncoder {
     table: TableName,
     /// Unknown until the first insert.
     columns: Option<BTreeSet<String>>,
+    /// Unknown until the first change to a row.
+    pub(crate) layout: Option<KeyLayout>,
     indexes: Vec<IdentityIndex>,
     has_warned: bool,
 }
@@ -44,6 +47,7 @@ impl Encoders {
             stream: stream.clone(),
             table: table.clone(),
             columns: None,
+            layout: None,
             indexes: Vec::new(),
             has_warned: false,
         });
@@ -61,6 +65,7 @@ impl Encoders {
 impl TableEncoder {
     /// The records of a change: two if the key changed, otherwise one.
     pub(crate) fn encode(&mut self, change: &RowChange) -> Result<Vec<Record>, Refusal> {
+        self.learn_key(change);
         let mut records = match change.action {
             Action::Insert => vec![self.insert(change)?],
             Action::Update => self.update(change)?,
@@ -74,10 +79,17 @@ impl TableEncoder {
         Ok(records)
     }
 
+    pub(crate) fn learn_key(&mut self, change: &RowChange) {
+        if change.action != Action::Truncate {
+            self.layout.get_or_insert_default().learn(change);
+        }
+    }
+
     /// The columns of an index that must be added before this change can be encoded.
     pub(crate) fn missing_index(&self, change: &RowChange) -> Option<Vec<String>> {
         let old = change.old.columns();
-        let has_key = change.key_columns.iter().all(|name| old.contains_key(name));
+        let has_key = !self.is_shortened(change)
+            && change.key_columns.iter().all(|name| old.contains_key(name));
         (!has_key && !old.is_empty() && self.index(&old).is_none())
             .then(|| old.into_keys().collect())
     }
@@ -134,24 +146,21 @@ impl TableEncoder {
 
     fn upsert(&self, change: &RowChange, columns: &Columns<'_>) -> Result<Record, Refusal> {
         let row = Row::new(columns);
-        if change.key_columns.is_empty() {
+        if self.is_keyless(change) {
             return Ok(event(change.action, &row));
         }
-        let key = key_of(&change.key_columns, columns).map(Bytes::from);
-        // If every key column is an unchanged TOAST value, the row keeps its key.
-        let is_unchanged = !change.key_columns.iter().any(|name| columns.contains_key(name));
-        let key = key.or_else(|| {
+        let key = self.listed_key(change, columns).or_else(|| {
             let old = change.old.columns();
-            self.index(&old)?.key(&old).filter(|_| is_unchanged)
+            self.layout.as_ref()?.complete(change, columns, &self.index(&old)?.key(&old)?)
         });
         Ok(Record::put(key.ok_or_else(|| self.missing_key(change))?, bytes(&row)))
     }
 
     fn old_key(&mut self, change: &RowChange, old: &Columns<'_>) -> Option<Bytes> {
-        if change.key_columns.is_empty() || old.is_empty() {
+        if self.is_keyless(change) || old.is_empty() {
             return None;
         }
-        let key = key_of(&change.key_columns, old).map(Bytes::from);
+        let key = self.listed_key(change, old);
         let key = key.or_else(|| self.index(old)?.key(old));
         if key.is_none() && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
@@ -163,14 +172,27 @@ impl TableEncoder {
         key
     }
 
+    /// The key, if the change lists all of its columns and the row has them.
+    fn listed_key(&self, change: &RowChange, row: &Columns<'_>) -> Option<Bytes> {
+        key_of(&change.key_columns, row).filter(|_| !self.is_shortened(change)).map(Bytes::from)
+    }
+
+    fn is_keyless(&self, change: &RowChange) -> bool {
+        change.key_columns.is_empty() && !self.is_shortened(change)
+    }
+
+    fn is_shortened(&self, change: &RowChange) -> bool {
+        self.layout.as_ref().is_some_and(|layout| layout.is_shortened(change))
+    }
+
     fn index(&self, identity: &Columns<'_>) -> Option<&IdentityIndex> {
         self.indexes.iter().find(|index| index.columns.iter().eq(identity.keys()))
     }
 
     fn missing_key(&self, change: &RowChange) -> Refusal {
         let detail = format!(
-            "a change to {} lacks its primary key {:?}; set the table's replica identity to DEFAULT or FULL",
-            self.table, change.key_columns
+            "a change to {} lacks a primary key column; set the table's replica identity to DEFAULT or FULL",
+            self.table
         );
         Refusal::new(Code::Malformed, detail)
     }

@@ -14,7 +14,8 @@ pub(crate) fn key_of(names: &[String], row: &Columns<'_>) -> Option<String> {
     Some(format!("[{}]", values?.join(",")))
 }
 
-fn spelling(json: &str) -> String {
+/// A value as a part of a key.
+pub(crate) fn spelling(json: &str) -> String {
     let short = json.parse::<Number>().ok().map(|number| number.to_string());
     short
         .filter(|short| short == json || magnitude(short) == magnitude(json))

@@ -20,6 +20,7 @@ mod identity;
 mod ingester;
 pub mod input;
 mod key;
+mod layout;
 mod lines;
 mod position;
 mod resume;

@@ -1,9 +1,10 @@
 //! Naming, creating and scanning the streams of a source.
 
 use anyhow::Result;
-use client::Delivered;
 use client::face::Client;
+use client::{Delivered, row};
 use common::catalog::check_name;
+use common::record::{Op, Record};
 use common::{Code, StreamId, Version};
 
 use crate::change::TableName;
@@ -63,6 +64,28 @@ pub(crate) async fn scan(
         reached = pulled.through;
     }
     Ok(())
+}
+
+/// The first untrimmed record that shows a table's key: a put, or an insert without a key.
+pub(crate) async fn first_row(client: &Client, stream: StreamId) -> Result<Option<Record>> {
+    let shows_key = |record: &Record| {
+        record.op == Op::Put
+            || row::header(record, row::ACTION).is_some_and(|action| action[..] == *b"I")
+    };
+    let through = client.read_version().await?;
+    let mut reached = trimmed_through(client, stream).await?;
+    let mut pull = client.pull([stream], reached).await?;
+    while reached < through {
+        let pulled = pull.next_until(through).await?;
+        for batch in &pulled.batches {
+            let found = batch.records()?.into_iter().map(|found| found.record).find(shows_key);
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        reached = pulled.through;
+    }
+    Ok(None)
 }
 
 pub(crate) async fn trimmed_through(client: &Client, stream: StreamId) -> Result<Version> {

@@ -12,14 +12,15 @@ use client::face::Client;
 use common::record::Record;
 use common::{Code, Refusal, StreamId, Version};
 
-use crate::change::{RowChange, UpstreamTransaction};
+use crate::change::{Action, RowChange, UpstreamTransaction};
 use crate::encode::Encoders;
 use crate::identity::IdentityIndex;
 use crate::ingester::{
     ATTEMPTS_MAX, Ingester, PIPELINE_MAX, RETRY_DELAY, Source, retry, transient,
 };
+use crate::layout::KeyLayout;
 use crate::position::Position;
-use crate::streams::scan;
+use crate::streams::{first_row, scan};
 
 /// Record bytes in flight. A larger transaction is sent alone.
 const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -77,6 +78,9 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
     ) -> Result<()> {
         let UpstreamTransaction { origin, changes, .. } = transaction;
         for change in &changes {
+            if let Err(error) = self.prepare_table(change).await {
+                return self.flush().await.and(Err(error.context(origin)));
+            }
             self.load_index(change, &origin).await?;
         }
         let records = match self.encode(changes).await {
@@ -118,11 +122,21 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         Ok(())
     }
 
+    /// Learns the table's key. An update may not list all of it, so a run that begins with one asks the log.
+    async fn prepare_table(&mut self, change: &RowChange) -> Result<()> {
+        let (client, encoder) = (self.client, self.encoders.of(&change.table)?);
+        if encoder.layout.is_none() && change.action == Action::Update {
+            let stream = self.ingester.stream_of(&encoder.stream).await?;
+            let record = retry(|| first_row(client, stream)).await?;
+            encoder.layout = record.as_ref().map(KeyLayout::of_record);
+        }
+        encoder.learn_key(change);
+        Ok(())
+    }
+
     /// Builds the identity index that a change needs, if any, from its table's stream.
     async fn load_index(&mut self, change: &RowChange, origin: &str) -> Result<()> {
-        // `encode` reports a table that has no encoder.
-        let encoder = self.encoders.of(&change.table).ok();
-        let Some(columns) = encoder.and_then(|encoder| encoder.missing_index(change)) else {
+        let Some(columns) = self.encoders.of(&change.table)?.missing_index(change) else {
             return Ok(());
         };
         self.flush().await?;

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod harness;
+mod keys;
 mod live;
 #[cfg(feature = "postgres")]
 mod postgres;
