@@ -13,7 +13,7 @@ use common::{Code, Refusal};
 
 use crate::change::{Action, Columns, Row, RowChange, TableName};
 use crate::identity::IdentityIndex;
-use crate::key::key_of;
+use crate::key::{key_of, was_rounded};
 use crate::layout::KeyLayout;
 use crate::streams::stream_name;
 
@@ -34,6 +34,7 @@ pub(crate) struct TableEncoder {
     pub(crate) layout: Option<KeyLayout>,
     indexes: Vec<IdentityIndex>,
     has_warned: bool,
+    has_warned_of_rounding: bool,
 }
 
 impl Encoders {
@@ -50,6 +51,7 @@ impl Encoders {
             layout: None,
             indexes: Vec::new(),
             has_warned: false,
+            has_warned_of_rounding: false,
         });
         if encoder.table != *table {
             let detail = format!(
@@ -82,6 +84,27 @@ impl TableEncoder {
     pub(crate) fn learn_key(&mut self, change: &RowChange) {
         if change.action != Action::Truncate {
             self.layout.get_or_insert_default().learn(change);
+        }
+    }
+
+    /// Warns once if the stream may have this row under a rounded key.
+    pub(crate) fn warn_of_rounded_key(&mut self, change: &RowChange) {
+        let has_long_key = |row: &Row| {
+            let row = row.columns();
+            change
+                .key_columns
+                .iter()
+                .filter_map(|name| row.get(name))
+                .any(|it| was_rounded(it.get()))
+        };
+        if !self.has_warned_of_rounding && (has_long_key(&change.old) || has_long_key(&change.new))
+        {
+            self.has_warned_of_rounding = true;
+            tracing::warn!(
+                "{} has numeric keys that an earlier release stored rounded, so updates and deletes miss \
+                 the rows it wrote. Ingest the whole capture with a new --source and --prefix",
+                self.table
+            );
         }
     }
 

@@ -14,6 +14,11 @@ pub(crate) fn key_of(names: &[String], row: &Columns<'_>) -> Option<String> {
     Some(format!("[{}]", values?.join(",")))
 }
 
+/// Whether the value is a number that `f64` changes. Sources in position format 1 stored such keys rounded.
+pub(crate) fn was_rounded(json: &str) -> bool {
+    json.parse::<Number>().is_ok_and(|number| number.to_string() != spelling(json))
+}
+
 /// A value as a part of a key.
 pub(crate) fn spelling(json: &str) -> String {
     let short = json.parse::<Number>().ok().map(|number| number.to_string());

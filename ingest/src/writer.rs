@@ -159,6 +159,9 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         for change in changes {
             let encoder = self.encoders.of(&change.table)?;
             let stream = self.ingester.stream_of(&encoder.stream).await?;
+            if self.ingester.stored().began_in_format_1() {
+                encoder.warn_of_rounded_key(&change);
+            }
             records.extend(encoder.encode(&change)?.into_iter().map(|record| (stream, record)));
         }
         Ok(records)

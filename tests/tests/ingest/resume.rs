@@ -170,6 +170,17 @@ fn a_file_may_go_back_only_to_repeat_transactions() {
     assert_eq!(harness.numbers("s"), [1, 2, 3, 4, 5]);
 }
 
+#[test]
+fn an_upgraded_source_warns_once_of_rounded_keys() {
+    let harness = Harness::start();
+    store_position(&harness, "old", r#"{"ordinal":1,"xid":1}"#);
+    let keyed = |last| capture(1..=last).replace("[]", r#"[{"name":"n"}]"#);
+    let long = keyed(4).replace(r#""value":"#, r#""value":10000000000000000000"#);
+    assert_warned(harness.ingest_text("old", keyed(2)), "stored rounded", 0);
+    assert_warned(harness.ingest_text("old", &long), "stored rounded", 1);
+    assert_warned(harness.ingest_text("new", &long), "stored rounded", 0);
+}
+
 fn store_position(harness: &Harness, source: &str, position: &str) {
     run(async {
         let client = harness.node.client().await;
