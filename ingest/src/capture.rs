@@ -36,6 +36,7 @@ const QUEUE_BYTES_MAX: usize = 4 << 20;
 pub struct Capture {
     files: Vec<PathBuf>,
     follows: bool,
+    keeps_dotted_names: bool,
 }
 
 /// The result of a run.
@@ -62,7 +63,8 @@ pub async fn ingest(
     stop: impl Future<Output = ()>,
     acknowledged: impl FnMut(Duration),
 ) -> Result<Report> {
-    let mut writer = Writer::claim(client, source, acknowledged).await?;
+    let mut writer =
+        Writer::claim(client, source, capture.keeps_dotted_names, acknowledged).await?;
     let resumed_at = writer.stored().ordinal;
     let (queue, mut queued) = mpsc::channel(QUEUE_MAX);
     let skipped = Arc::new(AtomicU64::new(0));
@@ -111,13 +113,20 @@ impl Capture {
     /// These files, oldest first. Each is plain or zstd, and may be a pipe or [`STDIN`].
     #[must_use]
     pub const fn new(files: Vec<PathBuf>) -> Self {
-        Self { files, follows: false }
+        Self { files, follows: false, keeps_dotted_names: false }
     }
 
     /// Whether to wait for more data at the end of the last file, and to reopen it after a rotation.
     #[must_use]
     pub const fn follow(mut self, follows: bool) -> Self {
         self.follows = follows;
+        self
+    }
+
+    /// Whether a new source names streams `SCHEMA.TABLE` even if the schema has a dot. It remembers this.
+    #[must_use]
+    pub const fn keep_dotted_names(mut self, keeps: bool) -> Self {
+        self.keeps_dotted_names = keeps;
         self
     }
 

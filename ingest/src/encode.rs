@@ -42,6 +42,15 @@ impl Encoders {
         Self { tables: BTreeMap::new(), keeps_dotted_schemas }
     }
 
+    /// Whether a table is new to this run, and a dot in its schema denies it an otherwise unused name.
+    pub(crate) fn will_rename(&self, table: &TableName) -> bool {
+        let is_unused = |keeps| !self.tables.contains_key(&stream_name(table, keeps));
+        !self.keeps_dotted_schemas
+            && table.schema.contains('.')
+            && is_unused(false)
+            && is_unused(true)
+    }
+
     pub(crate) fn of(&mut self, table: &TableName) -> Result<&mut TableEncoder, Refusal> {
         let entry = self.tables.entry(stream_name(table, self.keeps_dotted_schemas));
         let encoder = entry.or_insert_with_key(|stream| TableEncoder {

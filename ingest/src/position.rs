@@ -64,6 +64,9 @@ pub(crate) struct Position {
     /// The source began in format 1, and keeps the stream names it had then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) upgraded: bool,
+    /// The source was started with plain stream names for schemas with a dot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dotted_names: bool,
 }
 
 impl Position {

@@ -46,6 +46,25 @@ pub(crate) fn stream_name(table: &TableName, keeps_dotted_schemas: bool) -> Stri
     format!("{}.{}-{suffix:012x}", sanitize(schema), sanitize(name))
 }
 
+/// Warns if a table is about to get a new, sanitized stream although one with its plain name exists.
+pub(crate) async fn warn_of_renaming(
+    client: &Client,
+    prefix: &str,
+    table: &TableName,
+) -> Result<()> {
+    let [plain, sanitized] =
+        [true, false].map(|keeps| format!("{prefix}{}", stream_name(table, keeps)));
+    if client.find_stream(&sanitized).await?.is_none()
+        && client.find_stream(&plain).await?.is_some()
+    {
+        tracing::warn!(
+            "table {table} goes to the new stream {sanitized}, although {plain} exists. To continue that \
+             stream, a source must be started with --keep-dotted-names"
+        );
+    }
+    Ok(())
+}
+
 /// Visits the untrimmed records of a stream with versions in `(after, through]`.
 pub(crate) async fn scan(
     client: &Client,

@@ -20,7 +20,7 @@ use crate::ingester::{
 };
 use crate::layout::KeyLayout;
 use crate::position::Position;
-use crate::streams::{first_row, scan};
+use crate::streams::{first_row, scan, warn_of_renaming};
 
 /// Record bytes in flight. A larger transaction is sent alone.
 const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -29,6 +29,9 @@ const TRIM_INTERVAL_COMMITS: u64 = 1 << 14;
 
 pub(crate) struct Writer<'a, F> {
     client: &'a Client,
+    prefix: &'a str,
+    /// Stored with each position, so that later runs use the same stream names.
+    dotted_names: bool,
     ingester: Ingester<'a>,
     encoders: Encoders,
     pending: VecDeque<Pending>,
@@ -51,12 +54,26 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
     pub(crate) async fn claim(
         client: &'a Client,
         source: &'a Source,
+        keeps_dotted_names: bool,
         acknowledged: F,
     ) -> Result<Self> {
         let ingester = Ingester::claim(client, source).await?;
-        let encoders = Encoders::new(ingester.stored().began_in_format_1());
+        let stored = ingester.stored();
+        if keeps_dotted_names
+            && stored.ordinal > 0
+            && !stored.dotted_names
+            && !stored.began_in_format_1()
+        {
+            let detail = "the source was started without --keep-dotted-names, and adding it could split a \
+                          table over two streams; use a new --source";
+            return Err(Refusal::new(Code::Malformed, detail).into());
+        }
+        let dotted_names = keeps_dotted_names || stored.dotted_names;
+        let encoders = Encoders::new(dotted_names || stored.began_in_format_1());
         Ok(Self {
             client,
+            prefix: &source.prefix,
+            dotted_names,
             ingester,
             encoders,
             pending: VecDeque::new(),
@@ -77,6 +94,7 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         position: Position,
     ) -> Result<()> {
         let UpstreamTransaction { origin, changes, .. } = transaction;
+        let position = Position { dotted_names: self.dotted_names, ..position };
         for change in &changes {
             if let Err(error) = self.prepare_table(change).await {
                 return self.flush().await.and(Err(error.context(origin)));
@@ -124,6 +142,10 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
 
     /// Learns the table's key. An update may not list all of it, so a run that begins with one asks the log.
     async fn prepare_table(&mut self, change: &RowChange) -> Result<()> {
+        if self.encoders.will_rename(&change.table) {
+            let (client, prefix) = (self.client, self.prefix);
+            retry(|| warn_of_renaming(client, prefix, &change.table)).await?;
+        }
         let (client, encoder) = (self.client, self.encoders.of(&change.table)?);
         if encoder.layout.is_none() && change.action == Action::Update {
             let stream = self.ingester.stream_of(&encoder.stream).await?;

@@ -42,6 +42,9 @@ pub(crate) struct Wal2jsonArgs {
     /// A prefix for the names of the tables' streams.
     #[arg(long, default_value = "")]
     prefix: String,
+    /// Makes a new source name streams SCHEMA.TABLE even if the schema has a dot.
+    #[arg(long)]
+    keep_dotted_names: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -57,7 +60,9 @@ pub(crate) fn run(verb: &IngestVerb, output: Output) -> Result<Exit> {
         let client = args.connect.open().await?;
         let (name, prefix) = (args.source.clone(), args.prefix.clone());
         let source = Source { name, prefix, trims_positions: true };
-        let input = Capture::new(args.files.clone()).follow(args.follow);
+        let input = Capture::new(args.files.clone())
+            .follow(args.follow)
+            .keep_dotted_names(args.keep_dotted_names);
         let mut latencies = Latencies::default();
         let bar = progress("ingesting", 0);
         let acknowledged = |latency| {

@@ -181,6 +181,26 @@ fn an_upgraded_source_warns_once_of_rounded_keys() {
     assert_warned(harness.ingest_text("new", &long), "stored rounded", 0);
 }
 
+#[test]
+fn a_new_source_can_keep_dotted_names() {
+    let harness = Harness::start();
+    let flag = "--keep-dotted-names";
+    let file = |last| harness.file("dotted.jsonl", capture(1..=last).replace("public", "a.b"));
+    run(async {
+        let client = harness.node.client().await;
+        for name in ["renamed/a.b.t", "kept/a.b.t"] {
+            ensure_stream(&client, name).await.unwrap();
+        }
+    });
+    assert_warned(harness.ingest("fresh", &[file(2)]), flag, 0);
+    assert_warned(harness.ingest("renamed", &[file(2)]), flag, 1);
+    let stderr = harness.ingest("renamed", &[file(3).as_str(), flag]).with_code(3).stderr;
+    assert!(stderr.contains("started without"), "{stderr}");
+    assert_warned(harness.ingest("kept", &[file(2).as_str(), flag]), flag, 0);
+    assert_committed(harness.ingest("kept", &[file(3)]), 1);
+    assert_eq!(harness.tables("kept")["a.b.t"].records.len(), 3);
+}
+
 fn store_position(harness: &Harness, source: &str, position: &str) {
     run(async {
         let client = harness.node.client().await;
