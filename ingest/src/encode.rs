@@ -172,7 +172,7 @@ impl TableEncoder {
             None if change.key_columns.is_empty() || self.index(&old).is_some() => {
                 Ok(event(Action::Delete, &change.old))
             }
-            None => Err(self.missing_key(change)),
+            None => Err(self.missing_key()),
         }
     }
 
@@ -185,7 +185,7 @@ impl TableEncoder {
             let old = change.old.columns();
             self.layout.as_ref()?.complete(change, columns, &self.index(&old)?.key(&old)?)
         });
-        Ok(Record::put(key.ok_or_else(|| self.missing_key(change))?, bytes(&row)))
+        Ok(Record::put(key.ok_or_else(|| self.missing_key())?, bytes(&row)))
     }
 
     fn old_key(&mut self, change: &RowChange, old: &Columns<'_>) -> Option<Bytes> {
@@ -221,7 +221,7 @@ impl TableEncoder {
         self.indexes.iter().find(|index| index.columns.iter().eq(identity.keys()))
     }
 
-    fn missing_key(&self, change: &RowChange) -> Refusal {
+    fn missing_key(&self) -> Refusal {
         let detail = format!(
             "a change to {} lacks a primary key column; set the table's replica identity to DEFAULT or FULL",
             self.table

@@ -85,12 +85,27 @@ pub(crate) async fn scan(
     Ok(())
 }
 
-/// The first untrimmed record that shows a table's key: a put, or an insert without a key.
+/// Whether a record shows its table's key: a put, or an insert without a key.
+fn shows_key(record: &Record) -> bool {
+    record.op == Op::Put
+        || row::header(record, row::ACTION).is_some_and(|action| action[..] == *b"I")
+}
+
+/// The last record that shows the table's key. This reads the whole stream.
+pub(crate) async fn last_row(client: &Client, stream: StreamId) -> Result<Option<Record>> {
+    let mut last = None;
+    scan(client, stream, Version::ZERO, client.read_version().await?, |found| {
+        if shows_key(&found.record) {
+            last = Some(found.record);
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(last)
+}
+
+/// The first untrimmed record that shows the table's key.
 pub(crate) async fn first_row(client: &Client, stream: StreamId) -> Result<Option<Record>> {
-    let shows_key = |record: &Record| {
-        record.op == Op::Put
-            || row::header(record, row::ACTION).is_some_and(|action| action[..] == *b"I")
-    };
     let through = client.read_version().await?;
     let mut reached = trimmed_through(client, stream).await?;
     let mut pull = client.pull([stream], reached).await?;

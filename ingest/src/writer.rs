@@ -20,7 +20,7 @@ use crate::ingester::{
 };
 use crate::layout::KeyLayout;
 use crate::position::Position;
-use crate::streams::{first_row, scan, warn_of_renaming};
+use crate::streams::{first_row, last_row, scan, warn_of_renaming};
 
 /// Record bytes in flight. A larger transaction is sent alone.
 const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -149,7 +149,12 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         let (client, encoder) = (self.client, self.encoders.of(&change.table)?);
         if encoder.layout.is_none() && change.action == Action::Update {
             let stream = self.ingester.stream_of(&encoder.stream).await?;
-            let record = retry(|| first_row(client, stream)).await?;
+            let mut record = retry(|| first_row(client, stream)).await?;
+            // The key may have been redefined since the first row.
+            if record.as_ref().is_some_and(|first| KeyLayout::of_record(first).is_shortened(change))
+            {
+                record = retry(|| last_row(client, stream)).await?;
+            }
             encoder.layout = record.as_ref().map(KeyLayout::of_record);
         }
         encoder.learn_key(change);

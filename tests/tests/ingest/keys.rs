@@ -46,6 +46,15 @@ fn a_redefined_key_is_not_completed() {
     assert_eq!(harness.tables("s")["public.t"].records[1].key, "[9]");
 }
 
+#[test]
+fn a_dropped_key_column_is_not_expected_after_a_restart() {
+    let harness = Harness::start();
+    let row = json!({"code": 9});
+    let text = insert(&["path"]) + &change(2, "I", &[], &row, &json!({}));
+    assert_committed(harness.ingest_text("s", &text), 2);
+    assert_committed(harness.ingest_text("s", text + &change(3, "U", &[], &row, &row)), 1);
+}
+
 fn insert(key: &[&str]) -> String {
     change(1, "I", key, &json!({"id": 7, "path": "big", "code": 7, "hits": 0}), &json!({}))
 }
