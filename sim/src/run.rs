@@ -166,6 +166,8 @@ struct Run {
     fault_count: usize,
     atlas: Atlas,
     bad_disks: BadDisks,
+    /// Nodes that have begun to discard a damaged log: it is incomplete until they have opened it again.
+    discarding: BTreeSet<NodeId>,
     /// The register after each recovery.
     register_backups: Vec<RegisterState>,
     struck: BTreeMap<&'static str, u64>,
@@ -250,6 +252,7 @@ impl Run {
             fault_count,
             atlas,
             bad_disks: BadDisks::default(),
+            discarding: BTreeSet::new(),
             register_backups: Vec::new(),
             struck: BTreeMap::new(),
             repaired: BTreeSet::new(),
@@ -442,6 +445,7 @@ impl Run {
     fn condition(&self, node: NodeId) -> Condition {
         Condition {
             is_harmed: self.world.disk(node).is_harmed()
+                || self.discarding.contains(&node)
                 || self.bad_disks.ever_damaged.contains(&node),
             is_foreign: self.world.is_on_foreign_disk(node),
         }
@@ -493,9 +497,11 @@ impl Run {
             Note::Opened { .. } => {
                 damage::judge_note(from, note, self.condition(node))?;
                 self.atlas.opened(node);
+                self.discarding.remove(&node);
             }
             Note::Warning { code: "log_rebuild", .. } => {
                 self.oracles.forget_disk(node);
+                self.discarding.insert(node);
                 self.count("noticed.log_rebuild");
             }
             Note::Warning { code: "corrupt_block" | "log_damaged", .. } => {
