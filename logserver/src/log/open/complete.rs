@@ -44,7 +44,17 @@ impl Log {
         opening.meta_generation_min = opening.meta_generation_min.max(in_file.meta_generation);
         let (needed, flaw) = (opening.meta_generation_min, opening.meta_flaw.take());
         let witness = &mut self.meta.manifest.witness;
-        *witness = (*witness).max(in_file);
+        // Both bind. If one is from before a rebuild, the later one need not have the higher end.
+        *witness = Witness {
+            sequence: witness.sequence.max(in_file.sequence),
+            epoch: witness.epoch.max(in_file.epoch),
+            version: if in_file.sequence > witness.sequence {
+                in_file.version
+            } else {
+                witness.version
+            },
+            ..(*witness).max(in_file)
+        };
         if let Some(flaw) = flaw {
             return corrupt(flaw);
         }

@@ -15,7 +15,9 @@ use common::{Cx, Epoch, Mark, Note, Plant, SegmentId, Sequence, StreamId};
 use super::{Damage, Found, Judged, Log, OpenOp, Scan, corrupt, unknown_format};
 use crate::format::Flaw;
 use crate::format::scan::{ScanEnd, ScanStart, ScannedFrame, Scanner};
-use crate::format::segment::{Footer, SegmentError, SegmentHeader, Trailer, trailer_offset};
+use crate::format::segment::{
+    Footer, SegmentError, SegmentHeader, Trailer, footer_bytes_max, trailer_offset,
+};
 use crate::format::witness::Witness;
 use crate::log::discard::Prefix;
 use crate::log::index::{BlockRef, NotDense};
@@ -501,6 +503,9 @@ impl Log {
         let end = scan.scanner.finish();
         if self.listed(id).edition.has_gaps() {
             self.finish_condensed(id, &end)?;
+        } else if self.segments.get(&id).is_some_and(|segment| !segment.has_room_for_footer()) {
+            // Without a header nothing else shows that the file was truncated.
+            return corrupt(format!("segment {id} is too short for the footer of its frames"));
         }
         // The next segment follows what a condensed one had at first.
         let condensed = self.opening().found[&id].header.and_then(|header| header.condensed);
@@ -564,6 +569,11 @@ const fn is_segment_length(bytes: u64) -> bool {
 }
 
 impl Segment {
+    fn has_room_for_footer(&self) -> bool {
+        let bytes = footer_bytes_max(self.block_count, self.streams.len(), self.epoch_starts.len());
+        padded(self.frames_end) + bytes <= trailer_offset(self.file_bytes)
+    }
+
     fn last_epoch(&self) -> Epoch {
         self.last.epoch
     }

@@ -1,10 +1,12 @@
 //! Missing frames and files, and files from an earlier time.
 
-use common::disk::File;
+use bytes::Bytes;
+use common::disk::{DiskOp, DiskOpId, DiskRequest, File, Lane};
 use common::message::{Announce, Lock, LockSource, Message, Refused, Trim};
 use common::{Code, Epoch, RequestId, SegmentId, StreamId, Version};
 
-use crate::testing::rig::{JUMP, Rig, client, leader, proxy, push};
+use crate::format::witness::Witness;
+use crate::testing::rig::{JUMP, NODE, Rig, client, leader, proxy, push};
 
 /// Versions 10 to 400 in four segments. Each has a stream of its own, so no offset shows a gap.
 pub(super) fn witnessed() -> Rig {
@@ -32,6 +34,39 @@ fn halt_after(mut rig: Rig, damage: impl FnOnce(&mut Rig)) -> String {
     let halt = rig.halts.pop().expect("the log does not open");
     assert_eq!(halt.reason, "corrupt_log");
     halt.detail
+}
+
+fn replace(rig: &mut Rig, file: File, data: Bytes) {
+    let create = DiskOp::Create { file, bytes: data.len() as u64 };
+    for op in [create, DiskOp::Write { file, offset: 0, data: data.into(), durable: true }] {
+        rig.disk.request(DiskRequest { id: DiskOpId(0), lane: Lane::Log, op });
+        rig.disk.complete_log_lane().unwrap().result.unwrap();
+    }
+}
+
+#[test]
+fn the_witness_of_a_rebuilt_log_does_not_hide_that_of_an_old_meta() {
+    let mut rig = witnessed();
+    rig.recruit(2, 400);
+    let detail = halt_after(rig, |rig| {
+        let meta_generation = rig.server.log.persisted() + 1;
+        let rebuilt = Witness { node: NODE, meta_generation, ..Witness::default() };
+        replace(rig, File::WITNESS, rebuilt.pages(2));
+        rig.segments().into_iter().for_each(|file| rig.disk.lose(file));
+    });
+    assert!(detail.contains("through v400"), "{detail}");
+}
+
+#[test]
+fn a_truncated_segment_without_a_header_is_not_sealed() {
+    let (mut rig, file) = (Rig::serving(1), File::Segment(SegmentId(1)));
+    rig.push(1, push(0, 10, &[(17, 1, 5)]));
+    rig.settle();
+    let detail = halt_after(rig, |rig| {
+        replace(rig, file, rig.disk.peek(file, 0, 3 * 4096));
+        rig.disk.blank(file, 0);
+    });
+    assert!(detail.contains("too short"), "{detail}");
 }
 
 #[test]
