@@ -83,8 +83,8 @@ macro_rules! messages {
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         pub enum Message {
             $(
-                // A struct of that name: `Copy` is a derive, too.
-                #[doc = concat!("See [`", stringify!($name), "`](struct@", stringify!($name), ").")]
+                // The type of that name: `Copy` is a derive, too.
+                #[doc = concat!("See [`", stringify!($name), "`](type@", stringify!($name), ").")]
                 $name(held!($name $($boxed)?))
             ),*
         }

@@ -7,7 +7,8 @@ use crate::harness::{Harness, assert_committed, assert_refused, parse_row};
 #[test]
 fn omitted_key_columns_come_from_the_stream() {
     let harness = Harness::start();
-    let cases: [(&[&str], &[&str], &str, u64, &str); 5] = [
+    type Names<'a> = &'a [&'a str];
+    let cases: [(Names<'_>, Names<'_>, &str, u64, &str); 5] = [
         (&["path"], &[], "code", 7, r#"["big"]"#),
         (&["id", "path"], &["id"], "code", 7, r#"[7,"big"]"#),
         (&["id", "path"], &["id"], "id", 7, r#"[7,"big"]"#),
