@@ -11,6 +11,7 @@
 //! it as the user `postgres`. A server ends with the thread that started it, at the latest.
 
 use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -367,9 +368,12 @@ fn start_etcd(with_tls: bool, quota_bytes: u64) -> RegisterServer {
     server
 }
 
-/// A port of 127.0.0.1 that nobody listens on at the moment.
+/// A port of 127.0.0.1 that nobody listens on at the moment. It lies below the ephemeral range, where
+/// another test's connection could take it while its server is stopped.
 fn free_port() -> u16 {
-    TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port()
+    let random = RandomState::new();
+    let mut ports = (0..1000).map(|attempt| 10_000 + (random.hash_one(attempt) % 10_000) as u16);
+    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port")
 }
 
 /// A development certificate is good for both sides.

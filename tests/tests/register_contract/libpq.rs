@@ -124,7 +124,7 @@ fn a_requirement_that_cannot_be_met_is_refused() {
         ("port", "PGPORT", "70000"),
         ("connect_timeout", "PGCONNECT_TIMEOUT", "soon"),
     ] {
-        let named = |name| format!("register_url: a register's option {name}: ");
+        let named = |name| format!("register_url: register option {name}: ");
         check(
             &server,
             &[
