@@ -6,11 +6,12 @@
 //!
 //! - a log that lost announced versions decided RV in such a recovery,
 //! - a trim is missing after such a recovery, or
-//! - a node names the loss while the damaged and the absent log servers are that many.
+//! - a node halts naming the loss, or the cluster stalls after a warning of damage, while the damaged and the
+//!   absent log servers are that many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::disk::{DiskOp, PAGE_BYTES};
+use common::disk::{DiskOp, File, PAGE_BYTES};
 use common::machine::Halt;
 use common::register::Generation;
 use common::{Epoch, NodeId, Note, Peer, Prng, Version};
@@ -97,10 +98,12 @@ impl Run {
 
     /// A damaged node may halt on a failed read or write, and is only restarted.
     pub(super) fn judge_bad_disk_halt(&self, peer: Peer, halt: &Halt) -> Result<(), Violation> {
+        let is_damaged = self.bad_disks.damaged.contains_key(&peer.node);
+        // Only a new log needs space in order to open.
+        let is_emptied = !self.world.disk(peer.node).files().iter().any(File::is_segment);
         let rule = match halt.reason {
-            "open_failed" | "disk_full" if self.bad_disks.damaged.contains_key(&peer.node) => {
-                return Ok(());
-            }
+            "open_failed" if is_damaged => return Ok(()),
+            "disk_full" if is_damaged && is_emptied => return Ok(()),
             "corrupt_log" | "log_lost" if self.is_beyond_promise(None) => BEYOND_PROMISE,
             _ => "halted",
         };
