@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! off  size  field
-//!   0     4  length      bytes of this record behind this field (>= 22)
+//!   0     4  length      bytes of this record behind this field (>= 20)
 //!   4     1  op          0 append, 1 put, 2 delete
 //!   5     1  format      RECORD_FORMAT
 //!   6     8  event time  microseconds since 1970, signed; i64::MIN = none

@@ -164,7 +164,12 @@ impl MetaSlots {
     ) {
         assert!(epoch > self.epoch(), "{epoch} begins after {}", self.epoch());
         // A start matters as long as frames of older epochs may be on the disk.
-        self.epochs.retain(|start| oldest.is_some_and(|oldest| start.epoch > oldest));
+        let oldest = oldest.unwrap_or(self.epoch());
+        self.epochs.retain(|start| start.epoch > oldest);
+        if oldest > Epoch::ZERO {
+            // Drops all earlier epochs, so that a segment from before a rebuild is recognised.
+            self.epochs.insert(0, EpochStart { epoch: oldest, previous_version: Version::ZERO });
+        }
         self.epochs.push(EpochStart { epoch, previous_version: recovery_version });
         self.start_ticket = self.touch(true);
     }
@@ -439,8 +444,9 @@ mod tests {
         let mut meta = MetaSlots::new(NodeId(1));
         meta.begin_epoch(Epoch(1), Version(0), None);
         meta.begin_epoch(Epoch(3), Version(10), Some(Epoch(1)));
-        meta.begin_epoch(Epoch(4), Version(20), Some(Epoch(1)));
+        meta.begin_epoch(Epoch(4), Version(20), Some(Epoch(3)));
         let epochs: Vec<u64> = meta.epochs().iter().map(|start| start.epoch.0).collect();
         assert_eq!(epochs, [3, 4]);
+        assert!(meta.is_dropped(Epoch(1), Version(1)) && !meta.is_dropped(Epoch(3), Version(20)));
     }
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | a segment before the last | a gap in the frame sequence that the manifest does not list as recycled |
 //! | the last frames or segments | the witness in the file `witness` or in the meta |
+//! | a segment from before a rebuild | a committed version that an epoch start in the meta drops |
 //! | the meta | the meta generation in any other witness |
 //! | the file `witness` | a manifest without the mark of a clean shutdown |
 
@@ -44,7 +45,7 @@ impl Log {
         opening.meta_generation_min = opening.meta_generation_min.max(in_file.meta_generation);
         let (needed, flaw) = (opening.meta_generation_min, opening.meta_flaw.take());
         let witness = &mut self.meta.manifest.witness;
-        // Both bind. If one is from before a rebuild, the later one need not have the higher end.
+        // The log must reach both: after a rebuild, the later witness may have the lower end.
         *witness = Witness {
             sequence: witness.sequence.max(in_file.sequence),
             epoch: witness.epoch.max(in_file.epoch),
@@ -61,7 +62,7 @@ impl Log {
         let found = self.meta.persisted();
         if found < needed {
             return corrupt(format!(
-                "the meta files are at write {found}, and other files of the log follow write {needed}"
+                "the meta files are outdated: they have generation {found}, and other files need {needed}"
             ));
         }
         Ok(())

@@ -298,6 +298,11 @@ impl Log {
             let epoch = tip.epoch;
             return corrupt(format!("segment {id} has frames of {epoch}, the meta knows {known}"));
         }
+        // No epoch drops a committed version (I9), except the one that rebuilds the log.
+        let committed = tip.known_committed.max(self.filed.1);
+        if self.meta.is_dropped(tip.epoch, committed) {
+            return corrupt(format!("segment {id} is a copy from before the log was rebuilt"));
+        }
         self.tip = tip;
         self.last = tip.version;
         self.known_committed = self.known_committed.max(tip.known_committed);

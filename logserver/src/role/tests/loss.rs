@@ -36,7 +36,7 @@ fn halt_after(mut rig: Rig, damage: impl FnOnce(&mut Rig)) -> String {
     halt.detail
 }
 
-fn replace(rig: &mut Rig, file: File, data: Bytes) {
+pub(super) fn replace(rig: &mut Rig, file: File, data: Bytes) {
     let create = DiskOp::Create { file, bytes: data.len() as u64 };
     for op in [create, DiskOp::Write { file, offset: 0, data: data.into(), durable: true }] {
         rig.disk.request(DiskRequest { id: DiskOpId(0), lane: Lane::Log, op });

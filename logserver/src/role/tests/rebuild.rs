@@ -5,7 +5,7 @@ use common::message::{Confirmed, Copied, Lock, LogDamaged, Message};
 use common::{Epoch, SegmentId, Version};
 
 use super::catch_up::{asked, catch_up, copied, whole};
-use super::loss::witnessed;
+use super::loss::{replace, witnessed};
 use crate::LogServer;
 use crate::testing::rig::{NODE, Rig, leader, versions};
 
@@ -40,6 +40,27 @@ fn the_intact_prefix_stays_and_the_rest_goes_after_a_dry_run() {
     assert_eq!(asked(&mut rig)[0].after, copy.after);
     assert_eq!(versions(&rig.pulled(&[101, 140], 0)), [10]);
     assert_eq!(rig.halts, []);
+}
+
+#[test]
+fn a_segment_from_before_the_disk_was_emptied_is_not_kept() {
+    let (mut rig, file) = (witnessed(), File::Segment(SegmentId(1)));
+    let old = rig.disk.peek(file, 0, rig.knobs.segment_bytes);
+    let reopen = |rig: &mut Rig| {
+        rig.restart();
+        rig.disk.forget();
+        rig.server = LogServer::replicated(NODE);
+        rig.run(|server, cx| server.open(cx));
+        rig.settle();
+    };
+    let files: Vec<File> = rig.disk.files().map(|(file, _)| file).collect();
+    files.into_iter().for_each(|file| rig.disk.lose(file));
+    reopen(&mut rig);
+    catch_up(&mut rig, 3, 400);
+    replace(&mut rig, file, old);
+    reopen(&mut rig);
+    let damage = rig.server.log.damage().expect("the old segment is noticed");
+    assert_eq!(damage.intact_through(), Version::ZERO, "{}", damage.detail);
 }
 
 #[test]
