@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::disk::{DiskOp, DiskRequest, File};
-use common::{Endpoint, Epoch, NodeId, Note, Role, Version};
+use common::{Endpoint, Epoch, NodeId, Note, Role, StreamId, Version};
 
 use super::facts::Facts;
 use super::frames::frames_in;
@@ -29,7 +29,9 @@ struct Server {
     proven_before_damage: Version,
     /// Accepted, and not yet seen to be durable.
     unproven: BTreeMap<Version, Epoch>,
-    /// The newest announcement.
+    /// The untrimmed streams of those that are copies.
+    copied: BTreeMap<Version, BTreeSet<StreamId>>,
+/// The newest announcement.
     announced: Version,
     announced_epoch: Epoch,
     /// The newest lock: its epoch, and what it said is durable.
@@ -67,7 +69,23 @@ impl Durability {
         probe: &impl Probe,
     ) -> Judged {
         match note {
-            Note::Accepted { epoch, version, .. } | Note::Copied { epoch, version, .. } => {
+            Note::Copied { epoch, version, blocks } => {
+                let server = self.servers.entry(from.node).or_default();
+                server.unproven.insert(*version, *epoch);
+                server.copied.insert(*version, blocks.iter().map(|block| block.0).collect());
+                Ok(())
+            }
+            // A copy that was dropped for lack of space is not made again once all its blocks are trimmed.
+            Note::Trimmed { stream, through, .. } => {
+                let server = self.servers.entry(from.node).or_default();
+                for (version, streams) in server.copied.range_mut(..=*through) {
+                    if streams.remove(stream) && streams.is_empty() {
+                        server.unproven.remove(version);
+                    }
+                }
+                Ok(())
+            }
+            Note::Accepted { epoch, version, .. } => {
                 self.servers.entry(from.node).or_default().unproven.insert(*version, *epoch);
                 Ok(())
             }
@@ -208,7 +226,7 @@ impl Server {
                 );
                 return Err(super::Violation { rule, detail });
             }
-            self.unproven.pop_first();
+            self.copied.remove(version); self.unproven.pop_first();
         }
         Ok(())
     }
