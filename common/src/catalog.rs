@@ -1,8 +1,15 @@
 //! The catalog: stream names and ids, kept in the system stream [`StreamId::CATALOG`].
 //!
-//! A stream is created by an ordinary transaction that appends one put record: key = name, value = the id,
-//! 8 bytes big-endian. The proxy adds a read and a write of the conflict keys of both, so that neither a name
-//! nor an id is ever given twice.
+//! Every record is a put whose value is the stream id, 8 bytes big-endian.
+//!
+//! | record | key | header |
+//! |---|---|---|
+//! | creation | the name | |
+//! | creation with a name that was used before | a unique alias | `millrace.name`: the name |
+//! | deletion | the key of the creation | `millrace.deleted`, empty |
+//!
+//! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
+//! proxy adds conflict keys for the key, the name and the id.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +20,11 @@ use crate::{Code, Refusal, StreamId};
 
 /// A name's limit in bytes.
 pub const NAME_BYTES_MAX: usize = 200;
+/// Maximum streams that one call deletes, not counting their snapshot streams.
+pub const DELETIONS_MAX: usize = 4096;
+
+const NAME_HEADER: &str = "millrace.name";
+const DELETED_HEADER: &str = "millrace.deleted";
 
 /// A stream's name and id.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
@@ -35,9 +47,7 @@ impl StreamDefinition {
     /// # Errors
     /// The refusal for a record that defines no stream.
     pub fn from_record(record: &Record) -> Result<Self, Refusal> {
-        let name = std::str::from_utf8(&record.key)
-            .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
-        check_name(name)?;
+        let name = parse_name(&record.key)?;
         let (Op::Put, Ok(id)) = (record.op, <[u8; 8]>::try_from(&record.value[..])) else {
             return Err(Refusal::new(
                 Code::Malformed,
@@ -55,6 +65,73 @@ impl StreamDefinition {
     }
 }
 
+/// Any catalog record, decoded.
+#[derive(Clone, PartialEq, Eq, Debug, Hash)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The record's key: the name or an alias.
+    pub key: String,
+    /// The name of the new stream; `None` for a deletion.
+    pub name: Option<String>,
+    /// The id.
+    pub stream: StreamId,
+}
+
+impl Entry {
+    /// Decodes a record.
+    ///
+    /// # Errors
+    /// If it neither creates nor deletes a stream.
+    pub fn from_record(record: &Record) -> Result<Self, Refusal> {
+        let StreamDefinition { name: key, stream } = StreamDefinition::from_record(record)?;
+        let header = |wanted: &str| record.headers.iter().find(|(name, _)| name == wanted);
+        let name = match (header(DELETED_HEADER), header(NAME_HEADER)) {
+            (Some(_), _) => None,
+            (None, Some((_, name))) => Some(parse_name(name)?.to_owned()),
+            (None, None) => Some(key.clone()),
+        };
+        Ok(Self { key, name, stream })
+    }
+
+    /// The inverse of [`Entry::from_record`].
+    #[must_use]
+    pub fn to_record(&self) -> Record {
+        let mut record =
+            StreamDefinition { name: self.key.clone(), stream: self.stream }.to_record();
+        if self.is_deletion() {
+            record.headers.push((DELETED_HEADER.into(), Bytes::new()));
+        } else if let Some(name) = self.reused_name() {
+            record.headers.push((NAME_HEADER.into(), name.to_owned().into()));
+        }
+        record
+    }
+
+    /// Whether it deletes the stream.
+    #[must_use]
+    pub const fn is_deletion(&self) -> bool {
+        self.name.is_none()
+    }
+
+    /// The new stream's name, if the key is an alias.
+    #[must_use]
+    pub fn reused_name(&self) -> Option<&str> {
+        self.name.as_deref().filter(|name| *name != self.key)
+    }
+}
+
+/// The name of the stream that holds the snapshots of `stream`, and is deleted with it.
+#[must_use]
+pub fn snapshot_name(stream: StreamId) -> String {
+    format!("__snapshot/{}", stream.0)
+}
+
+fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
+    let name = std::str::from_utf8(bytes)
+        .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
+    check_name(name)?;
+    Ok(name)
+}
+
 /// Checks a stream's name.
 ///
 /// # Errors
@@ -69,21 +146,138 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// All definitions up to some version.
+/// All streams up to some version. Lookups show live streams unless they say otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Catalog {
     by_name: BTreeMap<String, StreamId>,
-    by_id: BTreeMap<StreamId, String>,
+    /// Includes deleted streams.
+    by_key: BTreeMap<String, StreamId>,
+    by_id: BTreeMap<StreamId, Entry>,
+    /// Former names.
+    deleted: BTreeMap<StreamId, String>,
 }
 
 impl Catalog {
+    /// Applies a committed catalog record. Applying it again changes nothing.
+    ///
+    /// # Errors
+    /// If the record is invalid or contradicts an earlier one; the catalog is then unchanged.
+    pub fn apply(&mut self, record: &Record) -> Result<(), Refusal> {
+        self.insert(Entry::from_record(record)?)
+    }
+
     /// Takes a definition in. Names and ids are unique by the conflict keys.
     pub fn define(&mut self, definition: StreamDefinition) {
         let StreamDefinition { name, stream } = definition;
-        let old = self.by_name.insert(name.clone(), stream);
-        assert!(old.is_none_or(|id| id == stream), "{name} was {old:?} and is {stream}");
-        let old = self.by_id.insert(stream, name.clone());
-        assert!(old.as_ref().is_none_or(|old| *old == name), "{stream} was {old:?} and is {name}");
+        let entry = Entry { key: name.clone(), name: Some(name), stream };
+        self.insert(entry).expect("names and ids are unique");
+    }
+
+    /// A salvaged catalog has gaps, so a deletion implies the creation, and a reused name the deletion.
+    fn insert(&mut self, entry: Entry) -> Result<(), Refusal> {
+        let (stream, is_deletion) = (entry.stream, entry.is_deletion());
+        if self.find_key(&entry.key) != Some(stream) {
+            self.check_unused(&entry)?;
+            if let Some(name) = &entry.name {
+                if let Some(previous) = self.find(name) {
+                    self.remove(previous);
+                }
+                self.by_name.insert(name.clone(), stream);
+            }
+            self.by_key.insert(entry.key.clone(), stream);
+            self.by_id.insert(stream, entry);
+        }
+        if is_deletion {
+            self.remove(stream);
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, stream: StreamId) {
+        let Some(Entry { key, name, .. }) = self.by_id.remove(&stream) else { return };
+        if let Some(name) = &name {
+            self.by_name.remove(name);
+        }
+        self.deleted.insert(stream, name.unwrap_or(key));
+    }
+
+    /// The record that creates `stream` as `name`, whether or not the name was used before.
+    #[must_use]
+    pub fn creation(&self, name: &str, stream: StreamId) -> Record {
+        let (mut key, mut attempt) = (name.to_owned(), 0);
+        while self.by_key.contains_key(&key) {
+            key = format!("__reused/{}.{attempt}", stream.0);
+            attempt += 1;
+        }
+        Entry { key, name: Some(name.to_owned()), stream }.to_record()
+    }
+
+    /// The entry that deletes `stream`, if it is live.
+    #[must_use]
+    pub fn deletion(&self, stream: StreamId) -> Option<Entry> {
+        Some(Entry { key: self.by_id.get(&stream)?.key.clone(), name: None, stream })
+    }
+
+    /// Checks that `entry` may be committed next.
+    ///
+    /// # Errors
+    /// [`Code::StreamExists`], [`Code::UnknownStream`], or [`Code::Malformed`] for a needless alias.
+    pub fn check(&self, entry: &Entry) -> Result<(), Refusal> {
+        let Entry { key, name, stream } = entry;
+        let Some(name) = name else {
+            if self.deletion(*stream).as_ref() == Some(entry) {
+                return Ok(());
+            }
+            let detail = format!("stream {stream} does not exist with the catalog key {key:?}");
+            return Err(Refusal::new(Code::UnknownStream, detail));
+        };
+        if let Some(id) = self.find(name) {
+            let detail = format!("stream {name:?} already exists as {id}");
+            return Err(Refusal::new(Code::StreamExists, detail));
+        }
+        if name != key && !self.by_key.contains_key(name) {
+            let detail =
+                format!("the name {name:?} was never used, so it must be the record's key");
+            return Err(Refusal::new(Code::Malformed, detail));
+        }
+        self.check_unused(entry)
+    }
+
+    /// Checks that no stream, live or deleted, has the entry's key or id. A failure is permanent.
+    ///
+    /// # Errors
+    /// [`Code::StreamExists`].
+    pub fn check_unused(&self, entry: &Entry) -> Result<(), Refusal> {
+        let Entry { key, stream, .. } = entry;
+        let detail = match (self.find_key(key), self.name(*stream)) {
+            (Some(id), _) if self.is_deleted(id) => {
+                format!("the catalog key {key:?} belongs to the deleted stream {id}")
+            }
+            (Some(id), _) => format!("stream {key:?} already exists as {id}"),
+            (None, Some(name)) => format!("{stream} already exists with the name {name:?}"),
+            (None, None) if self.is_deleted(*stream) => {
+                format!("{stream} was deleted, and ids are never reused")
+            }
+            (None, None) => return Ok(()),
+        };
+        Err(Refusal::new(Code::StreamExists, detail))
+    }
+
+    /// The stream, live or deleted, that was created with this record key.
+    #[must_use]
+    pub fn find_key(&self, key: &str) -> Option<StreamId> {
+        self.by_key.get(key).copied()
+    }
+
+    /// Whether the stream was deleted.
+    #[must_use]
+    pub fn is_deleted(&self, stream: StreamId) -> bool {
+        self.deleted.contains_key(&stream)
+    }
+
+    /// The deleted streams with their former names, in the order of their ids.
+    pub fn deleted(&self) -> impl Iterator<Item = (&str, StreamId)> {
+        self.deleted.iter().map(|(stream, name)| (name.as_str(), *stream))
     }
 
     /// The stream of a name.
@@ -95,7 +289,7 @@ impl Catalog {
     /// The name of a stream.
     #[must_use]
     pub fn name(&self, stream: StreamId) -> Option<&str> {
-        self.by_id.get(&stream).map(String::as_str)
+        self.by_id.get(&stream)?.name.as_deref()
     }
 
     /// Whether a user's stream exists, or it is the system's.
@@ -104,10 +298,11 @@ impl Catalog {
         stream.is_system() || self.by_id.contains_key(&stream)
     }
 
-    /// The smallest id above all that are taken.
+    /// The smallest id above those of all streams, live or deleted.
     #[must_use]
     pub fn next_id(&self) -> StreamId {
-        self.by_id.last_key_value().map_or(StreamId::FIRST_USER, |(last, _)| last.plus(1))
+        let last = self.by_id.keys().next_back().max(self.deleted.keys().next_back());
+        last.map_or(StreamId::FIRST_USER, |last| last.plus(1))
     }
 
     /// All definitions in the order of their names.

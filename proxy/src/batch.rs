@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use common::catalog::StreamDefinition;
+use common::catalog::Entry;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
 use common::{Cx, Endpoint, Mark, ShareMove, Time, Version, WallTime};
@@ -54,8 +54,8 @@ pub(crate) struct Transaction {
     pub(crate) request: CommitRequest,
     /// What it takes of the proxy's bytes.
     pub(crate) charge: Charge,
-    /// The streams that it creates.
-    pub(crate) definitions: Vec<StreamDefinition>,
+    /// The streams that it creates or deletes.
+    pub(crate) definitions: Vec<Entry>,
     /// What it changes of streams' retention.
     pub(crate) changes: Vec<Change>,
     /// Why it does not commit, as soon as that is known.

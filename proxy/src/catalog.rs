@@ -14,14 +14,18 @@
 //! has passed its read version: what was created up to there is seen here, what was created later is a
 //! conflict on the keys of the name and the id, which the proxy adds to its reads and writes.
 //!
+//! A deletion waits like a creation. A lagging view still admits writes to the deleted stream, so the client
+//! makes every proxy of the epoch catch up before it reports success. Proxies of later epochs trust their
+//! view only once it has reached the recovery version.
+//!
 //! Waiting holds up nobody but the rest of the same lane.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, StreamDefinition};
-use common::message::{CommitOutcome, EpochPlan, Pull, Pulled};
-use common::record::{decode_records, sections};
-use common::retention::{CHANGES_MAX, Change};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry};
+use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pull, Pulled};
+use common::record::{Record, decode_records, records, sections};
+use common::retention::{CHANGES_MAX, Change, Subject};
 use common::{
     Code, Cx, Endpoint, Filter, Mark, Note, Plant, Refusal, RequestId, StreamId, Time, Version,
 };
@@ -72,6 +76,8 @@ pub(crate) struct CatalogView {
 
 /// Streams that one transaction may create.
 const DEFINITIONS_MAX: usize = 4096;
+/// Catalog records per transaction: each deleted stream may have a snapshot stream.
+const RECORDS_MAX: usize = 2 * DELETIONS_MAX;
 
 /// An epoch's pulls are numbered from its own range: room for 2^40 of them, and for 2^24 epochs.
 const PULLS_OF_EPOCH_BITS: u32 = 40;
@@ -104,28 +110,37 @@ impl CatalogView {
     }
 
     fn knows(&self, transaction: &Transaction, stream: StreamId) -> bool {
-        let creates = |definition: &StreamDefinition| definition.stream == stream;
+        let creates = |definition: &Entry| definition.stream == stream;
         self.catalog.contains(stream) || transaction.definitions.iter().any(creates)
     }
 
-    /// A stream or name that the transaction creates and that exists.
+    /// A key or id that the transaction creates and that is taken. Even a lagging view can tell.
     fn existing(&self, transaction: &Transaction) -> Option<Refusal> {
-        transaction.definitions.iter().find_map(|StreamDefinition { name, stream }| {
-            let by_name =
-                self.catalog.find(name).map(|id| format!("stream {name:?} already exists as {id}"));
-            let by_id = || {
-                self.catalog
-                    .name(*stream)
-                    .map(|name| format!("{stream} already exists with the name {name:?}"))
-            };
-            by_name.or_else(by_id).map(|detail| Refusal::new(Code::StreamExists, detail))
-        })
+        let mut creations = transaction.definitions.iter().filter(|entry| !entry.is_deletion());
+        creations.find_map(|entry| self.catalog.check_unused(entry).err())
     }
 
     fn unknown(&self, transaction: &Transaction) -> Option<StreamId> {
+        let is_cleanup = |change: &Change| {
+            (change.value.is_none() || change.subject == Subject::Floor)
+                && self.catalog.is_deleted(change.stream)
+        };
+        let changes = transaction.changes.iter().filter(|change| !is_cleanup(change));
         let sections = transaction.request.sections.iter().map(|section| section.stream);
-        let mut named = sections.chain(transaction.changes.iter().map(|change| change.stream));
+        let mut named = sections.chain(changes.map(|change| change.stream));
         named.find(|stream| !self.knows(transaction, *stream))
+    }
+
+    /// The verdict on a transaction for which the view has caught up.
+    fn verdict(&self, transaction: &Transaction) -> Result<(), Refusal> {
+        transaction.definitions.iter().try_for_each(|entry| self.catalog.check(entry))?;
+        let Some(stream) = self.unknown(transaction) else { return Ok(()) };
+        let detail = if self.catalog.is_deleted(stream) {
+            format!("stream {stream} was deleted")
+        } else {
+            format!("stream {stream} does not exist at {}", self.through)
+        };
+        Err(Refusal::new(Code::UnknownStream, detail))
     }
 }
 
@@ -148,7 +163,13 @@ impl Proxy {
             self.refuse_at_gate(cx, transaction, refusal);
             return Gate::Open;
         }
-        if transaction.definitions.is_empty() && self.catalog.unknown(&transaction).is_none() {
+        // A partial replay may have a stream's creation without its deletion.
+        let needs_replay = self.catalog.through < self.plan.recovery_version
+            && !transaction.request.sections.is_empty();
+        if !needs_replay
+            && transaction.definitions.is_empty()
+            && self.catalog.unknown(&transaction).is_none()
+        {
             self.pass_gate(cx, transaction);
             return Gate::Open;
         }
@@ -211,15 +232,7 @@ impl Proxy {
             // gate.
             let Some(waiter) = self.catalog.waiters.remove(&ticket) else { continue };
             let transaction = waiter.transaction;
-            let verdict =
-                match (self.catalog.existing(&transaction), self.catalog.unknown(&transaction)) {
-                    (Some(refusal), _) => Err(refusal),
-                    (None, Some(stream)) => {
-                        let detail = format!("stream {stream} does not exist at {through}");
-                        Err(Refusal::new(Code::UnknownStream, detail))
-                    }
-                    (None, None) => Ok(()),
-                };
+            let verdict = self.catalog.verdict(&transaction);
             self.late(cx, transaction, verdict);
         }
         if core::mem::take(&mut self.catalog.is_urgent) {
@@ -299,13 +312,10 @@ impl Proxy {
         }
         assert!(pulled.through >= pulled.after, "{} after {}", pulled.through, pulled.after);
         view.is_pulling = false;
-        match read_definitions(&pulled) {
-            Ok(definitions) => definitions.into_iter().for_each(|new| view.catalog.define(new)),
-            Err(detail) => {
-                // Another holder may have it whole; the next look asks it.
-                view.holder = (view.holder + 1) % view.holders.len();
-                return cx.note(Note::Warning { code: "corrupt_catalog", detail });
-            }
+        if let Err(detail) = apply_pulled(&mut view.catalog, &pulled) {
+            // Another holder may have it whole; the next look asks it.
+            view.holder = (view.holder + 1) % view.holders.len();
+            return cx.note(Note::Warning { code: "corrupt_catalog", detail });
         }
         view.through = pulled.through;
         // A server that neither has news nor waits for them must not be asked in a loop: the next tick asks
@@ -342,11 +352,26 @@ impl Proxy {
     }
 }
 
-/// The streams that a transaction creates, and what it changes of others' retention.
-fn what_it_changes(
-    transaction: &Transaction,
-) -> Result<(Vec<StreamDefinition>, Vec<Change>), Refusal> {
-    let (mut start, mut found, mut changes) = (0, Vec::<StreamDefinition>::new(), Vec::new());
+/// Whether a request, not yet validated, only deletes streams or changes retention. A full disk admits these:
+/// they are small, and nothing could be trimmed without them.
+pub(crate) fn makes_room(request: &CommitRequest) -> bool {
+    let deletes =
+        |record: Record| Entry::from_record(&record).is_ok_and(|entry| entry.is_deletion());
+    match &request.sections[..] {
+        [section] if section.stream == StreamId::CATALOG => {
+            let bytes = request.payload.slice(0, section.bytes as usize);
+            bytes.is_some_and(|bytes| {
+                records(&bytes).take(RECORDS_MAX).all(|record| record.is_ok_and(deletes))
+            })
+        }
+        [section] => section.stream == StreamId::RETENTION,
+        _ => false,
+    }
+}
+
+/// The streams that a transaction creates or deletes, and what it changes of others' retention.
+fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>), Refusal> {
+    let (mut start, mut found, mut changes) = (0, Vec::<Entry>::new(), Vec::new());
     let (mut names, mut streams) = (BTreeSet::new(), BTreeSet::new());
     for section in &transaction.request.sections {
         let bytes = section.bytes as usize;
@@ -356,19 +381,23 @@ fn what_it_changes(
             records.expect("the door has checked the records")
         };
         match section.stream {
-            StreamId::CATALOG if section.record_count as usize > DEFINITIONS_MAX => {
+            StreamId::CATALOG if section.record_count as usize > RECORDS_MAX => {
                 let detail = format!(
-                    "the transaction creates {} streams; the limit is {DEFINITIONS_MAX}",
+                    "the transaction has {} catalog records; the limit is {RECORDS_MAX}",
                     section.record_count
                 );
                 return Err(Refusal::new(Code::LimitExceeded, detail));
             }
             StreamId::CATALOG => {
                 for record in of_system() {
-                    let new = StreamDefinition::from_record(&record)?;
-                    if !names.insert(new.name.clone()) || !streams.insert(new.stream) {
+                    let new = Entry::from_record(&record)?;
+                    if !names.insert(new.key.clone())
+                        || new.reused_name().is_some_and(|name| !names.insert(name.to_owned()))
+                        || !streams.insert(new.stream)
+                    {
+                        let name = new.name.unwrap_or(new.key);
                         let detail =
-                            format!("the transaction defines {} or {} twice", new.name, new.stream);
+                            format!("the transaction defines {name} or {} twice", new.stream);
                         return Err(Refusal::new(Code::Malformed, detail));
                     }
                     found.push(new);
@@ -390,12 +419,18 @@ fn what_it_changes(
         }
         start += bytes;
     }
+    let created = found.iter().filter(|entry| !entry.is_deletion()).count();
+    if created > DEFINITIONS_MAX {
+        let detail =
+            format!("the transaction creates {created} streams; the limit is {DEFINITIONS_MAX}");
+        return Err(Refusal::new(Code::LimitExceeded, detail));
+    }
     Ok((found, changes))
 }
 
-/// The definitions in an answer, checked against the blocks' checksums.
-fn read_definitions(pulled: &Pulled) -> Result<Vec<StreamDefinition>, String> {
-    let (mut start, mut found) = (0, Vec::new());
+/// Applies the records of a response, checked against the blocks' checksums.
+fn apply_pulled(catalog: &mut Catalog, pulled: &Pulled) -> Result<(), String> {
+    let mut start = 0;
     for block in &pulled.blocks {
         let bytes = block.bytes as usize;
         let body = pulled.payload.slice(start, bytes).ok_or("a block is truncated")?;
@@ -409,10 +444,9 @@ fn read_definitions(pulled: &Pulled) -> Result<Vec<StreamDefinition>, String> {
         for section in sections(&body).map_err(|error| error.to_string())? {
             let records = decode_records(&section.records).map_err(|error| error.to_string())?;
             for record in records {
-                let definition = StreamDefinition::from_record(&record);
-                found.push(definition.map_err(|refusal| refusal.to_string())?);
+                catalog.apply(&record).map_err(|refusal| refusal.to_string())?;
             }
         }
     }
-    Ok(found)
+    Ok(())
 }

@@ -186,12 +186,13 @@ fn with_keys_in(arena: &mut BytesMut, ranges: &Ranges, keys: &[Vec<u8>]) -> Rang
     Ranges::in_arena(arena, ranges.iter().chain(keys.iter().map(|key| KeyRange::point(key))))
 }
 
-/// The keys that the system adds as reads and writes: the id first, then the streams that are created, then
+/// The keys that the system adds as reads and writes: the id first, then the catalog entries, then
 /// what changes of retention.
 pub(crate) fn system_keys(transaction: &Transaction) -> Vec<Vec<u8>> {
     let mut keys: Vec<Vec<u8>> = transaction.request.id.map(id_key).into_iter().collect();
     for definition in &transaction.definitions {
-        keys.push(stream_name_key(&definition.name));
+        keys.push(stream_name_key(&definition.key));
+        keys.extend(definition.reused_name().map(stream_name_key));
         keys.push(stream_id_key(definition.stream));
     }
     keys.extend(transaction.changes.iter().flat_map(Change::conflict_keys));

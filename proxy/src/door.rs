@@ -36,13 +36,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
-    SectionEntry,
 };
 use common::transaction::{request_bytes, validate};
-use common::{Code, Cx, Endpoint, Mark, Peer, Plant, Refusal, RequestId, Role, StreamId};
+use common::{Code, Cx, Endpoint, Mark, Peer, Plant, Refusal, RequestId, Role};
 
 use crate::batch::Transaction;
-use crate::catalog::Gate;
+use crate::catalog::{Gate, makes_room};
 use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
@@ -337,12 +336,11 @@ impl Proxy {
                 knobs.proxy_bytes_max
             ));
         }
-        // What changes cursors and floors is small, and without it nothing could be trimmed.
-        let is_retention = |section: &SectionEntry| section.stream == StreamId::RETENTION;
-        let makes_room = !request.sections.is_empty() && request.sections.iter().all(is_retention);
-        let leaves_record = !makes_room && (!request.sections.is_empty() || request.id.is_some());
+        let leaves_record = !request.sections.is_empty() || request.id.is_some();
         let full = self.log_servers.iter().find(|server| server.state == LogState::Full);
-        if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind) {
+        if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind)
+            && !makes_room(request)
+        {
             let detail = format!("log server {} is out of disk space", full.endpoint.node);
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));
         }

@@ -16,6 +16,7 @@
     reason = "the shell of the client: clocks, sockets and tasks are its trade"
 )]
 
+mod deletion;
 mod driver;
 mod links;
 mod live_view;

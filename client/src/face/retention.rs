@@ -161,7 +161,7 @@ impl Client {
     }
 }
 
-fn done(answer: &Answer) -> Result<(), Error> {
+pub(super) fn done(answer: &Answer) -> Result<(), Error> {
     match answer {
         Answer::Retained => Ok(()),
         other => Err(misfit(other)),

@@ -6,9 +6,11 @@
 //!                         conflict, exists: somebody defined the name or the id; again with a new R
 //! ```
 
-use common::catalog::{Catalog, StreamDefinition};
+use common::catalog::Catalog;
+use common::record::Record;
 use common::{Code, Cx, StreamId, Version};
 
+use super::deletion::Deletion;
 use super::errand::{Errand, Work};
 use super::pull::{PullFrom, PullerId, Waiter};
 use super::question::Ask;
@@ -24,12 +26,14 @@ pub(super) enum Want {
     List,
     Resolve(String),
     Create(String),
+    ListDeleted,
+    Delete(Box<Deletion>),
 }
 
 /// How far a call is.
 #[derive(Clone, Debug)]
 pub(super) struct CatalogWork {
-    want: Want,
+    pub(super) want: Want,
     /// The catalog must be known through it.
     pub(super) read_version: Option<Version>,
     /// The id that is being defined.
@@ -39,7 +43,7 @@ pub(super) struct CatalogWork {
 }
 
 impl Errand {
-    fn catalog(call: CallId, want: Want) -> Self {
+    pub(super) fn catalog(call: CallId, want: Want) -> Self {
         let work = CatalogWork {
             want,
             read_version: None,
@@ -66,7 +70,7 @@ impl Errand {
 /// All definitions through some version.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
-    catalog: Catalog,
+    pub(super) catalog: Catalog,
     through: Version,
     puller: Option<PullerId>,
 }
@@ -95,6 +99,12 @@ impl Session {
                 let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
                 self.finish_errand(key, Ok(Answer::Streams(streams)));
             }
+            Want::ListDeleted => {
+                let all = self.catalog.catalog.deleted();
+                let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
+                self.finish_errand(key, Ok(Answer::Streams(streams)));
+            }
+            Want::Delete(_) => self.place_deletion(cx, key, read_version),
             Want::Resolve(name) => {
                 let found = self.catalog.catalog.find(&name);
                 self.finish_errand(key, Ok(Answer::Resolved(found)));
@@ -112,17 +122,33 @@ impl Session {
             );
             return self.finish_errand(key, Err(error));
         }
-        let definition = StreamDefinition { name, stream: self.catalog.catalog.next_id() };
+        let stream = self.catalog.catalog.next_id();
+        if let Some(Errand { work: Work::Catalog(work), .. }) = self.errands.get_mut(&key) {
+            work.defining = stream;
+        }
+        let record = self.catalog.catalog.creation(&name, stream);
+        self.commit_catalog(cx, key, &[record], read_version);
+    }
+
+    pub(super) fn commit_catalog(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        records: &[Record],
+        read_version: Version,
+    ) {
         let mut transaction = Transaction::new();
         transaction.read_version(read_version);
-        transaction.record(StreamId::CATALOG, &definition.to_record());
+        for record in records {
+            transaction.record(StreamId::CATALOG, record);
+        }
         let sealed = match transaction.seal(cx.knobs) {
             Ok(sealed) => sealed,
             Err(error) => return self.finish_errand(key, Err(error)),
         };
         let errand = self.errands.get_mut(&key).expect("the caller has looked it up");
         let Work::Catalog(work) = &mut errand.work else { panic!("{key:?} defines a stream") };
-        (work.defining, work.is_committing) = (definition.stream, true);
+        work.is_committing = true;
         errand.is_asking = true;
         let deadline = errand.deadline;
         self.bytes += sealed.bytes;
@@ -143,6 +169,9 @@ impl Session {
             return self.handle_retention_committed(cx, key, result);
         };
         work.is_committing = false;
+        if matches!(work.want, Want::Delete(_)) {
+            return self.handle_deletion_verdict(cx, key, result);
+        }
         work.attempts += 1;
         match result {
             Ok(_) => {
@@ -205,8 +234,7 @@ impl Session {
     fn take_catalog(&mut self, pulled: &Pulled) -> Result<(), Error> {
         for batch in &pulled.batches {
             for delivered in batch.records()? {
-                let definition = StreamDefinition::from_record(&delivered.record)?;
-                self.catalog.catalog.define(definition);
+                self.catalog.catalog.apply(&delivered.record)?;
             }
         }
         assert!(pulled.through >= self.catalog.through, "the catalog goes backwards");

@@ -310,7 +310,7 @@ impl Session {
                         Turn::Later => None,
                         Turn::Broken => return true,
                     },
-                    None => self.cluster.pick_proxy(cx.rng),
+                    None => self.proxy_for(cx, commit.owner),
                 };
                 proxy.map(|proxy| self.send_commit(cx, key, proxy)).is_some()
             }

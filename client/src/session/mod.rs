@@ -38,6 +38,7 @@ mod alarms;
 mod catalog;
 mod cluster;
 mod commit;
+mod deletion;
 mod errand;
 mod lane;
 mod pull;

@@ -1,0 +1,179 @@
+//! Deletes streams: probe every proxy, commit the deletion, probe every proxy again.
+//!
+//! A probe is a deletion whose key and id do not match, so it never commits. A proxy answers `unknown_stream`
+//! once its catalog has caught up with everything acknowledged before; one that predates deletion answers
+//! `stream_exists`. So the first round proves that all proxies support deletion, and the second that none
+//! still admits writes. The retention enforcer drops cursors and policies and trims the data.
+
+use std::collections::BTreeMap;
+
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, snapshot_name};
+use common::record::Record;
+use common::{Code, Cx, Endpoint, Epoch, Refusal, StreamId, Version};
+
+use super::catalog::{CatalogWork, Want};
+use super::errand::{Errand, Work};
+use super::{Answer, CallId, Item, Key, Owner, Session, Task};
+use crate::Error;
+
+/// The progress of one call.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deletion {
+    streams: Vec<StreamId>,
+    /// Not empty once the catalog has been read.
+    entries: Vec<Entry>,
+    is_committed: bool,
+    /// Whether the open commit is a probe.
+    is_probing: bool,
+    /// Where the probe was last sent.
+    target: Option<(Endpoint, Epoch)>,
+    /// The proxies that have answered in this round.
+    probed: BTreeMap<Endpoint, Epoch>,
+}
+
+impl Session {
+    /// Deletes up to [`DELETIONS_MAX`] streams and their snapshot streams atomically, whatever cursors they
+    /// have. Answers [`Answer::Retained`], or [`Code::UnknownStream`] if one is not live.
+    pub fn delete_streams(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
+        if streams.is_empty() {
+            return self.complete(call, Ok(Answer::Retained));
+        }
+        if streams.len() > DELETIONS_MAX {
+            let detail = format!(
+                "cannot delete {} streams at once; the limit is {DELETIONS_MAX}",
+                streams.len()
+            );
+            return self.complete(call, Err(Error::new(Code::LimitExceeded, detail)));
+        }
+        let want = Want::Delete(Box::new(Deletion { streams, ..Deletion::default() }));
+        self.submit(cx, call, Task::Errand(Errand::catalog(call, want)));
+    }
+
+    /// Answers [`Answer::Streams`] with the deleted streams and their former names, by id.
+    pub fn list_deleted_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
+        self.submit(cx, call, Task::Errand(Errand::catalog(call, Want::ListDeleted)));
+    }
+
+    /// Takes the next step, with the catalog known through `read_version`.
+    pub(super) fn place_deletion(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
+        let deletion = deletion_of(&mut self.errands, key).expect("the caller has matched it");
+        if !deletion.is_committed {
+            match entries(&self.catalog.catalog, &deletion.streams) {
+                Ok(entries) => deletion.entries = entries,
+                Err(error) => return self.finish_errand(key, Err(error)),
+            }
+        }
+        deletion.is_probing = self.cluster.view().is_none_or(|view| {
+            view.proxies.is_empty()
+                || !view.proxies.iter().all(|proxy| deletion.has_probed(proxy, view.epoch))
+        });
+        let records = match (deletion.is_probing, deletion.is_committed) {
+            (true, _) => vec![probe(deletion.entries[0].clone())],
+            (false, false) => deletion.entries.iter().map(Entry::to_record).collect(),
+            (false, true) => return self.finish_errand(key, Ok(Answer::Retained)),
+        };
+        self.commit_catalog(cx, key, &records, read_version);
+    }
+
+    /// The proxy for a commit outside a lane: the usual one, unless the commit is a probe.
+    pub(super) fn proxy_for(&mut self, cx: &mut Cx<'_>, owner: Owner) -> Option<Endpoint> {
+        if let Owner::Errand(key) = owner
+            && let Some(deletion) = deletion_of(&mut self.errands, key)
+            && deletion.is_probing
+        {
+            let view = self.cluster.view()?;
+            let proxy =
+                *view.proxies.iter().min_by_key(|proxy| deletion.has_probed(proxy, view.epoch))?;
+            deletion.target = Some((proxy, view.epoch));
+            return self.cluster.reaches(proxy).then_some(proxy);
+        }
+        self.cluster.pick_proxy(cx.rng)
+    }
+
+    /// A probe or the deletion has its verdict.
+    pub(super) fn handle_deletion_verdict(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        result: Result<Answer, Error>,
+    ) {
+        let deadline = self.errands[&key].deadline;
+        let deletion = deletion_of(&mut self.errands, key).expect("the caller has matched it");
+        match result {
+            Ok(_) => {
+                deletion.is_committed = true;
+                deletion.probed.clear();
+            }
+            Err(error) if deletion.is_probing && error.code() == Code::UnknownStream => {
+                deletion.probed.extend(deletion.target);
+            }
+            Err(Error::Retry { .. }) if deletion.is_probing && cx.now < deadline => {}
+            Err(error) if deletion.is_committed => {
+                let detail = format!(
+                    "the deletion is committed, but a proxy may still accept writes: {}",
+                    explain(error)
+                );
+                return self
+                    .finish_errand(key, Err(Error::Unknown(Refusal::new(Code::TimedOut, detail))));
+            }
+            // `unknown_stream` may be about a snapshot stream only; a newer catalog tells.
+            Err(error)
+                if matches!(error.code(), Code::Conflict | Code::TooOld | Code::UnknownStream)
+                    && cx.now < deadline =>
+            {
+                if let Some(Errand { work: Work::Catalog(work), .. }) = self.errands.get_mut(&key) {
+                    work.read_version = None;
+                }
+            }
+            Err(error) => return self.finish_errand(key, Err(explain(error))),
+        }
+        self.ready.insert(Item::Errand(key));
+    }
+}
+
+impl Deletion {
+    fn has_probed(&self, proxy: &Endpoint, epoch: Epoch) -> bool {
+        self.probed.get(proxy) == Some(&epoch)
+    }
+}
+
+fn deletion_of(errands: &mut BTreeMap<Key, Errand>, key: Key) -> Option<&mut Deletion> {
+    match &mut errands.get_mut(&key)?.work {
+        Work::Catalog(CatalogWork { want: Want::Delete(deletion), .. }) => Some(deletion),
+        _ => None,
+    }
+}
+
+/// The deletions of `streams` and their snapshot streams, each once.
+fn entries(catalog: &Catalog, streams: &[StreamId]) -> Result<Vec<Entry>, Error> {
+    let snapshots = streams.iter().filter_map(|stream| catalog.find(&snapshot_name(*stream)));
+    let mut entries = BTreeMap::new();
+    for stream in streams.iter().copied().chain(snapshots) {
+        if stream.is_system() {
+            return Err(Error::new(
+                Code::SystemStream,
+                format!("{stream} is reserved for the system"),
+            ));
+        }
+        let unknown = || Error::new(Code::UnknownStream, format!("stream {stream} does not exist"));
+        entries.insert(stream, catalog.deletion(stream).ok_or_else(unknown)?);
+    }
+    Ok(entries.into_values().collect())
+}
+
+fn probe(mut deletion: Entry) -> Record {
+    let first = StreamId::FIRST_USER;
+    deletion.stream = if deletion.stream == first { first.plus(1) } else { first };
+    deletion.to_record()
+}
+
+/// A proxy that predates deletion takes the record for a second creation.
+fn explain(error: Error) -> Error {
+    if error.code() != Code::StreamExists {
+        return error;
+    }
+    Error::new(
+        Code::Unsupported,
+        "a proxy runs a release that cannot delete streams: upgrade all nodes",
+    )
+}
