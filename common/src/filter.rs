@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::record::{Record, RecordError, labels, sections};
+use crate::record::{Record, RecordError, borrowed_records, sections};
 use crate::{Code, Refusal};
 
 /// Key prefixes of a filter, at most.
@@ -109,12 +109,12 @@ impl Filter {
     /// [`RecordError`] where the body does not fit the layout, unless a record before that is wanted.
     pub fn matches_any(&self, body: &Bytes) -> Result<bool, RecordError> {
         for section in sections(body)? {
-            for label in labels(&section.records) {
-                let label = label?;
+            for record in borrowed_records(&section.records) {
+                let record = record?;
                 let has = |wanted: &WantedHeader| {
-                    label.headers().any(|(name, value)| wanted.is(name, value))
+                    record.headers().any(|(name, value)| wanted.is(name, value))
                 };
-                if self.has_key(label.key) && self.headers.iter().all(has) {
+                if self.has_key(record.key) && self.headers.iter().all(has) {
                     return Ok(true);
                 }
             }

@@ -104,72 +104,13 @@ impl Record {
     /// Bytes of the encoded record.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
-        let headers: usize =
-            self.headers.iter().map(|(n, v)| HEADER_FIXED_BYTES + n.len() + v.len()).sum();
-        FIXED_BYTES + self.key.len() + self.value.len() + headers
+        encoded_bytes(&self.key, &self.value, &self.headers)
     }
 
     /// Appends the encoded record to `out`. Lengths above the fields' width stop the process: limits on
     /// transactions are far below.
     pub fn encode(&self, out: &mut BytesMut) {
-        let width = |len: usize| u32::try_from(len).expect("a field below 4 GiB");
-        let start = out.len();
-        out.reserve(self.encoded_bytes());
-        out.put_u32_le(width(self.encoded_bytes() - LENGTH_BYTES));
-        out.put_u8(match self.op {
-            Op::Append => 0,
-            Op::Put => 1,
-            Op::Delete => 2,
-        });
-        out.put_u8(RECORD_FORMAT);
-        out.put_i64_le(self.event_time_us.unwrap_or(NO_EVENT_TIME));
-        out.put_u32_le(width(self.key.len()));
-        out.put_u32_le(width(self.value.len()));
-        out.put_u16_le(u16::try_from(self.headers.len()).expect("at most 65,535 headers"));
-        out.put_slice(&self.key);
-        out.put_slice(&self.value);
-        for (name, value) in &self.headers {
-            out.put_u16_le(u16::try_from(name.len()).expect("a header name below 64 KiB"));
-            out.put_u32_le(width(value.len()));
-            out.put_slice(name);
-            out.put_slice(value);
-        }
-        assert_eq!(out.len() - start, self.encoded_bytes(), "a record has the length it claims");
-    }
-
-    fn decode(mut body: Bytes, at: usize) -> Result<Self, RecordError> {
-        let bad = |what| RecordError { at, what };
-        if body.len() < FIXED_BYTES - LENGTH_BYTES {
-            return Err(bad("too short"));
-        }
-        let op = match body.get_u8() {
-            0 => Op::Append,
-            1 => Op::Put,
-            2 => Op::Delete,
-            _ => return Err(bad("unknown op")),
-        };
-        if body.get_u8() != RECORD_FORMAT {
-            return Err(bad("unknown format"));
-        }
-        let event_time_us = Some(body.get_i64_le()).filter(|time| *time != NO_EVENT_TIME);
-        let (key_len, value_len) = (body.get_u32_le() as usize, body.get_u32_le() as usize);
-        let header_count = body.get_u16_le();
-        let take = |body: &mut Bytes, len: usize, what| {
-            if body.len() < len { Err(bad(what)) } else { Ok(body.split_to(len)) }
-        };
-        let key = take(&mut body, key_len, "the key is truncated")?;
-        let value = take(&mut body, value_len, "the value is truncated")?;
-        let mut headers = Vec::new();
-        for _ in 0..header_count {
-            let mut lengths = take(&mut body, HEADER_FIXED_BYTES, "a header is truncated")?;
-            let (name_len, len) = (lengths.get_u16_le() as usize, lengths.get_u32_le() as usize);
-            let name = take(&mut body, name_len, "a header name is truncated")?;
-            headers.push((name, take(&mut body, len, "a header value is truncated")?));
-        }
-        if !body.is_empty() {
-            return Err(bad("trailing bytes after the last header"));
-        }
-        Ok(Self { op, event_time_us, key, value, headers })
+        encode_fields(out, self.op, self.event_time_us, (&self.key, &self.value), &self.headers);
     }
 }
 
@@ -183,18 +124,7 @@ pub fn decode_records(bytes: &Bytes) -> Result<Vec<Record>, RecordError> {
 
 /// Cuts encoded records apart one after the other; nothing is behind the first error.
 pub fn records(bytes: &Bytes) -> impl Iterator<Item = Result<Record, RecordError>> + '_ {
-    let mut at = 0;
-    core::iter::from_fn(move || {
-        let cut = (at < bytes.len()).then(|| next_record(bytes, at))?;
-        let record = cut.and_then(|(body, end)| {
-            let start = core::mem::replace(&mut at, end);
-            Record::decode(body, start)
-        });
-        if record.is_err() {
-            at = bytes.len();
-        }
-        Some(record)
-    })
+    borrowed_records(bytes).map(|record| Ok(record?.share(bytes)))
 }
 
 /// Checks the frame of encoded records without building them, and counts them.
@@ -202,78 +132,140 @@ pub fn records(bytes: &Bytes) -> impl Iterator<Item = Result<Record, RecordError
 /// # Errors
 /// [`RecordError`] at the first record that does not fit the layout.
 pub fn count_records(bytes: &Bytes) -> Result<u32, RecordError> {
-    records(bytes).try_fold(0, |count, record| record.map(|_| count + 1))
+    borrowed_records(bytes).try_fold(0, |count, record| record.map(|_| count + 1))
 }
 
-/// What a record is found by, where it lies: nothing is copied or shared, for whoever only looks.
+/// Iterates over encoded records without copying or reference counting. Ends after the first error.
+pub fn borrowed_records(bytes: &[u8]) -> impl Iterator<Item = Result<RecordRef<'_>, RecordError>> {
+    let mut rest = bytes;
+    core::iter::from_fn(move || {
+        let at = bytes.len() - rest.len();
+        let record = (!rest.is_empty()).then(|| RecordRef::read(rest))?;
+        rest = record.map_or(&[], |record| &rest[record.encoded.len()..]);
+        Some(record.map_err(|what| RecordError { at, what }))
+    })
+}
+
+/// A [`Record`] that borrows from its encoding.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Label<'a> {
-    pub(crate) key: &'a [u8],
-    /// Encoded, and known to be whole.
+pub struct RecordRef<'a> {
+    /// See [`Record::op`].
+    pub op: Op,
+    /// See [`Record::event_time_us`].
+    pub event_time_us: Option<i64>,
+    /// See [`Record::key`].
+    pub key: &'a [u8],
+    /// See [`Record::value`].
+    pub value: &'a [u8],
+    /// The whole record, with its length field.
+    pub encoded: &'a [u8],
+    /// Encoded and validated.
     headers: &'a [u8],
 }
 
-impl<'a> Label<'a> {
-    /// The key and the headers of a record, without its length.
-    fn read(body: &'a [u8]) -> Option<Self> {
-        let (mut fixed, rest) = body.split_at_checked(FIXED_BYTES - LENGTH_BYTES)?;
-        // The op, the format and the event time are of no interest.
-        fixed.advance(10);
+impl<'a> RecordRef<'a> {
+    /// Names and values.
+    pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
+        let mut rest = self.headers;
+        core::iter::from_fn(move || next_header(&mut rest).ok())
+    }
+
+    /// The record as slices of `source`, which must be the bytes that it was read from.
+    #[must_use]
+    pub fn share(&self, source: &Bytes) -> Record {
+        let share = |part| source.slice_ref(part);
+        Record {
+            op: self.op,
+            event_time_us: self.event_time_us,
+            key: share(self.key),
+            value: share(self.value),
+            headers: self.headers().map(|(name, value)| (share(name), share(value))).collect(),
+        }
+    }
+
+    #[inline]
+    fn read(bytes: &'a [u8]) -> Result<Self, &'static str> {
+        let (length, rest) = bytes.split_first_chunk().ok_or("the length is truncated")?;
+        let body =
+            rest.get(..u32::from_le_bytes(*length) as usize).ok_or("the record is truncated")?;
+        let (mut fixed, rest) =
+            body.split_at_checked(FIXED_BYTES - LENGTH_BYTES).ok_or("too short")?;
+        let op = match fixed.get_u8() {
+            0 => Op::Append,
+            1 => Op::Put,
+            2 => Op::Delete,
+            _ => return Err("unknown op"),
+        };
+        if fixed.get_u8() != RECORD_FORMAT {
+            return Err("unknown format");
+        }
+        let event_time_us = Some(fixed.get_i64_le()).filter(|time| *time != NO_EVENT_TIME);
         let (key_len, value_len) = (fixed.get_u32_le() as usize, fixed.get_u32_le() as usize);
-        let (key, rest) = rest.split_at_checked(key_len)?;
-        let (_, headers) = rest.split_at_checked(value_len)?;
+        let (key, rest) = rest.split_at_checked(key_len).ok_or("the key is truncated")?;
+        let (value, headers) = rest.split_at_checked(value_len).ok_or("the value is truncated")?;
         let mut rest = headers;
         for _ in 0..fixed.get_u16_le() {
             next_header(&mut rest)?;
         }
-        rest.is_empty().then_some(Self { key, headers })
-    }
-
-    /// Names and values.
-    pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let mut rest = self.headers;
-        core::iter::from_fn(move || next_header(&mut rest))
-    }
-}
-
-fn next_header<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let (mut lengths, behind) = rest.split_at_checked(HEADER_FIXED_BYTES)?;
-    let (name_len, len) = (lengths.get_u16_le() as usize, lengths.get_u32_le() as usize);
-    let (name, behind) = behind.split_at_checked(name_len)?;
-    let (value, behind) = behind.split_at_checked(len)?;
-    *rest = behind;
-    Some((name, value))
-}
-
-/// The keys and headers of encoded records, one after the other; nothing is behind the first error.
-pub(crate) fn labels(bytes: &[u8]) -> impl Iterator<Item = Result<Label<'_>, RecordError>> {
-    let mut at = 0;
-    core::iter::from_fn(move || {
-        let mut head = bytes.get(at..).filter(|rest| !rest.is_empty())?;
-        let start = core::mem::replace(&mut at, bytes.len());
-        let length = head.try_get_u32_le().ok();
-        let body = length.and_then(|length| head.get(..length as usize));
-        let label = body.and_then(|body| {
-            at = start + LENGTH_BYTES + body.len();
-            Label::read(body)
-        });
-        if label.is_none() {
-            at = bytes.len();
+        if !rest.is_empty() {
+            return Err("trailing bytes after the last header");
         }
-        Some(label.ok_or(RecordError { at: start, what: "the record is malformed" }))
-    })
+        let encoded = &bytes[..LENGTH_BYTES + body.len()];
+        Ok(Self { op, event_time_us, key, value, encoded, headers })
+    }
 }
 
-/// The body of the record at `at`, and where the next one begins.
-fn next_record(bytes: &Bytes, at: usize) -> Result<(Bytes, usize), RecordError> {
-    let Some(mut head) = bytes.get(at..at + LENGTH_BYTES) else {
-        return Err(RecordError { at, what: "the length is truncated" });
-    };
-    let (start, length) = (at + LENGTH_BYTES, head.get_u32_le() as usize);
-    match start.checked_add(length) {
-        Some(end) if end <= bytes.len() => Ok((bytes.slice(start..end), end)),
-        _ => Err(RecordError { at, what: "the record is truncated" }),
+fn next_header<'a>(rest: &mut &'a [u8]) -> Result<(&'a [u8], &'a [u8]), &'static str> {
+    let (mut lengths, tail) =
+        rest.split_at_checked(HEADER_FIXED_BYTES).ok_or("a header is truncated")?;
+    let (name_len, len) = (lengths.get_u16_le() as usize, lengths.get_u32_le() as usize);
+    let (name, tail) = tail.split_at_checked(name_len).ok_or("a header name is truncated")?;
+    let (value, tail) = tail.split_at_checked(len).ok_or("a header value is truncated")?;
+    *rest = tail;
+    Ok((name, value))
+}
+
+/// Appends a record to `out`, as [`Record::encode`] does, from borrowed fields.
+pub fn encode_fields<T: AsRef<[u8]>>(
+    out: &mut BytesMut,
+    op: Op,
+    event_time_us: Option<i64>,
+    (key, value): (&[u8], &[u8]),
+    headers: &[(T, T)],
+) {
+    let width = |len: usize| u32::try_from(len).expect("a field below 4 GiB");
+    let (start, bytes) = (out.len(), encoded_bytes(key, value, headers));
+    out.reserve(bytes);
+    let mut fixed = [0; FIXED_BYTES];
+    let mut fields = &mut fixed[..];
+    fields.put_u32_le(width(bytes - LENGTH_BYTES));
+    fields.put_u8(match op {
+        Op::Append => 0,
+        Op::Put => 1,
+        Op::Delete => 2,
+    });
+    fields.put_u8(RECORD_FORMAT);
+    fields.put_i64_le(event_time_us.unwrap_or(NO_EVENT_TIME));
+    fields.put_u32_le(width(key.len()));
+    fields.put_u32_le(width(value.len()));
+    fields.put_u16_le(u16::try_from(headers.len()).expect("at most 65,535 headers"));
+    out.extend_from_slice(&fixed);
+    out.extend_from_slice(key);
+    out.extend_from_slice(value);
+    for (name, value) in headers {
+        let (name, value) = (name.as_ref(), value.as_ref());
+        out.put_u16_le(u16::try_from(name.len()).expect("a header name below 64 KiB"));
+        out.put_u32_le(width(value.len()));
+        out.extend_from_slice(name);
+        out.extend_from_slice(value);
     }
+    assert_eq!(out.len() - start, bytes, "a record has the length it claims");
+}
+
+fn encoded_bytes<T: AsRef<[u8]>>(key: &[u8], value: &[u8], headers: &[(T, T)]) -> usize {
+    let header =
+        |(name, value): &(T, T)| HEADER_FIXED_BYTES + name.as_ref().len() + value.as_ref().len();
+    FIXED_BYTES + key.len() + value.len() + headers.iter().map(header).sum::<usize>()
 }
 
 /// One transaction's records in a block.
@@ -377,13 +369,13 @@ mod tests {
             let bytes = out.freeze();
             prop_assert_eq!(&decode_records(&bytes).unwrap(), &records);
             prop_assert_eq!(count_records(&bytes).unwrap() as usize, records.len());
-            for (label, record) in labels(&bytes).zip(&records) {
+            for (label, record) in borrowed_records(&bytes).zip(&records) {
                 let label = label.unwrap();
                 prop_assert_eq!(label.key, &record.key);
                 let headers = record.headers.iter().map(|(name, value)| (&name[..], &value[..]));
                 prop_assert!(label.headers().eq(headers));
             }
-            prop_assert_eq!(labels(&bytes).count(), records.len());
+            prop_assert_eq!(borrowed_records(&bytes).count(), records.len());
         }
 
         #[test]
@@ -413,7 +405,7 @@ mod tests {
             let bytes = Bytes::from(bytes);
             let _ = decode_records(&bytes);
             let _ = sections(&bytes);
-            let looked_at = labels(&bytes).take_while(Result::is_ok).count();
+            let looked_at = borrowed_records(&bytes).take_while(Result::is_ok).count();
             let decoded = records(&bytes).take_while(Result::is_ok).count();
             prop_assert!(looked_at >= decoded);
         }
