@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use common::message::PulledBlock;
-use common::record::{Record, Section, decode_records, sections};
+use common::record::{Record, RecordRef, Section, borrowed_records, decode_records, sections};
 use common::{Code, Filter, Offset, Position, StreamId, Version, WallTime};
 
 use crate::Error;
@@ -43,6 +43,55 @@ impl Batch {
         }
         all.sort_by_key(|record| (record.position, record.stream, record.offset));
         Ok(all)
+    }
+
+    /// The encoded records by stream, then by transaction. A filter is not applied to them.
+    pub fn runs(&self) -> impl Iterator<Item = RecordRun> {
+        self.blocks.iter().flat_map(|block| {
+            block.sections().map(|(offset, section)| RecordRun {
+                stream: block.stream,
+                offset,
+                count: section.record_count,
+                position: Position { version: self.version, index: section.index },
+                commit_time: self.commit_time,
+                encoded: section.records.clone(),
+            })
+        })
+    }
+}
+
+/// Encoded records of one transaction and stream, with consecutive offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordRun {
+    /// The stream.
+    pub stream: StreamId,
+    /// The first record's offset.
+    pub offset: Offset,
+    /// The number of records.
+    pub count: u32,
+    /// The transaction's position.
+    pub position: Position,
+    /// The transaction's commit time.
+    pub commit_time: WallTime,
+    /// The records.
+    pub encoded: Bytes,
+}
+
+impl RecordRun {
+    /// The offset after the last record.
+    #[must_use]
+    pub fn end_offset(&self) -> Offset {
+        self.offset.plus(u64::from(self.count))
+    }
+
+    /// The records with their offsets, or [`Error::Corrupt`].
+    pub fn records(&self) -> impl Iterator<Item = Result<(Offset, RecordRef<'_>), Error>> {
+        (self.offset.0..).zip(borrowed_records(&self.encoded)).map(|(offset, record)| {
+            let corrupt =
+                |error| Error::new(Code::Corrupt, format!("{} o{offset}: {error}", self.stream));
+            Ok((Offset(offset), record.map_err(corrupt)?))
+        })
     }
 }
 

@@ -24,13 +24,15 @@ mod batch;
 mod error;
 #[cfg(feature = "face")]
 pub mod face;
+pub mod handle;
 mod interactive;
 pub mod row;
 pub mod session;
+pub mod snapshot;
 mod transaction;
 mod view;
 
-pub use batch::{Batch, Block, Delivered};
+pub use batch::{Batch, Block, Delivered, RecordRun};
 pub use error::Error;
 #[cfg(feature = "face")]
 pub use face::{
@@ -39,4 +41,4 @@ pub use face::{
 pub use interactive::ReadTransaction;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
 pub use transaction::{Transaction, conflict_key, conflict_key_end};
-pub use view::View;
+pub use view::{View, ViewLoader};

@@ -14,10 +14,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use common::record::Op;
+use common::record::{Op, Record};
 use common::{Code, StreamId, Version};
 
-use crate::{Batch, Delivered, Error, row};
+use crate::{Batch, Delivered, Error, RecordRun, row};
 
 type Key = (StreamId, Bytes);
 
@@ -30,6 +30,35 @@ pub struct View {
     changes: VecDeque<(Version, Key)>,
     through: Version,
     pruned_below: Version,
+}
+
+/// Builds a [`View`] from snapshots, without history.
+#[derive(Debug, Default)]
+pub struct ViewLoader {
+    view: View,
+    deleted: Option<(Key, Bytes)>,
+}
+
+impl ViewLoader {
+    /// Applies the next records of a stream; see [`crate::snapshot::load`].
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] for a malformed record.
+    pub fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
+        run.records().try_for_each(|record| {
+            let record = record?.1.share(&run.encoded);
+            self.view.apply_record(Version::ZERO, run.stream, &record, &mut self.deleted);
+            Ok(())
+        })
+    }
+
+    /// The view, readable from `through` on.
+    #[must_use]
+    pub fn finish(mut self, through: Version) -> View {
+        self.view.advance(through);
+        self.view.prune(through);
+        self.view
+    }
 }
 
 impl View {
@@ -75,33 +104,45 @@ impl View {
         if batch.version <= self.through {
             return Ok(());
         }
-        // The row that the preceding record deleted: the base of a partial put that changes its key.
-        let mut deleted: Option<(Key, Bytes)> = None;
+        let mut deleted = None;
         for Delivered { stream, record, .. } in batch.records()? {
-            let key = (stream, record.key.clone());
-            let moved = deleted.take();
-            match record.op {
-                Op::Append if row::is_truncate(&record) => self.truncate(batch.version, stream),
-                Op::Append => {}
-                Op::Put if row::is_partial(&record) => {
-                    let previous = match row::header(&record, row::OLD_KEY) {
-                        Some(old) => moved
-                            .filter(|(from, _)| from.0 == stream && from.1 == old)
-                            .map(|(_, value)| value),
-                        None => self.latest(&key),
-                    };
-                    let merged = previous.and_then(|previous| row::merge(&previous, &record.value));
-                    self.change(batch.version, key, Some(merged.unwrap_or(record.value)));
-                }
-                Op::Put => self.change(batch.version, key, Some(record.value)),
-                Op::Delete => {
-                    deleted = self.latest(&key).map(|value| (key.clone(), value));
-                    self.change(batch.version, key, None);
-                }
-            }
+            self.apply_record(batch.version, stream, &record, &mut deleted);
         }
         self.advance(batch.version);
         Ok(())
+    }
+
+    /// `deleted` is the row that the preceding record deleted: the base of a partial put that changes its key.
+    fn apply_record(
+        &mut self,
+        version: Version,
+        stream: StreamId,
+        record: &Record,
+        deleted: &mut Option<(Key, Bytes)>,
+    ) {
+        // Copies, because a slice would keep its whole pull response in memory.
+        let key = (stream, Bytes::copy_from_slice(&record.key));
+        let value = || Bytes::copy_from_slice(&record.value);
+        let moved = deleted.take();
+        match record.op {
+            Op::Append if row::is_truncate(record) => self.truncate(version, stream),
+            Op::Append => {}
+            Op::Put if row::is_partial(record) => {
+                let previous = match row::header(record, row::OLD_KEY) {
+                    Some(old) => moved
+                        .filter(|(from, _)| from.0 == stream && from.1 == old)
+                        .map(|(_, value)| value),
+                    None => self.latest(&key),
+                };
+                let merged = previous.and_then(|previous| row::merge(&previous, &record.value));
+                self.change(version, key, Some(merged.unwrap_or_else(value)));
+            }
+            Op::Put => self.change(version, key, Some(value())),
+            Op::Delete => {
+                *deleted = self.latest(&key).map(|value| (key.clone(), value));
+                self.change(version, key, None);
+            }
+        }
     }
 
     fn latest(&self, key: &Key) -> Option<Bytes> {

@@ -13,7 +13,7 @@ use core::time::Duration;
 
 use bytes::{Buf, BufMut};
 
-use crate::{Code, Refusal, Time, Version};
+use crate::{Code, Refusal, Time, Version, WallTime};
 
 const MAGIC: &[u8] = b"MRAG";
 const FORMAT: u32 = 1;
@@ -103,6 +103,13 @@ impl VersionAges {
             observed_at: None,
         })
     }
+}
+
+/// The time between two commits, where no measured age is at hand. It is the lower of two estimates, because
+/// wall clocks can jump, and versions (one per microsecond) skip ahead in a recovery.
+#[must_use]
+pub fn elapsed(from: (Version, WallTime), to: (Version, WallTime)) -> Duration {
+    Duration::from_micros(to.0.0.saturating_sub(from.0.0).min(to.1.0.saturating_sub(from.1.0)))
 }
 
 #[cfg(test)]

@@ -111,6 +111,9 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Keeps everything. Without any policy, a stream is trimmed to its lowest cursor.
+    pub const UNLIMITED: Self = Self { age_ms: 0, bytes: u64::MAX };
+
     /// Whether it lets nothing go.
     #[must_use]
     pub const fn is_none(self) -> bool {

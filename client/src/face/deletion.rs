@@ -3,7 +3,7 @@
 use common::StreamId;
 
 use super::retention::done;
-use super::{Client, expect_answer, misfit};
+use super::{Client, expect_answer};
 use crate::Error;
 use crate::session::{Answer, Session};
 

@@ -11,11 +11,13 @@ use common::wire::FRAME_BYTES_MAX;
 use common::{
     Cx, Endpoint, Event, Incarnation, Knobs, NodeId, Output, Prng, Role, Time, Timer, WallTime,
 };
+use futures_util::StreamExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until};
 
 use super::links::{Heard, Links};
 use super::{COMMANDS_MAX, Command, ConnectOptions, Ended, Lane, Pull, Reply};
+use crate::handle::{Job, Jobs, Responder};
 use crate::session::{CallId, Session};
 
 /// Commands and events that are taken in one go.
@@ -26,6 +28,7 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
 pub(super) struct Inputs {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) ends: mpsc::UnboundedReceiver<Ended>,
+    pub(super) jobs: Jobs,
     pub(super) events: mpsc::Receiver<QuicEvent>,
 }
 
@@ -40,6 +43,8 @@ struct Driver {
     calls: BTreeMap<CallId, Reply>,
     /// Those of them that wait for news as long as it takes.
     pulls: BTreeSet<CallId>,
+    /// Calls of session handles. They do not keep a closing client open.
+    responders: BTreeMap<CallId, Responder>,
     last_call: u64,
     first: Option<oneshot::Sender<Result<(), String>>>,
     is_closing: bool,
@@ -75,6 +80,7 @@ pub(super) async fn run(
         alarm: None,
         calls: BTreeMap::new(),
         pulls: BTreeSet::new(),
+        responders: BTreeMap::new(),
         last_call: 0,
         first: Some(first),
         is_closing: false,
@@ -126,6 +132,7 @@ impl Driver {
                     commands.drain(..).for_each(|command| self.handle_command(command));
                     self.is_closing |= count == 0;
                 }
+                Some(job) = inputs.jobs.next() => self.handle_job(job),
                 () = &mut given_up, if self.first.is_some() => {
                     let first = self.first.take().expect("the branch's condition");
                     // Nobody waits any more when the caller has dropped its future.
@@ -187,6 +194,8 @@ impl Driver {
             if let Some(reply) = self.calls.remove(&done.call) {
                 // Whoever has dropped its future does not want to know.
                 let _ = reply.send(done.result);
+            } else if let Some(responder) = self.responders.remove(&done.call) {
+                responder.respond(done.result);
             }
         }
     }
@@ -252,6 +261,14 @@ impl Driver {
         match ended {
             Ended::Lane(lane) => self.session.close_lane(lane),
             Ended::Puller(puller) => self.drive(|session, cx| session.close_puller(cx, puller)),
+        }
+    }
+
+    fn handle_job(&mut self, job: Job) {
+        self.last_call += 1;
+        let call = CallId(self.last_call);
+        if let Some(responder) = self.drive(|session, cx| job.run(session, cx, call)) {
+            self.responders.insert(call, responder);
         }
     }
 

@@ -1,20 +1,28 @@
 //! A view that follows the log by itself.
 
-use common::Version;
+use common::{Code, StreamId, Version};
 
 use super::{Client, Pull};
-use crate::{Error, ReadTransaction, View};
+use crate::view::ViewLoader;
+use crate::{Error, ReadTransaction, View, snapshot};
 
 /// A [`View`] and the pull that feeds it.
 #[derive(Debug)]
 pub struct LiveView {
     view: View,
     pull: Pull,
+    streams: Vec<StreamId>,
 }
 
 impl LiveView {
-    pub(super) fn new(pull: Pull) -> Self {
-        Self { view: View::new(), pull }
+    pub(super) async fn open(client: &Client, mut streams: Vec<StreamId>) -> Result<Self, Error> {
+        streams.sort_unstable();
+        streams.dedup();
+        Ok(Self {
+            view: View::new(),
+            pull: client.pull(streams.clone(), Version::ZERO).await?,
+            streams,
+        })
     }
 
     /// What is known so far.
@@ -28,15 +36,31 @@ impl LiveView {
         self.view.prune(below);
     }
 
-    /// Follows the log until the view knows everything through `version`.
+    /// Follows the log until the view knows everything through `version`. If compaction has
+    /// trimmed what comes next, the view is reloaded from snapshots, and earlier versions count as pruned.
     ///
     /// # Errors
     /// As [`Pull::next`].
     pub async fn reach(&mut self, version: Version) -> Result<(), Error> {
         while self.view.through() < version {
-            let pulled = self.pull.next_until(version).await?;
-            self.view.follow(&pulled.batches, pulled.through)?;
+            match self.pull.next_until(version).await {
+                Ok(pulled) => self.view.follow(&pulled.batches, pulled.through)?,
+                Err(error) if error.code() == Code::Trimmed => self.reload(error).await?,
+                Err(error) => return Err(error),
+            }
         }
+        Ok(())
+    }
+
+    async fn reload(&mut self, trimmed: Error) -> Result<(), Error> {
+        let client = self.pull.client();
+        let (loader, through) =
+            snapshot::load(client.handle(), &self.streams, ViewLoader::apply).await?;
+        if through <= self.view.through() {
+            return Err(trimmed);
+        }
+        self.pull = client.pull(self.streams.clone(), through).await?;
+        self.view = loader.finish(through);
         Ok(())
     }
 
@@ -48,6 +72,6 @@ impl LiveView {
         let client: Client = self.pull.client().clone();
         let version = client.read_version().await?;
         self.reach(version).await?;
-        Ok(ReadTransaction::new(version))
+        Ok(ReadTransaction::new(version.max(self.view.pruned_below())))
     }
 }

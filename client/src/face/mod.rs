@@ -44,7 +44,9 @@ pub use live_view::LiveView;
 pub use pull::Pull;
 pub use retention::Tidied;
 
+use crate::handle::{SessionHandle, closed, expect_answer, misfit};
 use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Session};
+use crate::snapshot::{self, Compaction, Snapshot};
 use crate::{Error, Transaction};
 
 /// Calls on their way to the driver; whoever has one more waits.
@@ -124,25 +126,8 @@ type Reply = oneshot::Sender<Result<Answer, Error>>;
 pub struct Client {
     commands: mpsc::Sender<Command>,
     ended: mpsc::UnboundedSender<Ended>,
+    handle: SessionHandle,
 }
-
-fn closed() -> Error {
-    Error::new(Code::TimedOut, "the client is closed")
-}
-
-fn misfit(answer: &Answer) -> Error {
-    Error::new(Code::Internal, format!("unexpected response {answer:?}"))
-}
-
-macro_rules! expect_answer {
-    ($answer:expr, $variant:path) => {
-        match $answer {
-            $variant(value) => Ok(value),
-            other => Err($crate::face::misfit(&other)),
-        }
-    };
-}
-use expect_answer;
 
 impl Client {
     /// Connects to a cluster through any of its nodes' addresses (`host:port`): one that answers tells where
@@ -160,15 +145,22 @@ impl Client {
         let (ended, ends) = mpsc::unbounded_channel();
         let (first, connected) = oneshot::channel();
         let (endpoint, events) = quic::QuicEndpoint::client(&options.tls, options.quic.clone())?;
-        let inputs = driver::Inputs { commands: inbox, ends, events };
+        let (handle, jobs) = SessionHandle::new();
+        let inputs = driver::Inputs { commands: inbox, ends, jobs, events };
         tokio::spawn(driver::run(endpoint, inputs, addresses, options, first));
         match connected.await {
-            Ok(Ok(())) => Ok(Self { commands, ended }),
+            Ok(Ok(())) => Ok(Self { commands, ended, handle }),
             Ok(Err(why)) => Err(ConnectError::Unreachable(why)),
             Err(_) => Err(ConnectError::Unreachable(
                 "the client's background task has stopped".to_owned(),
             )),
         }
+    }
+
+    /// A handle on this client's session, for code that also runs in the simulator.
+    #[must_use]
+    pub const fn handle(&self) -> &SessionHandle {
+        &self.handle
     }
 
     /// Begins a transaction.
@@ -240,7 +232,7 @@ impl Client {
         opened.await.map_err(|_| closed())?
     }
 
-    /// A view of some streams that follows the log from its beginning.
+    /// A view of some streams that follows the log from its beginning, or from their snapshots.
     ///
     /// # Errors
     /// As [`Client::pull`].
@@ -248,7 +240,28 @@ impl Client {
         &self,
         streams: impl IntoIterator<Item = StreamId>,
     ) -> Result<LiveView, Error> {
-        Ok(LiveView::new(self.pull(streams, Version::ZERO).await?))
+        LiveView::open(self, streams.into_iter().collect()).await
+    }
+
+    /// Writes a [snapshot] with each key's last record, and trims the stream as far as its cursors allow.
+    /// Returns `None` for an empty stream.
+    ///
+    /// # Errors
+    /// See [`snapshot::compact`].
+    pub async fn compact_stream(&self, stream: StreamId) -> Result<Option<Snapshot>, Error> {
+        snapshot::compact(&self.handle, stream, &Compaction::default()).await
+    }
+
+    /// Like [`Client::describe_streams`], but includes at least every commit through `version`.
+    ///
+    /// # Errors
+    /// [`Code::TimedOut`].
+    pub async fn describe_at(
+        &self,
+        streams: impl IntoIterator<Item = StreamId>,
+        version: Version,
+    ) -> Result<Vec<StreamState>, Error> {
+        self.handle.describe_at(streams.into_iter().collect(), version).await
     }
 
     /// Creates a stream.

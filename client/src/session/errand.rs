@@ -4,14 +4,15 @@
 //!  trim      for each log server that holds the stream: Trim           all must have it persisted (I13)
 //!            a floor that allows it is committed before: see `retention`
 //!  locate    one of the log servers that hold the stream: Locate
-//!  describe  for each log server that holds some of the streams: Describe
+//!  describe  for each log server that holds some of the streams: wait for a version, then Describe
 //!  catalog   ReadVersion, follow the catalog through it, then look, or define and commit
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use common::message::{Located, Message, Place, StreamState};
-use common::{Backoff, Code, Cx, NodeId, StreamId, Time, Version};
+use common::{Backoff, Code, Cx, Endpoint, NodeId, StreamId, Time, Version};
 
 use super::question::{Ask, Reply, unexpected};
 use super::retention::Enforced;
@@ -34,8 +35,33 @@ pub(super) enum Work {
     Trim(TrimWork),
     Locate { stream: StreamId, place: Place },
     Retention(Box<super::retention::RetentionWork>),
-    Describe { streams: Vec<StreamId>, known: BTreeMap<StreamId, StreamState> },
+    Describe { streams: Vec<StreamId>, known: BTreeMap<StreamId, StreamState>, wait: VersionWait },
     Catalog(super::catalog::CatalogWork),
+}
+
+/// A log server describes what it knows to be committed, which can lag an acknowledgement.
+#[derive(Clone, Debug)]
+pub(super) struct VersionWait {
+    version: Version,
+    asked: Option<Endpoint>,
+    /// The log server that has just reported `version`.
+    reached: Option<Endpoint>,
+}
+
+impl VersionWait {
+    /// A pull of no streams, unless `at` is ready to describe.
+    fn request(&mut self, cx: &Cx<'_>, at: Endpoint) -> Option<Ask> {
+        self.asked = Some(at);
+        (self.version > Version::ZERO && self.reached.take() != Some(at)).then(|| Ask::Pull {
+            at,
+            streams: Vec::new(),
+            after: self.version.minus_saturating(1),
+            bytes_max: 1,
+            wait_ms: cx.knobs.retransmit_ms,
+            want: self.version,
+            filter: Arc::default(),
+        })
+    }
 }
 
 /// A trim on its way to the log servers that hold the stream.
@@ -66,8 +92,9 @@ impl Errand {
         Self { call, work, deadline: Time::ZERO, backoff, is_asking: false }
     }
 
-    pub(super) fn describe(call: CallId, streams: Vec<StreamId>) -> Self {
-        Self::new(call, Work::Describe { streams, known: BTreeMap::new() })
+    pub(super) fn describe(call: CallId, streams: Vec<StreamId>, version: Version) -> Self {
+        let wait = VersionWait { version, asked: None, reached: None };
+        Self::new(call, Work::Describe { streams, known: BTreeMap::new(), wait })
     }
 }
 
@@ -152,8 +179,9 @@ impl Session {
     }
 
     fn place_describe(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Errand { work: Work::Describe { streams, known }, deadline, is_asking, .. }) =
-            self.errands.get_mut(&key)
+        let Some(Errand {
+            work: Work::Describe { streams, known, wait }, deadline, is_asking, ..
+        }) = self.errands.get_mut(&key)
         else {
             panic!("{key:?} is no description");
         };
@@ -165,11 +193,13 @@ impl Session {
             return true;
         };
         let Some(at) = self.cluster.holders(*first).first().copied() else { return false };
-        let streams =
-            missing.into_iter().filter(|s| self.cluster.holders(*s).contains(&at)).collect();
+        let ask = wait.request(cx, at).unwrap_or_else(|| {
+            let is_held = |stream: &StreamId| self.cluster.holders(*stream).contains(&at);
+            Ask::Describe { at, streams: missing.into_iter().filter(is_held).collect() }
+        });
         *is_asking = true;
         let deadline = Some(*deadline);
-        self.ask(cx, Owner::Errand(key), Ask::Describe { at, streams }, deadline);
+        self.ask(cx, Owner::Errand(key), ask, deadline);
         true
     }
 
@@ -198,6 +228,12 @@ impl Session {
                     return self.finish_errand(key, Err(Error::new(Code::Internal, detail)));
                 };
                 self.handle_ledger_described(&state);
+            }
+            (Work::Describe { wait, .. }, Reply::Message(Message::Pulled(pulled))) => {
+                if pulled.through < wait.version {
+                    return self.retry_errand(cx, key);
+                }
+                wait.reached = wait.asked;
             }
             (Work::Describe { known, .. }, Reply::Message(Message::Described(described))) => {
                 known.extend(described.streams.iter().map(|state| (state.stream, *state)));

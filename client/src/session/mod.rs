@@ -260,6 +260,7 @@ pub struct Session {
     /// The questions by the numbers of their requests.
     asked: BTreeMap<RequestId, Key>,
     pullers: BTreeMap<PullerId, Puller>,
+    pullers_max: usize,
     catalog: catalog::Follower,
     retention: retention::Follower,
     /// When this session heard of the epoch that serves.
@@ -297,6 +298,7 @@ impl Session {
             questions: BTreeMap::new(),
             asked: BTreeMap::new(),
             pullers: BTreeMap::new(),
+            pullers_max: PULLERS_MAX,
             catalog: catalog::Follower::default(),
             retention: retention::Follower::default(),
             serves_since: (WallTime(0), Time::ZERO),
@@ -400,7 +402,18 @@ impl Session {
 
     /// How do these streams stand?
     pub fn describe(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
-        self.submit(cx, call, Task::Errand(Errand::describe(call, streams)));
+        self.describe_at(cx, call, streams, Version::ZERO);
+    }
+
+    /// Like [`Session::describe`], but includes at least every commit through `version`.
+    pub fn describe_at(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        streams: Vec<StreamId>,
+        version: Version,
+    ) {
+        self.submit(cx, call, Task::Errand(Errand::describe(call, streams, version)));
     }
 
     /// Who serves?

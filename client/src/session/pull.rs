@@ -36,7 +36,7 @@ use common::{
 };
 
 use super::question::{Ask, Reply, unexpected};
-use super::{Answer, CallId, Item, Key, Owner, PULLERS_MAX, Pulled, Session};
+use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
 use crate::{Batch, Block, Error};
 
 /// Answers that are damaged are asked for at another replica, in a row at most.
@@ -53,6 +53,7 @@ pub struct PullFrom {
     after: Version,
     expected: BTreeMap<StreamId, Offset>,
     filter: Filter,
+    bytes_max: Option<u64>,
 }
 
 impl PullFrom {
@@ -61,7 +62,15 @@ impl PullFrom {
     pub fn after(mut streams: Vec<StreamId>, after: Version) -> Self {
         streams.sort_unstable();
         streams.dedup();
-        Self { streams, after, expected: BTreeMap::new(), filter: Filter::new() }
+        Self { streams, after, ..Self::default() }
+    }
+
+    /// Turns prefetching off, and asks each log server for at most `bytes` at a time. A single version is
+    /// delivered whatever its size.
+    #[must_use]
+    pub fn bytes_max(mut self, bytes: u64) -> Self {
+        self.bytes_max = Some(bytes.max(1));
+        self
     }
 
     /// The offset of the stream's next record, as the consumer has kept it: another one is a gap.
@@ -119,6 +128,8 @@ struct Asked {
 pub(super) struct Puller {
     streams: Vec<StreamId>,
     filter: Arc<Filter>,
+    /// See [`PullFrom::bytes_max`].
+    bytes_max: Option<u64>,
     position: Version,
     /// A progress mark through here will do: the consumer reads at this version.
     want: Version,
@@ -165,16 +176,21 @@ impl Puller {
 }
 
 impl Session {
+    /// Replaces the limit of 1,024 open pullers, for a session that serves many consumers.
+    pub const fn set_pullers_max(&mut self, count: usize) {
+        self.pullers_max = count;
+    }
+
     /// Opens a puller. It fetches nothing before the first [`Session::pull`].
     ///
     /// # Errors
     /// [`Code::LimitExceeded`] for too many pullers or streams, or a filter beyond its limits
     /// ([`Filter::check`]); [`Code::UnknownStream`] for no stream.
     pub fn open_puller(&mut self, cx: &mut Cx<'_>, from: PullFrom) -> Result<PullerId, Error> {
-        if self.pullers.len() >= PULLERS_MAX {
+        if self.pullers.len() >= self.pullers_max {
             return Err(Error::new(
                 Code::LimitExceeded,
-                format!("the client has reached its limit of {PULLERS_MAX} open pulls"),
+                format!("the client has reached its limit of {} open pulls", self.pullers_max),
             ));
         }
         let (count, max) = (from.streams.len(), cx.knobs.pull_streams_max);
@@ -193,12 +209,13 @@ impl Session {
 
     pub(super) fn insert_puller(&mut self, cx: &mut Cx<'_>, from: PullFrom) -> PullerId {
         let puller = PullerId(self.key().0);
-        let PullFrom { streams, after, expected, filter } = from;
+        let PullFrom { streams, after, expected, filter, bytes_max } = from;
         self.pullers.insert(
             puller,
             Puller {
                 streams,
                 filter: Arc::new(filter),
+                bytes_max,
                 position: after,
                 want: Version::ZERO,
                 expected,
@@ -371,7 +388,11 @@ impl Session {
                 late.extend(group.waiting());
                 group.asked_want = want;
             }
-            let is_due = wanted || group.through <= position;
+            let is_drained = group.through <= position;
+            let is_due = match found.bytes_max {
+                Some(_) => wanted && is_drained && group.question.is_none(),
+                None => wanted || is_drained,
+            };
             let has_room = group.fetched_bytes < cx.knobs.pull_bytes_max;
             if let Some(after) = group.unasked().filter(|_| is_due && has_room) {
                 group.asked_want = want;
@@ -379,7 +400,7 @@ impl Session {
                     at: group.source,
                     streams: group.streams.clone(),
                     after,
-                    bytes_max: cx.knobs.pull_bytes_max,
+                    bytes_max: found.bytes_max.unwrap_or(cx.knobs.pull_bytes_max),
                     wait_ms: cx.knobs.pull_wait_ms_max,
                     want,
                     filter: found.filter.clone(),

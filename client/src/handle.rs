@@ -1,0 +1,243 @@
+//! Async calls on a [`Session`] that need no particular runtime.
+//!
+//! ```text
+//! SessionHandle --Job--> the session's shell (the async client, or the simulator) --Responder--> caller
+//! ```
+//!
+//! Code written against a handle runs unchanged in the simulator. The queue holds one job for each waiting
+//! caller and each dropped [`Reader`]; the session applies its own limits. Dropping a future does not undo
+//! its call. Every method can fail as the [`Session`] call of the same name does.
+
+use common::message::{Place, StreamState};
+use common::retention::{Policy, Retention};
+use common::{Code, Cx, Offset, Refusal, StreamId, Version};
+use futures_channel::{mpsc, oneshot};
+
+use crate::session::{Answer, CallId, PullerId, Session};
+use crate::{Committed, Error, PullFrom, Pulled, RecordRun, Transaction};
+
+macro_rules! expect_answer {
+    ($answer:expr, $variant:path) => {
+        match $answer {
+            $variant(value) => Ok(value),
+            other => Err($crate::handle::misfit(&other)),
+        }
+    };
+}
+#[cfg(feature = "face")]
+pub(crate) use expect_answer;
+
+/// Sends calls to a session. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SessionHandle(mpsc::UnboundedSender<Job>);
+
+/// The shell's end of a [`SessionHandle`].
+pub type Jobs = mpsc::UnboundedReceiver<Job>;
+
+/// Work for a session.
+pub struct Job(Box<Work>);
+
+type Work = dyn FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> + Send;
+
+/// Receives the result of a call.
+#[derive(Debug)]
+pub struct Responder(oneshot::Sender<Result<Answer, Error>>);
+
+/// An open puller, closed on drop.
+#[derive(Debug)]
+pub struct Reader {
+    handle: SessionHandle,
+    puller: PullerId,
+}
+
+impl SessionHandle {
+    /// A handle, and the jobs that its shell must run in order.
+    #[must_use]
+    pub fn new() -> (Self, Jobs) {
+        let (sender, jobs) = mpsc::unbounded();
+        (Self(sender), jobs)
+    }
+
+    /// Starts any call of the session, and waits for its answer.
+    pub async fn call(
+        &self,
+        start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
+    ) -> Result<Answer, Error> {
+        let (sender, answer) = oneshot::channel();
+        self.send(move |session, cx, call| {
+            start(session, cx, call);
+            Some(Responder(sender))
+        });
+        answer
+            .await
+            .map_err(|_| Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed")))?
+    }
+
+    /// Runs `access` on the session.
+    pub async fn with<T: Send + 'static>(
+        &self,
+        access: impl FnOnce(&mut Session, &mut Cx<'_>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let (sender, result) = oneshot::channel();
+        self.send(move |session, cx, _| {
+            let _cancelled = sender.send(access(session, cx));
+            None
+        });
+        result.await.map_err(|_| closed())
+    }
+
+    /// See [`Session::commit`].
+    pub async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
+        let answer = self.call(|session, cx, call| session.commit(cx, call, transaction)).await?;
+        expect_answer!(answer, Answer::Committed)
+    }
+
+    /// See [`Session::read_version`].
+    pub async fn read_version(&self) -> Result<Version, Error> {
+        expect_answer!(self.call(Session::read_version).await?, Answer::ReadVersion)
+    }
+
+    /// See [`Session::describe_at`].
+    pub async fn describe_at(
+        &self,
+        streams: Vec<StreamId>,
+        version: Version,
+    ) -> Result<Vec<StreamState>, Error> {
+        let answer =
+            self.call(move |session, cx, call| session.describe_at(cx, call, streams, version));
+        expect_answer!(answer.await?, Answer::Described)
+    }
+
+    /// See [`Session::find_place`].
+    pub async fn locate(&self, stream: StreamId, place: Place) -> Result<(Version, Offset), Error> {
+        match self
+            .call(move |session, cx, call| session.find_place(cx, call, stream, place))
+            .await?
+        {
+            Answer::Located { through, next_offset } => Ok((through, next_offset)),
+            other => Err(misfit(&other)),
+        }
+    }
+
+    /// See [`Session::resolve_stream`].
+    pub async fn find_stream(&self, name: String) -> Result<Option<StreamId>, Error> {
+        let answer = self.call(move |session, cx, call| session.resolve_stream(cx, call, &name));
+        expect_answer!(answer.await?, Answer::Resolved)
+    }
+
+    /// The stream of this name, created if there is none.
+    pub async fn ensure_stream(&self, name: String) -> Result<StreamId, Error> {
+        let new = name.clone();
+        match self.call(move |session, cx, call| session.create_stream(cx, call, &new)).await {
+            Err(error) if error.code() == Code::StreamExists => {
+                self.find_stream(name).await?.ok_or(error)
+            }
+            answer => expect_answer!(answer?, Answer::Created),
+        }
+    }
+
+    /// See [`Session::list_retention`].
+    pub async fn list_retention(&self) -> Result<Vec<(StreamId, Retention)>, Error> {
+        expect_answer!(self.call(Session::list_retention).await?, Answer::Retention)
+    }
+
+    /// One stream's cursors, policy and trim floor.
+    pub async fn retention(&self, stream: StreamId) -> Result<Retention, Error> {
+        let found = self.list_retention().await?.into_iter().find(|(of, _)| *of == stream);
+        Ok(found.map(|(_, retention)| retention).unwrap_or_default())
+    }
+
+    /// See [`Session::set_policy`].
+    pub async fn set_policy(&self, stream: StreamId, policy: Policy) -> Result<(), Error> {
+        self.call(move |session, cx, call| session.set_policy(cx, call, stream, policy))
+            .await
+            .map(drop)
+    }
+
+    /// Trims through `version`, or through the lowest cursor if that is earlier.
+    pub async fn trim_up_to(&self, stream: StreamId, version: Version) -> Result<(), Error> {
+        let trim =
+            |through| self.call(move |session, cx, call| session.trim(cx, call, stream, through));
+        match trim(version).await {
+            Err(error) if error.code() == Code::CursorHolds => {
+                trim(self.retention(stream).await?.allowed(Some(version))).await.map(drop)
+            }
+            answer => answer.map(drop),
+        }
+    }
+
+    /// See [`Session::open_puller`].
+    pub async fn reader(&self, from: PullFrom) -> Result<Reader, Error> {
+        let handle = self.clone();
+        self.with(|session, cx| Ok(Reader { handle, puller: session.open_puller(cx, from)? }))
+            .await?
+    }
+
+    /// The stream's records in one committed version.
+    pub async fn runs_at(
+        &self,
+        stream: StreamId,
+        version: Version,
+    ) -> Result<Vec<RecordRun>, Error> {
+        let from = PullFrom::after(vec![stream], version.minus_saturating(1)).bytes_max(1);
+        let pulled = self.reader(from).await?.next(version).await?;
+        let batch = pulled.batches.first().filter(|batch| batch.version == version);
+        Ok(batch.map(|batch| batch.runs().collect()).unwrap_or_default())
+    }
+
+    fn send(
+        &self,
+        work: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> + Send + 'static,
+    ) {
+        // The job's sender is dropped with it, which tells the caller.
+        let _closed = self.0.unbounded_send(Job(Box::new(work)));
+    }
+}
+
+impl Reader {
+    /// Waits for records, or until the log is known through `want`; zero waits for records only.
+    /// After dropping this future, drop the reader.
+    pub async fn next(&mut self, want: Version) -> Result<Pulled, Error> {
+        let puller = self.puller;
+        loop {
+            let answer =
+                self.handle.call(move |session, cx, call| session.pull(cx, call, puller, want));
+            let pulled = expect_answer!(answer.await?, Answer::Pulled)?;
+            if !pulled.batches.is_empty() || (want > Version::ZERO && pulled.through >= want) {
+                return Ok(pulled);
+            }
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let puller = self.puller;
+        self.handle.send(move |session, cx, _| {
+            session.close_puller(cx, puller);
+            None
+        });
+    }
+}
+
+impl Job {
+    /// Runs the job under an unused call id. If it started a call, the responder takes that call's result.
+    pub fn run(self, session: &mut Session, cx: &mut Cx<'_>, call: CallId) -> Option<Responder> {
+        self.0(session, cx, call)
+    }
+}
+
+impl Responder {
+    /// Wakes the caller, if it still waits.
+    pub fn respond(self, result: Result<Answer, Error>) {
+        let _cancelled = self.0.send(result);
+    }
+}
+
+pub(crate) fn closed() -> Error {
+    Error::new(Code::TimedOut, "the client is closed")
+}
+
+pub(crate) fn misfit(answer: &Answer) -> Error {
+    Error::new(Code::Internal, format!("unexpected response {answer:?}"))
+}

@@ -1,0 +1,195 @@
+//! Writes a snapshot: one pass to find each key's last record, one to copy, then the manifest and the trims.
+//!
+//! Every commit to a snapshot stream requires that the stream is as this writer left it. So of two concurrent
+//! compactions at most one commits a manifest, and a crash at any step leaves the previous snapshot in force.
+
+use core::time::Duration;
+
+use common::ages::elapsed;
+use common::catalog::snapshot_name;
+use common::retention::Policy;
+use common::{Code, Offset, StreamId, Version, WallTime};
+
+use super::keys::{KeyMap, Status};
+use super::{Head, Scan, Snapshot, describe, format};
+use crate::handle::SessionHandle;
+use crate::{Error, RecordRun, Transaction, conflict_key};
+
+/// Settings of one compaction. Ages count back from the last record that it includes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Compaction {
+    /// Later versions stay in the stream. Default: no limit.
+    pub through: Version,
+    /// Records below this offset are deleted. Views then fail with `trimmed`.
+    pub start_offset: Offset,
+    /// A delete is kept for this long, and for at least one snapshot. Default: a day.
+    pub tombstone_retention: Duration,
+    /// Older records are dropped even if they are their key's last. Default: no limit.
+    pub retention: Duration,
+    /// Memory for keys; further keys keep all their records. Default: 128 MiB.
+    pub key_bytes_max: usize,
+    /// The size of a chunk, unless one record is larger. Default: 1 MiB.
+    pub chunk_bytes: usize,
+}
+
+impl Default for Compaction {
+    fn default() -> Self {
+        Self {
+            through: Version::MAX,
+            start_offset: Offset::ZERO,
+            tombstone_retention: Duration::from_hours(24),
+            retention: Duration::MAX,
+            key_bytes_max: 128 << 20,
+            chunk_bytes: 1 << 20,
+        }
+    }
+}
+
+/// Compacts `stream` and returns the snapshot in force, or `None` if it has no records.
+/// A stream without a policy gets [`Policy::UNLIMITED`], so that cursors cannot trim past its snapshot.
+///
+/// # Errors
+/// [`Code::Conflict`] or [`Code::Trimmed`] if another compaction or a trim interferes. Calling again is safe
+/// after any error.
+pub async fn compact(
+    handle: &SessionHandle,
+    stream: StreamId,
+    settings: &Compaction,
+) -> Result<Option<Snapshot>, Error> {
+    if handle.retention(stream).await?.policy.is_none() {
+        handle.set_policy(stream, Policy::UNLIMITED).await?;
+    }
+    let store = handle.ensure_stream(snapshot_name(stream)).await?;
+    let (source, _) = describe(handle, stream).await?;
+    let mut head = Head::read(handle, stream, store).await?;
+    let previous = head.snapshot.take().filter(|snapshot| snapshot.covers(source.first_offset));
+    let (start_offset, end_offset) = (source.first_offset, source.first_offset);
+    let mut snapshot = previous.unwrap_or_else(|| Snapshot {
+        stream,
+        store,
+        start_offset,
+        end_offset,
+        ..Snapshot::default()
+    });
+    snapshot.through = snapshot.through.max(source.trimmed_through);
+
+    let through = settings.through.min(source.last_version);
+    if through > snapshot.through {
+        let start_offset = snapshot.start_offset.max(settings.start_offset);
+        let new = Snapshot { stream, store, through, start_offset, ..Snapshot::default() };
+        let writer = Writer { handle, settings, head, new, entries: Vec::new() };
+        snapshot = writer.write(&snapshot, source.first_offset).await?;
+    }
+    let Some((first_chunk, _)) = snapshot.chunks.first() else { return Ok(None) };
+    handle.trim_up_to(store, first_chunk.minus_saturating(1)).await?;
+    handle.trim_up_to(stream, snapshot.through).await?;
+    Ok(Some(snapshot))
+}
+
+struct Writer<'a> {
+    handle: &'a SessionHandle,
+    settings: &'a Compaction,
+    head: Head,
+    new: Snapshot,
+    /// Of the next chunk.
+    entries: Vec<u8>,
+}
+
+/// The last record of the input.
+#[derive(Default)]
+struct End {
+    offset: Offset,
+    version: Version,
+    commit_time: WallTime,
+}
+
+impl Writer<'_> {
+    /// `first_offset` is where the stream starts: records below it have been in a snapshot.
+    async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
+        let (keys, end) = self.index_keys(previous).await?;
+        self.new.is_partial = keys.is_full();
+        let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
+        while let Some(runs) = scan.next().await? {
+            for run in &runs {
+                let age = elapsed(
+                    (run.position.version, run.commit_time),
+                    (end.version, end.commit_time),
+                );
+                for record in run.records() {
+                    let (offset, record) = record?;
+                    let is_live = match keys.status(offset, &record) {
+                        Status::Superseded => false,
+                        Status::Needed => age <= self.settings.retention,
+                        Status::Tombstone => {
+                            offset >= first_offset || age < self.settings.tombstone_retention
+                        }
+                    };
+                    // The last record always stays, so that a reader's position reaches the end.
+                    if (is_live && offset >= self.new.start_offset) || offset == end.offset {
+                        self.push(run, offset, record.encoded).await?;
+                    }
+                }
+            }
+        }
+        if self.new.record_count > 0 {
+            self.flush().await?;
+            self.append(format::encode_manifest(&self.new)).await?;
+        }
+        Ok(self.new)
+    }
+
+    async fn index_keys(&self, previous: &Snapshot) -> Result<(KeyMap, End), Error> {
+        let (mut keys, mut end) = (KeyMap::new(self.settings.key_bytes_max), End::default());
+        let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
+        while let Some(runs) = scan.next().await? {
+            for run in &runs {
+                for record in run.records() {
+                    let (offset, record) = record?;
+                    keys.insert(offset, &record);
+                    end =
+                        End { offset, version: run.position.version, commit_time: run.commit_time };
+                }
+            }
+        }
+        Ok((keys, end))
+    }
+
+    async fn push(&mut self, run: &RecordRun, offset: Offset, record: &[u8]) -> Result<(), Error> {
+        if !self.entries.is_empty() && self.entries.len() + record.len() > self.settings.chunk_bytes
+        {
+            self.flush().await?;
+        }
+        format::encode_entry(&mut self.entries, run, offset, record);
+        self.new.end_offset = offset.plus(1);
+        self.new.record_count += 1;
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Error> {
+        self.append(format::encode_chunk(self.head.manifest_version, &self.entries)).await?;
+        self.new.chunks.push((self.head.last_version, self.new.end_offset));
+        self.new.bytes += self.entries.len() as u64;
+        self.entries.clear();
+        Ok(())
+    }
+
+    async fn append(&mut self, value: Vec<u8>) -> Result<(), Error> {
+        let Snapshot { stream, store, .. } = self.new;
+        let (state, read_version) = describe(self.handle, store).await?;
+        if state.last_version != self.head.last_version {
+            return Err(Error::new(
+                Code::Conflict,
+                format!("another client is compacting {stream}"),
+            ));
+        }
+        let (mut transaction, key) = (Transaction::new(), conflict_key(store, b""));
+        transaction
+            .read_version(read_version)
+            .read_point(&key)
+            .write_point(&key)
+            .append(store, value);
+        self.head.last_version = self.handle.commit(transaction).await?.position.version;
+        Ok(())
+    }
+}

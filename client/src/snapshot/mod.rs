@@ -1,0 +1,220 @@
+//! Snapshots: each key's last record, kept beside a stream so that the stream can be trimmed.
+//!
+//! ```text
+//! orders            [trimmed through V][records after V ...]
+//! __snapshot/<id>   [chunk][chunk][manifest: V]
+//! ```
+//!
+//! - Records keep their order, offsets, positions and times. The stream itself stays dense (I12).
+//! - Chunks count only once a manifest lists them, and the stream is trimmed only after that.
+//! - If the stream is trimmed beyond V by other means, the snapshot is obsolete: see [`Snapshot::covers`].
+
+mod compact;
+mod format;
+mod keys;
+
+use common::catalog::snapshot_name;
+use common::message::StreamState;
+use common::{Code, Offset, StreamId, Version};
+
+pub use compact::{Compaction, compact};
+
+use self::format::Stored;
+use crate::handle::{Reader, SessionHandle};
+use crate::{Error, PullFrom, RecordRun};
+
+/// How often a read starts over because a newer snapshot replaced the one being read.
+const RESTARTS_MAX: u32 = 4;
+
+/// A snapshot's manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The compacted stream.
+    pub stream: StreamId,
+    /// The last version included.
+    pub through: Version,
+    /// Records below this offset were deleted, not compacted.
+    pub start_offset: Offset,
+    /// The offset of the first record after `through`.
+    pub end_offset: Offset,
+    /// The number of records kept.
+    pub record_count: u64,
+    /// The size of all chunks.
+    pub bytes: u64,
+    /// Whether there were too many keys, so that some kept all their records.
+    pub is_partial: bool,
+    /// The stream that holds the chunks.
+    store: StreamId,
+    /// Each chunk's version, and the offset after its last record.
+    chunks: Vec<(Version, Offset)>,
+}
+
+/// Folds the snapshots of `streams` into a state, and brings every stream to the newest snapshot's version.
+/// Returns that version, which is zero if there is no snapshot. Streams are applied one after another.
+///
+/// # Errors
+/// [`Code::Trimmed`] if records were deleted other than by compaction.
+pub async fn load<S: Default>(
+    handle: &SessionHandle,
+    streams: &[StreamId],
+    apply: fn(&mut S, &RecordRun) -> Result<(), Error>,
+) -> Result<(S, Version), Error> {
+    restarting(|| async {
+        let mut snapshots = Vec::new();
+        for stream in streams.iter().copied() {
+            let snapshot = Snapshot::latest(handle, stream).await?;
+            let complete = snapshot.filter(|snapshot| snapshot.start_offset == Offset::ZERO);
+            snapshots.push(complete.unwrap_or_else(|| Snapshot { stream, ..Snapshot::default() }));
+        }
+        let through = snapshots.iter().map(|snapshot| snapshot.through).max().unwrap_or_default();
+        let mut state = S::default();
+        for snapshot in &snapshots {
+            let mut scan = Scan::new(handle, snapshot, through).await?;
+            while let Some(runs) = scan.next().await? {
+                runs.iter().try_for_each(|run| apply(&mut state, run))?;
+            }
+        }
+        Ok((state, through))
+    })
+    .await
+}
+
+impl Snapshot {
+    /// The newest snapshot of `stream` that was committed before this call.
+    ///
+    /// # Errors
+    /// [`Code::TimedOut`], [`Code::Corrupt`], or [`Code::Unsupported`] for a newer format.
+    pub async fn latest(handle: &SessionHandle, stream: StreamId) -> Result<Option<Self>, Error> {
+        let Some(store) = handle.find_stream(snapshot_name(stream)).await? else { return Ok(None) };
+        Ok(restarting(|| Head::read(handle, stream, store)).await?.snapshot)
+    }
+
+    /// Whether the snapshot and a stream that starts at `first_offset` leave no gap. Describe the stream
+    /// before reading the manifest, or a compaction in between looks like a gap.
+    #[must_use]
+    pub fn covers(&self, first_offset: Offset) -> bool {
+        first_offset <= self.end_offset
+    }
+
+    /// Reads one chunk's records from `offset` on. Empty only at or after [`Snapshot::end_offset`].
+    ///
+    /// # Errors
+    /// [`Code::Trimmed`] once a newer snapshot has replaced this one.
+    pub async fn read(
+        &self,
+        handle: &SessionHandle,
+        offset: Offset,
+    ) -> Result<Vec<RecordRun>, Error> {
+        let index = self.chunks.partition_point(|(_, end)| *end <= offset);
+        let Some((version, end)) = self.chunks.get(index) else { return Ok(Vec::new()) };
+        match read_stored(handle, self.stream, self.store, *version).await? {
+            Stored::Chunk { mut runs, .. }
+                if runs.last().map(RecordRun::end_offset) == Some(*end) =>
+            {
+                runs.retain(|run| run.offset >= offset);
+                Ok(runs)
+            }
+            _ => Err(format::corrupt(self.stream)),
+        }
+    }
+}
+
+/// The end of a snapshot stream.
+struct Head {
+    last_version: Version,
+    /// Zero if there is no snapshot.
+    manifest_version: Version,
+    snapshot: Option<Snapshot>,
+}
+
+impl Head {
+    async fn read(
+        handle: &SessionHandle,
+        stream: StreamId,
+        store: StreamId,
+    ) -> Result<Self, Error> {
+        let last_version = describe(handle, store).await?.0.last_version;
+        let mut head = Self { last_version, manifest_version: last_version, snapshot: None };
+        while head.manifest_version > Version::ZERO && head.snapshot.is_none() {
+            match read_stored(handle, stream, store, head.manifest_version).await? {
+                Stored::Manifest(snapshot) => head.snapshot = Some(Snapshot { store, ..snapshot }),
+                Stored::Chunk { manifest, .. } if manifest < head.manifest_version => {
+                    head.manifest_version = manifest;
+                }
+                Stored::Chunk { .. } => return Err(format::corrupt(stream)),
+            }
+        }
+        Ok(head)
+    }
+}
+
+/// Reads a snapshot, then its stream through a version.
+struct Scan<'a> {
+    handle: &'a SessionHandle,
+    snapshot: &'a Snapshot,
+    offset: Offset,
+    reader: Reader,
+    position: Version,
+    through: Version,
+}
+
+impl<'a> Scan<'a> {
+    async fn new(
+        handle: &'a SessionHandle,
+        snapshot: &'a Snapshot,
+        through: Version,
+    ) -> Result<Self, Error> {
+        let (stream, position) = (snapshot.stream, snapshot.through);
+        let from = PullFrom::after(vec![stream], position).expect(stream, snapshot.end_offset);
+        let reader = handle.reader(from).await?;
+        Ok(Self { handle, snapshot, offset: Offset::ZERO, reader, position, through })
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<RecordRun>>, Error> {
+        let runs = self.snapshot.read(self.handle, self.offset).await?;
+        if let Some(last) = runs.last() {
+            self.offset = last.end_offset();
+            return Ok(Some(runs));
+        }
+        if self.position >= self.through {
+            return Ok(None);
+        }
+        let pulled = self.reader.next(self.through).await?;
+        self.position = pulled.through;
+        let batches = pulled.batches.iter().filter(|batch| batch.version <= self.through);
+        Ok(Some(batches.flat_map(|batch| batch.runs()).collect()))
+    }
+}
+
+/// The stream's state at a new read version.
+async fn describe(
+    handle: &SessionHandle,
+    stream: StreamId,
+) -> Result<(StreamState, Version), Error> {
+    let version = handle.read_version().await?;
+    Ok((handle.describe_at(vec![stream], version).await?[0], version))
+}
+
+async fn read_stored(
+    handle: &SessionHandle,
+    stream: StreamId,
+    store: StreamId,
+    version: Version,
+) -> Result<Stored, Error> {
+    let runs = handle.runs_at(store, version).await?;
+    let run = runs.first().ok_or_else(|| format::corrupt(stream))?;
+    let (_, record) = run.records().next().ok_or_else(|| format::corrupt(stream))??;
+    Stored::decode(stream, run.encoded.slice_ref(record.value))
+}
+
+async fn restarting<T, F: Future<Output = Result<T, Error>>>(
+    read: impl Fn() -> F,
+) -> Result<T, Error> {
+    for _ in 0..RESTARTS_MAX {
+        match read().await {
+            Err(error) if error.code() == Code::Trimmed => {}
+            result => return result,
+        }
+    }
+    read().await
+}

@@ -1,0 +1,115 @@
+//! One client connection: requests are handled in order, one at a time, as in Kafka.
+
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
+
+use crate::budget::Reservation;
+use crate::error::{Close, Kafka};
+use crate::wire::{ELEMENTS_MAX, Request};
+use crate::{Gateway, message, produce};
+
+/// An authenticated client.
+pub struct Connection {
+    gateway: Rc<Gateway>,
+    id: u64,
+    client_host: String,
+    producer: produce::Progress,
+}
+
+/// The result of [`Connection::handle`]. Keep it until it is sent: it counts against the limit for fetches.
+#[derive(Debug)]
+pub struct Handled {
+    /// How many frames were handled; at least one.
+    pub frame_count: usize,
+    /// Their responses, each with its length prefix. A Produce request with `acks=0` has none.
+    pub responses: Bytes,
+    _reservation: Reservation,
+}
+
+impl Connection {
+    /// `client_host` is shown in group descriptions.
+    #[must_use]
+    pub fn new(gateway: Rc<Gateway>, client_host: String) -> Self {
+        Self {
+            id: gateway.runtime.random(),
+            gateway,
+            client_host,
+            producer: produce::Progress::default(),
+        }
+    }
+
+    /// Handles the first of the waiting `frames`, given without length prefixes. Consecutive Produce requests
+    /// are handled together. After dropping this future, drop the connection.
+    ///
+    /// # Errors
+    /// If the connection must be closed.
+    pub async fn handle(&mut self, frames: &[Bytes]) -> Result<Handled, Close> {
+        let (first, others) = frames.split_first().expect("the caller has a frame");
+        let (request, mut out, mut frame_count) =
+            (Request::parse(first.clone())?, BytesMut::new(), 1);
+        if request.key == ApiKey::Produce {
+            let mut element_count = request.element_count;
+            let mut requests = vec![(request.decode()?, request)];
+            requests.extend(others.iter().map_while(|frame| {
+                let next = Request::parse(frame.clone()).ok()?;
+                element_count += next.element_count;
+                (next.key == ApiKey::Produce && element_count <= ELEMENTS_MAX).then_some(())?;
+                Some((next.decode().ok()?, next))
+            }));
+            frame_count = requests.len();
+            self.gateway.produce(&mut self.producer, requests, &mut out).await?;
+        } else {
+            Box::pin(self.dispatch(request, &mut out)).await?;
+        }
+        let _reservation = self.gateway.fetch_budget.reserve(out.len());
+        Ok(Handled { frame_count, responses: out.freeze(), _reservation })
+    }
+
+    async fn dispatch(&self, request: Request, out: &mut BytesMut) -> Result<(), Close> {
+        let (gateway, version) = (&self.gateway, request.version);
+        macro_rules! answer {
+            ($handler:ident $(, $argument:expr)*) => {
+                request.respond(out, &gateway.$handler(request.decode()? $(, $argument)*).await)
+            };
+        }
+        let error_code = Kafka::IllegalSaslState.code();
+        match request.key {
+            ApiKey::ApiVersions => request.respond_api_versions(out),
+            ApiKey::SaslHandshake => {
+                request.respond(out, &message!(SaslHandshakeResponse { error_code }))
+            }
+            ApiKey::SaslAuthenticate => {
+                request.respond(out, &message!(SaslAuthenticateResponse { error_code }))
+            }
+            ApiKey::Metadata => {
+                request.respond(out, &gateway.metadata(request.decode()?, version).await?)
+            }
+            ApiKey::InitProducerId => {
+                request.respond(out, &gateway.init_producer_id(&request.decode()?))
+            }
+            ApiKey::Fetch => answer!(fetch, self.id),
+            ApiKey::ListOffsets => answer!(list_offsets),
+            ApiKey::DeleteRecords => answer!(delete_records),
+            ApiKey::CreateTopics => answer!(create_topics),
+            ApiKey::CreatePartitions => answer!(create_partitions),
+            ApiKey::DeleteTopics => answer!(delete_topics),
+            ApiKey::DescribeConfigs => answer!(describe_configs),
+            ApiKey::AlterConfigs => answer!(alter_configs),
+            ApiKey::IncrementalAlterConfigs => answer!(incremental_alter_configs),
+            ApiKey::FindCoordinator => answer!(find_coordinator),
+            ApiKey::JoinGroup => answer!(join_group, &request, &self.client_host),
+            ApiKey::SyncGroup => answer!(sync_group),
+            ApiKey::Heartbeat => answer!(heartbeat),
+            ApiKey::LeaveGroup => answer!(leave_group, version),
+            ApiKey::OffsetCommit => answer!(offset_commit),
+            ApiKey::OffsetFetch => answer!(offset_fetch),
+            ApiKey::OffsetDelete => answer!(offset_delete),
+            ApiKey::ListGroups => answer!(list_groups),
+            ApiKey::DescribeGroups => answer!(describe_groups),
+            ApiKey::DeleteGroups => answer!(delete_groups),
+            other => unreachable!("{other:?} is listed in APIS and has no handler"),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! A reader's position in a partition, with the records that were pulled and not yet sent.
+
+use core::cell::RefCell;
+use core::ops::RangeInclusive;
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Buf;
+use client::{PullFrom, RecordRun};
+use common::message::Place;
+use common::record::RecordRef;
+use common::{Offset, StreamId, Time, Version, WallTime};
+
+use super::ranges::Range;
+use crate::Gateway;
+use crate::budget::{Budget, Reservation};
+use crate::error::{Kafka, Result, fail};
+
+/// Memory for all cursors between fetches. One that does not fit is looked up again.
+const CACHE_BYTES_MAX: usize = 64 << 20;
+const CACHE_LIFETIME: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Cursor {
+    /// The next record to send is the first at or after this offset.
+    pub(super) offset: Offset,
+    runs: VecDeque<RecordRun>,
+    /// The part of a pull response that `runs` keep in memory.
+    held_bytes: usize,
+    /// A pull after any of these versions continues where `runs` end. Partitions whose ranges overlap can
+    /// share one pull.
+    pub(super) resume: Option<RangeInclusive<Version>>,
+}
+
+/// Cursors by connection and stream.
+pub(crate) struct Cursors {
+    cached: RefCell<BTreeMap<(u64, StreamId), Cached>>,
+    budget: Budget,
+}
+
+struct Cached {
+    cursor: Cursor,
+    used_at: Time,
+    _reservation: Reservation,
+}
+
+impl Cursor {
+    pub(super) fn at(offset: Offset) -> Self {
+        Self { offset, ..Self::default() }
+    }
+
+    pub(super) fn has_records(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    /// The partition has at least the records below this offset.
+    pub(super) fn end(&self) -> Offset {
+        self.runs.back().map_or(self.offset, RecordRun::end_offset)
+    }
+
+    /// Passes records to `take` until it refuses one.
+    pub(super) fn drain(
+        &mut self,
+        mut take: impl FnMut(Offset, WallTime, &RecordRef<'_>) -> bool,
+    ) -> Result<()> {
+        while let Some(run) = self.runs.front_mut() {
+            let (mut count, mut bytes) = (0, 0);
+            for record in run.records() {
+                let (offset, record) = record?;
+                if offset >= self.offset && !take(offset, run.commit_time, &record) {
+                    break;
+                }
+                self.offset = self.offset.max(offset.plus(1));
+                (count, bytes) = (count + 1, bytes + record.encoded.len());
+            }
+            if bytes < run.encoded.len() {
+                run.encoded.advance(bytes);
+                (run.offset, run.count) = (run.offset.plus(count.into()), run.count - count);
+                return Ok(());
+            }
+            self.runs.pop_front();
+        }
+        (self.runs, self.held_bytes) = Default::default();
+        Ok(())
+    }
+
+    /// Sets [`Cursor::resume`] where that needs no request.
+    pub(super) fn orient(&mut self, range: &Range) {
+        let state = &range.state;
+        let known_through = self.resume.as_ref().map_or(Version::ZERO, |resume| *resume.end());
+        if self.end() == range.end {
+            self.resume = Some(state.last_version..=range.version.max(known_through));
+        } else if self.end() == state.first_offset && known_through <= state.trimmed_through {
+            self.resume = Some(state.trimmed_through..=state.trimmed_through);
+        } else if self.end() < state.first_offset {
+            self.resume = None;
+        }
+    }
+
+    fn push(&mut self, run: RecordRun) {
+        if run.end_offset() > self.end() {
+            self.held_bytes += run.encoded.len() + size_of::<RecordRun>();
+            self.runs.push_back(run);
+        }
+    }
+}
+
+impl Gateway {
+    /// Gives an empty cursor records of the snapshot, or else the version to pull after.
+    pub(super) async fn seek(&self, cursor: &mut Cursor, range: &Range) -> Result<()> {
+        let stream = range.state.stream;
+        if let Some(snapshot) =
+            range.snapshot.as_ref().filter(|_| cursor.offset < range.state.first_offset)
+        {
+            let runs = snapshot.read(&self.session, cursor.offset).await;
+            runs.inspect_err(|_| self.ranges.forget(stream))?
+                .into_iter()
+                .for_each(|run| cursor.push(run));
+        } else {
+            let (version, _) = self.session.locate(stream, Place::Offset(cursor.offset)).await?;
+            cursor.resume = Some(version..=version);
+        }
+        Ok(())
+    }
+
+    /// Waits until one of the streams has records after the earliest of the cursors.
+    pub(super) async fn pull(
+        &self,
+        mut cursors: BTreeMap<StreamId, &mut Cursor>,
+        bytes_max: usize,
+    ) -> Result<()> {
+        let resume =
+            |cursor: &Cursor| cursor.resume.clone().expect("the cursor is positioned").into_inner();
+        let after = cursors.values().map(|cursor| resume(cursor).1).min().unwrap_or_default();
+        let from =
+            PullFrom::after(cursors.keys().copied().collect(), after).bytes_max(bytes_max as u64);
+        let pulled = self.session.reader(from).await?.next(Version::ZERO).await?;
+        for run in pulled.batches.iter().flat_map(|batch| batch.runs()) {
+            let cursor = cursors.get_mut(&run.stream).expect("the session checks the streams");
+            if run.offset > cursor.end() {
+                return fail(
+                    Kafka::NotLeaderOrFollower,
+                    "the partition was trimmed during the fetch",
+                );
+            }
+            let (first, last) = resume(cursor);
+            cursor.resume = Some(first.max(run.position.version)..=last);
+            cursor.push(run);
+        }
+        for cursor in cursors.values_mut() {
+            let (first, last) = resume(cursor);
+            cursor.resume = Some(first..=last.max(pulled.through));
+        }
+        Ok(())
+    }
+}
+
+impl Default for Cursors {
+    fn default() -> Self {
+        Self { cached: RefCell::default(), budget: Budget::new(CACHE_BYTES_MAX) }
+    }
+}
+
+impl Cursors {
+    pub(super) fn take(&self, key: (u64, StreamId), offset: Offset) -> Cursor {
+        let cached = self.cached.borrow_mut().remove(&key).map(|cached| cached.cursor);
+        cached.filter(|cursor| cursor.offset == offset).unwrap_or_else(|| Cursor::at(offset))
+    }
+
+    pub(super) fn keep(&self, key: (u64, StreamId), cursor: Cursor, used_at: Time) {
+        let bytes = 2 * size_of::<Cached>() + cursor.held_bytes;
+        if bytes <= self.budget.free_bytes() {
+            let _reservation = self.budget.reserve(bytes);
+            self.cached.borrow_mut().insert(key, Cached { cursor, used_at, _reservation });
+        }
+    }
+
+    pub(crate) fn expire(&self, now: Time) {
+        self.cached.borrow_mut().retain(|_, cached| now.since(cached.used_at) < CACHE_LIFETIME);
+    }
+}

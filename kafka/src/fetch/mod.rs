@@ -1,0 +1,257 @@
+//! Fetch. Any gateway serves any partition.
+//!
+//! ```text
+//! ranges --> cursors --> some partition is behind: pull those with a common position together --> encode
+//!               ^        all are at their end:     one pull, which the log server holds     ------'
+//!               `------------------------ until min_bytes or max_wait_ms -------------------------'
+//! ```
+
+mod cursor;
+mod delete_records;
+mod list_offsets;
+mod ranges;
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use common::{Offset, Time};
+use futures_util::future::join_all;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+
+use self::cursor::Cursor;
+pub(crate) use self::cursor::Cursors;
+pub(crate) use self::ranges::{Range, Ranges};
+use crate::error::{Failure, Kafka, Result};
+use crate::records::BatchWriter;
+use crate::state::READ_TIMEOUT;
+use crate::{Gateway, message};
+
+/// While reads and unsent responses hold this many bytes, further fetches are cut to [`BYTES_MIN`].
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+const BYTES_MIN: usize = 64 << 10;
+/// The records of one response, unless its first record is larger.
+const BYTES_MAX: usize = 8 << 20;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Index lookups of one fetch. Further partitions wait for the next.
+const LOOKUPS_MAX: usize = 64;
+/// The size of a snapshot chunk, which is read whole.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// One partition of a fetch.
+struct Part {
+    range: Range,
+    cursor: Cursor,
+    writer: BatchWriter,
+    bytes_max: usize,
+    failure: Option<Failure>,
+}
+
+impl Gateway {
+    pub(crate) async fn fetch(&self, request: FetchRequest, connection: u64) -> FetchResponse {
+        if request.session_epoch > 0 {
+            return message!(FetchResponse { error_code: Kafka::FetchSessionIdNotFound.code() });
+        }
+        let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+        let deadline = self.runtime.now().plus(wait);
+        let mut parts = self.open_parts(&request, connection).await;
+        let bytes_min =
+            if parts.iter().any(Result::is_err) { 0 } else { request.min_bytes.max(0) as usize };
+        let bytes_max = self.fetch_budget.free_bytes().clamp(BYTES_MIN, BYTES_MAX);
+        let bytes_max = bytes_max.min(request.max_bytes.max(0) as usize);
+        self.fill(&mut Vec::from_iter(parts.iter_mut().flatten()), bytes_min, bytes_max, deadline)
+            .await;
+
+        let mut results =
+            parts.into_iter().map(|part| part.and_then(|part| self.close_part(part, connection)));
+        let responses = request.topics.into_iter().map(|topic| {
+            let partitions =
+                topic.partitions.iter().zip(&mut results).map(|(partition, result)| {
+                    let failed = |failure: Failure| {
+                        message!(PartitionData { error_code: failure.code(), high_watermark: -1 })
+                    };
+                    result.unwrap_or_else(failed).with_partition_index(partition.partition)
+                });
+            message!(FetchableTopicResponse {
+                partitions: partitions.collect(),
+                topic: topic.topic
+            })
+        });
+        message!(FetchResponse { responses: responses.collect() })
+    }
+
+    async fn open_parts(&self, request: &FetchRequest, connection: u64) -> Vec<Result<Part>> {
+        let all = || {
+            request
+                .topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(move |of| (topic, of)))
+        };
+        let names: Vec<_> =
+            all().map(|(topic, partition)| (topic.topic.as_str(), partition.partition)).collect();
+        let (ranges, mut seen) = (self.ranges.of_partitions(&names).await, BTreeSet::new());
+        let parts = all().zip(ranges).map(|((_, partition), range)| {
+            let (range, timestamps) = range?;
+            let (stream, offset) = (range.state.stream, Offset(partition.fetch_offset as u64));
+            if !(range.start..=range.end).contains(&offset) {
+                return Err(Kafka::OffsetOutOfRange.into());
+            }
+            if !seen.insert(stream) {
+                return Err(Kafka::InvalidRequest.into());
+            }
+            let (cursor, writer) =
+                (self.cursors.take((connection, stream), offset), BatchWriter::new(timestamps));
+            let bytes_max = partition.partition_max_bytes.max(0) as usize;
+            Ok(Part { range, cursor, writer, bytes_max, failure: None })
+        });
+        parts.collect()
+    }
+
+    async fn fill(
+        &self,
+        parts: &mut [&mut Part],
+        bytes_min: usize,
+        bytes_max: usize,
+        deadline: Time,
+    ) {
+        let mut bytes = 0;
+        loop {
+            parts.iter_mut().for_each(|part| part.cursor.orient(&part.range));
+            let left = deadline.since(self.runtime.now());
+            if parts.iter().any(|part| part.is_behind()) {
+                self.read_behind(parts, bytes_max.saturating_sub(bytes).max(BYTES_MIN)).await;
+            } else if bytes < bytes_min
+                && !left.is_zero()
+                && !parts.iter().any(|part| part.cursor.has_records())
+            {
+                let waiting = parts.iter_mut().take(self.config.knobs.pull_streams_max as usize);
+                self.runtime
+                    .timeout(
+                        left,
+                        self.pull_parts(waiting.map(|part| &mut **part).collect(), BYTES_MIN),
+                    )
+                    .await;
+            }
+            for part in parts.iter_mut() {
+                bytes += part.encode(bytes, bytes_max);
+            }
+            let is_cut =
+                parts.iter().any(|part| part.failure.is_some() || part.cursor.has_records());
+            // An empty response for a partition that has records looks like its end to some clients.
+            let is_owed = bytes == 0 && parts.iter().any(|part| part.is_behind());
+            let is_due = bytes >= bytes_min || self.runtime.now() >= deadline || parts.is_empty();
+            if is_cut || (is_due && !is_owed) {
+                return;
+            }
+        }
+    }
+
+    /// Reads about `bytes_max` in all, oldest positions first.
+    async fn read_behind(&self, parts: &mut [&mut Part], bytes_max: usize) {
+        let _reservation = self.fetch_budget.reserve(bytes_max);
+        let mut behind: Vec<&mut Part> =
+            parts.iter_mut().map(|part| &mut **part).filter(|of| of.is_behind()).collect();
+        let unplaced = behind.iter_mut().filter(|part| part.cursor.resume.is_none());
+        let (chunks, lookups): (Vec<_>, Vec<_>) =
+            unplaced.partition(|part| part.cursor.offset < part.range.state.first_offset);
+        let seeks = chunks
+            .into_iter()
+            .take(bytes_max.div_ceil(CHUNK_BYTES))
+            .chain(lookups)
+            .take(LOOKUPS_MAX);
+        join_all(seeks.map(|part| async move {
+            part.failure =
+                self.within_timeout(self.seek(&mut part.cursor, &part.range)).await.err();
+        }))
+        .await;
+
+        let mut groups = self.group_by_position(behind);
+        groups.truncate(bytes_max / BYTES_MIN);
+        let share = bytes_max / groups.len().max(1);
+        join_all(groups.into_iter().map(|mut group| async move {
+            let wanted: usize = group.iter().map(|part| part.bytes_max).sum();
+            let pull = self.pull_parts(
+                group.iter_mut().map(|part| &mut **part).collect(),
+                wanted.clamp(BYTES_MIN, share),
+            );
+            if self.runtime.timeout(READ_TIMEOUT, pull).await.is_none() {
+                group.iter_mut().for_each(|part| part.failure = Some(Failure::unavailable()));
+            }
+        }))
+        .await;
+    }
+
+    fn group_by_position<'a>(&self, parts: Vec<&'a mut Part>) -> Vec<Vec<&'a mut Part>> {
+        let mut placed: Vec<_> = parts
+            .into_iter()
+            .filter_map(|part| Some((part.cursor.resume.clone()?, part)))
+            .collect();
+        placed.sort_by_key(|(resume, _)| *resume.end());
+        let (mut groups, mut after) = (Vec::<Vec<_>>::new(), common::Version::ZERO);
+        for (resume, part) in placed {
+            let has_room =
+                |group: &Vec<_>| (group.len() as u64) < self.config.knobs.pull_streams_max;
+            match groups.last_mut() {
+                Some(group) if resume.contains(&after) && has_room(group) => group.push(part),
+                _ => {
+                    after = *resume.end();
+                    groups.push(vec![part]);
+                }
+            }
+        }
+        groups
+    }
+
+    async fn pull_parts(&self, mut parts: Vec<&mut Part>, bytes_max: usize) {
+        parts.retain(|part| part.cursor.resume.is_some());
+        if parts.is_empty() {
+            return self.runtime.sleep(self.config.tick).await;
+        }
+        let cursors =
+            parts.iter_mut().map(|part| (part.range.state.stream, &mut part.cursor)).collect();
+        if let Err(failure) = self.pull(cursors, bytes_max).await {
+            parts.iter_mut().for_each(|part| part.failure = Some(failure.clone()));
+        }
+    }
+
+    fn close_part(&self, part: Part, connection: u64) -> Result<PartitionData> {
+        let end = part.range.end.max(part.cursor.end()).0 as i64;
+        match part.failure {
+            Some(failure) if part.writer.bytes() == 0 => return Err(failure),
+            Some(_) => {}
+            None => self.cursors.keep(
+                (connection, part.range.state.stream),
+                part.cursor,
+                self.runtime.now(),
+            ),
+        }
+        Ok(message!(PartitionData {
+            high_watermark: end,
+            last_stable_offset: end,
+            log_start_offset: part.range.start.0 as i64,
+            records: Some(part.writer.finish()),
+        }))
+    }
+
+    async fn within_timeout<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
+        self.runtime.timeout(READ_TIMEOUT, read).await.ok_or_else(Failure::unavailable)?
+    }
+}
+
+impl Part {
+    fn is_behind(&self) -> bool {
+        !self.cursor.has_records() && self.cursor.offset < self.range.end
+    }
+
+    /// Returns the bytes added. The first record of a response is sent whatever its size.
+    fn encode(&mut self, response_bytes: usize, response_bytes_max: usize) -> usize {
+        let before = self.writer.bytes();
+        let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
+        let drained = self.cursor.drain(|offset, commit_time, record| {
+            let is_first = response_bytes + self.writer.bytes() == 0;
+            self.writer.push(offset, commit_time, record, if is_first { usize::MAX } else { limit })
+        });
+        self.failure = self.failure.take().or(drained.err());
+        self.writer.bytes() - before
+    }
+}

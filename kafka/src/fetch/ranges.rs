@@ -1,0 +1,172 @@
+//! The log start offsets and high watermarks of partitions.
+//!
+//! Requests share a round that starts after they arrive and takes a new read version (I4). So a high
+//! watermark includes every acknowledged commit, through whichever gateway, and never goes back. A stale one
+//! would silently shorten a client's read to the end.
+
+use core::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use client::snapshot::Snapshot;
+use common::catalog::snapshot_name;
+use common::message::StreamState;
+use common::{Knobs, Offset, StreamId, Version};
+use futures_util::future::{join, try_join_all};
+
+use crate::error::{Failure, Result};
+use crate::records::Timestamps;
+use crate::runtime::Rounds;
+use crate::state::{READ_TIMEOUT, Store};
+
+#[derive(Clone)]
+pub(crate) struct Range {
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
+    /// No record at or after `end` has this version or an earlier one.
+    pub(crate) version: Version,
+    pub(crate) state: StreamState,
+    /// Has the records from `start` to the stream's first offset.
+    pub(crate) snapshot: Option<Rc<Snapshot>>,
+}
+
+pub(crate) type Round = Rc<BTreeMap<StreamId, Result<Range>>>;
+
+pub(crate) struct Ranges {
+    store: Rc<Store>,
+    streams_per_request: usize,
+    rounds: Rounds<BTreeSet<StreamId>, Round>,
+    trimmed: RefCell<BTreeMap<StreamId, Trimmed>>,
+}
+
+/// What precedes a stream that starts at `first_offset`.
+#[derive(Clone, Default)]
+struct Trimmed {
+    first_offset: Offset,
+    snapshot: Option<Rc<Snapshot>>,
+}
+
+impl Ranges {
+    pub(crate) fn new(store: Rc<Store>, knobs: &Knobs) -> Rc<Self> {
+        let streams_per_request = knobs.pull_streams_max as usize;
+        Rc::new(Self {
+            store,
+            streams_per_request,
+            rounds: Rounds::new(),
+            trimmed: RefCell::default(),
+        })
+    }
+
+    /// In the order of `partitions`.
+    pub(crate) async fn of_partitions(
+        self: &Rc<Self>,
+        partitions: &[(&str, i32)],
+    ) -> Vec<Result<(Range, Timestamps)>> {
+        let resolve = || -> Vec<Result<_>> {
+            let state = self.store.state();
+            let found = partitions.iter().map(|(topic, index)| state.partition(topic, *index));
+            found
+                .map(|found| found.map(|(stream, settings)| (stream, settings.timestamps())))
+                .collect()
+        };
+        let mut resolved = resolve();
+        loop {
+            let round = match self.of_streams(resolved.iter().flatten().map(|found| found.0)).await
+            {
+                Ok(round) => round,
+                Err(failure) => return vec![Err(failure); partitions.len()],
+            };
+            // The round has refreshed the catalog.
+            resolved = resolve();
+            if resolved.iter().flatten().all(|(stream, _)| round.contains_key(stream)) {
+                let range = |(stream, timestamps)| Ok((round[&stream].clone()?, timestamps));
+                return resolved.into_iter().map(|found| found.and_then(range)).collect();
+            }
+        }
+    }
+
+    pub(crate) async fn of_stream(self: &Rc<Self>, stream: StreamId) -> Result<Range> {
+        self.of_streams([stream]).await?[&stream].clone()
+    }
+
+    /// The round may have other callers' streams too.
+    pub(crate) async fn of_streams(
+        self: &Rc<Self>,
+        streams: impl IntoIterator<Item = StreamId>,
+    ) -> Result<Round> {
+        let ranges = self.clone();
+        let run = move |streams| async move { ranges.run_round(Vec::from_iter(streams)).await };
+        self.rounds.join(&*self.store.runtime, |wanted| wanted.extend(streams), run).await
+    }
+
+    /// At most the true log start offset.
+    pub(crate) fn last_known_start(&self, stream: StreamId) -> Offset {
+        self.start(stream, &self.cached(stream))
+    }
+
+    /// The next round reads the stream's manifest again.
+    pub(crate) fn forget(&self, stream: StreamId) {
+        self.trimmed.borrow_mut().remove(&stream);
+    }
+
+    pub(crate) fn forget_deleted(&self) {
+        self.trimmed.borrow_mut().retain(|stream, _| self.store.state().catalog.contains(*stream));
+    }
+
+    async fn run_round(&self, streams: Vec<StreamId>) -> Result<Round> {
+        let session = &self.store.session;
+        let version = session.read_version().await?;
+        let requests = streams
+            .chunks(self.streams_per_request)
+            .map(|some| session.describe_at(some.to_vec(), version));
+        let (reached, states) = join(self.store.reach(version), try_join_all(requests)).await;
+        reached?;
+        let (mut round, mut is_refreshed) = (BTreeMap::new(), false);
+        for state in states?.into_iter().flatten() {
+            let mut trimmed = Ok(self.cached(state.stream));
+            if self.cached(state.stream).first_offset != state.first_offset {
+                // The trim may belong to a first compaction that began after `version`.
+                if !core::mem::replace(&mut is_refreshed, true) {
+                    self.store.refresh().await?;
+                }
+                trimmed = self.load(&state).await;
+            }
+            let range = trimmed.map(|trimmed| Range {
+                start: self.start(state.stream, &trimmed).min(state.next_offset),
+                end: state.next_offset,
+                version: version.max(state.last_version),
+                state,
+                snapshot: trimmed.snapshot,
+            });
+            round.insert(state.stream, range);
+        }
+        Ok(Rc::new(round))
+    }
+
+    async fn load(&self, state: &StreamState) -> Result<Trimmed> {
+        let StreamState { stream, first_offset, .. } = *state;
+        let mut trimmed = Trimmed { first_offset, snapshot: None };
+        if self.store.state().catalog.find(&snapshot_name(stream)).is_some() {
+            let latest = self
+                .store
+                .runtime
+                .timeout(READ_TIMEOUT, Snapshot::latest(&self.store.session, stream));
+            let latest = latest.await.ok_or_else(Failure::unavailable)??;
+            trimmed.snapshot = latest.filter(|snapshot| snapshot.covers(first_offset)).map(Rc::new);
+        }
+        self.trimmed.borrow_mut().insert(stream, trimmed.clone());
+        Ok(trimmed)
+    }
+
+    fn cached(&self, stream: StreamId) -> Trimmed {
+        self.trimmed.borrow().get(&stream).cloned().unwrap_or_default()
+    }
+
+    fn start(&self, stream: StreamId, trimmed: &Trimmed) -> Offset {
+        let stored = trimmed
+            .snapshot
+            .as_ref()
+            .map_or(trimmed.first_offset, |snapshot| snapshot.start_offset);
+        stored.max(Offset(self.store.state().starts.get(&stream.0).map_or(0, |start| start.row.0)))
+    }
+}

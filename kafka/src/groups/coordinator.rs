@@ -1,0 +1,154 @@
+//! Keeps the groups that this gateway coordinates in memory, and persists their changes.
+//!
+//! A group in memory belongs to the version of its row that it was loaded from or last wrote. If anybody else
+//! writes the row, the next commit fails, the group is unloaded, and waiting members get NOT_COORDINATOR.
+
+use core::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use common::{Position, Time};
+use futures_util::lock::Mutex;
+
+use super::check_name;
+use super::membership::{Group, Outcome};
+use crate::Gateway;
+use crate::error::{Kafka, Result};
+use crate::state::State;
+
+/// Groups with members that one gateway coordinates.
+const GROUPS_MAX: usize = 10_000;
+/// A coordinator that has not reached the cluster for this many ticks may have been replaced.
+const STALE_TICKS: u32 = 20;
+/// Groups that were taken over are loaded once in this many ticks, so that their dead members expire.
+const TAKEOVER_TICKS: u64 = 10;
+
+#[derive(Default)]
+pub(crate) struct Coordinator(RefCell<BTreeMap<String, Rc<Slot>>>);
+
+type Slot = Mutex<Option<Loaded>>;
+
+struct Loaded {
+    group: Group,
+    /// Of its row, if it has one.
+    position: Option<Position>,
+}
+
+impl Gateway {
+    /// Applies `change` to the group and persists the result. Calls for one group run one at a time.
+    pub(super) async fn with_group<T>(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut Group, Time) -> Outcome<T>,
+    ) -> Result<T> {
+        check_name(name)?;
+        let slot = self.groups.slot(name)?;
+        let mut slot = slot.lock().await;
+        // Taken out, so that an error or a cancellation cannot leave a change that was not persisted.
+        let mut loaded = match slot.take() {
+            Some(loaded) if self.is_current(name, &loaded) => loaded,
+            _ => self.load_group(name).await?,
+        };
+        let outcome = change(&mut loaded.group, self.runtime.now());
+        if core::mem::take(&mut loaded.group.is_dirty) {
+            self.persist_group(name, &mut loaded).await?;
+        }
+        loaded.group.release();
+        *slot = Some(loaded).filter(|loaded| !loaded.group.is_idle());
+        Ok(outcome?)
+    }
+
+    pub(crate) async fn run_group_timers(self: Rc<Self>) {
+        for tick in 0_u64.. {
+            self.runtime.sleep(self.config.tick).await;
+            let mut due = self.due_groups();
+            if tick % TAKEOVER_TICKS == 0 && !self.is_stale() {
+                let (state, slots) = (self.store.state(), self.groups.0.borrow());
+                let active =
+                    state.groups.iter().filter(|(_, stored)| !stored.row.members.is_empty());
+                let unloaded =
+                    active.map(|(name, _)| name).filter(|name| !slots.contains_key(*name));
+                due.extend(unloaded.filter(|name| self.coordinates(name)).cloned());
+            }
+            for name in due {
+                let gateway = self.clone();
+                self.runtime.spawn(Box::pin(async move {
+                    let tick = |group: &mut Group, now| {
+                        group.tick(now);
+                        Ok(())
+                    };
+                    if let Err(error) = gateway.with_group(&name, tick).await {
+                        tracing::debug!(group = ?name, "cannot update a group: {error}");
+                    }
+                }));
+            }
+        }
+    }
+
+    pub(crate) fn coordinates(&self, group: &str) -> bool {
+        self.brokers().coordinator(group) == self.config.broker_id
+    }
+
+    /// Also unloads the groups that are no longer current.
+    fn due_groups(&self) -> Vec<String> {
+        let mut due = Vec::new();
+        self.groups.0.borrow_mut().retain(|name, slot| {
+            let Some(unused) = Rc::get_mut(slot) else { return true };
+            let current = unused.get_mut().as_ref().filter(|loaded| self.is_current(name, loaded));
+            if current.is_some_and(|loaded| loaded.group.is_due(self.runtime.now())) {
+                due.push(name.clone());
+            }
+            current.is_some()
+        });
+        due
+    }
+
+    fn is_current(&self, name: &str, loaded: &Loaded) -> bool {
+        !self.is_stale()
+            && self.coordinates(name)
+            && position(&self.store.state(), name) == loaded.position
+    }
+
+    fn is_stale(&self) -> bool {
+        self.store.staleness() > self.config.tick * STALE_TICKS
+    }
+
+    async fn load_group(&self, name: &str) -> Result<Loaded> {
+        self.store.refresh().await?;
+        if !self.coordinates(name) {
+            return Err(Kafka::NotCoordinator.into());
+        }
+        let state = self.store.state();
+        let row = state.groups.get(name).map(|stored| stored.row.clone()).unwrap_or_default();
+        Ok(Loaded {
+            group: Group::restore(row, self.runtime.now()),
+            position: position(&state, name),
+        })
+    }
+
+    async fn persist_group(&self, name: &str, loaded: &mut Loaded) -> Result<()> {
+        let written = self.store.commit(None, |state, changes| {
+            if position(state, name) != loaded.position {
+                return Err(Kafka::NotCoordinator.into());
+            }
+            changes.put(&state.groups, &name.to_owned(), &loaded.group.row)
+        });
+        let position = written.await?.1.expect("the row was written").position;
+        loaded.position = Some(position);
+        self.store.reach(position.version).await
+    }
+}
+
+impl Coordinator {
+    fn slot(&self, name: &str) -> Outcome<Rc<Slot>> {
+        let mut slots = self.0.borrow_mut();
+        if slots.len() >= GROUPS_MAX && !slots.contains_key(name) {
+            return Err(Kafka::CoordinatorNotAvailable);
+        }
+        Ok(slots.entry(name.to_owned()).or_default().clone())
+    }
+}
+
+fn position(state: &State, group: &str) -> Option<Position> {
+    state.groups.get(group).map(|stored| stored.position)
+}

@@ -1,0 +1,223 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete.
+//!
+//! A commit checks the member against the group's row and conflicts on that row, so it cannot land after a
+//! later generation has begun. It needs nothing from the coordinator's memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Buf;
+use common::StreamId;
+use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
+use kafka_protocol::messages::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::offset_delete_response::{
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use kafka_protocol::messages::offset_fetch_response::{
+    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+};
+use kafka_protocol::messages::{
+    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetFetchRequest, OffsetFetchResponse, TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use super::membership::Outcome;
+use super::{NAME_BYTES_MAX, check_name, identity};
+use crate::error::{Kafka, Result, group_status};
+use crate::state::rows::{GroupRow, OffsetRow, Phase};
+use crate::state::{Changes, State, Stored};
+use crate::wire::string;
+use crate::{Gateway, message};
+
+const METADATA_BYTES_MAX: usize = 4096;
+
+impl Gateway {
+    pub(crate) async fn offset_commit(&self, request: OffsetCommitRequest) -> OffsetCommitResponse {
+        let all = request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|of| (&topic.name, of)));
+        let mut codes = Vec::new();
+        for some in Vec::from_iter(all).chunks(self.rows_per_commit()) {
+            let committed =
+                self.store.commit(None, |state, changes| commit(state, changes, &request, some));
+            match committed.await {
+                Ok((results, _)) => codes.extend(results.iter().map(group_status)),
+                Err(failure) => codes.extend(some.iter().map(|_| failure.group_code())),
+            }
+        }
+        let mut codes = codes.into_iter();
+        let topics = request.topics.into_iter().map(|topic| {
+            let partitions = topic.partitions.iter().zip(&mut codes).map(|(of, error_code)| {
+                message!(OffsetCommitResponsePartition {
+                    partition_index: of.partition_index,
+                    error_code
+                })
+            });
+            message!(OffsetCommitResponseTopic {
+                partitions: partitions.collect(),
+                name: topic.name
+            })
+        });
+        message!(OffsetCommitResponse { topics: topics.collect() })
+    }
+
+    pub(crate) async fn offset_fetch(&self, request: OffsetFetchRequest) -> OffsetFetchResponse {
+        let error_code = group_status(&self.store.refresh().await);
+        let state = self.store.state();
+        let offsets: BTreeMap<_, _> =
+            state.offsets_of(&request.group_id).filter(|_| error_code == 0).collect();
+        let wanted: Vec<(TopicName, Vec<i32>)> = match request.topics {
+            Some(topics) => {
+                topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+            }
+            None => {
+                let mut topics = BTreeMap::<TopicName, Vec<i32>>::new();
+                for (topic, index) in
+                    offsets.keys().filter_map(|stream| state.partition_of(*stream))
+                {
+                    topics.entry(string(topic)).or_default().push(index);
+                }
+                topics.into_iter().collect()
+            }
+        };
+        let topics = wanted.into_iter().map(|(name, indexes)| {
+            let partitions = indexes.into_iter().map(|partition_index| {
+                let stream = state.partition(&name, partition_index).ok();
+                match stream.and_then(|(stream, _)| offsets.get(&stream)) {
+                    Some(Stored { row, .. }) => message!(OffsetFetchResponsePartition {
+                        partition_index,
+                        committed_offset: row.offset,
+                        committed_leader_epoch: row.leader_epoch,
+                        metadata: StrBytes::from_utf8(row.metadata.clone()).ok(),
+                    }),
+                    None => message!(OffsetFetchResponsePartition {
+                        partition_index,
+                        committed_offset: -1,
+                        error_code
+                    }),
+                }
+            });
+            message!(OffsetFetchResponseTopic { partitions: partitions.collect(), name })
+        });
+        message!(OffsetFetchResponse { topics: topics.collect(), error_code })
+    }
+
+    pub(crate) async fn offset_delete(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+        let name = request.group_id.to_string();
+        let deleted = self.store.transact(|state, changes| {
+            check_name(&name)?;
+            let group = &state.groups.get(&name).ok_or(Kafka::GroupIdNotFound)?.row;
+            let subscribed = subscriptions(group).ok_or(Kafka::NonEmptyGroup)?;
+            changes.depend_on::<GroupRow>(&name)?;
+            let mut stored: BTreeSet<_> =
+                state.offsets_of(&name).map(|(stream, _)| stream).collect();
+            let mut delete = |topic: &str, index| -> Result<()> {
+                let (stream, _) = state.partition(topic, index)?;
+                if subscribed.contains(topic.as_bytes()) {
+                    return Err(Kafka::GroupSubscribedToTopic.into());
+                }
+                if stored.remove(&stream) {
+                    changes.delete::<OffsetRow>(&(name.clone(), stream.0))
+                } else {
+                    Ok(())
+                }
+            };
+            let topics = request.topics.iter().map(|topic| {
+                let partitions = topic.partitions.iter().map(|of| {
+                    let error_code = group_status(&delete(&topic.name, of.partition_index));
+                    message!(OffsetDeleteResponsePartition {
+                        partition_index: of.partition_index,
+                        error_code
+                    })
+                });
+                message!(OffsetDeleteResponseTopic {
+                    name: topic.name.clone(),
+                    partitions: partitions.collect()
+                })
+            });
+            Ok(topics.collect())
+        });
+        let deleted = deleted.await;
+        message!(OffsetDeleteResponse {
+            error_code: group_status(&deleted),
+            topics: deleted.unwrap_or_default()
+        })
+    }
+}
+
+impl State {
+    /// Includes offsets of deleted streams until maintenance has removed them.
+    pub(crate) fn offsets_of(
+        &self,
+        group: &str,
+    ) -> impl Iterator<Item = (StreamId, &Stored<OffsetRow>)> + use<'_> {
+        let rows = self.offsets.range((group.to_owned(), 0)..=(group.to_owned(), u64::MAX));
+        rows.map(|((_, stream), stored)| (StreamId(*stream), stored))
+    }
+}
+
+fn commit(
+    state: &State,
+    changes: &mut Changes,
+    request: &OffsetCommitRequest,
+    partitions: &[(&TopicName, &OffsetCommitRequestPartition)],
+) -> Result<Vec<Result<()>>> {
+    let name = request.group_id.to_string();
+    let group = state.groups.get(&name).map(|stored| &stored.row);
+    let authorized = authorize(group, request);
+    let results = partitions.iter().map(|(topic, partition)| {
+        let (stream, _) = state.partition(topic, partition.partition_index)?;
+        authorized?;
+        let metadata = partition.committed_metadata.clone().unwrap_or_default().into_bytes();
+        if metadata.len() > METADATA_BYTES_MAX {
+            return Err(Kafka::OffsetMetadataTooLarge.into());
+        }
+        let (offset, leader_epoch) = (partition.committed_offset, partition.committed_leader_epoch);
+        changes.put(
+            &state.offsets,
+            &(name.clone(), stream.0),
+            &OffsetRow { offset, leader_epoch, metadata },
+        )
+    });
+    let results: Vec<Result<()>> = results.collect();
+    // Without members the row is written too, so that a concurrent deletion or expiry of the group conflicts.
+    match group {
+        Some(group) if group.phase != Phase::Empty => changes.depend_on::<GroupRow>(&name)?,
+        _ if results.iter().any(Result::is_ok) => {
+            changes.put(&state.groups, &name, group.unwrap_or(&GroupRow::default()))?;
+        }
+        _ => {}
+    }
+    Ok(results)
+}
+
+/// A consumer that assigns partitions itself commits with generation -1, while the group has no members.
+fn authorize(group: Option<&GroupRow>, request: &OffsetCommitRequest) -> Outcome<()> {
+    let generation = request.generation_id_or_member_epoch;
+    if request.group_id.len() > NAME_BYTES_MAX {
+        return Err(Kafka::InvalidGroupId);
+    }
+    if generation < 0 && group.is_none_or(|group| group.phase == Phase::Empty) {
+        return Ok(());
+    }
+    let group = group.ok_or(Kafka::IllegalGeneration)?;
+    group.authorize(identity(&request.member_id, &request.group_instance_id), generation)?;
+    if group.phase == Phase::CompletingRebalance { Err(Kafka::RebalanceInProgress) } else { Ok(()) }
+}
+
+/// The topics that members subscribe to, or `None` if they are not consumers.
+fn subscriptions(group: &GroupRow) -> Option<BTreeSet<&[u8]>> {
+    let mut topics = BTreeSet::new();
+    for (_, metadata) in group.members.values().flat_map(|member| &member.protocols) {
+        // Every version of a subscription starts with its version and its topics.
+        let mut rest = metadata.get(2..).filter(|_| group.protocol_type == "consumer")?;
+        for _ in 0..rest.try_get_u32().ok()? {
+            let bytes = usize::from(rest.try_get_u16().ok()?);
+            topics.insert(rest.split_off(..bytes)?);
+        }
+    }
+    Some(topics)
+}

@@ -1,0 +1,131 @@
+//! The Kafka gateway: a client of the cluster that answers Kafka requests.
+//!
+//! ```text
+//! listener or simulator --frames--> Connection --> produce, fetch, topics, groups --> SessionHandle
+//!                                                        `--> state: rows in the stream __kafka/state
+//! ```
+//!
+//! The crate has no sockets, clock, threads or randomness of its own. They come from a [`Runtime`], so the
+//! simulator runs the same code as a node.
+//!
+//! Leaders and coordinators only spread the load. Safety comes from conflict checks: every commit reads the
+//! rows that its decision depends on, so a gateway with outdated state cannot commit.
+#![forbid(unsafe_code)]
+
+mod brokers;
+mod budget;
+mod connection;
+mod error;
+mod fetch;
+mod groups;
+mod maintenance;
+mod produce;
+pub mod records;
+pub mod report;
+mod runtime;
+mod state;
+mod topics;
+pub mod wire;
+
+use core::time::Duration;
+use std::rc::Rc;
+
+use client::handle::SessionHandle;
+use common::Knobs;
+
+pub use connection::{Connection, Handled};
+pub use error::{Close, Failure};
+pub use kafka_protocol as protocol;
+pub use runtime::Runtime;
+pub use topics::PARTITIONS_MAX;
+
+use crate::state::Store;
+
+/// Open pulls of one gateway: one for each waiting fetch, and some for each that reads.
+const PULLERS_MAX: usize = 8192;
+
+/// A gateway's settings.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// Unique among the gateways of a cluster.
+    pub broker_id: i32,
+    /// The advertised host.
+    pub host: String,
+    /// The advertised port.
+    pub port: u16,
+    /// Reported in Metadata.
+    pub cluster_id: String,
+    /// Partitions of a topic that is created without a count.
+    pub default_partitions: i32,
+    /// The cluster's limits.
+    pub knobs: Knobs,
+    /// The period of broker heartbeats and group timers.
+    pub tick: Duration,
+    /// The shortest session timeout that a group member may ask for.
+    pub session_timeout_min: Duration,
+    /// How long an empty group waits for more members after the first.
+    pub initial_rebalance_delay: Duration,
+    /// A stream is not compacted for fewer new bytes, unless its topic's settings ask for it.
+    pub compaction_bytes_min: u64,
+}
+
+impl Config {
+    /// The defaults.
+    #[must_use]
+    pub fn new(broker_id: i32, host: String, port: u16) -> Self {
+        Self {
+            broker_id,
+            host,
+            port,
+            cluster_id: "millrace".to_owned(),
+            default_partitions: 1,
+            knobs: Knobs::default(),
+            tick: Duration::from_millis(100),
+            session_timeout_min: Duration::from_secs(6),
+            initial_rebalance_delay: Duration::from_millis(500),
+            compaction_bytes_min: 4 << 20,
+        }
+    }
+}
+
+/// One Kafka broker.
+pub struct Gateway {
+    config: Config,
+    runtime: Rc<dyn Runtime>,
+    session: SessionHandle,
+    store: Rc<Store>,
+    liveness: brokers::Liveness,
+    ranges: Rc<fetch::Ranges>,
+    cursors: fetch::Cursors,
+    groups: groups::Coordinator,
+    produce_budget: budget::Budget,
+    fetch_budget: budget::Budget,
+}
+
+impl Gateway {
+    /// Spawns the background tasks, which run until the runtime is dropped.
+    pub fn start(config: Config, session: SessionHandle, runtime: Rc<dyn Runtime>) -> Rc<Self> {
+        let store = Store::new(session.clone(), runtime.clone());
+        let gateway = Rc::new(Self {
+            ranges: fetch::Ranges::new(store.clone(), &config.knobs),
+            config,
+            runtime,
+            session,
+            store,
+            liveness: brokers::Liveness::default(),
+            cursors: fetch::Cursors::default(),
+            groups: groups::Coordinator::default(),
+            produce_budget: budget::Budget::new(produce::IN_FLIGHT_BYTES_MAX),
+            fetch_budget: budget::Budget::new(fetch::IN_FLIGHT_BYTES_MAX),
+        });
+        let session = gateway.session.clone();
+        gateway.runtime.spawn(Box::pin(async move {
+            let _closed = session.with(|session, _| session.set_pullers_max(PULLERS_MAX)).await;
+        }));
+        gateway.runtime.spawn(Box::pin(gateway.clone().run_heartbeats()));
+        gateway.runtime.spawn(Box::pin(gateway.clone().run_group_timers()));
+        gateway.runtime.spawn(Box::pin(gateway.clone().run_maintenance()));
+        gateway
+    }
+}

@@ -1,0 +1,170 @@
+//! Decides when compacted topics and the gateway's own state get a new snapshot.
+//!
+//! A stream is due when enough was written after its snapshot. It is then compacted through its last version
+//! of that moment, but only after a delay, so that readers near the end still see every record. The delay runs
+//! on the monotonic clock.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use client::snapshot::{self, Compaction};
+use common::{Offset, StreamId, Time, Version};
+
+use super::PASS_TICKS;
+use crate::Gateway;
+use crate::error::Result;
+use crate::fetch::Range;
+use crate::topics::Settings;
+
+/// A topic's delay, unless `segment.ms` is shorter or `min.compaction.lag.ms` is longer.
+const TOPIC_DELAY: Duration = Duration::from_mins(1);
+/// Every gateway follows the state much more closely than this.
+const STATE_DELAY_TICKS: u32 = 20;
+
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    State,
+    Topics,
+}
+
+#[derive(Clone)]
+struct Rule {
+    bytes_min: u64,
+    dirty_ratio: f64,
+    /// After this long, any new record makes the stream due.
+    lag_max: Duration,
+    delay: Duration,
+    compaction: Compaction,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// End offset, size and last version of the newest snapshot known.
+    snapshot: (Offset, u64, Version),
+    dirty_since: Option<Time>,
+    due: Option<(Version, Time)>,
+}
+
+impl Gateway {
+    pub(super) async fn run_compaction(&self, scope: Scope) {
+        let mut streams = BTreeMap::<StreamId, Progress>::new();
+        loop {
+            self.runtime.sleep(self.config.tick * PASS_TICKS).await;
+            let owned = self.owned_streams(scope);
+            streams.retain(|stream, _| self.rule(*stream).is_some());
+            if owned.is_empty() {
+                continue;
+            }
+            let Ok(round) = self.ranges.of_streams(owned.iter().copied()).await else { continue };
+            for stream in owned {
+                // Looked up now: the topic's settings may have changed during an earlier compaction.
+                let (Some(rule), Ok(range)) = (self.rule(stream), &round[&stream]) else {
+                    continue;
+                };
+                if let Err(error) =
+                    self.compact_if_due(range, rule, streams.entry(stream).or_default()).await
+                {
+                    tracing::warn!(code = "compaction_failed", %stream, "{error}");
+                }
+            }
+        }
+    }
+
+    async fn compact_if_due(
+        &self,
+        range: &Range,
+        mut rule: Rule,
+        progress: &mut Progress,
+    ) -> Result<()> {
+        let stream = range.state.stream;
+        let Some(through) = progress.poll(self.runtime.now(), range, &rule) else {
+            // A cursor held the last trim back.
+            if range.state.first_offset < progress.snapshot.0 {
+                self.session.trim_up_to(stream, progress.snapshot.2).await?;
+            }
+            return Ok(());
+        };
+        (rule.compaction.through, rule.compaction.start_offset) = (through, range.start);
+        let compacted = snapshot::compact(&self.session, stream, &rule.compaction).await;
+        self.ranges.forget(stream);
+        if let Some(snapshot) = compacted? {
+            progress.snapshot = (snapshot.end_offset, snapshot.bytes, snapshot.through);
+            if snapshot.is_partial {
+                tracing::warn!(code = "too_many_keys", %stream, "compaction kept all records of some keys");
+            }
+        }
+        Ok(())
+    }
+
+    fn owned_streams(&self, scope: Scope) -> Vec<StreamId> {
+        let (state, brokers) = (self.store.state(), self.brokers());
+        let mut streams: Vec<StreamId> = match scope {
+            Scope::State => state.stream.into_iter().collect(),
+            Scope::Topics => {
+                let topics = state.topics.keys().map(|id| state.topic_of(StreamId(*id)));
+                topics
+                    .filter(|topic| topic.settings().compacts())
+                    .flat_map(|topic| topic.streams())
+                    .collect()
+            }
+        };
+        streams.retain(|stream| brokers.leader(*stream) == self.config.broker_id);
+        streams
+    }
+
+    /// `None` if the stream is not compacted.
+    fn rule(&self, stream: StreamId) -> Option<Rule> {
+        let state = self.store.state();
+        if state.stream == Some(stream) {
+            let mut rule = self.rule_of(Settings(&BTreeMap::new()));
+            (rule.delay, rule.compaction.tombstone_retention) =
+                (self.config.tick * STATE_DELAY_TICKS, Duration::ZERO);
+            return Some(rule);
+        }
+        let settings = state.topic(state.partition_of(stream)?.0).ok()?.settings();
+        settings.compacts().then(|| self.rule_of(settings))
+    }
+
+    fn rule_of(&self, settings: Settings<'_>) -> Rule {
+        let mut compaction = Compaction::default();
+        compaction.chunk_bytes =
+            compaction.chunk_bytes.min(self.config.knobs.transaction_bytes_max as usize / 16);
+        compaction.tombstone_retention = settings.duration("delete.retention.ms");
+        if settings.deletes() {
+            compaction.retention = settings.duration("retention.ms");
+        }
+        let lag_max =
+            settings.duration("max.compaction.lag.ms").min(settings.duration("segment.ms"));
+        Rule {
+            bytes_min: self.config.compaction_bytes_min.min(settings.number("segment.bytes")),
+            dirty_ratio: settings.text("min.cleanable.dirty.ratio").parse().unwrap_or_default(),
+            lag_max,
+            delay: TOPIC_DELAY.min(lag_max).max(settings.duration("min.compaction.lag.ms")),
+            compaction,
+        }
+    }
+}
+
+impl Progress {
+    /// The version to compact through now, if any.
+    fn poll(&mut self, now: Time, range: &Range, rule: &Rule) -> Option<Version> {
+        let seen = range.snapshot.as_ref().map(|of| (of.end_offset, of.bytes, of.through));
+        self.snapshot = self.snapshot.max(seen.unwrap_or_default());
+        let (state, (compacted_end, clean_bytes, _)) = (&range.state, self.snapshot);
+        let dirty_count = range.end.0.saturating_sub(compacted_end.max(state.first_offset).0);
+        if dirty_count == 0 {
+            (self.due, self.dirty_since) = (None, None);
+            return None;
+        }
+        let dirty_bytes =
+            state.bytes as f64 * dirty_count as f64 / range.end.since(state.first_offset) as f64;
+        let is_large = dirty_bytes >= rule.bytes_min as f64
+            && dirty_bytes >= rule.dirty_ratio * (dirty_bytes + clean_bytes as f64);
+        if is_large || now.since(*self.dirty_since.get_or_insert(now)) >= rule.lag_max {
+            self.due.get_or_insert((state.last_version, now));
+        }
+        let (through, _) = self.due.take_if(|(_, since)| now.since(*since) >= rule.delay)?;
+        self.dirty_since = None;
+        Some(through)
+    }
+}

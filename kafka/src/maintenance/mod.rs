@@ -1,0 +1,149 @@
+//! Background work: expiry of rows, deferred trims and policies, and compaction.
+//!
+//! Each job has one gateway, by the same hashing as leaders. Two that do it at once do no harm.
+
+mod compaction;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use common::{Offset, StreamId};
+use futures_util::future::join3;
+
+use self::compaction::Scope;
+use crate::Gateway;
+use crate::error::Result;
+use crate::state::rows::{GroupRow, Phase, Row};
+use crate::state::{State, Stored, Table};
+
+const PASS_TICKS: u32 = 10;
+/// Rows are scanned once in this many passes.
+const SCAN_PASSES: u64 = 10;
+const PRODUCER_RETENTION: Duration = Duration::from_hours(24);
+/// For a group without members or commits, and its offsets.
+const GROUP_RETENTION: Duration = Duration::from_hours(7 * 24);
+const ROWS_PER_COMMIT_MAX: u64 = 1024;
+
+impl Gateway {
+    /// A long compaction of a topic must not hold up that of the state.
+    pub(crate) async fn run_maintenance(self: Rc<Self>) {
+        join3(
+            self.run_cleanup(),
+            self.run_compaction(Scope::State),
+            self.run_compaction(Scope::Topics),
+        )
+        .await;
+    }
+
+    pub(crate) fn rows_per_commit(&self) -> usize {
+        (self.config.knobs.transaction_ranges_max / 4).clamp(1, ROWS_PER_COMMIT_MAX) as usize
+    }
+
+    async fn run_cleanup(&self) {
+        let mut trimmed = BTreeMap::new();
+        for pass in 0_u64.. {
+            self.runtime.sleep(self.config.tick * PASS_TICKS).await;
+            self.cursors.expire(self.runtime.now());
+            self.ranges.forget_deleted();
+            if pass % SCAN_PASSES == 0 && self.brokers().controller() == self.config.broker_id {
+                let results = [
+                    self.finish_trims(&mut trimmed).await,
+                    self.finish_policies().await,
+                    self.expire_rows().await,
+                ];
+                for error in results.into_iter().filter_map(Result::err) {
+                    tracing::debug!("the Kafka gateway's maintenance failed: {error}");
+                }
+            }
+        }
+    }
+
+    /// Repeats the trims of DeleteRecords that a cursor held back. `done` has the start offsets that need none.
+    async fn finish_trims(&self, done: &mut BTreeMap<StreamId, Offset>) -> Result<()> {
+        let mut starts: BTreeMap<_, _> = self
+            .store
+            .state()
+            .starts
+            .iter()
+            .map(|(stream, of)| (StreamId(*stream), Offset(of.row.0)))
+            .collect();
+        done.retain(|stream, start| starts.get(stream) == Some(start));
+        starts.retain(|stream, _| {
+            !done.contains_key(stream) && self.store.state().catalog.contains(*stream)
+        });
+        for (stream, start) in starts {
+            let range = self.ranges.of_stream(stream).await?;
+            if self.trim_below(&range, start).await? <= range.state.first_offset {
+                done.insert(stream, start);
+            }
+        }
+        Ok(())
+    }
+
+    async fn finish_policies(&self) -> Result<()> {
+        let pending = |state: &State| -> Vec<String> {
+            let topics = state.all_topics().filter(|(_, topic)| topic.row.policies_pending > 0);
+            topics.map(|(name, _)| name.to_owned()).collect()
+        };
+        let names = pending(&self.store.state());
+        for name in names {
+            self.write_pending_policies(&name).await?;
+        }
+        Ok(())
+    }
+
+    async fn expire_rows(&self) -> Result<()> {
+        let now = self.runtime.wall();
+        let is_deleted = |state: &State, stream: u64| !state.catalog.contains(StreamId(stream));
+        self.delete_rows(|state| &state.topics, |state, stream, _| is_deleted(state, *stream))
+            .await?;
+        self.delete_rows(|state| &state.starts, |state, stream, _| is_deleted(state, *stream))
+            .await?;
+        self.delete_rows(|state| &state.offsets, |state, key, _| is_deleted(state, key.1)).await?;
+        self.delete_rows(
+            |state| &state.producers,
+            |state, key, row| {
+                is_deleted(state, key.0) || state.age_of(row, now) > PRODUCER_RETENTION
+            },
+        )
+        .await?;
+
+        let is_expired = |state: &State, group: &Stored<GroupRow>| {
+            group.row.phase == Phase::Empty && state.age_of(group, now) > GROUP_RETENTION
+        };
+        let expired = |state: &State| -> Vec<String> {
+            state
+                .groups
+                .iter()
+                .filter(|(_, group)| is_expired(state, group))
+                .map(|(name, _)| name.clone())
+                .collect()
+        };
+        let names = expired(&self.store.state());
+        for name in names {
+            self.delete_group(&name, is_expired).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_rows<R: Row>(
+        &self,
+        table: fn(&State) -> &Table<R>,
+        is_obsolete: impl Fn(&State, &R::Key, &Stored<R>) -> bool,
+    ) -> Result<()> {
+        loop {
+            let has_more = self.store.transact(|state, changes| {
+                let mut rows =
+                    table(state).iter().filter(|(key, row)| is_obsolete(state, key, row));
+                rows.by_ref()
+                    .take(self.rows_per_commit())
+                    .try_for_each(|(key, _)| changes.delete::<R>(key))?;
+                Ok(rows.next().is_some())
+            });
+            if !has_more.await? {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Produce and InitProducerId.
+//!
+//! A connection has one commit in flight, and the requests that arrive meanwhile share the next. That keeps
+//! their order through retries and recoveries.
+//!
+//! An idempotent batch commits together with its producer's row, and conflicts on it. So if a retry through
+//! another connection or gateway races with the original, one of them is planned again and found a duplicate.
+
+mod plan;
+mod sequences;
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use client::Committed;
+use common::{Offset, StreamId, Version, WallTime};
+use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use kafka_protocol::messages::{
+    InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, TopicName,
+};
+
+use self::plan::{Incoming, Plan, Planned};
+use crate::error::{Close, Failure, Kafka, Result, fail};
+use crate::records::{self, Sequence, Timestamps};
+use crate::state::READ_TIMEOUT;
+use crate::wire::Request;
+use crate::{Gateway, message};
+
+/// While all connections together hold this many bytes of translated records, the next one waits.
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+/// One batch, decompressed and translated.
+const BATCH_BYTES_MAX: u64 = 32 << 20;
+/// A connection is closed when it has more entries in [`Progress::failed`].
+const FAILED_MAX: usize = 4096;
+
+/// What a connection remembers between Produce requests.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// Of its last commit that wrote producer rows.
+    version: Version,
+    failed: Failed,
+}
+
+/// The first batch that failed, by topic hash, partition and producer. Without a row a producer may start at any
+/// sequence, so its later batches would otherwise overtake the retry.
+type Failed = BTreeMap<(u32, i32, i64), Sequence>;
+
+impl Gateway {
+    /// Ids are random, so they need no commit and stay unique after a restore from backup.
+    pub(crate) fn init_producer_id(
+        &self,
+        request: &InitProducerIdRequest,
+    ) -> InitProducerIdResponse {
+        if request.transactional_id.is_some() {
+            let error_code = Kafka::TransactionalIdAuthorizationFailed.code();
+            return message!(InitProducerIdResponse { error_code, producer_epoch: -1 });
+        }
+        message!(InitProducerIdResponse {
+            producer_id: ((self.runtime.random() >> 1) as i64).into()
+        })
+    }
+
+    pub(crate) async fn produce(
+        &self,
+        progress: &mut Progress,
+        requests: Vec<(ProduceRequest, Request)>,
+        out: &mut BytesMut,
+    ) -> Result<(), Close> {
+        let mut batches = Vec::new();
+        for (request, _) in &requests {
+            for topic in &request.topic_data {
+                let partitions = topic.partition_data.iter();
+                batches.extend(
+                    partitions
+                        .map(|of| (request.acks, &topic.name, of.index, of.records.as_deref())),
+                );
+            }
+        }
+        let mut results = Vec::with_capacity(batches.len());
+        while results.len() < batches.len() {
+            while self.produce_budget.free_bytes() == 0 {
+                self.runtime.sleep(self.config.tick / 20).await;
+            }
+            let (incoming, bytes) = self.decode_some(&batches[results.len()..]);
+            let _reservation = self.produce_budget.reserve(bytes);
+            results.extend(self.append(progress, &incoming).await);
+            if progress.failed.len() > FAILED_MAX {
+                return Err(Close(format!(
+                    "Produce: batches of over {FAILED_MAX} partitions have failed"
+                )));
+            }
+        }
+
+        let mut results = results.into_iter();
+        for (request, frame) in requests {
+            let responses = request.topic_data.into_iter().map(|topic| {
+                let partition_responses =
+                    results.by_ref().take(topic.partition_data.len()).collect();
+                message!(TopicProduceResponse { name: topic.name, partition_responses })
+            });
+            let response = message!(ProduceResponse { responses: responses.collect() });
+            let mut partitions =
+                response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            if request.acks != 0 {
+                frame.respond(out, &response)?;
+            } else if let Some(failed) = partitions.find(|partition| partition.error_code != 0) {
+                // The only way to tell a client that expects no response.
+                return Err(Close(format!(
+                    "Produce with acks=0 failed with error {}",
+                    failed.error_code
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Decodes the batches of the next commit. A bad batch is the last, so that a request full of highly
+    /// compressed ones does not hold the thread.
+    fn decode_some<'a>(
+        &self,
+        batches: &[(i16, &'a TopicName, i32, Option<&[u8]>)],
+    ) -> (Vec<Incoming<'a>>, usize) {
+        let knobs = &self.config.knobs;
+        let bytes_max = BATCH_BYTES_MAX.min(knobs.transaction_bytes_max / 3 * 2) as usize;
+        let (mut incoming, mut bytes) = (Vec::new(), 0);
+        for &(acks, topic, index, data) in batches.iter().take(self.rows_per_commit()) {
+            let data = data.unwrap_or_default();
+            let batch = match acks {
+                -1..=1 => records::decode(data, bytes_max),
+                _ => fail(Kafka::InvalidRequiredAcks, "acks must be -1, 0 or 1"),
+            };
+            bytes += batch.as_ref().map_or(0, |batch| batch.records.len());
+            let is_last = batch.is_err() || bytes >= bytes_max / 8;
+            incoming.push(Incoming { topic, index, wire_bytes: data.len(), batch });
+            if is_last {
+                break;
+            }
+        }
+        (incoming, bytes)
+    }
+
+    async fn append(
+        &self,
+        progress: &mut Progress,
+        incoming: &[Incoming<'_>],
+    ) -> Vec<PartitionProduceResponse> {
+        let outcome = self.store.commit(Some(progress.version), |state, changes| {
+            Plan::new(state, changes, progress.failed.clone()).build(incoming)
+        });
+        let (plans, committed) =
+            outcome.await.unwrap_or_else(|failure| (vec![Err(failure); incoming.len()], None));
+        let mut responses = Vec::with_capacity(incoming.len());
+        for (batch, planned) in incoming.iter().zip(plans) {
+            batch.track(&mut progress.failed, &planned);
+            if let (Some(committed), Some(_)) = (&committed, batch.sequence()) {
+                progress.version = committed.position.version;
+            }
+            let response = async { self.acknowledge(planned?, committed.as_ref()).await }.await;
+            let response = response.unwrap_or_else(|failure| {
+                let (error_code, error_message) = (failure.code(), failure.message);
+                message!(PartitionProduceResponse { error_code, error_message, base_offset: -1 })
+            });
+            responses.push(response.with_index(batch.index));
+        }
+        responses
+    }
+
+    async fn acknowledge(
+        &self,
+        planned: Planned,
+        committed: Option<&Committed>,
+    ) -> Result<PartitionProduceResponse> {
+        let Planned { stream, preceding, earlier, timestamps } = planned;
+        let (base, commit_time) = match earlier {
+            Some(position) => self.find_transaction(stream, position).await?,
+            None => {
+                let committed = committed.expect("the plan appended records");
+                let index = committed.offsets.binary_search_by_key(&stream, |(stream, _)| *stream);
+                (index.ok().and_then(|index| committed.offsets[index].1), committed.commit_time)
+            }
+        };
+        Ok(message!(PartitionProduceResponse {
+            base_offset: base.map_or(-1, |base| base.plus(preceding.into()).0 as i64),
+            log_start_offset: self.ranges.last_known_start(stream).0 as i64,
+            log_append_time_ms: match timestamps {
+                Timestamps::LogAppendTime => commit_time.0 as i64 / 1000,
+                Timestamps::CreateTime => -1,
+            },
+        }))
+    }
+
+    /// Clients take DUPLICATE_SEQUENCE_NUMBER as success without an offset.
+    async fn find_transaction(
+        &self,
+        stream: StreamId,
+        (version, index): (u64, u16),
+    ) -> Result<(Option<Offset>, WallTime)> {
+        let runs = self
+            .runtime
+            .timeout(READ_TIMEOUT, self.session.runs_at(stream, Version(version)))
+            .await;
+        let runs = runs.ok_or_else(|| Failure::from(Kafka::RequestTimedOut))?.unwrap_or_default();
+        let run = runs
+            .iter()
+            .find(|run| run.position.index == index)
+            .ok_or(Kafka::DuplicateSequenceNumber)?;
+        Ok((Some(run.offset), run.commit_time))
+    }
+}

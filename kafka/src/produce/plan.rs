@@ -1,0 +1,130 @@
+//! Decides which batches go into a commit, from the gateway's state alone.
+
+use std::collections::BTreeMap;
+
+use common::StreamId;
+
+use super::Failed;
+use super::sequences::Admission;
+use crate::error::{Kafka, Result, fail};
+use crate::records::{Batch, Sequence, Timestamps};
+use crate::state::rows::{BatchRow, ProducerRow};
+use crate::state::{Changes, State};
+
+/// One partition's part of a request.
+pub(super) struct Incoming<'a> {
+    pub(super) topic: &'a str,
+    pub(super) index: i32,
+    pub(super) wire_bytes: usize,
+    pub(super) batch: Result<Batch>,
+}
+
+/// Where a batch's records are.
+#[derive(Clone, Copy)]
+pub(super) struct Planned {
+    pub(super) stream: StreamId,
+    /// The transaction that has them, if it is not the planned one.
+    pub(super) earlier: Option<(u64, u16)>,
+    /// Records of that transaction and stream that precede them.
+    pub(super) preceding: u32,
+    pub(super) timestamps: Timestamps,
+}
+
+pub(super) struct Plan<'a> {
+    state: &'a State,
+    changes: &'a mut Changes,
+    failed: Failed,
+    record_counts: BTreeMap<StreamId, u32>,
+    producers: BTreeMap<(u64, i64), ProducerRow>,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) const fn new(state: &'a State, changes: &'a mut Changes, failed: Failed) -> Self {
+        Self { state, changes, failed, record_counts: BTreeMap::new(), producers: BTreeMap::new() }
+    }
+
+    pub(super) fn build(mut self, incoming: &[Incoming<'_>]) -> Result<Vec<Result<Planned>>> {
+        let mut plans = Vec::with_capacity(incoming.len());
+        for batch in incoming {
+            let planned = self.add(batch);
+            self.changes.needs_fresh_state |=
+                !planned.as_ref().is_ok_and(|of| of.earlier.is_none());
+            batch.track(&mut self.failed, &planned);
+            plans.push(planned);
+        }
+        for (key, row) in &self.producers {
+            if row.batches.last().is_some_and(|last| last.position.is_none()) {
+                self.changes.put(&self.state.producers, key, row)?;
+            }
+        }
+        Ok(plans)
+    }
+
+    fn add(&mut self, incoming: &Incoming<'_>) -> Result<Planned> {
+        let (stream, settings) = self.state.partition(incoming.topic, incoming.index)?;
+        let (bytes, bytes_max) = (incoming.wire_bytes as u64, settings.number("max.message.bytes"));
+        if bytes > bytes_max {
+            return fail(
+                Kafka::MessageTooLarge,
+                format!("the batch has {bytes} bytes; max.message.bytes is {bytes_max}"),
+            );
+        }
+        let batch = incoming.batch.as_ref().map_err(Clone::clone)?;
+        if batch.has_null_key && settings.compacts() {
+            return fail(Kafka::InvalidRecord, "a compacted topic needs a key in every record");
+        }
+        let record_count = self.record_counts.entry(stream).or_default();
+        let planned = Planned {
+            stream,
+            earlier: None,
+            preceding: *record_count,
+            timestamps: settings.timestamps(),
+        };
+        if let Some(sequence) = batch.sequence {
+            let key = (stream.0, sequence.producer_id);
+            let stored =
+                || self.state.producers.get(&key).map(ProducerRow::resume).unwrap_or_default();
+            let row = self.producers.entry(key).or_insert_with(stored);
+            if row.batches.is_empty() && incoming.overtakes(&self.failed, sequence) {
+                return fail(
+                    Kafka::OutOfOrderSequenceNumber,
+                    "an earlier batch of the producer has failed",
+                );
+            }
+            if let Admission::Duplicate(BatchRow { position, preceding, .. }) =
+                row.admit(sequence, batch.count, *record_count)?
+            {
+                return Ok(Planned { earlier: position, preceding, ..planned });
+            }
+        }
+        *record_count += batch.count;
+        self.changes.transaction.append_encoded(stream, batch.records.clone());
+        Ok(planned)
+    }
+}
+
+impl Incoming<'_> {
+    pub(super) fn sequence(&self) -> Option<Sequence> {
+        self.batch.as_ref().ok()?.sequence
+    }
+
+    pub(super) fn track(&self, failed: &mut Failed, planned: &Result<Planned>) {
+        let Some(sequence) = self.sequence() else { return };
+        if planned.is_err() && !self.overtakes(failed, sequence) {
+            failed.insert(self.key(sequence), sequence);
+        } else if planned.is_ok() && !failed.is_empty() {
+            failed.remove(&self.key(sequence));
+        }
+    }
+
+    fn overtakes(&self, failed: &Failed, sequence: Sequence) -> bool {
+        let earlier = failed.get(&self.key(sequence));
+        earlier.is_some_and(|earlier| {
+            earlier.epoch == sequence.epoch && earlier.first < sequence.first
+        })
+    }
+
+    fn key(&self, sequence: Sequence) -> (u32, i32, i64) {
+        (crc32c::crc32c(self.topic.as_bytes()), self.index, sequence.producer_id)
+    }
+}

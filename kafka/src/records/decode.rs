@@ -1,0 +1,178 @@
+//! From a produced batch to Millrace's records.
+
+use bytes::{Buf, Bytes, BytesMut};
+use common::record::{Op, encode_fields};
+
+use super::compression::decompress;
+use super::{CHECKSUM_END, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint};
+use crate::error::{Failure, Kafka, Result, fail};
+
+const CODEC_BITS: u16 = 0x07;
+const TRANSACTIONAL_OR_CONTROL_BITS: u16 = 0x30;
+const NO_TIMESTAMP: i64 = -1;
+const RESERVED_PREFIX: &[u8] = b"millrace.";
+/// One less than a record can hold, to leave room for [`NULLS`].
+const HEADERS_MAX: i64 = u16::MAX as i64 - 1;
+/// How much larger than Kafka's a small record's encoding is.
+const GROWTH_BYTES: usize = 18;
+
+/// A validated batch.
+#[derive(Clone, Debug)]
+pub struct Batch {
+    /// In Millrace's encoding.
+    pub records: Bytes,
+    /// At least one.
+    pub count: u32,
+    /// Present if the producer is idempotent.
+    pub sequence: Option<Sequence>,
+    /// Whether any key is null, which a compacted topic refuses.
+    pub has_null_key: bool,
+}
+
+/// A batch's place among those of an idempotent producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sequence {
+    /// The producer.
+    pub producer_id: i64,
+    /// Its epoch.
+    pub epoch: i16,
+    /// The first record's sequence number.
+    pub first: i32,
+}
+
+/// Decodes the one batch that a Produce request has for a partition.
+///
+/// # Errors
+/// CORRUPT_MESSAGE, INVALID_RECORD or INVALID_TIMESTAMP; MESSAGE_TOO_LARGE if the records exceed `bytes_max`
+/// once decompressed or translated.
+pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
+    let Some((mut header, data)) = batch.split_at_checked(HEADER_BYTES) else {
+        return invalid("the record batch is missing or truncated");
+    };
+    let (_base_offset, length, _leader_epoch) =
+        (header.get_i64(), header.get_u32(), header.get_i32());
+    if header.get_u8() != MAGIC || length as usize != batch.len() - LENGTH_END {
+        return invalid("a partition needs exactly one record batch, of format 2");
+    }
+    if header.get_u32() != crc32c::crc32c(&batch[CHECKSUM_END..]) {
+        return fail(Kafka::CorruptMessage, "the record batch's checksum does not match");
+    }
+    let (attributes, last_delta) = (header.get_u16(), header.get_i32());
+    let (base_timestamp, _max_timestamp) = (header.get_i64(), header.get_i64());
+    let sequence = Sequence {
+        producer_id: header.get_i64(),
+        epoch: header.get_i16(),
+        first: header.get_i32(),
+    };
+    let sequence = (sequence.producer_id >= 0).then_some(sequence);
+    let count = header.get_i32();
+    if attributes & TRANSACTIONAL_OR_CONTROL_BITS != 0 {
+        return invalid("transactions are not supported");
+    }
+    if count < 1 || last_delta != count - 1 || sequence.is_some_and(|sequence| sequence.first < 0) {
+        return invalid("the record batch has an invalid count, last offset or sequence");
+    }
+
+    let too_large = || {
+        Failure::new(
+            Kafka::MessageTooLarge,
+            format!("the uncompressed batch exceeds {bytes_max} bytes"),
+        )
+    };
+    let data = decompress(attributes & CODEC_BITS, data, bytes_max)
+        .or_else(|error| {
+            fail(Kafka::CorruptMessage, format!("cannot decompress the batch: {error}"))
+        })?
+        .ok_or_else(too_large)?;
+    let expected_bytes = data.len() + GROWTH_BYTES * data.len().min(count as usize);
+    let mut out = BytesMut::with_capacity(expected_bytes.min(bytes_max));
+    let (mut rest, mut has_null_key) = (&data[..], false);
+    for _ in 0..count {
+        let Some(record) = Record::read(&mut rest) else { return invalid("a record is malformed") };
+        has_null_key |= record.key.is_none();
+        record.translate(base_timestamp, &mut out)?;
+        if out.len() > bytes_max {
+            return Err(too_large());
+        }
+    }
+    if !rest.is_empty() {
+        return invalid("the batch has more records than its count");
+    }
+    Ok(Batch { records: out.freeze(), count: count as u32, sequence, has_null_key })
+}
+
+struct Record<'a> {
+    timestamp_delta: i64,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    headers: Vec<(&'a [u8], &'a [u8])>,
+    nulls: Vec<u8>,
+}
+
+impl<'a> Record<'a> {
+    fn read(rest: &mut &'a [u8]) -> Option<Self> {
+        let (_attributes, mut body) = nullable(rest)??.split_first()?;
+        let (timestamp_delta, _offset_delta) = (varint::get(&mut body)?, varint::get(&mut body)?);
+        let (key, value) = (nullable(&mut body)?, nullable(&mut body)?);
+        let mut record =
+            Self { timestamp_delta, key, value, headers: Vec::new(), nulls: Vec::new() };
+        if key.is_none() && value.is_none() {
+            record.set_null(0);
+        }
+        let count = varint::get(&mut body).filter(|count| (0..=HEADERS_MAX).contains(count))?;
+        for bit in 1..=count as usize {
+            let name = nullable(&mut body)?.filter(|name| name.len() <= usize::from(u16::MAX))?;
+            let value = nullable(&mut body)?;
+            if value.is_none() {
+                record.set_null(bit);
+            }
+            record.headers.push((name, value.unwrap_or_default()));
+        }
+        body.is_empty().then_some(record)
+    }
+
+    fn set_null(&mut self, bit: usize) {
+        self.nulls.resize(bit / 8 + 1, 0);
+        self.nulls[bit / 8] |= 1 << (bit % 8);
+    }
+
+    fn translate(self, base_timestamp: i64, out: &mut BytesMut) -> Result<()> {
+        let Self { timestamp_delta, key, value, nulls, headers } = self;
+        let mut headers: Vec<(&[u8], &[u8])> = headers;
+        if headers.iter().any(|(name, _)| name.starts_with(RESERVED_PREFIX)) {
+            return invalid("header names that start with \"millrace.\" are reserved");
+        }
+        if !nulls.is_empty() {
+            headers.push((NULLS, &nulls));
+        }
+        let event_time_us = match base_timestamp.checked_add(timestamp_delta) {
+            Some(NO_TIMESTAMP) => None,
+            ms => Some(ms.and_then(|ms| ms.checked_mul(1000)).ok_or(Kafka::InvalidTimestamp)?),
+        };
+        let op = match (key, value) {
+            (None, _) => Op::Append,
+            (Some(_), Some(_)) => Op::Put,
+            (Some(_), None) => Op::Delete,
+        };
+        encode_fields(
+            out,
+            op,
+            event_time_us,
+            (key.unwrap_or_default(), value.unwrap_or_default()),
+            &headers,
+        );
+        Ok(())
+    }
+}
+
+#[inline]
+fn nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    match varint::get(rest)? {
+        -1 => Some(None),
+        length => rest.split_off(..usize::try_from(length).ok()?).map(Some),
+    }
+}
+
+fn invalid<T>(message: &str) -> Result<T> {
+    fail(Kafka::InvalidRecord, message)
+}

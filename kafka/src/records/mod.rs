@@ -1,0 +1,30 @@
+//! Translates between Kafka's record batches (format 2) and Millrace's records.
+//!
+//! | Kafka key | Kafka value | stored as |
+//! |---|---|---|
+//! | null | present | append with an empty key |
+//! | present | present | put |
+//! | present | null | delete |
+//! | null | null | append with the header [`NULLS`] |
+//!
+//! The batch codec of `kafka-protocol` is not used: it drops repeated header names, and decompresses without
+//! a limit.
+
+mod compression;
+mod decode;
+mod encode;
+pub(crate) mod varint;
+
+pub use decode::{Batch, Sequence, decode};
+pub use encode::{BatchWriter, Timestamps};
+
+/// A record's last header, present if something is null that the op cannot express. Its value is a bitmap,
+/// lowest bit first: bit 0 for the record's value, and bit 1 + n for the value of header n.
+pub const NULLS: &[u8] = b"millrace.nulls";
+
+const MAGIC: u8 = 2;
+const HEADER_BYTES: usize = 61;
+/// The batch's length field counts from here.
+const LENGTH_END: usize = 12;
+/// The checksum covers the batch from here.
+const CHECKSUM_END: usize = 21;

@@ -1,0 +1,115 @@
+//! Groups and their lag, for the CLI and for metrics.
+
+use std::rc::Rc;
+
+use client::handle::SessionHandle;
+use common::Knobs;
+use serde::Serialize;
+
+use crate::error::Failure;
+use crate::fetch::Ranges;
+use crate::state::{State, Store};
+use crate::{Gateway, Runtime};
+
+/// A consumer group. Its name and protocol type come from clients: escape them for display.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct GroupReport {
+    /// The group id.
+    pub group: String,
+    /// Kafka's name of its state.
+    pub state: &'static str,
+    /// `consumer` or `connect`, for example; empty if it never had members.
+    pub protocol_type: String,
+    /// The current generation.
+    pub generation: i32,
+    /// The number of members.
+    pub members: usize,
+    /// Those with a committed offset, by topic and partition.
+    pub partitions: Vec<PartitionLag>,
+}
+
+/// A group's progress in one partition.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct PartitionLag {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The committed offset.
+    pub offset: i64,
+    /// The high watermark.
+    pub end_offset: u64,
+    /// Their difference, or zero.
+    pub lag: u64,
+}
+
+/// All groups, read from the cluster. Needs no running gateway, and commits nothing.
+///
+/// # Errors
+/// If the cluster does not respond.
+pub async fn groups(
+    session: SessionHandle,
+    runtime: Rc<dyn Runtime>,
+) -> Result<Vec<GroupReport>, Failure> {
+    let store = Store::new(session, runtime);
+    report(&store, &Ranges::new(store.clone(), &Knobs::default()), |_| true).await
+}
+
+impl Gateway {
+    /// The groups that this gateway coordinates.
+    ///
+    /// # Errors
+    /// If the cluster does not respond.
+    pub async fn coordinated_groups(&self) -> Result<Vec<GroupReport>, Failure> {
+        report(&self.store, &self.ranges, |group| self.coordinates(group)).await
+    }
+
+    /// The number of live gateways.
+    #[must_use]
+    pub fn broker_count(&self) -> usize {
+        self.brokers().0.len()
+    }
+
+    /// An estimate of the memory that topics, producers, groups and offsets take.
+    #[must_use]
+    pub fn state_bytes(&self) -> usize {
+        self.store.state().bytes
+    }
+}
+
+async fn report(
+    store: &Rc<Store>,
+    ranges: &Rc<Ranges>,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<GroupReport>, Failure> {
+    store.refresh().await?;
+    let streams = |state: &State| -> Vec<_> {
+        let names = state.groups.keys().filter(|name| is_wanted(name));
+        names.flat_map(|name| state.offsets_of(name)).map(|(stream, _)| stream).collect()
+    };
+    let streams = streams(&store.state());
+    let round = ranges.of_streams(streams).await?;
+    let state = store.state();
+    let groups = state.groups.iter().filter(|(name, _)| is_wanted(name)).map(|(name, group)| {
+        let lags = state.offsets_of(name).filter_map(|(stream, stored)| {
+            let (topic, partition) = state.partition_of(stream)?;
+            let (offset, end_offset) =
+                (stored.row.offset, round.get(&stream)?.as_ref().ok()?.end.0);
+            let lag = end_offset.saturating_sub(offset.max(0) as u64);
+            Some(PartitionLag { topic: topic.to_owned(), partition, offset, end_offset, lag })
+        });
+        let mut partitions: Vec<_> = lags.collect();
+        partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        GroupReport {
+            group: name.clone(),
+            state: group.row.phase.name(),
+            protocol_type: group.row.protocol_type.clone(),
+            generation: group.row.generation,
+            members: group.row.members.len(),
+            partitions,
+        }
+    });
+    Ok(groups.collect())
+}

@@ -1,0 +1,72 @@
+//! A transaction on the gateway's state.
+
+use client::{Transaction, conflict_key};
+use common::StreamId;
+
+use super::rows::{FORMAT, Row, encode};
+use super::{STREAM_NAME, State, Table};
+use crate::error::{Kafka, Result, fail};
+
+/// Beyond this size, rows can only be deleted or rewritten without much growth.
+const STATE_BYTES_MAX: usize = 256 << 20;
+
+pub(crate) struct Changes {
+    pub(crate) transaction: Transaction,
+    /// Set if an answer rests on something that the commit does not validate, such as a missing topic.
+    pub(crate) needs_fresh_state: bool,
+    stream: Option<StreamId>,
+    is_full: bool,
+}
+
+impl Changes {
+    pub(super) fn new(state: &State) -> Self {
+        let mut transaction = Transaction::new();
+        transaction.read_version(state.through);
+        let is_full = state.bytes > STATE_BYTES_MAX;
+        Self { transaction, needs_fresh_state: false, stream: state.stream, is_full }
+    }
+
+    /// The commit fails if this row changes first. [`Changes::put`] and [`Changes::delete`] imply it.
+    pub(crate) fn depend_on<R: Row>(&mut self, key: &R::Key) -> Result<()> {
+        self.transaction.read_point(&self.conflict_key(&encode(R::KIND, key))?);
+        Ok(())
+    }
+
+    pub(crate) fn put<R: Row>(&mut self, table: &Table<R>, key: &R::Key, row: &R) -> Result<()> {
+        let value = encode(FORMAT, row);
+        if self.is_full && table.get(key).is_none_or(|old| old.bytes < value.len()) {
+            let message = format!(
+                "the gateway's state exceeds {STATE_BYTES_MAX} bytes; delete unused groups"
+            );
+            return fail(Kafka::PolicyViolation, message);
+        }
+        let key = self.write::<R>(key)?;
+        self.transaction.put(self.stream()?, key, value);
+        Ok(())
+    }
+
+    pub(crate) fn delete<R: Row>(&mut self, key: &R::Key) -> Result<()> {
+        let key = self.write::<R>(key)?;
+        self.transaction.delete(self.stream()?, key);
+        Ok(())
+    }
+
+    fn write<R: Row>(&mut self, key: &R::Key) -> Result<Vec<u8>> {
+        let key = encode(R::KIND, key);
+        let point = self.conflict_key(&key)?;
+        self.transaction.read_point(&point).write_point(&point);
+        Ok(key)
+    }
+
+    /// Hashed, so that a long group name fits `key_bytes_max`. A collision only causes a retry.
+    fn conflict_key(&self, key: &[u8]) -> Result<Vec<u8>> {
+        Ok(conflict_key(self.stream()?, &crc32c::crc32c(key).to_be_bytes()))
+    }
+
+    fn stream(&self) -> Result<StreamId> {
+        self.stream.map_or_else(
+            || fail(Kafka::NotLeaderOrFollower, format!("{STREAM_NAME} does not exist yet")),
+            Ok,
+        )
+    }
+}

@@ -1,0 +1,104 @@
+//! What all gateways share: the catalog and the rows of `__kafka/state`, as of one version.
+
+mod changes;
+pub(crate) mod rows;
+mod store;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use client::{Error, RecordRun};
+use common::catalog::Catalog;
+use common::record::{Op, RecordRef};
+use common::{Code, Position, StreamId, Version, WallTime};
+
+pub(crate) use self::changes::Changes;
+use self::rows::{BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, TopicRow};
+pub(crate) use self::store::{READ_TIMEOUT, Store};
+
+/// Not a legal topic name, so Kafka clients cannot see it.
+pub(crate) const STREAM_NAME: &str = "__kafka/state";
+/// Memory of a row beside its encoded size, roughly.
+const ROW_OVERHEAD_BYTES: usize = 200;
+
+pub(crate) type Table<R> = BTreeMap<<R as Row>::Key, Stored<R>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub(crate) through: Version,
+    /// The stream of the rows; `None` until the first gateway could commit.
+    pub(crate) stream: Option<StreamId>,
+    pub(crate) catalog: Catalog,
+    pub(crate) brokers: Table<BrokerRow>,
+    pub(crate) topics: Table<TopicRow>,
+    pub(crate) starts: Table<StartRow>,
+    pub(crate) producers: Table<ProducerRow>,
+    pub(crate) groups: Table<GroupRow>,
+    pub(crate) offsets: Table<OffsetRow>,
+    /// An estimate of the rows' memory.
+    pub(crate) bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Stored<R> {
+    pub(crate) row: R,
+    /// Of the transaction that wrote it.
+    pub(crate) position: Position,
+    commit_time: WallTime,
+    bytes: usize,
+}
+
+impl State {
+    pub(crate) fn age_of<R>(&self, stored: &Stored<R>, now: WallTime) -> Duration {
+        common::ages::elapsed((stored.position.version, stored.commit_time), (self.through, now))
+    }
+
+    fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
+        for record in run.records() {
+            let (_, record) = record?;
+            if run.stream == StreamId::CATALOG {
+                self.catalog.apply(&record.share(&run.encoded))?;
+                continue;
+            }
+            let bytes = &mut self.bytes;
+            let applied = match record.key.first().copied() {
+                Some(BrokerRow::KIND) => apply(&mut self.brokers, bytes, run, &record),
+                Some(TopicRow::KIND) => apply(&mut self.topics, bytes, run, &record),
+                Some(StartRow::KIND) => apply(&mut self.starts, bytes, run, &record),
+                Some(ProducerRow::KIND) => apply(&mut self.producers, bytes, run, &record),
+                Some(GroupRow::KIND) => apply(&mut self.groups, bytes, run, &record),
+                Some(OffsetRow::KIND) => apply(&mut self.offsets, bytes, run, &record),
+                // A later release may add kinds.
+                _ => Some(()),
+            };
+            applied.ok_or_else(|| {
+                let detail =
+                    format!("a row of {STREAM_NAME} at {} is not in format {FORMAT}", run.offset);
+                Error::new(Code::Unsupported, detail)
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn apply<R: Row>(
+    table: &mut Table<R>,
+    total_bytes: &mut usize,
+    run: &RecordRun,
+    record: &RecordRef<'_>,
+) -> Option<()> {
+    let key = postcard::from_bytes(&record.key[1..]).ok()?;
+    let old = if record.op == Op::Delete {
+        table.remove(&key)
+    } else {
+        let row = postcard::from_bytes(record.value.strip_prefix(&[FORMAT])?).ok()?;
+        let bytes = record.encoded.len() + ROW_OVERHEAD_BYTES;
+        *total_bytes += bytes;
+        table.insert(
+            key,
+            Stored { row, position: run.position, commit_time: run.commit_time, bytes },
+        )
+    };
+    *total_bytes -= old.map_or(0, |old| old.bytes);
+    Some(())
+}

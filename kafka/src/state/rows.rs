@@ -1,0 +1,178 @@
+//! Gateway state format 1: the rows in the stream `__kafka/state`.
+//!
+//! ```text
+//! key   = u8 kind   | the row's key in postcard
+//! value = u8 format | the row in postcard
+//! ```
+//!
+//! Postcard has no field names, so any change to these types needs a new format. Rows refer to streams by
+//! id: a topic that is deleted and created again inherits nothing.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub(super) const FORMAT: u8 = 1;
+
+pub(crate) trait Row: Serialize + DeserializeOwned {
+    const KIND: u8;
+    type Key: Serialize + DeserializeOwned + Ord;
+}
+
+pub(super) fn encode(prefix: u8, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, vec![prefix]).expect("rows have only sized collections")
+}
+
+/// A live gateway, by broker id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BrokerRow {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+/// A topic, by the stream of partition 0. A stream without a row is a topic with the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TopicRow {
+    /// The streams of partitions 1 and up.
+    pub(crate) partitions: Vec<u64>,
+    pub(crate) configs: BTreeMap<String, String>,
+    /// How many of the last partitions still lack their retention policy: a commit holds only 256.
+    pub(crate) policies_pending: usize,
+}
+
+/// The log start offset that DeleteRecords set, by stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StartRow(pub(crate) u64);
+
+/// An idempotent producer's latest batches, by stream and producer id.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProducerRow {
+    pub(crate) epoch: i16,
+    /// Oldest first.
+    pub(crate) batches: Vec<BatchRow>,
+}
+
+/// Offsets are assigned after a commit is built, so a batch is found by its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BatchRow {
+    pub(crate) first_sequence: i32,
+    pub(crate) count: u32,
+    /// Version and index of the transaction; `None` for the one that writes the row.
+    pub(crate) position: Option<(u64, u16)>,
+    /// Records of that transaction and stream that precede the batch.
+    pub(crate) preceding: u32,
+}
+
+/// A group, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GroupRow {
+    pub(crate) phase: Phase,
+    pub(crate) generation: i32,
+    pub(crate) protocol_type: String,
+    pub(crate) protocol: String,
+    pub(crate) leader: String,
+    /// By member id.
+    pub(crate) members: BTreeMap<String, MemberRow>,
+}
+
+/// Kafka's group states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    #[default]
+    Empty,
+    PreparingRebalance,
+    CompletingRebalance,
+    Stable,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberRow {
+    pub(crate) instance_id: Option<String>,
+    pub(crate) client_id: String,
+    pub(crate) client_host: String,
+    pub(crate) session_timeout_ms: u32,
+    pub(crate) rebalance_timeout_ms: u32,
+    /// Names and opaque metadata, by preference.
+    pub(crate) protocols: Vec<(String, Bytes)>,
+    pub(crate) assignment: Bytes,
+}
+
+/// A committed offset, by group and stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OffsetRow {
+    pub(crate) offset: i64,
+    pub(crate) leader_epoch: i32,
+    /// UTF-8.
+    pub(crate) metadata: Bytes,
+}
+
+macro_rules! kinds {
+    ($($kind:literal $row:ty => $key:ty,)*) => {
+        $(impl Row for $row {
+            const KIND: u8 = $kind;
+            type Key = $key;
+        })*
+    };
+}
+
+kinds! {
+    1 BrokerRow => i32,
+    2 TopicRow => u64,
+    3 StartRow => u64,
+    4 ProducerRow => (u64, i64),
+    5 GroupRow => String,
+    6 OffsetRow => (String, u64),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frozen<R: Row + PartialEq + core::fmt::Debug>(key: R::Key, row: R, stored: [&[u8]; 2]) {
+        assert_eq!([encode(R::KIND, &key), encode(FORMAT, &row)], stored);
+        assert_eq!(postcard::from_bytes(&stored[1][1..]), Ok(row));
+    }
+
+    #[test]
+    fn format_1_is_frozen() {
+        frozen(2, BrokerRow { host: "h".into(), port: 9092 }, [b"\x01\x04", b"\x01\x01h\x84\x47"]);
+        let topic = TopicRow {
+            partitions: vec![18],
+            configs: [("a".into(), "b".into())].into(),
+            policies_pending: 2,
+        };
+        frozen(17, topic, [b"\x02\x11", b"\x01\x01\x12\x01\x01a\x01b\x02"]);
+        frozen(17, StartRow(5), [b"\x03\x11", b"\x01\x05"]);
+        let batches =
+            vec![BatchRow { first_sequence: 2, count: 3, position: Some((9, 8)), preceding: 7 }];
+        frozen(
+            (17, 3),
+            ProducerRow { epoch: 1, batches },
+            [b"\x04\x11\x06", b"\x01\x02\x01\x04\x03\x01\x09\x08\x07"],
+        );
+        let member = MemberRow {
+            instance_id: Some("i".into()),
+            client_id: "c".into(),
+            client_host: "h".into(),
+            session_timeout_ms: 6,
+            rebalance_timeout_ms: 7,
+            protocols: vec![("p".into(), "d".into())],
+            assignment: "a".into(),
+        };
+        let group = GroupRow {
+            phase: Phase::Stable,
+            generation: 2,
+            protocol_type: "t".into(),
+            protocol: "p".into(),
+            leader: "m".into(),
+            members: [("m".into(), member)].into(),
+        };
+        let value =
+            b"\x01\x03\x04\x01t\x01p\x01m\x01\x01m\x01\x01i\x01c\x01h\x06\x07\x01\x01p\x01d\x01a";
+        frozen("g".into(), group, [b"\x05\x01g", value]);
+        let offset = OffsetRow { offset: 4, leader_epoch: -1, metadata: "x".into() };
+        frozen(("g".into(), 17), offset, [b"\x06\x01g\x11", b"\x01\x08\x01\x01x"]);
+    }
+}

@@ -1,0 +1,200 @@
+//! Follows the state on demand, and commits changes to it with optimistic concurrency.
+
+use core::cell::{Cell, Ref, RefCell};
+use core::time::Duration;
+use std::rc::Rc;
+
+use client::handle::{Reader, SessionHandle};
+use client::{Committed, Error, PullFrom, snapshot};
+use common::retention::Policy;
+use common::{Code, StreamId, Time, Version};
+
+use super::{Changes, STREAM_NAME, State};
+use crate::Runtime;
+use crate::error::{Failure, Kafka, Result, fail};
+use crate::runtime::Rounds;
+
+/// How long a request waits for one read from the cluster.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a transaction is retried, and how long its outcome is awaited.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+const BACKOFF_MS_MAX: u64 = 64;
+/// A load starts over if the state's stream is compacted or created meanwhile.
+const LOADS_MAX: u32 = 3;
+
+pub(crate) struct Store {
+    pub(crate) session: SessionHandle,
+    pub(crate) runtime: Rc<dyn Runtime>,
+    state: RefCell<State>,
+    /// Continues at `state.through`. `None`: the state must be loaded.
+    reader: Cell<Option<Reader>>,
+    rounds: Rounds<Version, ()>,
+    refreshed_at: Cell<Option<Time>>,
+}
+
+impl Store {
+    pub(crate) fn new(session: SessionHandle, runtime: Rc<dyn Runtime>) -> Rc<Self> {
+        let (state, reader, refreshed_at) = Default::default();
+        Rc::new(Self { session, runtime, state, reader, rounds: Rounds::new(), refreshed_at })
+    }
+
+    pub(crate) fn state(&self) -> Ref<'_, State> {
+        self.state.borrow()
+    }
+
+    /// The state includes every commit that was acknowledged longer ago than this.
+    pub(crate) fn staleness(&self) -> Duration {
+        self.refreshed_at.get().map_or(Duration::MAX, |at| self.runtime.now().since(at))
+    }
+
+    /// Brings in every commit that was acknowledged before this call (I4).
+    pub(crate) async fn refresh(self: &Rc<Self>) -> Result<()> {
+        let started = self.runtime.now();
+        self.reach(self.session.read_version().await?).await?;
+        self.refreshed_at.update(|at| at.max(Some(started)));
+        Ok(())
+    }
+
+    pub(crate) async fn reach(self: &Rc<Self>, version: Version) -> Result<()> {
+        if self.state().through >= version {
+            return Ok(());
+        }
+        let store = self.clone();
+        let follow = move |version| async move { Ok(store.follow(version).await?) };
+        let round =
+            self.rounds.join(&*self.runtime, |wanted| *wanted = version.max(*wanted), follow);
+        self.runtime.timeout(READ_TIMEOUT, round).await.ok_or_else(Failure::unavailable)?
+    }
+
+    /// Runs `build` on fresh state and commits its changes, again after each conflict.
+    pub(crate) async fn transact<T>(
+        self: &Rc<Self>,
+        build: impl FnMut(&State, &mut Changes) -> Result<T>,
+    ) -> Result<T> {
+        let (output, committed) = self.commit(None, build).await?;
+        if let Some(committed) = committed {
+            // The commit stands either way.
+            let _timed_out = self.reach(committed.position.version).await;
+        }
+        Ok(output)
+    }
+
+    /// As [`Store::transact`], but the state need not show the commit afterwards. With `cached`, the first
+    /// attempt uses any state that includes that version, which saves a round trip.
+    pub(crate) async fn commit<T>(
+        self: &Rc<Self>,
+        mut cached: Option<Version>,
+        mut build: impl FnMut(&State, &mut Changes) -> Result<T>,
+    ) -> Result<(T, Option<Committed>)> {
+        let deadline = self.runtime.now().plus(COMMIT_TIMEOUT);
+        let mut backoff_ms = 0;
+        loop {
+            let is_fresh = cached.is_none();
+            match cached.take() {
+                Some(version) => self.reach(version).await?,
+                None => self.refresh().await?,
+            }
+            if self.state().stream.is_none() {
+                self.create_stream().await?;
+            }
+            let mut changes = Changes::new(&self.state());
+            let output = build(&self.state(), &mut changes);
+            if !is_fresh && (changes.needs_fresh_state || output.is_err()) {
+                continue;
+            }
+            let output = output?;
+            if changes.transaction.is_empty() {
+                return Ok((output, None));
+            }
+            match self
+                .runtime
+                .timeout(COMMIT_TIMEOUT, self.session.commit(changes.transaction))
+                .await
+            {
+                Some(Ok(committed)) => return Ok((output, Some(committed))),
+                Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {}
+                Some(Err(error)) => return Err(error.into()),
+                None => {
+                    return fail(Kafka::RequestTimedOut, "the outcome of the commit is unknown");
+                }
+            }
+            if backoff_ms > 0 {
+                self.runtime.sleep(Duration::from_millis(self.runtime.random() % backoff_ms)).await;
+            }
+            backoff_ms = (2 * backoff_ms).clamp(1, BACKOFF_MS_MAX);
+        }
+    }
+
+    async fn create_stream(self: &Rc<Self>) -> Result<()> {
+        let stream = self.session.ensure_stream(STREAM_NAME.to_owned()).await?;
+        self.session.set_policy(stream, Policy::UNLIMITED).await?;
+        self.refresh().await
+    }
+
+    /// Applies the log through `version`.
+    async fn follow(&self, version: Version) -> Result<(), Error> {
+        let mut followed = match self.reader.take() {
+            Some(reader) => advance(&self.state, reader, version).await?,
+            None => None,
+        };
+        for _ in 0..LOADS_MAX {
+            if followed.is_none() {
+                followed = self.load().await?;
+            }
+        }
+        let trimmed =
+            || Error::new(Code::Trimmed, format!("{STREAM_NAME} is trimmed beyond its snapshot"));
+        self.reader.set(Some(followed.ok_or_else(trimmed)?));
+        Ok(())
+    }
+
+    /// The new state replaces the old one only when it is up to date.
+    async fn load(&self) -> Result<Option<Reader>, Error> {
+        let stream = self.session.find_stream(STREAM_NAME.to_owned()).await?;
+        let streams: Vec<StreamId> = [StreamId::CATALOG].into_iter().chain(stream).collect();
+        let (state, through) = snapshot::load(&self.session, &streams, State::apply).await?;
+        let state = RefCell::new(State { through, stream, ..state });
+        let reader = self.session.reader(PullFrom::after(streams, through)).await?;
+        let reader = advance(&state, reader, self.session.read_version().await?).await?;
+        Ok(reader.inspect(|_| self.state.swap(&state)))
+    }
+}
+
+/// Returns the reader, unless the state must be loaded: its stream was compacted, created or deleted.
+async fn advance(
+    state: &RefCell<State>,
+    mut reader: Reader,
+    version: Version,
+) -> Result<Option<Reader>, Error> {
+    while state.borrow().through < version {
+        let pulled = match reader.next(version).await {
+            Err(error) if error.code() == Code::Trimmed => return Ok(None),
+            pulled => pulled?,
+        };
+        let mut state = state.borrow_mut();
+        pulled
+            .batches
+            .iter()
+            .flat_map(|batch| batch.runs())
+            .try_for_each(|run| state.apply(&run))?;
+        let current = state.catalog.find(STREAM_NAME);
+        if current > state.stream || (current != state.stream && pulled.through >= version) {
+            return Ok(None);
+        }
+        state.through = pulled.through;
+    }
+    Ok(Some(reader))
+}
+
+/// Whether the transaction did not commit, and may commit if it is built from newer state.
+fn is_outdated(error: &Error) -> bool {
+    !matches!(error, Error::Unknown(_))
+        && matches!(
+            error.code(),
+            Code::Conflict
+                | Code::TooOld
+                | Code::StreamExists
+                | Code::UnknownStream
+                | Code::Recovering
+        )
+}

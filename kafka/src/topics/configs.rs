@@ -1,0 +1,272 @@
+//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Broker configs are read-only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::StreamId;
+use common::retention::{Policy, Retention};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use kafka_protocol::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, alter_configs_response,
+    incremental_alter_configs_response,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use super::admin::{Mode, distinct};
+use super::settings::{DEFINITIONS, Kind, definition, items, validate};
+use super::{Settings, Topic, check_name};
+use crate::error::{Kafka, Result, admin_status, fail};
+use crate::state::State;
+use crate::state::rows::TopicRow;
+use crate::wire::string;
+use crate::{Gateway, message};
+
+const RESOURCE_TOPIC: i8 = 2;
+const RESOURCE_BROKER: i8 = 4;
+const SOURCE_TOPIC: i8 = 1;
+const SOURCE_DEFAULT: i8 = 5;
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+type Configs = BTreeMap<String, String>;
+type Ledger = BTreeMap<StreamId, Retention>;
+/// Name, value and source.
+type Entry = (&'static str, StrBytes, i8);
+
+impl Gateway {
+    pub(crate) async fn describe_configs(
+        &self,
+        request: DescribeConfigsRequest,
+    ) -> DescribeConfigsResponse {
+        let ledger = async {
+            self.store.refresh().await?;
+            Ok(Ledger::from_iter(self.session.list_retention().await?))
+        };
+        let ledger: Result<Ledger> = ledger.await;
+        let describe = |resource: &DescribeConfigsResource| {
+            let entries = ledger
+                .as_ref()
+                .map_err(Clone::clone)
+                .and_then(|ledger| self.entries(resource, ledger));
+            let (error_code, error_message) = admin_status(&entries);
+            let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+            let is_wanted = |entry: &Entry| keys.is_empty() || keys.contains(&entry.0.into());
+            let configs =
+                entries.into_iter().flatten().filter(is_wanted).map(|(name, value, source)| {
+                    let own = message!(DescribeConfigsSynonym {
+                        name: name.into(),
+                        value: Some(value.clone()),
+                        source
+                    });
+                    message!(DescribeConfigsResourceResult {
+                        name: name.into(),
+                        value: Some(value),
+                        read_only: resource.resource_type == RESOURCE_BROKER,
+                        config_source: source,
+                        synonyms: Vec::from_iter(request.include_synonyms.then_some(own)),
+                    })
+                });
+            message!(DescribeConfigsResult {
+                error_code,
+                error_message,
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name.clone(),
+                configs: configs.collect(),
+            })
+        };
+        let mut seen = BTreeSet::new();
+        let resources = request
+            .resources
+            .iter()
+            .filter(|of| seen.insert((of.resource_type, &of.resource_name)));
+        message!(DescribeConfigsResponse { results: resources.map(describe).collect() })
+    }
+
+    pub(crate) async fn alter_configs(&self, request: AlterConfigsRequest) -> AlterConfigsResponse {
+        use alter_configs_response::AlterConfigsResourceResponse as Response;
+        let (mode, mut responses) = (Mode::new(request.validate_only), Vec::new());
+        for (resource, admitted) in
+            distinct(&request.resources, |of| (of.resource_type, &of.resource_name))
+        {
+            let (resource_type, resource_name) =
+                (resource.resource_type, resource.resource_name.clone());
+            let altered = self.alter(resource_type, &resource_name, mode, |configs| {
+                admitted.clone()?;
+                configs.clear();
+                let mut given = resource.configs.iter().filter(|config| config.value.is_some());
+                given.try_for_each(|config| {
+                    edit(configs, SET, &config.name, config.value.as_deref())
+                })
+            });
+            let (error_code, error_message) = admin_status(&altered.await);
+            responses.push(message!(Response {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name
+            }));
+        }
+        message!(AlterConfigsResponse { responses })
+    }
+
+    pub(crate) async fn incremental_alter_configs(
+        &self,
+        request: IncrementalAlterConfigsRequest,
+    ) -> IncrementalAlterConfigsResponse {
+        use incremental_alter_configs_response::AlterConfigsResourceResponse as Response;
+        let (mode, mut responses) = (Mode::new(request.validate_only), Vec::new());
+        for (resource, admitted) in
+            distinct(&request.resources, |of| (of.resource_type, &of.resource_name))
+        {
+            let (resource_type, resource_name) =
+                (resource.resource_type, resource.resource_name.clone());
+            let altered = self.alter(resource_type, &resource_name, mode, |configs| {
+                admitted.clone()?;
+                distinct(&resource.configs, |of| &of.name).into_iter().try_for_each(
+                    |(config, admitted)| {
+                        admitted?;
+                        edit(
+                            configs,
+                            config.config_operation,
+                            &config.name,
+                            config.value.as_deref(),
+                        )
+                    },
+                )
+            });
+            let (error_code, error_message) = admin_status(&altered.await);
+            responses.push(message!(Response {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name
+            }));
+        }
+        message!(IncrementalAlterConfigsResponse { responses })
+    }
+
+    async fn alter(
+        &self,
+        kind: i8,
+        name: &str,
+        mode: Mode,
+        edit: impl Fn(&mut Configs) -> Result<()>,
+    ) -> Result<()> {
+        if kind != RESOURCE_TOPIC {
+            return fail(Kafka::InvalidRequest, "only topic configs can be altered");
+        }
+        self.store.refresh().await?;
+        let position =
+            |state: &State, topic: Topic<'_>| state.topics.get(&topic.id.0).map(|of| of.position);
+        let seen =
+            self.store.state().topic(name).map(|topic| position(&self.store.state(), topic))?;
+        let ledger = Ledger::from_iter(self.session.list_retention().await?);
+        self.update_topic(name, mode, |state, _| {
+            let topic = state.topic(name)?;
+            // A concurrent change has written its own policy, which `ledger` may not show.
+            let is_current = position(state, topic) == seen;
+            let mut configs =
+                if is_current { effective(topic, &ledger) } else { topic.row.configs.clone() };
+            edit(&mut configs)?;
+            let partitions = topic.row.partitions.clone();
+            Ok((
+                topic.id,
+                TopicRow { partitions, configs, policies_pending: topic.partition_count() },
+            ))
+        })
+        .await
+    }
+
+    fn entries(&self, resource: &DescribeConfigsResource, ledger: &Ledger) -> Result<Vec<Entry>> {
+        let name = resource.resource_name.as_str();
+        match resource.resource_type {
+            RESOURCE_TOPIC => {
+                check_name(name)?;
+                Ok(topic_entries(&effective(self.store.state().topic(name)?, ledger)).collect())
+            }
+            RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
+            RESOURCE_BROKER if name == self.config.broker_id.to_string() => {
+                Ok(self.broker_entries())
+            }
+            _ => fail(Kafka::InvalidRequest, "only topics and this broker have configs"),
+        }
+    }
+
+    fn broker_entries(&self) -> Vec<Entry> {
+        let default = |name| Settings(&Configs::new()).text(name).to_owned();
+        let entries = [
+            ("auto.create.topics.enable", true.to_string()),
+            ("broker.id", self.config.broker_id.to_string()),
+            ("delete.topic.enable", true.to_string()),
+            (
+                "group.initial.rebalance.delay.ms",
+                self.config.initial_rebalance_delay.as_millis().to_string(),
+            ),
+            (
+                "group.min.session.timeout.ms",
+                self.config.session_timeout_min.as_millis().to_string(),
+            ),
+            ("log.cleanup.policy", default("cleanup.policy")),
+            ("log.retention.bytes", default("retention.bytes")),
+            ("log.retention.ms", default("retention.ms")),
+            ("message.max.bytes", default("max.message.bytes")),
+            ("num.partitions", self.config.default_partitions.to_string()),
+        ];
+        entries.map(|(name, value)| (name, value.into(), SOURCE_DEFAULT)).into()
+    }
+}
+
+pub(super) fn topic_entries(configs: &Configs) -> impl Iterator<Item = Entry> {
+    DEFINITIONS.iter().map(|(name, default, _)| match configs.get(*name) {
+        Some(value) => (*name, string(value), SOURCE_TOPIC),
+        None => (*name, (*default).into(), SOURCE_DEFAULT),
+    })
+}
+
+/// The topic's configs, with the retention of partition 0 if a native client has set it.
+fn effective(topic: Topic<'_>, ledger: &Ledger) -> Configs {
+    let mut configs = topic.row.configs.clone();
+    let policy = ledger.get(&topic.id).map_or(Policy::UNLIMITED, |retention| retention.policy);
+    if policy != topic.settings().policy() {
+        for (name, bound) in [("retention.ms", policy.age_ms), ("retention.bytes", policy.bytes)] {
+            match i64::try_from(bound) {
+                Ok(1..) => configs.insert(name.to_owned(), bound.to_string()),
+                _ => configs.remove(name),
+            };
+        }
+    }
+    configs
+}
+
+fn edit(configs: &mut Configs, operation: i8, name: &str, value: Option<&str>) -> Result<()> {
+    let value = match (operation, value) {
+        (DELETE, _) => {
+            configs.remove(name);
+            return Ok(());
+        }
+        (SET, Some(value)) => value.to_owned(),
+        (APPEND | SUBTRACT, Some(value)) => {
+            if !matches!(definition(name)?.1, Kind::ListOf(_) | Kind::Text) {
+                return fail(Kafka::InvalidConfig, format!("{name} is not a list"));
+            }
+            let old = Settings(configs).text(name);
+            let has = |list, item: &str| items(list).any(|other| other == item);
+            let kept = items(old).filter(|item| operation == APPEND || !has(value, item));
+            let added = items(value).filter(|item| operation == APPEND && !has(old, item));
+            kept.chain(added).collect::<Vec<_>>().join(",")
+        }
+        _ => {
+            return fail(
+                Kafka::InvalidRequest,
+                format!("{name:?} has a null value or an unknown operation"),
+            );
+        }
+    };
+    configs.insert(name.to_owned(), validate(name, Some(&value))?);
+    Ok(())
+}
