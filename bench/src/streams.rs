@@ -38,7 +38,11 @@ pub(super) async fn ensure_streams(client: &Client, names: &[String]) -> Result<
         if missing.is_empty() {
             return Ok(names.iter().map(|name| known[name]).collect());
         }
-        let last = known.values().max().copied();
+        // Ascending by id, so each name keeps its highest.
+        let deleted: BTreeMap<_, _> = client.list_deleted_streams().await?.into_iter().collect();
+        let (reused, missing): (Vec<_>, Vec<_>) =
+            missing.into_iter().partition(|name| deleted.contains_key(*name));
+        let last = known.values().chain(deleted.values()).max().copied();
         let first = last.map_or(StreamId::FIRST_USER, |last| last.plus(1));
         let ids = (0..).map(|place| first.plus(place));
         let definitions: Vec<_> = missing.into_iter().zip(ids).collect();
@@ -54,6 +58,12 @@ pub(super) async fn ensure_streams(client: &Client, names: &[String]) -> Result<
         }
         for verdict in verdicts {
             match verdict.await {
+                Err(error) if !is_race(error.code()) => return Err(error.into()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        for name in reused {
+            match client.create_stream(name).await {
                 Err(error) if !is_race(error.code()) => return Err(error.into()),
                 Ok(_) | Err(_) => {}
             }

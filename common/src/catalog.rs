@@ -310,3 +310,6 @@ impl Catalog {
         self.by_name.iter().map(|(name, stream)| (name.as_str(), *stream))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,19 +4,24 @@ use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use common::StreamId;
-use common::catalog::{Catalog, StreamDefinition};
+use common::catalog::{Catalog, Entry, StreamDefinition};
 use common::record::{Record, Section, decode_records, sections};
 use common::retention::Change;
 
 /// Ids reserved for lost definitions of streams that left no other trace.
 const RESERVED_MAX: u64 = 1 << 20;
 
-/// The definitions in a catalog block; `None` if one is invalid or contradicts `catalog`.
-pub(super) fn definitions(catalog: &Catalog, body: &Bytes) -> Option<Vec<StreamDefinition>> {
-    let is_new =
-        |new: &StreamDefinition| catalog.find(&new.name).is_none() && !catalog.contains(new.stream);
-    let decode = |record: &Record| StreamDefinition::from_record(record).ok().filter(is_new);
-    records(body)?.iter().map(decode).collect()
+/// Applies a catalog block, or nothing of it if a record is invalid or contradicts an earlier one.
+pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
+    let Some(records) = records(body) else { return false };
+    let fits = |entry: Entry| {
+        catalog.check_unused(&entry).is_ok() || catalog.deletion(entry.stream) == Some(entry)
+    };
+    let mut alone = Catalog::default();
+    records
+        .iter()
+        .all(|record| Entry::from_record(record).is_ok_and(fits) && alone.apply(record).is_ok())
+        && records.iter().all(|record| catalog.apply(record).is_ok())
 }
 
 /// The streams that the cursors and policies in a retention block refer to.
@@ -31,16 +36,17 @@ pub(super) fn define_missing(
     seen: impl Iterator<Item = StreamId>,
     lost_count: u64,
 ) -> BTreeSet<StreamId> {
-    let mut missing: BTreeSet<StreamId> = seen.filter(|id| !catalog.contains(*id)).collect();
+    let is_free = |id: &StreamId| !catalog.contains(*id) && !catalog.is_deleted(*id);
+    let mut missing: BTreeSet<StreamId> = seen.filter(is_free).collect();
     // Clients assign ids in order, so the other lost definitions had the lowest free ids.
-    let mut free = (StreamId::FIRST_USER.0..).map(StreamId).filter(|id| !catalog.contains(*id));
+    let mut free = (StreamId::FIRST_USER.0..).map(StreamId).filter(is_free);
     while (missing.len() as u64) < lost_count.min(RESERVED_MAX) {
         missing.extend(free.next());
     }
     for stream in missing.iter().copied() {
         let mut name = format!("recovered-{}", stream.0);
         let mut attempt = 1;
-        while catalog.find(&name).is_some() {
+        while catalog.find(&name).or(catalog.find_key(&name)).is_some() {
             attempt += 1;
             name = format!("recovered-{}-{attempt}", stream.0);
         }
@@ -62,4 +68,22 @@ fn records(body: &Bytes) -> Option<Vec<Record>> {
         records.extend(decode_records(&section.records).ok()?);
     }
     Some(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_stream_stays_deleted_and_keeps_its_key() {
+        let (mut catalog, deleted, lost) = (Catalog::default(), StreamId(16), StreamId(17));
+        assert!(apply(&mut catalog, &block("recovered-17", deleted)));
+        let mut record = BytesMut::new();
+        catalog.deletion(deleted).unwrap().to_record().encode(&mut record);
+        let deletion = [&Section::header(0, 1, record.len())[..], &record].concat();
+        assert!(apply(&mut catalog, &deletion.into()));
+        assert!(!apply(&mut catalog, &block("other", deleted)));
+        assert_eq!(define_missing(&mut catalog, [deleted].into_iter(), 1), [lost].into());
+        assert_eq!(catalog.iter().collect::<Vec<_>>(), [("recovered-17-2", lost)]);
+    }
 }

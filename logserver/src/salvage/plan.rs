@@ -121,9 +121,14 @@ impl<'a> Salvage<'a> {
 
     /// Every stream but the idempotency ids, ascending.
     pub fn streams(&self) -> impl Iterator<Item = StreamLoss> {
-        self.streams.range(StreamId::CATALOG..).map(|(id, stream)| StreamLoss {
+        let deleted: BTreeMap<_, _> = self.catalog.deleted().map(|(name, id)| (id, name)).collect();
+        self.streams.range(StreamId::CATALOG..).map(move |(id, stream)| StreamLoss {
             stream: *id,
-            name: self.catalog.name(*id).map(str::to_owned),
+            name: self
+                .catalog
+                .name(*id)
+                .map(str::to_owned)
+                .or_else(|| deleted.get(id).map(|name| format!("{name} (deleted)"))),
             is_renamed: self.renamed.contains(id),
             lost: stream.lost.clone(),
             left_behind: stream.left_behind.clone(),
@@ -202,13 +207,10 @@ impl<'a> Salvage<'a> {
     fn take(&mut self, block: &LeafEntry, mut body: Option<Bytes>) {
         let LeafEntry { stream: id, version, base_offset, .. } = *block;
         match (id, &body) {
-            (StreamId::CATALOG, Some(bytes)) => match catalog::definitions(&self.catalog, bytes) {
-                Some(new) => new.into_iter().for_each(|new| self.catalog.define(new)),
-                None => {
-                    self.rejected.insert(version);
-                    body = None;
-                }
-            },
+            (StreamId::CATALOG, Some(bytes)) if !catalog::apply(&mut self.catalog, bytes) => {
+                self.rejected.insert(version);
+                body = None;
+            }
             (StreamId::RETENTION, Some(bytes)) => {
                 for retained in catalog::retained_streams(bytes) {
                     self.streams.entry(retained).or_default();

@@ -8,11 +8,11 @@ use common::{Code, Offset, WallTime};
 use super::*;
 use crate::Phase;
 
-fn is_committed(outcome: &CommitOutcome) -> bool {
+pub(super) fn is_committed(outcome: &CommitOutcome) -> bool {
     matches!(outcome, CommitOutcome::Committed { .. })
 }
 
-fn code(outcome: &CommitOutcome) -> Option<Code> {
+pub(super) fn code(outcome: &CommitOutcome) -> Option<Code> {
     match outcome {
         CommitOutcome::Refused(refusal) => Some(refusal.code()),
         _ => None,

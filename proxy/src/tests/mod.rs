@@ -2,6 +2,7 @@
 //! that delays, doubles, reorders and loses as the seed says.
 
 mod cases;
+mod deletion;
 mod lanes;
 mod log;
 mod outcomes;

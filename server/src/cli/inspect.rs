@@ -307,7 +307,8 @@ fn find_stream(log: &Path, name: &str) -> Result<StreamId> {
     let found = inspect::streams(log)?.into_iter();
     let mut named = found.filter(|(_, report)| report.name.as_deref() == Some(name));
     let refusal = || Refusal::new(Code::UnknownStream, format!("no stream is named {name:?}"));
-    Ok(named.next().ok_or_else(refusal)?.0)
+    // A reused name means its newest stream.
+    Ok(named.next_back().ok_or_else(refusal)?.0)
 }
 
 fn records(args: &RecordsArgs, output: Output) -> Result<Exit> {

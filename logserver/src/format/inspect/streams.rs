@@ -5,7 +5,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use common::catalog::StreamDefinition;
+use common::catalog::Entry;
 use common::record::{decode_records, sections};
 use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
@@ -96,6 +96,6 @@ fn definitions(frame: &ScannedFrame) -> Vec<(StreamId, String)> {
     let of_catalog = blocks.filter(|(entry, _)| entry.stream == StreamId::CATALOG);
     let all = of_catalog.flat_map(|(_, body)| sections(body).unwrap_or_default());
     let records = all.flat_map(|section| decode_records(&section.records).unwrap_or_default());
-    let defined = records.filter_map(|record| StreamDefinition::from_record(&record).ok());
-    defined.map(|definition| (definition.stream, definition.name)).collect()
+    let defined = records.filter_map(|record| Entry::from_record(&record).ok());
+    defined.filter_map(|entry| Some((entry.stream, entry.name?))).collect()
 }
