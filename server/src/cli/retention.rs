@@ -220,8 +220,8 @@ async fn list(client: &Client, output: Output) -> Result<()> {
     let names = client.list_streams().await?;
     let now = now();
     for (stream, retention) in all {
-        let name = names.iter().find(|(_, id)| *id == stream).map(|(name, _)| name.clone());
-        let name = name.unwrap_or_else(|| stream.to_string());
+        // A deleted stream keeps its floor in the ledger.
+        let Some((name, _)) = names.iter().find(|(_, id)| *id == stream) else { continue };
         let state = client.describe_streams([stream]).await?;
         let bytes = state.first().map_or(0, |state| state.bytes);
         let cursors: Vec<Value> = retention

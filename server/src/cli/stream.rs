@@ -1,9 +1,10 @@
-//! `millrace stream`: creates, lists, describes and trims streams.
+//! `millrace stream`: creates, lists, describes, trims and deletes streams.
 
 use anyhow::Result;
 use clap::Subcommand;
+use client::Error;
 use client::face::Client;
-use common::Version;
+use common::{Code, Version};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -50,6 +51,17 @@ pub(crate) enum StreamVerb {
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Deletes a stream and frees its name. The next retention pass trims its records.
+    #[command(after_help = "Example:\n  millrace stream delete orders --dir ./data")]
+    Delete {
+        /// Stream name, or an id such as `s17`.
+        name: String,
+        /// Deletes the stream even if it has cursors.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
     /// Sets a stream's retention policy.
     Retain(RetainArgs),
     /// Finds the `pull --from` version for a time, an offset or a distance from the end.
@@ -77,6 +89,9 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             StreamVerb::Describe { names, connect } => {
                 describe(&connect.open().await?, names, output).await?;
             }
+            StreamVerb::Delete { name, force, connect } => {
+                delete(&connect.open().await?, name, *force, output).await?;
+            }
             StreamVerb::Retain(args) => retain(args, output).await?,
             StreamVerb::Locate(args) => locate(args, output).await?,
             StreamVerb::Trim { name, through, connect } => {
@@ -98,6 +113,30 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
         }
         Ok(Exit::Done)
     })
+}
+
+async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
+    let stream = find_stream(client, name).await?;
+    if let Some(named) = client.find_stream(name).await?.filter(|named| *named != stream) {
+        let detail = format!(
+            "{name:?} is both an id and the name of {named}; give that stream's id or the other's name"
+        );
+        return Err(Error::new(Code::BadName, detail).into());
+    }
+    if !force
+        && let Some((_, retention)) =
+            client.list_retention().await?.iter().find(|(id, _)| *id == stream)
+        && let Some((cursor, _)) = retention.lowest()
+    {
+        let detail =
+            format!("stream {name:?} has the cursor {cursor:?}; drop its cursors or use --force");
+        return Err(Error::new(Code::CursorHolds, detail).into());
+    }
+    client.delete_stream(stream).await?;
+    output.print(&json!({"name": name, "stream": stream.0}), || {
+        format!("deleted {name} ({stream})")
+    })?;
+    Ok(())
 }
 
 async fn describe(client: &Client, names: &[String], output: Output) -> Result<()> {

@@ -3,7 +3,7 @@
 //! ```text
 //!  each PASS   list the ledger --> for each stream with a cursor or a policy: enforce, IN_FLIGHT at a time
 //!              node of the first proxy: does it       others: only look, for the alarm of the overdue
-//!              at the end: tidy the ledger
+//!              at the end: purge deleted streams, tidy the ledger
 //!
 //!  report <--- what was found: streams, cursors, who is overdue, the last error ---> status, metrics
 //! ```
@@ -33,9 +33,10 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::ages::AgesFile;
+use super::purge::Purge;
 
 /// Streams that are enforced at once.
-const IN_FLIGHT: usize = 16;
+pub(super) const IN_FLIGHT: usize = 16;
 /// Overdue cursors that the report names.
 const OVERDUE_NAMED_MAX: usize = 100;
 /// Steps of tidying the ledger in one pass, at most.
@@ -55,6 +56,7 @@ pub(super) struct KeeperOptions {
     pub(super) known: Vec<NodeAddress>,
     /// Between two passes.
     pub(super) pass: Duration,
+    pub(super) pull_streams_max: u64,
     pub(super) ages: AgesFile,
 }
 
@@ -139,6 +141,7 @@ struct Done {
     ages: AgesFile,
     /// The floors that were enforced, by stream.
     carried_out: BTreeMap<StreamId, Version>,
+    purge: Purge,
 }
 
 async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
@@ -148,6 +151,7 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
         served_since: Instant::now(),
         ages: options.ages.clone(),
         carried_out: BTreeMap::new(),
+        purge: Purge::new(options.pull_streams_max),
     };
     loop {
         let passed = match &client {
@@ -207,11 +211,10 @@ async fn pass(
         looked.inspect_err(|_: &anyhow::Error| done.served_since = Instant::now())?;
     done.ages.observe(committed);
     let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == node);
-    let held = |retention: &Retention| !retention.cursors.is_empty() || !retention.policy.is_none();
     let (cursors, overdue) = overdue(&all);
     with(report, |report| {
         report.enforces = enforces;
-        report.streams = all.iter().filter(|(_, retention)| held(retention)).count() as u64;
+        report.streams = all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
         let count = overdue.len() as u64;
         if count > report.overdue_count {
             tracing::warn!(
@@ -227,12 +230,14 @@ async fn pass(
         // A floor that somebody has left behind is carried out once.
         let is_due = |(stream, retention): &&(StreamId, Retention)| {
             let carried_out = done.carried_out.get(stream);
-            held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
+            is_held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
         };
         let due: Vec<StreamId> = all.iter().filter(is_due).map(|(stream, _)| *stream).collect();
         for some in due.chunks(IN_FLIGHT) {
             failed = enforce(client, some, report, done).await.err().or(failed);
         }
+        // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
+        failed = done.purge.pass(client, &all).await.err().or(failed);
         tidy(client).await?;
     }
     if let Some(error) = failed {
@@ -243,6 +248,11 @@ async fn pass(
         report.last_pass = Some(Instant::now());
     });
     Ok(())
+}
+
+/// Whether a stream has a cursor or a policy.
+pub(super) fn is_held(retention: &Retention) -> bool {
+    !retention.cursors.is_empty() || !retention.policy.is_none()
 }
 
 /// Enforces some streams at once; all of them, whatever becomes of one.

@@ -21,6 +21,7 @@ mod mesh;
 mod nodes;
 mod peers;
 mod place;
+mod purge;
 mod register;
 mod rejoin;
 mod report;
@@ -187,6 +188,7 @@ impl Host {
             listen: endpoint.local_addr().unwrap_or(options.listen),
             known: place.map(Place::addresses).unwrap_or_default(),
             pass: options.retention_pass,
+            pull_streams_max: options.knobs.pull_streams_max,
             ages,
         });
         let mesh = place.map(|place| Mesh::new(peer, rng.next(), place.clone()));

@@ -47,6 +47,32 @@ fn rolling_upgrade_with_three_replicas() {
     rolling_upgrade(3);
 }
 
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn deletion_needs_new_servers_and_keeps_old_clients_working() {
+    let nodes = &mut Deployment::new(2);
+    nodes.server = old_binary();
+    nodes.start_all().unwrap();
+    nodes.cli(&["stream", "create", "orders"]).unwrap();
+    assert_error(nodes.cli(&["stream", "delete", "orders"]).map(drop), "unsupported");
+    nodes.stop_all(Stop::Clean);
+    nodes.server = binary().to_owned();
+    nodes.start_all().unwrap();
+    nodes.cli(&["stream", "delete", "orders"]).unwrap();
+    assert_eq!(nodes.cli(&["stream", "create", "orders"]).unwrap()[0]["stream"], 17);
+
+    nodes.client = old_binary();
+    assert_error(
+        nodes.run(nodes.command(&["append", "orders"]), "late\n").map(drop),
+        "unknown_stream",
+    );
+    nodes.run(nodes.command(&["append", "s17"]), "first\n").unwrap();
+    assert_eq!(pull(nodes, "s17", 0).unwrap()[0].offset, 0);
+    assert_eq!(nodes.cli(&["stream", "create", "other"]).unwrap()[0]["stream"], 18);
+    nodes.stop_all(Stop::Clean);
+    nodes.verify();
+}
+
 /// Runs the client commands against a single node and against a cluster.
 fn exercise(client: &Path, server: &Path) {
     for replicas in [1, 2] {

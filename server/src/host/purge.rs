@@ -1,0 +1,95 @@
+//! Finishes stream deletions for the retention enforcer: drops cursors and policies, trims the data and
+//! deletes orphaned snapshot streams. All work is derived from the log, so any node can resume it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result};
+use client::face::Client;
+use common::StreamId;
+use common::catalog::{DELETIONS_MAX, snapshot_name};
+use common::message::StreamState;
+use common::retention::{Policy, Retention};
+use tokio::task::JoinSet;
+
+use super::keeper::{IN_FLIGHT, is_held};
+
+/// Streams per `Describe` request, and purged streams that one pass checks again.
+const DESCRIBED_MAX: u64 = 1024;
+/// Orphans per commit; small enough for a low `transaction_bytes_max`.
+const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
+
+/// State between passes.
+pub(super) struct Purge {
+    described_max: usize,
+    purged: BTreeSet<StreamId>,
+    /// A write admitted before a deletion can commit after the purge, so streams are rechecked in turn.
+    recheck_from: StreamId,
+}
+
+impl Purge {
+    pub(super) fn new(pull_streams_max: u64) -> Self {
+        let described_max = pull_streams_max.clamp(1, DESCRIBED_MAX) as usize;
+        Self { described_max, purged: BTreeSet::new(), recheck_from: StreamId::ZERO }
+    }
+
+    /// Purges every deleted stream, even if some fail. `ledger` is sorted by stream.
+    pub(super) async fn pass(
+        &mut self,
+        client: &Client,
+        ledger: &[(StreamId, Retention)],
+    ) -> Result<()> {
+        let deleted = client.list_deleted_streams().await?;
+        let mut due: Vec<StreamId> = deleted.into_iter().map(|(_, stream)| stream).collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+        let mut result = delete_orphans(client, &due).await;
+        let rechecked =
+            self.purged.extract_if(self.recheck_from.., |_| true).take(self.described_max).last();
+        let next = rechecked.and_then(|last| self.purged.range(last..).next());
+        self.recheck_from = next.copied().unwrap_or(StreamId::ZERO);
+        let held = |stream: StreamId| {
+            let (_, retention) =
+                &ledger[ledger.binary_search_by_key(&stream, |(id, _)| *id).ok()?];
+            is_held(retention).then_some(retention)
+        };
+        due.retain(|stream| !self.purged.contains(stream) || held(*stream).is_some());
+        for streams in due.chunks(self.described_max) {
+            for states in client.describe_streams(streams.to_vec()).await?.chunks(IN_FLIGHT) {
+                let start = |state: &StreamState| {
+                    purge(client.clone(), *state, held(state.stream).cloned())
+                };
+                for purged in states.iter().map(start).collect::<JoinSet<_>>().join_all().await {
+                    match purged {
+                        Ok(stream) => drop(self.purged.insert(stream)),
+                        Err(error) => result = Err(error),
+                    }
+                }
+            }
+        }
+        result.context("purging deleted streams")
+    }
+}
+
+async fn delete_orphans(client: &Client, deleted: &[StreamId]) -> Result<()> {
+    let live: BTreeMap<String, StreamId> = client.list_streams().await?.into_iter().collect();
+    let orphan = |stream: &StreamId| live.get(&snapshot_name(*stream)).copied();
+    for orphans in deleted.iter().filter_map(orphan).collect::<Vec<_>>().chunks(ORPHANS_MAX) {
+        client.delete_streams(orphans.to_vec()).await?;
+    }
+    Ok(())
+}
+
+async fn purge(client: Client, state: StreamState, held: Option<Retention>) -> Result<StreamId> {
+    let stream = state.stream;
+    if let Some(retention) = held {
+        for name in retention.cursors.keys() {
+            client.drop_cursor(stream, name).await?;
+        }
+        client.set_policy(stream, Policy::default()).await?;
+    }
+    if state.first_offset < state.next_offset {
+        client.trim(stream, state.last_version).await?;
+    }
+    Ok(stream)
+}
