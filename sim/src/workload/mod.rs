@@ -13,6 +13,7 @@
 
 mod actor;
 mod consumer;
+mod deletion;
 mod expiry;
 mod keeper;
 mod plan;
@@ -169,6 +170,7 @@ pub struct Shared {
     pub skipped: BTreeSet<(u64, u64)>,
     /// How many operations each client has begun.
     pub begun: BTreeMap<u64, u64>,
+    deletions: deletion::Deletions,
     pub(crate) expiry: expiry::ExpiryCheck,
     next_txn: u64,
     unsettled: BTreeMap<NodeId, BTreeMap<TxnId, Unsettled>>,
@@ -224,6 +226,7 @@ impl Shared {
             skipped: BTreeSet::new(),
             begun: BTreeMap::new(),
             expiry: expiry::ExpiryCheck::default(),
+            deletions: deletion::Deletions::default(),
             next_txn: 1,
             unsettled: BTreeMap::new(),
         }))

@@ -9,6 +9,7 @@ use common::ages::VersionAges;
 use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 
 use super::actor::{Caller, Io};
+use super::deletion::Deleting;
 use super::keeper::Keeping;
 use super::plan::{
     Naming, Plan, Span, Write, balance_of, balance_value, event_value, list_of, list_value,
@@ -32,6 +33,7 @@ pub(super) enum Doing {
     Follow,
     Trim(StreamId),
     Keep(Keeping),
+    Delete(Deleting),
     Describe(u64),
     Create(usize),
     Resolve(usize),
@@ -78,6 +80,8 @@ pub(super) struct Writer {
     reads_asked: u64,
     newest_read: Version,
     has_resubmitted: bool,
+    /// The deleted stream that this writer last tried to write to.
+    pub(super) tried_deleted: Option<StreamId>,
     /// For enforcing retention.
     pub(super) ages: VersionAges,
 }
@@ -98,6 +102,7 @@ impl Writer {
             self.waiting.clear();
             return;
         }
+        self.write_to_deleted(cx, session, io);
         if (self.doing.len() as u64) < mix.calls_max {
             let own = io.shared.borrow_mut().begin_operation(io.me.node);
             if let Some(own) = own {
@@ -171,6 +176,7 @@ impl Writer {
             mix.skew,
             mix.list,
             mix.keep,
+            super::deletion::share(io),
         ];
         let mut drawn = io.rng.below(shares.iter().sum::<u64>().max(1));
         let choice = shares.iter().position(|share| match drawn.checked_sub(*share) {
@@ -220,6 +226,7 @@ impl Writer {
             Some(12) => self.read_then(cx, session, io, Next::Skew),
             Some(13) => self.read_then(cx, session, io, Next::List),
             Some(14) => self.keep(cx, session, io),
+            Some(15) => self.begin_deletion(cx, session, io),
             _ => {
                 let mut plan = events(io, mix);
                 if io.rng.chance(1, 2) {
@@ -311,6 +318,7 @@ impl Writer {
     ) {
         let doing = self.doing.remove(&call).expect("every call is for something");
         match (doing, result) {
+            (Doing::Delete(step), result) => self.continue_deletion(cx, session, io, step, result),
             (Doing::Commit(txn), Ok(Answer::Committed(committed))) => {
                 self.committed(io, txn, committed);
             }
