@@ -1,0 +1,1 @@
+"""Interoperability checks of the Kafka gateway; run them with scripts/interop."""

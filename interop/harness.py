@@ -1,0 +1,153 @@
+"""Processes, ports, waiting and expectations for every check."""
+
+import argparse
+import os
+import random
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, suppress
+from itertools import zip_longest
+from pathlib import Path
+from typing import TypeVar
+
+ROOT = Path(__file__).resolve().parent.parent
+SOURCE = ROOT / "interop"
+TARGET = ROOT / "target" / "interop"
+HOST = "127.0.0.1"
+# Only detects hangs, so it is generous enough for a loaded host.
+HANG_SECONDS = 180
+INSTALL_SECONDS = 3600
+TAIL_CHARACTERS = 2000
+# Below the ephemeral range, where a connection could take the port of a killed server.
+PORTS = iter(random.sample(range(20_000, 30_000), 10_000))
+# The kernel kills the child even if this process gets SIGKILL.
+DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
+
+T = TypeVar("T")
+Argument = str | int | Path
+
+
+class Failure(Exception):
+    """A failed expectation, reported without a traceback."""
+
+
+class Context(ExitStack):
+    """A check's directory and options. Leaving it stops every server that the check started."""
+
+    def __init__(self, directory: Path, options: argparse.Namespace) -> None:
+        super().__init__()
+        self.directory = directory
+        self.options = options
+        self.short: bool = options.short
+
+    def subdirectory(self, name: str) -> Path:
+        return Path(tempfile.mkdtemp(prefix=f"{name}-", dir=self.directory))
+
+
+class Server:
+    """A restartable background process. Start it on the main thread: it dies with the starting thread."""
+
+    def __init__(self, context: Context, log: Path, *command: Argument) -> None:
+        self.log = log
+        self.command = [*DIE_WITH_PARENT, *map(str, command)]
+        self.start()
+        context.callback(self.kill)
+
+    def start(self) -> None:
+        with self.log.open("ab") as log:
+            self.log_start = log.tell()
+            self.process = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.killed = False
+
+    def kill(self) -> None:
+        """Sends SIGKILL. Fails if the process has exited by itself."""
+        if not self.killed:
+            self.killed = True
+            self.expect_running()
+            self.process.kill()
+            self.process.wait()
+
+    def wait_until(self, what: str, probe: Callable[[], T | None]) -> T:
+        def probe_running() -> T | None:
+            self.expect_running()
+            return probe()
+
+        return wait_until(f"{self.log.stem}: {what}", probe_running)
+
+    def expect_running(self) -> None:
+        if (code := self.process.poll()) is not None:
+            raise Failure(f"{self.log.stem} exited with {code}:\n{tail(self.output())}")
+
+    def output(self) -> str:
+        """Stdout and stderr since the last start."""
+        return self.log.read_bytes()[self.log_start :].decode(errors="replace")
+
+
+def run(
+    *command: Argument,
+    stdin: str = "",
+    cwd: Path = ROOT,
+    env: Mapping[str, str] | None = None,
+    seconds: float = HANG_SECONDS,
+    fails: bool = False,
+) -> str:
+    """Returns a command's stdout. With `fails`, the command must fail, and stderr is returned too."""
+    words = [str(word) for word in command]
+    try:
+        done = subprocess.run(
+            [*DIE_WITH_PARENT, *words],
+            input=stdin.encode(),
+            capture_output=True,
+            cwd=cwd,
+            env={**os.environ, **(env or {})},
+            timeout=seconds,
+        )
+    except subprocess.TimeoutExpired as error:
+        stderr = (error.stderr or b"").decode(errors="replace")
+        raise Failure(f"{' '.join(words)} did not end in {seconds} s:\n{tail(stderr)}") from None
+    stdout, stderr = done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
+    if bool(done.returncode) != fails:
+        raise Failure(f"{' '.join(words)} exited with {done.returncode}:\n{tail(stdout)}\n{tail(stderr)}")
+    return stdout + stderr if fails else stdout
+
+
+def wait_until(what: str, probe: Callable[[], T | None], pause: float = 0.05) -> T:
+    """Returns the probe's first true result."""
+    deadline = time.monotonic() + HANG_SECONDS
+    while not (result := probe()):
+        expect(time.monotonic() < deadline, f"timed out after {HANG_SECONDS} s waiting for {what}")
+        time.sleep(pause)
+    return result
+
+
+def expect(condition: object, message: str) -> None:
+    if not condition:
+        raise Failure(message)
+
+
+def expect_same(what: str, actual: Iterable[object], expected: Iterable[object]) -> None:
+    for index, (got, wanted) in enumerate(zip_longest(actual, expected, fillvalue="<end>")):
+        if got != wanted:
+            raise Failure(f"{what}: item {index} is {got!r:.300}, expected {wanted!r:.300}")
+
+
+def free_port() -> int:
+    """A loopback port that is free for TCP and UDP, and not yet handed out by this process."""
+    for port in PORTS:
+        with suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind((HOST, port))
+            udp.bind((HOST, port))
+            return port
+    raise Failure("no free port")
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0
+
+
+def tail(text: str) -> str:
+    return text[-TAIL_CHARACTERS:].rstrip()

@@ -1,0 +1,102 @@
+"""Runs Millrace with its Kafka gateway, as one node or a cluster."""
+
+import os
+from collections.abc import Mapping, Sequence
+from functools import cache
+from pathlib import Path
+
+from interop.certificates import Authority
+from interop.harness import HOST, INSTALL_SECONDS, ROOT, Argument, Context, Server, free_port, listens, run
+
+
+class Millrace:
+    """Serving nodes, numbered from 1. Kafka clients connect to `bootstrap`; ports survive restarts."""
+
+    def __init__(
+        self,
+        context: Context,
+        nodes: int = 1,
+        *,
+        tls: bool = False,
+        client_certificates: bool = False,
+        users: Mapping[str, str] | None = None,
+        options: Sequence[Argument] = (),
+        profile: str = "dev",
+    ) -> None:
+        self.binary = binary(profile)
+        self.directory = context.subdirectory("millrace")
+        self.authority = Authority(self.directory)
+        self.ports = {node: free_port() for node in range(1, nodes + 1)}
+        self.native = {node: f"{HOST}:{free_port()}" for node in self.ports}
+        self.bootstrap = ",".join(f"{HOST}:{port}" for port in self.ports.values())
+
+        shared = [*options]
+        if tls:
+            shared += ["--kafka-tls"]
+        if client_certificates:
+            shared += ["--tls-client-ca", self.authority.certificate]
+        if users:
+            file = self.directory / "users"
+            shared += ["--kafka-users", file]
+            for name, password in users.items():
+                run(self.binary, "kafka", "user", "add", name, "--file", file, stdin=f"{password}\n")
+        if nodes > 1:
+            shared += ["--cluster", self._write_configuration()]
+
+        self.servers: dict[int, Server] = {}
+        for node, port in self.ports.items():
+            certificate, key = self.authority.issue(f"node-{node}")
+            self.servers[node] = Server(
+                context,
+                self.directory / f"node-{node}.log",
+                *(self.binary, "serve", "--dir", self.directory / f"node-{node}", *shared),
+                *(("--node", node) if nodes > 1 else ("--listen", self.native[node])),
+                *("--tls-cert", certificate, "--tls-key", key, "--kafka", f"{HOST}:{port}"),
+            )
+        for node in self.ports:
+            self._wait_until_serving(node)
+
+    def kill(self, node: int) -> None:
+        """Sends SIGKILL."""
+        self.servers[node].kill()
+
+    def restart(self, node: int) -> None:
+        """Starts a killed node and waits until it serves."""
+        self.servers[node].start()
+        self._wait_until_serving(node)
+
+    def stop(self) -> None:
+        for node in self.servers:
+            self.kill(node)
+
+    def cli(self, *arguments: Argument, stdin: str = "") -> str:
+        """Runs a client command of `millrace` against these nodes."""
+        connect = ("--connect", ",".join(self.native.values()), "--tls-ca", self.authority.certificate)
+        return run(self.binary, *arguments, *connect, stdin=stdin)
+
+    def _wait_until_serving(self, node: int) -> None:
+        server = self.servers[node]
+        server.wait_until("serving", lambda: "serving" in server.output() and listens(self.ports[node]))
+
+    def _write_configuration(self) -> Path:
+        nodes = list(self.native)
+        text = (
+            f'cluster = "interop"\nregister = "file://{self.directory}/register"\nca = "ca.pem"\n'
+            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = 2\n"
+            "proxies = [1, 2]\nresolvers = [{ node = 1 }]\n"
+        )
+        for node, address in self.native.items():
+            text += f'[[nodes]]\nid = {node}\naddress = "{address}"\n'
+            text += f'label = "rack {node}"\ntls_name = "node-{node}"\n'
+        path = self.directory / "cluster.toml"
+        path.write_text(text)
+        return path
+
+
+@cache
+def binary(profile: str) -> Path:
+    if prebuilt := os.environ.get("MILLRACE_BINARY"):
+        return Path(prebuilt)
+    run("cargo", "build", "--quiet", "--profile", profile, "-p", "millrace", seconds=INSTALL_SECONDS)
+    target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+    return target / ("debug" if profile == "dev" else profile) / "millrace"
