@@ -93,6 +93,7 @@ def run(
     env: Mapping[str, str] | None = None,
     seconds: float = HANG_SECONDS,
     fails: bool = False,
+    with_stderr: bool = False,
 ) -> str:
     """Returns a command's stdout. With `fails`, the command must fail, and stderr is returned too."""
     words = [str(word) for word in command]
@@ -111,7 +112,7 @@ def run(
     stdout, stderr = done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
     if bool(done.returncode) != fails:
         raise Failure(f"{' '.join(words)} exited with {done.returncode}:\n{tail(stdout)}\n{tail(stderr)}")
-    return stdout + stderr if fails else stdout
+    return stdout + stderr if fails or with_stderr else stdout
 
 
 def wait_until(what: str, probe: Callable[[], T | None], pause: float = 0.05) -> T:

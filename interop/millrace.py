@@ -1,12 +1,24 @@
 """Runs Millrace with its Kafka gateway, as one node or a cluster."""
 
+import json
 import os
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
 from interop.certificates import Authority
-from interop.harness import HOST, INSTALL_SECONDS, ROOT, Argument, Context, Server, free_port, listens, run
+from interop.harness import (
+    HOST,
+    INSTALL_SECONDS,
+    ROOT,
+    Argument,
+    Context,
+    Server,
+    free_port,
+    listens,
+    run,
+    wait_until,
+)
 
 
 class Millrace:
@@ -64,6 +76,15 @@ class Millrace:
         """Starts a killed node and waits until it serves."""
         self.servers[node].start()
         self._wait_until_serving(node)
+
+    def wait_until_replicated(self) -> None:
+        """Waits until every log server is in the current epoch, so that any node may be killed."""
+
+        def replicated() -> bool:
+            cluster = json.loads(self.cli("cluster", "describe", "-o", "json"))
+            return bool(cluster["serving"] and not cluster["plan"]["absent"])
+
+        wait_until("all log servers", replicated, pause=0.2)
 
     def stop(self) -> None:
         for node in self.servers:

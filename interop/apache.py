@@ -1,0 +1,51 @@
+"""Runs Apache Kafka's broker and tools."""
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from interop.harness import HOST, Argument, Context, Server, free_port, run
+from interop.install import kafka_jars
+
+# Starts quickly, at the cost of peak speed.
+SMALL_JVM = ("-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+
+
+class Kafka:
+    """One KRaft broker with id 1, and with Millrace's default of unlimited retention."""
+
+    def __init__(self, context: Context, jvm: Sequence[str] = SMALL_JVM) -> None:
+        directory = context.subdirectory("kafka")
+        self.bootstrap, controller = f"{HOST}:{free_port()}", f"{HOST}:{free_port()}"
+        settings = {
+            "node.id": 1,
+            "process.roles": "broker,controller",
+            "listeners": f"PLAINTEXT://{self.bootstrap},CONTROLLER://{controller}",
+            "controller.listener.names": "CONTROLLER",
+            "controller.quorum.voters": f"1@{controller}",
+            "log.dirs": directory / "data",
+            "log.retention.ms": -1,
+            "log.cleaner.dedupe.buffer.size": 8 << 20,
+            "offsets.topic.replication.factor": 1,
+            "offsets.topic.num.partitions": 1,
+            "group.initial.rebalance.delay.ms": 0,
+        }
+        file = write_properties(directory / "server.properties", settings)
+        run(*java("kafka.tools.StorageTool"), "format", "--cluster-id", "interop", "--config", file)
+        started = "-Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info"
+        self.server = Server(context, directory / "kafka.log", *java("kafka.Kafka", [*jvm, started]), file)
+        self.server.wait_until("started", lambda: "Kafka Server started" in self.server.output())
+
+
+def tool(name: str, bootstrap: str, jvm: Sequence[str] = SMALL_JVM) -> list[Argument]:
+    """The command line of a class in org.apache.kafka.tools."""
+    return [*java(f"org.apache.kafka.tools.{name}", jvm), "--bootstrap-server", bootstrap]
+
+
+def java(main_class: str, jvm: Sequence[str] = SMALL_JVM) -> list[Argument]:
+    output = ("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dfile.encoding=UTF-8", "-Duser.language=en")
+    return ["java", *jvm, *output, "-cp", kafka_jars() / "*", main_class]
+
+
+def write_properties(path: Path, settings: Mapping[str, object]) -> Path:
+    path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+    return path

@@ -1,0 +1,72 @@
+"""Installs peers under target/interop on first use."""
+
+import hashlib
+import re
+import shutil
+from collections.abc import Callable
+from functools import cache, partial
+from pathlib import Path
+
+from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, run
+
+KCAT_VERSION = "1.7.1"
+slowly = partial(run, seconds=INSTALL_SECONDS)
+
+
+@cache
+def kafka_jars() -> Path:
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+    repository = f"-Dmaven.repo.local={TARGET}/maven"
+    return build("java", "mvn", "-q", "-B", repository, goal, "-DoutputDirectory=jars") / "jars"
+
+
+@cache
+def franz_go() -> list[Argument]:
+    caches = (f"GOMODCACHE={TARGET}/go-modules", f"GOCACHE={TARGET}/go-cache")
+    return [build("go", "env", *caches, "go", "build", "-modcacherw", "-buildvcs=false") / "client"]
+
+
+@cache
+def kafkajs() -> list[Argument]:
+    return ["node", build("node", "npm", "install", "--ignore-scripts", "--no-audit") / "client.js"]
+
+
+@cache
+def kcat() -> list[Argument]:
+    """The host's kcat, or else Debian's, unpacked with the libraries that the host lacks."""
+    if shutil.which("kcat"):
+        return ["kcat"]
+
+    def unpack(directory: Path) -> None:
+        if not run("apt-cache", "policy", "^kcat$"):
+            slowly("apt-get", "update")
+        plan = run("apt-get", "install", "--simulate", "--no-install-recommends", f"kcat={KCAT_VERSION}*")
+        slowly("apt-get", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE), cwd=directory)
+        for package in directory.glob("*.deb"):
+            run("dpkg-deb", "--extract", package, directory)
+
+    directory = once("kcat", KCAT_VERSION, unpack)
+    libraries = ":".join({str(library.parent) for library in directory.rglob("lib*.so.*")})
+    return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/bin/kcat"]
+
+
+def build(name: str, *command: Argument) -> Path:
+    """Runs the command in a copy of interop/NAME, unless it has already run on the same files."""
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted((SOURCE / name).iterdir())))
+
+    def copy_and_run(directory: Path) -> None:
+        shutil.copytree(SOURCE / name, directory, dirs_exist_ok=True)
+        slowly(*command, cwd=directory)
+
+    return once(name, digest.hexdigest(), copy_and_run)
+
+
+def once(name: str, version: str, install: Callable[[Path], None]) -> Path:
+    directory = TARGET / name
+    stamp = directory / f".installed-{version}"
+    if not stamp.exists():
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir()
+        install(directory)
+        stamp.touch()
+    return directory

@@ -1,0 +1,1 @@
+"""Request sequences that the differential check sends to both brokers."""
