@@ -1,0 +1,1 @@
+"""Support for the checks that use the Rust and C client libraries."""
