@@ -17,7 +17,7 @@ USER, PASSWORD = "alice", "correct horse,="
 # What librdkafka or Java reports for a refusal.
 BAD_LOGIN = "SASL authentication error|SaslAuthenticationException"
 BAD_CERTIFICATE = "SSL alert|SslAuthenticationException"
-DISCONNECTED = "Disconnected|disconnected|reset by peer"
+DISCONNECTED = "Disconnected|disconnected|reset by peer|brokers are down"
 
 
 @dataclass(frozen=True)
