@@ -14,7 +14,7 @@ from interop.millrace import Millrace
 from interop.scenarios import groups, records, topics
 from interop.scenarios.differences import DIFFERENCES, Difference
 from interop.scenarios.session import BARRIER_TOPIC, Exchange, Session
-from interop.wire import Connection
+from interop.wire import Connection, Record
 
 SUITES = {"quick", "all"}
 FIXED = [topics.topics, topics.configs, records.round_trips, records.invalid_batches, records.idempotence]
@@ -93,11 +93,7 @@ def compare(expected: list[Exchange], actual: list[Exchange], seen: set[Differen
             return
         unlisted = []
         for found in mismatches("", kafka.response, millrace.response):
-            listed = [
-                d
-                for d in DIFFERENCES
-                if d.case in (None, kafka.case) and (d.field, d.kafka, d.millrace) == found
-            ]
+            listed = [known for known in DIFFERENCES if known.explains(kafka.case, *found)]
             seen.update(listed)
             if not listed:
                 unlisted.append("{}: Kafka {!r:.200}, Millrace {!r:.200}".format(*found))
@@ -109,7 +105,9 @@ def compare(expected: list[Exchange], actual: list[Exchange], seen: set[Differen
 
 
 def mismatches(field: str, kafka: Any, millrace: Any) -> Iterator[tuple[str, object, object]]:
-    if isinstance(kafka, dict):
+    if isinstance(kafka, Record):
+        yield from mismatches(field, kafka._asdict(), millrace._asdict())
+    elif isinstance(kafka, dict):
         failed = kafka.get("error_code") or millrace.get("error_code")
         for name in ["error_code"] if failed else kafka:
             yield from mismatches(name, kafka[name], millrace[name])

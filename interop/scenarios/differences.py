@@ -9,7 +9,12 @@ class Difference(NamedTuple):
     case: str | None
     field: str
     kafka: object
+    # An ellipsis stands for any value.
     millrace: object
+
+    def explains(self, case: str, field: str, kafka: object, millrace: object) -> bool:
+        same_place = self.case in (None, case) and self.field == field
+        return same_place and self.kafka == kafka and self.millrace in (..., millrace)
 
 
 DIFFERENCES = [
@@ -19,4 +24,8 @@ DIFFERENCES = [
     ),
     Difference("Replication is the cluster's", "replication factor 3", "error_code", 38, 0),
     Difference("Headers named millrace.* are reserved", "reserved header", "error_code", 0, 87),
+    Difference("A topic created on first use is ready at once", "create on first use", "error_code", 3, 0),
+    Difference("A batch that cannot be decompressed is corrupt", "not gzip", "error_code", -1, 2),
+    Difference("A record without a timestamp gets its commit time", "timestamp -1", "timestamp", -1, ...),
+    Difference("A deleted batch's offset is unknown", "duplicate of a deleted batch", "error_code", 0, 46),
 ]
