@@ -38,6 +38,20 @@ pub fn start(
     id: u64,
     lines: mpsc::UnboundedSender<u64>,
 ) -> Result<Running> {
+    start_with(knobs, &[], directory, id, lines)
+}
+
+/// As [`start`], with further arguments for `millrace serve`.
+///
+/// # Errors
+/// If the process cannot be started.
+pub fn start_with(
+    knobs: &[String],
+    arguments: &[String],
+    directory: &Path,
+    id: u64,
+    lines: mpsc::UnboundedSender<u64>,
+) -> Result<Running> {
     let log = OpenOptions::new().create(true).append(true).open(log_file(directory, id))?;
     let mut command = Command::new(std::env::current_exe()?);
     command
@@ -46,6 +60,7 @@ pub fn start(
         .arg(directory.join(DEFINITION_FILE))
         .args(["--node", &id.to_string(), "--dir"])
         .arg(node_directory(directory, id))
+        .args(arguments)
         // The definition says where it is.
         .env_remove(REGISTER_VARIABLE)
         .process_group(0)

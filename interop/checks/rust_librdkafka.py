@@ -23,7 +23,7 @@ PARALLEL_CASES = 8
 # From 4.0 on, the tests do not expect message formats 0 and 1.
 BROKER_VERSION = "4.0.0"
 # The suite's scenarios/default.json.
-NODE_OPTIONS = ("--kafka-partitions", 4)
+NODE_OPTIONS = ("--kafka-partitions", 4, "--kafka-rebalance-delay-ms", 3000)
 USER, PASSWORD = "tester", "tester-secret"
 SASL = {
     "security.protocol": "sasl_plaintext",

@@ -29,7 +29,8 @@ def check(context: Context) -> str:
 
     run_on(Millrace(context, nodes=3, users={"admin": "admin-secret"}), "test_sasl")
     run_on(start_with_mutual_tls(context), "test_tls")
-    run_on(Millrace(context, nodes=3), *sorted(programs.keys() - excluded - errors.keys()))
+    cluster = Millrace(context, nodes=3, options=["--kafka-no-auto-create"])
+    run_on(cluster, *sorted(programs.keys() - excluded - errors.keys()))
     return summarize(errors, len(excluded))
 
 

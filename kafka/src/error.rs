@@ -71,6 +71,12 @@ pub(crate) fn group_status<T>(result: &Result<T>) -> i16 {
     result.as_ref().err().map_or(0, Failure::group_code)
 }
 
+impl From<Close> for String {
+    fn from(close: Close) -> Self {
+        close.0
+    }
+}
+
 impl From<Kafka> for Failure {
     fn from(error: Kafka) -> Self {
         Self { error, message: None }

@@ -58,6 +58,8 @@ pub struct Config {
     pub cluster_id: String,
     /// Partitions of a topic that is created without a count.
     pub default_partitions: i32,
+    /// Whether Metadata creates a missing topic if the client allows it.
+    pub creates_on_first_use: bool,
     /// The cluster's limits.
     pub knobs: Knobs,
     /// The period of broker heartbeats and group timers.
@@ -80,6 +82,7 @@ impl Config {
             port,
             cluster_id: "millrace".to_owned(),
             default_partitions: 1,
+            creates_on_first_use: true,
             knobs: Knobs::default(),
             tick: Duration::from_millis(100),
             session_timeout_min: Duration::from_secs(6),

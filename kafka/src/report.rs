@@ -57,6 +57,14 @@ pub async fn groups(
     report(&store, &Ranges::new(store.clone(), &Knobs::default()), |_| true).await
 }
 
+impl GroupReport {
+    /// The sum over its partitions.
+    #[must_use]
+    pub fn lag(&self) -> u64 {
+        self.partitions.iter().map(|partition| partition.lag).sum()
+    }
+}
+
 impl Gateway {
     /// The groups that this gateway coordinates.
     ///

@@ -15,13 +15,26 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("proxy", &["common"]),
     ("client", &["common"]),
     ("ingest", &["common", "client"]),
+    ("kafka", &["common", "client"]),
+    ("kafka-listener", &["common", "client", "kafka"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
-    ("sim", &["common", "node", "client", "sequencer", "logserver"]),
+    ("sim", &["common", "node", "client", "sequencer", "logserver", "kafka"]),
     ("cli-support", &["common", "client"]),
     ("bench", &["common", "client", "cli-support", "resolver"]),
     (
         "millrace",
-        &["common", "node", "client", "sequencer", "logserver", "cli-support", "bench", "ingest"],
+        &[
+            "common",
+            "node",
+            "client",
+            "sequencer",
+            "logserver",
+            "cli-support",
+            "bench",
+            "ingest",
+            "kafka",
+            "kafka-listener",
+        ],
     ),
 ];
 
@@ -66,7 +79,7 @@ fn roles_meet_only_in_common() {
 
 #[test]
 fn machines_can_not_reach_a_clock_a_runtime_or_a_socket() {
-    for name in ["common", "sequencer", "resolver", "proxy", "node", "sim"] {
+    for name in ["common", "sequencer", "resolver", "proxy", "node", "kafka", "sim"] {
         let tree = cargo(&["tree", "-p", name, "-e", "normal", "--prefix", "none", "--offline"]);
         let crates: BTreeSet<&str> =
             tree.lines().filter_map(|line| line.split(' ').next()).collect();

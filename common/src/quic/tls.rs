@@ -263,22 +263,42 @@ pub(super) fn server_config(
     tls: &ServerTls,
     protocols: &[String],
 ) -> Result<QuicServerConfig, TlsError> {
-    let path = &tls.identity.certificate;
-    let unusable = |why: String| TlsError::Unusable { path: path.clone(), why };
-    let builder = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| unusable(error.to_string()))?;
-    let builder = match client_verifier(tls)? {
-        None => builder.with_no_client_auth(),
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
-    };
-    let mut config = builder
-        .with_single_cert(certificates(path)?, key(&tls.identity.key)?)
-        .map_err(|error| unusable(error.to_string()))?;
+    let mut config = tls.config(provider(), &[&rustls::version::TLS13])?;
     config.alpn_protocols = alpn(protocols);
     // Connections live long: tickets would be sent for nothing.
     config.send_tls13_tickets = 0;
-    QuicServerConfig::try_from(config).map_err(|error| unusable(error.to_string()))
+    QuicServerConfig::try_from(config).map_err(|error| tls.unusable(&error))
+}
+
+impl ServerTls {
+    /// The same certificate and client CAs for TLS 1.2 and 1.3 over TCP.
+    ///
+    /// # Errors
+    /// If a file cannot be read or used.
+    pub fn tcp_config(&self) -> Result<ServerConfig, TlsError> {
+        self.config(Arc::new(ring::default_provider()), rustls::DEFAULT_VERSIONS)
+    }
+
+    fn config(
+        &self,
+        provider: Arc<CryptoProvider>,
+        versions: &[&'static rustls::SupportedProtocolVersion],
+    ) -> Result<ServerConfig, TlsError> {
+        let builder = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(versions)
+            .map_err(|error| self.unusable(&error))?;
+        let builder = match client_verifier(self)? {
+            None => builder.with_no_client_auth(),
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
+        };
+        builder
+            .with_single_cert(certificates(&self.identity.certificate)?, key(&self.identity.key)?)
+            .map_err(|error| self.unusable(&error))
+    }
+
+    fn unusable(&self, why: &impl ToString) -> TlsError {
+        TlsError::Unusable { path: self.identity.certificate.clone(), why: why.to_string() }
+    }
 }
 
 /// Whose certificates are taken. Who needs none may come without, where only nodes have them.

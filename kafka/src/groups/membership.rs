@@ -24,6 +24,7 @@ use crate::wire::string;
 
 /// Members of one group, with those that have only been given an id.
 const MEMBERS_MAX: usize = 1000;
+const EAGER_MEMBERS_MAX: usize = 32;
 /// The metadata of all members of a group; also their assignments.
 const BYTES_MAX: usize = 8 << 20;
 
@@ -95,6 +96,8 @@ impl Group {
 
         let (is_replacement, leader) = (previous_id != id, self.row.leader.clone());
         let previous = self.row.members.get(&previous_id).cloned();
+        // Descriptions come from the row. A large group is not rewritten for each new member.
+        self.is_dirty |= previous.is_none() && self.row.members.len() < EAGER_MEMBERS_MAX;
         let is_unchanged =
             previous.as_ref().is_some_and(|old| old.protocols == join.member.protocols);
         let assignment = previous.map(|old| old.assignment).unwrap_or_default();

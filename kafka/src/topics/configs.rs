@@ -200,7 +200,7 @@ impl Gateway {
     fn broker_entries(&self) -> Vec<Entry> {
         let default = |name| Settings(&Configs::new()).text(name).to_owned();
         let entries = [
-            ("auto.create.topics.enable", true.to_string()),
+            ("auto.create.topics.enable", self.config.creates_on_first_use.to_string()),
             ("broker.id", self.config.broker_id.to_string()),
             ("delete.topic.enable", true.to_string()),
             (

@@ -33,7 +33,7 @@ impl Gateway {
             };
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
-        if request.allow_auto_topic_creation {
+        if request.allow_auto_topic_creation && self.config.creates_on_first_use {
             self.create_missing(&names).await;
         }
 

@@ -6,6 +6,7 @@ mod generate;
 mod ingest;
 mod inspect;
 mod join;
+mod kafka;
 mod lines;
 mod pull;
 mod quickstart;
@@ -77,6 +78,9 @@ enum Verb {
         after_help = "Example:\n  millrace cursor create orders engine --dir ./data"
     )]
     Cursor(retention::CursorVerb),
+    /// Shows Kafka consumer groups and manages SASL users.
+    #[command(subcommand, after_help = "Example:\n  millrace kafka groups --dir ./data")]
+    Kafka(kafka::KafkaVerb),
     /// Shows a node's state.
     Status(status::StatusArgs),
     /// Reads a data directory without connecting to a node.
@@ -136,6 +140,7 @@ fn dispatch(verb: &Verb, output: Output) -> anyhow::Result<Exit> {
         Verb::Txn(args) => txn::run(args, output),
         Verb::Stream(verb) => stream::stream(verb, output),
         Verb::Cursor(verb) => retention::cursor(verb, output),
+        Verb::Kafka(verb) => kafka::run(verb, output),
         Verb::Status(args) => status::run(args, output),
         Verb::Inspect(verb) => inspect::run(verb, output),
         Verb::Ingest(verb) => ingest::run(verb, output),

@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::exit::{Exit, Failure};
 use super::join::JoinArgs;
+use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
 use crate::definition::{Definition, DefinitionError};
@@ -96,6 +97,8 @@ pub(crate) struct ServeArgs {
     /// authentication: use a trusted network.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
+    #[command(flatten)]
+    kafka: KafkaArgs,
     #[command(flatten)]
     register: RegisterArgs,
     #[command(flatten)]
@@ -246,6 +249,7 @@ fn read_config(path: &Path, knobs: &mut Knobs) -> Result<()> {
 /// # Errors
 /// When the node can't be opened.
 pub(crate) fn run(args: &ServeArgs, output: Output) -> Result<Exit> {
+    let gateway = args.kafka.options()?;
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
@@ -262,7 +266,9 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Result<Exit> {
     let halt = loop {
         let ended = runtime()?.block_on(async {
             let mut host = Host::open(&options)?;
-            let halt = serve(&mut host, &options, stop.as_mut(), output).await?;
+            let kafka =
+                gateway.clone().map(|gateway| host.bind_gateway(gateway, &options)).transpose()?;
+            let halt = serve(&mut host, &options, kafka, stop.as_mut(), output).await?;
             let restarts = halt.reason == "identity_clash"
                 && rejoins < REJOINS_MAX
                 && !is_stopping.get()
@@ -287,6 +293,7 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Result<Exit> {
 async fn serve(
     host: &mut Host,
     options: &HostOptions,
+    kafka: Option<String>,
     stop: impl Future<Output = ()>,
     output: Output,
 ) -> Result<Halt> {
@@ -311,6 +318,10 @@ async fn serve(
                     let mut json = json!({"serving": address, "pid": std::process::id()});
                     if let Some(http) = http {
                         json["http"] = json!(http.to_string());
+                    }
+                    if let Some(kafka) = kafka {
+                        output.say(&format!("Kafka clients: {kafka}"));
+                        json["kafka"] = json!(kafka);
                     }
                     output.print(&json, || format!("serving on {address}"))
                 });

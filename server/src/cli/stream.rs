@@ -62,6 +62,15 @@ pub(crate) enum StreamVerb {
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Keeps each key's last record in a snapshot, and trims the stream. Views and Kafka consumers read
+    /// the snapshot; `pull` does not.
+    #[command(after_help = "Example:\n  millrace stream compact accounts --dir ./data")]
+    Compact {
+        /// Stream name, or an id such as `s17`.
+        name: String,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
     /// Sets a stream's retention policy.
     Retain(RetainArgs),
     /// Finds the `pull --from` version for a time, an offset or a distance from the end.
@@ -92,11 +101,14 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             StreamVerb::Delete { name, force, connect } => {
                 delete(&connect.open().await?, name, *force, output).await?;
             }
+            StreamVerb::Compact { name, connect } => {
+                compact(&connect.open().await?, name, output).await?
+            }
             StreamVerb::Retain(args) => retain(args, output).await?,
             StreamVerb::Locate(args) => locate(args, output).await?,
             StreamVerb::Trim { name, through, connect } => {
                 let client = connect.open().await?;
-                let stream = find_stream(&client, name).await?;
+                let stream = find_unambiguous(&client, name).await?;
                 let state = client.trim(stream, Version(*through)).await?;
                 let json = json!({
                     "name": name,
@@ -115,7 +127,21 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
     })
 }
 
-async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
+async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
+    let snapshot =
+        client.compact_stream(find_unambiguous(client, name).await?).await?.unwrap_or_default();
+    let (records, bytes, through) = (snapshot.record_count, snapshot.bytes, snapshot.through);
+    if snapshot.is_partial {
+        output.say("too_many_keys: some keys kept all their records");
+    }
+    let json = json!({"name": name, "through": through.0, "records": records, "bytes": bytes});
+    output.print(&json, || {
+        format!("{name} is compacted through {through}: {records} records, {bytes} bytes")
+    })
+}
+
+/// For commands that remove records.
+async fn find_unambiguous(client: &Client, name: &str) -> Result<common::StreamId> {
     let stream = find_stream(client, name).await?;
     if let Some(named) = client.find_stream(name).await?.filter(|named| *named != stream) {
         let detail = format!(
@@ -123,6 +149,11 @@ async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Res
         );
         return Err(Error::new(Code::BadName, detail).into());
     }
+    Ok(stream)
+}
+
+async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
+    let stream = find_unambiguous(client, name).await?;
     if !force
         && let Some((_, retention)) =
             client.list_retention().await?.iter().find(|(id, _)| *id == stream)

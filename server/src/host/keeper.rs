@@ -50,10 +50,7 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct KeeperOptions {
     pub(super) node: NodeId,
-    pub(super) tls: ClientTls,
-    /// Where the node itself listens; not used when the cluster's nodes are known.
-    pub(super) listen: SocketAddr,
-    pub(super) known: Vec<NodeAddress>,
+    pub(super) cluster: (Vec<String>, ConnectOptions),
     /// Between two passes.
     pub(super) pass: Duration,
     pub(super) pull_streams_max: u64,
@@ -178,13 +175,19 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
 }
 
 async fn connect(options: &KeeperOptions) -> Result<Client> {
-    let mut connect = ConnectOptions::new(options.tls.ca.clone());
-    connect.tls = options.tls.clone();
-    connect.connect_timeout = CONNECT_PATIENCE;
-    connect.known.clone_from(&options.known);
-    let itself = reachable(options.listen).to_string();
-    let addresses = if options.known.is_empty() { vec![itself] } else { Vec::new() };
+    let (addresses, connect) = options.cluster.clone();
     Ok(Client::connect(addresses, connect).await?)
+}
+
+/// How a node connects to its own cluster. `listen` is used only if no nodes are `known`.
+pub(super) fn own_client(
+    tls: ClientTls,
+    listen: SocketAddr,
+    known: Vec<NodeAddress>,
+) -> (Vec<String>, ConnectOptions) {
+    let addresses = if known.is_empty() { vec![reachable(listen).to_string()] } else { Vec::new() };
+    let defaults = ConnectOptions::new(tls.ca.clone());
+    (addresses, ConnectOptions { tls, known, connect_timeout: CONNECT_PATIENCE, ..defaults })
 }
 
 /// Where one that listens everywhere is reached on its own machine.

@@ -14,6 +14,7 @@
 mod ages;
 mod certificate;
 mod directory;
+mod gateway;
 mod identity;
 mod idle;
 mod keeper;
@@ -45,6 +46,7 @@ use sequencer::leader::Topology;
 use tokio::sync::{Notify, mpsc};
 
 use self::ages::AgesFile;
+pub(crate) use self::gateway::GatewayOptions;
 use self::identity::Claim;
 pub(crate) use self::identity::{belong_to, check_format, identity_of};
 use self::idle::IdlePoll;
@@ -132,6 +134,10 @@ pub struct Host {
     /// Started when the first epoch serves; ends with the host.
     keeper: Option<KeeperThread>,
     keeping: Option<KeeperOptions>,
+    gateway: Option<kafka_listener::Listener>,
+    bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
+    tls: ServerTls,
+    own_client: (Vec<String>, client::ConnectOptions),
     halt: Option<Halt>,
     idle: IdlePoll,
     readiness: Readiness,
@@ -181,12 +187,14 @@ impl Host {
         }
         let (endpoint, events) =
             QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic)?;
-        let keeper_tls = keeper_tls(options, dialing.as_ref())?;
+        let own_client = keeper::own_client(
+            keeper_tls(options, dialing.as_ref())?,
+            endpoint.local_addr().unwrap_or(options.listen),
+            place.map(Place::addresses).unwrap_or_default(),
+        );
         let keeping = (!options.retention_pass.is_zero()).then(|| KeeperOptions {
             node: peer.node,
-            tls: keeper_tls,
-            listen: endpoint.local_addr().unwrap_or(options.listen),
-            known: place.map(Place::addresses).unwrap_or_default(),
+            cluster: own_client.clone(),
             pass: options.retention_pass,
             pull_streams_max: options.knobs.pull_streams_max,
             ages,
@@ -226,6 +234,10 @@ impl Host {
             meters: Meters::default(),
             http,
             questions,
+            gateway: None,
+            bound_gateway: None,
+            tls,
+            own_client,
             keeper: None,
             keeping,
             halt: None,
@@ -289,6 +301,7 @@ impl Host {
                 return halt;
             }
             if serving.is_some() && self.node.serving_epoch().is_some() {
+                self.start_gateway();
                 self.announce(serving.take());
                 self.keep_retention();
             }
@@ -385,6 +398,7 @@ impl Host {
 
     async fn close(&mut self, halt: &Halt) {
         self.keeper = None;
+        self.gateway = None;
         let mut drains = tokio::task::JoinSet::new();
         for connection in self.peers.nodes() {
             let (connection, reason) = (connection.clone(), halt.reason);

@@ -94,6 +94,7 @@ impl Host {
         report["register"] = self.register.as_ref().map_or(Value::Null, RegisterThread::report);
         report["cluster"] = self.mesh.as_ref().map_or(Value::Null, Mesh::report);
         report["retention"] = self.keeper.as_ref().map_or(Value::Null, KeeperThread::report);
+        report["kafka"] = json!(self.gateway.as_ref().map(kafka_listener::Listener::status));
         report["connections"] = json!(self.peers.count());
         report["answers_waiting_bytes"] = json!(self.peers.answer_bytes());
         report

@@ -11,7 +11,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use serde_json::Value;
 
 use super::table::Kind::{Counter, Gauge, Is, Length, Microseconds, Milliseconds, True};
-use super::table::{LISTS, List, NODE, Row};
+use super::table::{GROUP, LISTS, List, NODE, Row};
 
 const RECOVERIES: &str = "millrace_leader_recoveries_total";
 const TOOK: &str = "millrace_leader_last_recovery_seconds";
@@ -40,7 +40,7 @@ impl Default for Metrics {
                     recorder.describe_gauge(name, unit, help);
                 }
             };
-        for row in NODE.iter().chain(LISTS.iter().flat_map(|list| list.rows)) {
+        for row in NODE.iter().chain(GROUP).chain(LISTS.iter().flat_map(|list| list.rows)) {
             describe(row.name, None, row.kind == Counter, row.help);
         }
         describe(BUILD, None, false, "The version, as a label");
@@ -72,7 +72,20 @@ impl Metrics {
             }
         }
         self.take_recoveries(status);
-        self.recorder.handle().render()
+        self.recorder.handle().render() + &Self::render_groups(status)
+    }
+
+    /// A new recorder each time, so that a group's series end when it is deleted or changes coordinator.
+    fn render_groups(status: &Value) -> String {
+        let metrics = Self::default();
+        for group in status["kafka"]["groups"].as_array().into_iter().flatten() {
+            let labels = [Label::new(
+                "group",
+                group["group"].as_str().unwrap_or_default().replace('\\', "\\\\"),
+            )];
+            GROUP.iter().for_each(|row| metrics.take(row, group, &labels));
+        }
+        metrics.recorder.handle().render()
     }
 
     fn take(&self, row: &Row, of: &Value, labels: &[Label]) {
@@ -172,7 +185,7 @@ mod tests {
 
     #[test]
     fn names_tell_their_unit() {
-        let rows = || NODE.iter().chain(LISTS.iter().flat_map(|list| list.rows));
+        let rows = || NODE.iter().chain(GROUP).chain(LISTS.iter().flat_map(|list| list.rows));
         for row in rows() {
             assert_eq!(row.name.ends_with("_total"), row.kind == Counter, "{}", row.name);
             let is_time = matches!(row.kind, Milliseconds | Microseconds);

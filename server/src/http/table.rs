@@ -37,6 +37,12 @@ const fn row(name: &'static str, kind: Kind, field: &'static str, help: &'static
     Row { name, kind, field, help }
 }
 
+/// Of each consumer group in `/kafka/groups`, which is limited to 1,000.
+pub(super) const GROUP: &[Row] = &[
+    row("millrace_kafka_group_lag", Gauge, "/lag", "Records after the group's committed offsets"),
+    row("millrace_kafka_group_members", Gauge, "/members", "Members of the group"),
+];
+
 /// Fields that are there once.
 pub(super) const NODE: &[Row] = &[
     row("millrace_node_up_seconds", Milliseconds, "/up_ms", "Since the node's start"),
@@ -44,6 +50,9 @@ pub(super) const NODE: &[Row] = &[
     row("millrace_node_serving", True, "/serving", "Whether clients are served"),
     row("millrace_node_epoch", Gauge, "/epoch", "The epoch of the node's roles"),
     row("millrace_node_connections", Gauge, "/connections", "Peers and clients connected"),
+    row("millrace_kafka_connections", Gauge, "/kafka/connections", "Kafka clients connected"),
+    row("millrace_kafka_brokers", Gauge, "/kafka/brokers", "Live Kafka gateways"),
+    row("millrace_kafka_state_bytes", Gauge, "/kafka/state_bytes", "Size of the gateway's state"),
     row("millrace_commits_total", Counter, "/counters/commits", "Commits acknowledged"),
     row(
         "millrace_conflicts_total",

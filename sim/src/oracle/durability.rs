@@ -31,7 +31,7 @@ struct Server {
     unproven: BTreeMap<Version, Epoch>,
     /// The untrimmed streams of those that are copies.
     copied: BTreeMap<Version, BTreeSet<StreamId>>,
-/// The newest announcement.
+    /// The newest announcement.
     announced: Version,
     announced_epoch: Epoch,
     /// The newest lock: its epoch, and what it said is durable.
@@ -226,7 +226,8 @@ impl Server {
                 );
                 return Err(super::Violation { rule, detail });
             }
-            self.copied.remove(version); self.unproven.pop_first();
+            self.copied.remove(version);
+            self.unproven.pop_first();
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use cli_support::cluster_node::{Running, start, stop};
+use cli_support::cluster_node::{Running, start_with, stop};
 use cli_support::layout::{DEFINITION_FILE, log_file, node_directory};
 use common::quic::tls::make_development_cluster;
 use serde_json::json;
@@ -66,6 +66,15 @@ pub(crate) struct StartLocalArgs {
     /// Sets a knob on every node; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE")]
     knobs: Vec<String>,
+    /// Serves the Kafka protocol, on the TCP port with the number of each node's UDP port.
+    #[arg(long)]
+    kafka: bool,
+}
+
+impl StartLocalArgs {
+    fn serve_arguments(&self, address: &str) -> Vec<String> {
+        Vec::from_iter(self.kafka.then(|| format!("--kafka={address}")))
+    }
 }
 
 /// Makes the cluster when it is not there, and runs it.
@@ -87,12 +96,21 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
         let (lines, mut serving) = mpsc::unbounded_channel();
         let mut running: Vec<Running> = Vec::new();
         let started = definition.nodes.iter().try_for_each(|node| {
-            running.push(start(&args.knobs, &directory, node.id.0, lines.clone())?);
+            let arguments = args.serve_arguments(&node.address);
+            running.push(start_with(
+                &args.knobs,
+                &arguments,
+                &directory,
+                node.id.0,
+                lines.clone(),
+            )?);
             anyhow::Ok(())
         });
         drop(lines);
         let watched = match started {
-            Ok(()) => watch(&directory, &definition, &mut running, &mut serving, output).await,
+            Ok(()) => {
+                watch(args, &directory, &definition, &mut running, &mut serving, output).await
+            }
             Err(error) => Err(error),
         };
         stop(&mut running).await?;
@@ -110,12 +128,14 @@ pub(crate) fn create(spec: bench::ClusterSpec, directory: &Path) -> Result<Vec<S
         port: None,
         register: spec.register,
         knobs: Vec::new(),
+        kafka: false,
     };
     Ok(make(&args, directory)?.nodes.into_iter().map(|node| node.address).collect())
 }
 
 /// Prints when all nodes serve; returns when asked to stop, or when none is left.
 async fn watch(
+    args: &StartLocalArgs,
     directory: &Path,
     definition: &Definition,
     running: &mut [Running],
@@ -132,12 +152,14 @@ async fn watch(
                 waiting -= 1;
                 if waiting == 0 {
                     is_told = true;
-                    tell(directory, definition, running, output)?;
+                    tell(args, directory, definition, running, output)?;
                 }
             }
             () = tokio::time::sleep(LOOK) => {}
         }
-        for node in running.iter_mut().filter(|node| node.ended.is_none()) {
+        for (node, defined) in
+            running.iter_mut().zip(&definition.nodes).filter(|(node, _)| node.ended.is_none())
+        {
             let Some(status) = node.child.try_wait()? else { continue };
             node.ended = Some(status);
             let log = log_file(directory, node.id);
@@ -155,7 +177,9 @@ async fn watch(
                 "start it again with: millrace serve --cluster {} --node {} --dir {}",
                 again.display(),
                 node.id,
-                at.display()
+                [vec![at.display().to_string()], args.serve_arguments(&defined.address)]
+                    .concat()
+                    .join(" ")
             ));
         }
         if running.iter().all(|node| node.ended.is_some()) {
@@ -165,6 +189,7 @@ async fn watch(
 }
 
 fn tell(
+    args: &StartLocalArgs,
     directory: &Path,
     definition: &Definition,
     running: &[Running],
@@ -191,6 +216,7 @@ fn tell(
         "dir": directory,
         "definition": directory.join(DEFINITION_FILE),
         "connect": connect,
+        "kafka": args.kafka.then_some(&connect),
         "tls_ca": definition.ca,
         "nodes": nodes,
     });
@@ -198,6 +224,9 @@ fn tell(
         let mut text = format!("cluster {:?} serves", definition.cluster);
         for (node, child) in definition.nodes.iter().zip(running) {
             text += &format!("\n  {}  {}  pid {}", node.id, node.address, child.child.id());
+        }
+        if args.kafka {
+            text += &format!("\nKafka clients: {connect}");
         }
         let at = directory.display();
         text + &format!("\ntry: millrace cluster describe --dir {at}\nCtrl-C stops it")

@@ -1,0 +1,95 @@
+//! One connection: TLS, authentication, then requests. The next requests are read while one is handled.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use kafka::wire::REQUEST_BYTES_MAX;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use crate::{Server, frames, refuse, sasl};
+
+/// For TLS and SASL together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Without a request. Kafka's default, which clients stay below.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// Requests that are read ahead.
+const QUEUED_MAX: usize = 32;
+/// Smaller requests do not wait for memory, so that heartbeats pass under a load of large ones.
+const SMALL_BYTES: u32 = 1024;
+
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
+
+type Frame<'a> = (Bytes, SemaphorePermit<'a>);
+
+pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
+    let Ok(_admitted) = server.connections.try_acquire() else {
+        return Err(refuse(format!(
+            "the limit of {} connections is reached",
+            server.options.connections_max
+        )));
+    };
+    let socket = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(server, socket))).await??;
+    let (reader, writer) = tokio::io::split(socket);
+    let (sender, queue) = mpsc::channel(QUEUED_MAX);
+    let connection = kafka::Connection::new(server.gateway.clone(), peer.ip().to_string());
+    let read = pin!(read_requests(server, BufReader::new(reader), sender));
+    match select(read, pin!(answer(connection, queue, writer))).await {
+        // A producer with acks=0 may close right after its last request.
+        Either::Left((read, answering)) => answering.await.and(read),
+        Either::Right((answered, _)) => answered,
+    }
+}
+
+async fn handshake(server: &Server, socket: TcpStream) -> io::Result<Box<dyn Socket>> {
+    let mut socket: Box<dyn Socket> = match &server.options.tls {
+        Some(config) => Box::new(TlsAcceptor::from(config.clone()).accept(socket).await?),
+        None => Box::new(socket),
+    };
+    if let Some(users) = &server.options.users {
+        sasl::authenticate(&mut socket, users).await?;
+    }
+    Ok(socket)
+}
+
+async fn read_requests<'a>(
+    server: &'a Server,
+    mut reader: impl AsyncRead + Unpin,
+    queue: mpsc::Sender<Frame<'a>>,
+) -> io::Result<()> {
+    while let Ok(slot) = queue.reserve().await {
+        let bytes = frames::read_length(&mut reader, REQUEST_BYTES_MAX).await?;
+        let permit = server.request_bytes.acquire_many(bytes.saturating_sub(SMALL_BYTES)).await;
+        slot.send((
+            frames::read_body(&mut reader, bytes).await?,
+            permit.map_err(io::Error::other)?,
+        ));
+    }
+    Ok(())
+}
+
+async fn answer(
+    mut connection: kafka::Connection,
+    mut queue: mpsc::Receiver<Frame<'_>>,
+    mut writer: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let mut waiting = Vec::new();
+    while !waiting.is_empty()
+        || timeout(IDLE_TIMEOUT, queue.recv_many(&mut waiting, QUEUED_MAX)).await? > 0
+    {
+        let requests: Vec<Bytes> = waiting.iter().map(|(frame, _)| frame.clone()).collect();
+        let handled = connection.handle(&requests).await.map_err(refuse)?;
+        frames::write(&mut writer, &handled.responses).await?;
+        waiting.drain(..handled.frame_count);
+    }
+    Ok(())
+}

@@ -1,0 +1,205 @@
+//! Runs the Kafka gateway on a thread of its own: TCP, TLS, SASL, and limits on connections and requests.
+#![forbid(unsafe_code)]
+
+mod connection;
+mod frames;
+mod runtime;
+mod sasl;
+mod users;
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use client::{Client, ConnectOptions};
+use futures_util::future::join;
+use kafka::Gateway;
+use serde::Serialize;
+use socket2::{Domain, Socket, TcpKeepalive, Type};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::sleep;
+
+pub use runtime::TokioRuntime;
+pub use users::Users;
+
+/// The default for [`Options::connections_max`].
+pub const CONNECTIONS_MAX: usize = 4096;
+/// Groups in the status and in metrics: those with the highest lag.
+const GROUPS_REPORTED_MAX: usize = 1000;
+const STATUS_PERIOD: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_millis(100);
+const KEEPALIVE: Duration = Duration::from_mins(1);
+
+/// How to run a gateway.
+pub struct Options {
+    /// The gateway's own settings.
+    pub config: kafka::Config,
+    /// Where and how it connects to the cluster.
+    pub cluster: (Vec<String>, ConnectOptions),
+    /// Requires TLS.
+    pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// Requires SASL.
+    pub users: Option<Users>,
+    /// Further connections are closed at once.
+    pub connections_max: usize,
+}
+
+/// A socket that is bound, and refuses connections until a [`Listener`] takes it.
+pub struct Bound(Socket);
+
+/// The thread. Dropping it closes all connections.
+pub struct Listener {
+    status: watch::Receiver<Status>,
+    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+/// The `kafka` object of a node's status.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Status {
+    connections: usize,
+    brokers: usize,
+    state_bytes: usize,
+    groups: Vec<GroupStatus>,
+    last_error: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct GroupStatus {
+    group: String,
+    members: usize,
+    lag: u64,
+}
+
+/// What all connections use.
+struct Server {
+    gateway: Rc<Gateway>,
+    options: Options,
+    connections: Semaphore,
+    request_bytes: Semaphore,
+}
+
+impl Bound {
+    /// Binds `address`.
+    pub fn new(address: SocketAddr) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        socket.set_reuse_address(true)?;
+        // Accepted connections inherit these two.
+        socket.set_tcp_nodelay(true)?;
+        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        socket.bind(&address.into())?;
+        Ok(Self(socket))
+    }
+
+    /// With the port that was picked.
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput.into())
+    }
+}
+
+impl Listener {
+    /// Clients can connect as soon as this returns.
+    pub fn start(Bound(socket): Bound, options: Options) -> io::Result<Self> {
+        socket.listen(CONNECTIONS_MAX as i32)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listener = {
+            let _entered = runtime.enter();
+            TcpListener::from_std(socket.into())?
+        };
+        let ((stop, stopped), (report, status)) =
+            (oneshot::channel(), watch::channel(Status::default()));
+        let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
+            let _stopped = LocalSet::new().block_on(&runtime, async {
+                spawn_local(run(listener, options, report));
+                stopped.await
+            });
+            runtime.shutdown_background();
+        })?;
+        Ok(Self { status, running: Some((stop, thread)) })
+    }
+
+    /// Refreshed every two seconds.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.status.borrow().clone()
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _panicked = thread.join();
+        }
+    }
+}
+
+async fn run(listener: TcpListener, options: Options, report: watch::Sender<Status>) {
+    let client = loop {
+        let (addresses, connect) = options.cluster.clone();
+        match Client::connect(addresses, connect).await {
+            Ok(client) => break client,
+            Err(error) => report.send_modify(|status| status.last_error = Some(error.to_string())),
+        }
+        sleep(RETRY).await;
+    };
+    let server = Rc::new(Server {
+        gateway: Gateway::start(
+            options.config.clone(),
+            client.handle().clone(),
+            TokioRuntime::new(),
+        ),
+        connections: Semaphore::new(options.connections_max),
+        request_bytes: Semaphore::new(frames::ALL_BYTES_MAX),
+        options,
+    });
+    join(accept(&listener, &server), publish_status(&server, &report)).await;
+}
+
+async fn accept(listener: &TcpListener, server: &Rc<Server>) {
+    loop {
+        let Ok((socket, peer)) = listener.accept().await else {
+            sleep(RETRY).await;
+            continue;
+        };
+        let server = server.clone();
+        spawn_local(async move {
+            match connection::serve(&server, socket, peer).await {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    tracing::warn!(code = "kafka_connection_closed", %peer, reason = ?error.to_string());
+                }
+                ended => tracing::debug!(%peer, ?ended, "a Kafka connection ended"),
+            }
+        });
+    }
+}
+
+async fn publish_status(server: &Server, report: &watch::Sender<Status>) {
+    loop {
+        let groups = server.gateway.coordinated_groups().await;
+        let last_error = groups.as_ref().err().map(ToString::to_string);
+        let groups = groups.into_iter().flatten();
+        let mut groups: Vec<_> = groups
+            .map(|of| GroupStatus { lag: of.lag(), members: of.members, group: of.group })
+            .collect();
+        groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
+        groups.truncate(GROUPS_REPORTED_MAX);
+        report.send_replace(Status {
+            connections: server.options.connections_max - server.connections.available_permits(),
+            brokers: server.gateway.broker_count(),
+            state_bytes: server.gateway.state_bytes(),
+            groups,
+            last_error,
+        });
+        sleep(STATUS_PERIOD).await;
+    }
+}
+
+/// Closes a connection for a reason that is logged as a warning.
+fn refuse(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
+}

@@ -1,0 +1,82 @@
+//! The node's Kafka gateway. Its address is bound at start, and served from the first epoch on.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use cli_support::exit::Failure;
+use common::Halt;
+use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Users};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::{Host, HostOptions};
+
+/// What `millrace serve` was told about the gateway.
+#[derive(Clone)]
+pub(crate) struct GatewayOptions {
+    pub(crate) listen: SocketAddr,
+    /// Port 0 stands for the bound one. The host fills in the broker id, cluster id and knobs.
+    pub(crate) config: kafka::Config,
+    pub(crate) uses_tls: bool,
+    pub(crate) users: Option<Users>,
+    pub(crate) allows_insecure: bool,
+}
+
+impl Host {
+    /// Returns the advertised address.
+    pub(crate) fn bind_gateway(
+        &mut self,
+        gateway: GatewayOptions,
+        host: &HostOptions,
+    ) -> Result<String> {
+        let GatewayOptions { listen, mut config, uses_tls, users, allows_insecure } = gateway;
+        let is_secure = uses_tls && (users.is_some() || self.tls.client_ca.is_some());
+        if !is_secure && !allows_insecure && !listen.ip().is_loopback() {
+            let what = format!(
+                "kafka_insecure: {listen} is not a loopback address; use --kafka-tls with --kafka-users or \
+                 --tls-client-ca, or pass --kafka-insecure"
+            );
+            return Err(Failure::usage(what).into());
+        }
+        let socket = Bound::new(listen).with_context(|| format!("kafka_address: {listen}"))?;
+        if config.port == 0 {
+            config.port = socket.address()?.port();
+        }
+        if let Some(place) = &host.place {
+            let too_large =
+                |_| Failure::usage("kafka_address: a Kafka broker needs a node id below 2^31");
+            config.broker_id = place.node.0.try_into().map_err(too_large)?;
+            config.cluster_id.clone_from(&place.cluster);
+        }
+        let mut cluster = self.own_client.clone();
+        cluster.1.knobs = host.knobs.clone();
+        config.knobs = host.knobs.clone();
+        let advertised = match config.host.parse() {
+            Ok(ip) => SocketAddr::new(ip, config.port).to_string(),
+            Err(_) => format!("{}:{}", config.host, config.port),
+        };
+        let tls = uses_tls.then(|| self.tls.tcp_config()).transpose()?.map(Arc::new);
+        let options = Options { config, cluster, tls, users, connections_max: connections_max() };
+        self.bound_gateway = Some((socket, options));
+        Ok(advertised)
+    }
+
+    pub(super) fn start_gateway(&mut self) {
+        let Some((socket, options)) = self.bound_gateway.take() else { return };
+        match Listener::start(socket, options) {
+            Ok(listener) => self.gateway = Some(listener),
+            Err(error) => {
+                self.halt = Some(Halt { reason: "kafka_address", detail: error.to_string() })
+            }
+        }
+    }
+}
+
+/// Half of the file descriptors stay with the log.
+fn connections_max() -> usize {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    let _not_raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    getrlimit(Resource::Nofile)
+        .current
+        .map_or(CONNECTIONS_MAX, |limit| CONNECTIONS_MAX.min(limit as usize / 2))
+}
