@@ -27,5 +27,7 @@ DIFFERENCES = [
     Difference("A topic created on first use is ready at once", "create on first use", "error_code", 3, 0),
     Difference("A batch that cannot be decompressed is corrupt", "not gzip", "error_code", -1, 2),
     Difference("A record without a timestamp gets its commit time", "timestamp -1", "timestamp", -1, ...),
+    Difference("Timestamps far in the future are accepted", "timestamp in 2200", "error_code", 32, 0),
+    Difference("zstd is accepted in every version", "zstd before version 7", "error_code", 76, 0),
     Difference("A deleted batch's offset is unknown", "duplicate of a deleted batch", "error_code", 0, 46),
 ]

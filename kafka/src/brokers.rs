@@ -11,7 +11,7 @@ use std::rc::Rc;
 use common::{Position, Prng, StreamId};
 
 use crate::Gateway;
-use crate::error::Result;
+use crate::error::{Kafka, Result};
 use crate::state::State;
 use crate::state::rows::BrokerRow;
 
@@ -31,7 +31,10 @@ pub(crate) struct Brokers(pub(crate) BTreeMap<i32, BrokerRow>);
 impl Gateway {
     pub(crate) async fn run_heartbeats(self: Rc<Self>) {
         loop {
-            if let Err(error) = self.commit_heartbeat().await {
+            let failure = self.commit_heartbeat().await.err();
+            self.is_disk_full
+                .set(failure.as_ref().is_some_and(|of| of.error == Kafka::KafkaStorageError));
+            if let Some(error) = failure {
                 tracing::debug!("the Kafka gateway's heartbeat failed: {error}");
                 self.liveness.0.take();
             }
@@ -40,10 +43,11 @@ impl Gateway {
         }
     }
 
-    /// Includes this gateway even if it cannot commit, so that a full disk can still be read and trimmed.
+    /// Always includes this gateway. On a full disk it is the only one, so that clients can read and delete.
     pub(crate) fn brokers(&self) -> Brokers {
         let state = self.store.state();
         let rows = state.brokers.iter().map(|(id, stored)| (*id, stored.row.clone()));
+        let rows = rows.filter(|_| !self.is_disk_full.get());
         Brokers(rows.chain([(self.config.broker_id, self.address())]).collect())
     }
 

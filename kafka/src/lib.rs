@@ -37,6 +37,7 @@ pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
 pub use kafka_protocol as protocol;
 pub use runtime::Runtime;
+pub use state::STREAM_NAME as STATE_STREAM;
 pub use topics::PARTITIONS_MAX;
 
 use crate::state::Store;
@@ -99,6 +100,8 @@ pub struct Gateway {
     session: SessionHandle,
     store: Rc<Store>,
     liveness: brokers::Liveness,
+    /// Heartbeats cannot commit, so the list of brokers may name dead ones.
+    is_disk_full: core::cell::Cell<bool>,
     ranges: Rc<fetch::Ranges>,
     cursors: fetch::Cursors,
     groups: groups::Coordinator,
@@ -117,6 +120,7 @@ impl Gateway {
             session,
             store,
             liveness: brokers::Liveness::default(),
+            is_disk_full: false.into(),
             cursors: fetch::Cursors::default(),
             groups: groups::Coordinator::default(),
             produce_budget: budget::Budget::new(produce::IN_FLIGHT_BYTES_MAX),

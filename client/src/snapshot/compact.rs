@@ -23,7 +23,7 @@ pub struct Compaction {
     pub through: Version,
     /// Records below this offset are deleted. Views then fail with `trimmed`.
     pub start_offset: Offset,
-    /// A delete is kept for this long, and for at least one snapshot. Default: a day.
+    /// A delete is kept for at least this long after it first entered a snapshot. Default: a day.
     pub tombstone_retention: Duration,
     /// Older records are dropped even if they are their key's last. Default: no limit.
     pub retention: Duration,
@@ -57,10 +57,12 @@ pub async fn compact(
     stream: StreamId,
     settings: &Compaction,
 ) -> Result<Option<Snapshot>, Error> {
-    if handle.retention(stream).await?.policy.is_none() {
-        handle.set_policy(stream, Policy::UNLIMITED).await?;
-    }
     let store = handle.ensure_stream(snapshot_name(stream)).await?;
+    for stream in [stream, store] {
+        if handle.retention(stream).await?.policy.is_none() {
+            handle.set_policy(stream, Policy::UNLIMITED).await?;
+        }
+    }
     let (source, _) = describe(handle, stream).await?;
     let mut head = Head::read(handle, stream, store).await?;
     let previous = head.snapshot.take().filter(|snapshot| snapshot.covers(source.first_offset));
@@ -109,6 +111,10 @@ impl Writer<'_> {
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
         let (keys, end) = self.index_keys(previous).await?;
         self.new.is_partial = keys.is_full();
+        let (marked, since) = previous.compacted_since;
+        let is_mark_over =
+            elapsed(since, (end.version, end.commit_time)) >= self.settings.tombstone_retention;
+        let tombstones_from = if is_mark_over { marked.min(first_offset) } else { Offset::ZERO };
         let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
         while let Some(runs) = scan.next().await? {
             for run in &runs {
@@ -121,9 +127,7 @@ impl Writer<'_> {
                     let is_live = match keys.status(offset, &record) {
                         Status::Superseded => false,
                         Status::Needed => age <= self.settings.retention,
-                        Status::Tombstone => {
-                            offset >= first_offset || age < self.settings.tombstone_retention
-                        }
+                        Status::Tombstone => offset >= tombstones_from,
                     };
                     // The last record always stays, so that a reader's position reaches the end.
                     if (is_live && offset >= self.new.start_offset) || offset == end.offset {
@@ -133,7 +137,10 @@ impl Writer<'_> {
             }
         }
         if self.new.record_count > 0 {
-            self.flush().await?;
+            let now = self.flush().await?;
+            let keeps_mark = !is_mark_over && marked > Offset::ZERO;
+            self.new.compacted_since =
+                if keeps_mark { (marked, since) } else { (self.new.end_offset, now) };
             self.append(format::encode_manifest(&self.new)).await?;
         }
         Ok(self.new)
@@ -166,15 +173,25 @@ impl Writer<'_> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), Error> {
-        self.append(format::encode_chunk(self.head.manifest_version, &self.entries)).await?;
+    async fn flush(&mut self) -> Result<(Version, WallTime), Error> {
+        let commit_time =
+            self.append(format::encode_chunk(self.head.manifest_version, &self.entries)).await?;
         self.new.chunks.push((self.head.last_version, self.new.end_offset));
         self.new.bytes += self.entries.len() as u64;
         self.entries.clear();
-        Ok(())
+        Ok((self.head.last_version, commit_time))
     }
 
-    async fn append(&mut self, value: Vec<u8>) -> Result<(), Error> {
+    /// Tries twice, so that a recovery does not waste the chunks written so far.
+    async fn append(&mut self, value: Vec<u8>) -> Result<WallTime, Error> {
+        let value = bytes::Bytes::from(value);
+        match self.try_append(value.clone()).await {
+            Err(error) if error.code() == Code::TooOld => self.try_append(value).await,
+            result => result,
+        }
+    }
+
+    async fn try_append(&mut self, value: bytes::Bytes) -> Result<WallTime, Error> {
         let Snapshot { stream, store, .. } = self.new;
         let (state, read_version) = describe(self.handle, store).await?;
         if state.last_version != self.head.last_version {
@@ -189,7 +206,8 @@ impl Writer<'_> {
             .read_point(&key)
             .write_point(&key)
             .append(store, value);
-        self.head.last_version = self.handle.commit(transaction).await?.position.version;
-        Ok(())
+        let committed = self.handle.commit(transaction).await?;
+        self.head.last_version = committed.position.version;
+        Ok(committed.commit_time)
     }
 }

@@ -4,7 +4,8 @@
 //! chunk    = u8 format | 'c' | u64 version of the manifest in force, or 0 | entry*
 //! entry    = u64 offset | u64 version | u16 index | u64 commit time | record
 //! manifest = u8 format | 'm' | u8 partial | u64 through | u64 start offset | u64 end offset
-//!            | u64 records | u64 bytes | (u64 chunk version | u64 chunk end offset)*
+//!            | u64 records | u64 bytes | u64 offset, u64 version, u64 time of the tombstone mark
+//!            | (u64 chunk version | u64 chunk end offset)*
 //! ```
 //!
 //! The last record of the stream is the manifest or points to it, so no scan is needed to find it.
@@ -58,7 +59,12 @@ pub(super) fn encode_entry(out: &mut Vec<u8>, run: &RecordRun, offset: Offset, r
 pub(super) fn encode_manifest(of: &Snapshot) -> Vec<u8> {
     let head = [of.through.0, of.start_offset.0, of.end_offset.0, of.record_count, of.bytes];
     let chunks = of.chunks.iter().flat_map(|(version, end)| [version.0, end.0]);
-    let words = head.into_iter().chain(chunks).flat_map(u64::to_le_bytes);
+    let (offset, (version, time)) = of.compacted_since;
+    let words = head
+        .into_iter()
+        .chain([offset.0, version.0, time.0])
+        .chain(chunks)
+        .flat_map(u64::to_le_bytes);
     [FORMAT, MANIFEST, of.is_partial.into()].into_iter().chain(words).collect()
 }
 
@@ -84,7 +90,8 @@ fn decode_manifest(stream: StreamId, bytes: &[u8]) -> Option<Stored> {
     let (partial, bytes) = bytes.split_first()?;
     let (words, []) = bytes.as_chunks() else { return None };
     let words: Vec<u64> = words.iter().copied().map(u64::from_le_bytes).collect();
-    let (&[through, start, end, record_count, bytes], chunks) = words.split_first_chunk()?;
+    let (&[through, start, end, record_count, bytes, offset, version, time], chunks) =
+        words.split_first_chunk()?;
     let (chunks, []) = chunks.as_chunks() else { return None };
     let chunks: Vec<_> =
         chunks.iter().map(|[version, end]| (Version(*version), Offset(*end))).collect();
@@ -97,6 +104,7 @@ fn decode_manifest(stream: StreamId, bytes: &[u8]) -> Option<Stored> {
         record_count,
         bytes,
         is_partial: *partial != 0,
+        compacted_since: (Offset(offset), (Version(version), WallTime(time))),
         store: StreamId::ZERO,
         chunks,
     }))
@@ -125,7 +133,8 @@ mod tests {
         assert_eq!(encode_chunk(manifest, &entry), chunk);
 
         let manifest =
-            [b"\x01m\0".to_vec(), [7, 2, 6, 1, 52, 11, 6].map(u64::to_le_bytes).concat()].concat();
+            [b"\x01m\0".to_vec(), [7, 2, 6, 1, 52, 3, 4, 5, 11, 6].map(u64::to_le_bytes).concat()]
+                .concat();
         let Ok(Stored::Manifest(found)) = Stored::decode(STREAM, manifest.clone().into()) else {
             panic!("not a manifest");
         };

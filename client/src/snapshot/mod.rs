@@ -15,7 +15,7 @@ mod keys;
 
 use common::catalog::snapshot_name;
 use common::message::StreamState;
-use common::{Code, Offset, StreamId, Version};
+use common::{Code, Offset, StreamId, Version, WallTime};
 
 pub use compact::{Compaction, compact};
 
@@ -43,6 +43,8 @@ pub struct Snapshot {
     pub bytes: u64,
     /// Whether there were too many keys, so that some kept all their records.
     pub is_partial: bool,
+    /// Deletes below this offset have been in a snapshot since that commit.
+    compacted_since: (Offset, (Version, WallTime)),
     /// The stream that holds the chunks.
     store: StreamId,
     /// Each chunk's version, and the offset after its last record.

@@ -26,7 +26,7 @@ pub(super) struct Cursor {
     pub(super) offset: Offset,
     runs: VecDeque<RecordRun>,
     /// The part of a pull response that `runs` keep in memory.
-    held_bytes: usize,
+    pub(super) held_bytes: usize,
     /// A pull after any of these versions continues where `runs` end. Partitions whose ranges overlap can
     /// share one pull.
     pub(super) resume: Option<RangeInclusive<Version>>,

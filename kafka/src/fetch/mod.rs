@@ -35,6 +35,8 @@ const BYTES_MAX: usize = 8 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Index lookups of one fetch. Further partitions wait for the next.
 const LOOKUPS_MAX: usize = 64;
+/// Concurrent pulls of one fetch.
+const PULLS_MAX: usize = 4;
 /// The size of a snapshot chunk, which is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -149,6 +151,8 @@ impl Gateway {
     /// Reads about `bytes_max` in all, oldest positions first.
     async fn read_behind(&self, parts: &mut [&mut Part], bytes_max: usize) {
         let _reservation = self.fetch_budget.reserve(bytes_max);
+        let mut held_bytes: usize =
+            parts.iter().map(|part| part.cursor.held_bytes.min(part.bytes_max)).sum();
         let mut behind: Vec<&mut Part> =
             parts.iter_mut().map(|part| &mut **part).filter(|of| of.is_behind()).collect();
         let unplaced = behind.iter_mut().filter(|part| part.cursor.resume.is_none());
@@ -168,17 +172,23 @@ impl Gateway {
         let mut groups = self.group_by_position(behind);
         groups.truncate(bytes_max / BYTES_MIN);
         let share = bytes_max / groups.len().max(1);
-        join_all(groups.into_iter().map(|mut group| async move {
-            let wanted: usize = group.iter().map(|part| part.bytes_max).sum();
-            let pull = self.pull_parts(
-                group.iter_mut().map(|part| &mut **part).collect(),
-                wanted.clamp(BYTES_MIN, share),
-            );
-            if self.runtime.timeout(READ_TIMEOUT, pull).await.is_none() {
-                group.iter_mut().for_each(|part| part.failure = Some(Failure::unavailable()));
+        // A pull returns a whole version whatever its size, so only a few run at a time.
+        for some in groups.chunks_mut(PULLS_MAX) {
+            if held_bytes >= bytes_max {
+                break;
             }
-        }))
-        .await;
+            join_all(some.iter_mut().map(|group| self.pull_group(group, share))).await;
+            held_bytes += some.iter().flatten().map(|part| part.cursor.held_bytes).sum::<usize>();
+        }
+    }
+
+    async fn pull_group(&self, group: &mut [&mut Part], bytes_max: usize) {
+        let wanted: usize = group.iter().map(|part| part.bytes_max).sum();
+        let parts = group.iter_mut().map(|part| &mut **part).collect();
+        let pull = self.pull_parts(parts, wanted.clamp(BYTES_MIN, bytes_max));
+        if self.runtime.timeout(READ_TIMEOUT, pull).await.is_none() {
+            group.iter_mut().for_each(|part| part.failure = Some(Failure::unavailable()));
+        }
     }
 
     fn group_by_position<'a>(&self, parts: Vec<&'a mut Part>) -> Vec<Vec<&'a mut Part>> {

@@ -91,6 +91,7 @@ impl Gateway {
                 if group.row.phase != Phase::Empty || !is_wanted(state, group) {
                     return Err(Kafka::NonEmptyGroup.into());
                 }
+                changes.depend_on::<OffsetRow>(&(name.clone(), super::offsets::ANY_STREAM))?;
                 let mut offsets = state.offsets_of(&name);
                 for (stream, _) in offsets.by_ref().take(self.rows_per_commit()) {
                     changes.delete::<OffsetRow>(&(name.clone(), stream.0))?;

@@ -11,7 +11,7 @@ use common::{Position, Time};
 use futures_util::lock::Mutex;
 
 use super::check_name;
-use super::membership::{Group, Outcome};
+use super::membership::{Group, Identity, Outcome};
 use crate::Gateway;
 use crate::error::{Kafka, Result};
 use crate::state::State;
@@ -140,6 +140,15 @@ impl Gateway {
 }
 
 impl Coordinator {
+    /// Counts as a heartbeat, if the group is loaded and not busy.
+    pub(super) fn renew(&self, name: &str, now: Time, sender: Identity<'_>, generation: i32) {
+        if let Some(mut slot) = self.0.borrow().get(name).and_then(|slot| slot.try_lock())
+            && let Some(loaded) = slot.as_mut()
+        {
+            let _not_a_member = loaded.group.heartbeat(now, sender, generation);
+        }
+    }
+
     fn slot(&self, name: &str) -> Outcome<Rc<Slot>> {
         let mut slots = self.0.borrow_mut();
         if slots.len() >= GROUPS_MAX && !slots.contains_key(name) {

@@ -32,6 +32,10 @@ use crate::wire::string;
 use crate::{Gateway, message};
 
 const METADATA_BYTES_MAX: usize = 4096;
+/// How often commits rewrite the row of a group without members, so that it does not expire.
+const RENEWAL: core::time::Duration = core::time::Duration::from_hours(1);
+/// Every commit touches this offset of its group, and a deletion of the group depends on it.
+pub(super) const ANY_STREAM: u64 = 0;
 
 impl Gateway {
     pub(crate) async fn offset_commit(&self, request: OffsetCommitRequest) -> OffsetCommitResponse {
@@ -40,9 +44,18 @@ impl Gateway {
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(|of| (&topic.name, of)));
         let mut codes = Vec::new();
+        // Heartbeats may be queued behind many commits.
+        let sender = identity(&request.member_id, &request.group_instance_id);
+        self.groups.renew(
+            &request.group_id,
+            self.runtime.now(),
+            sender,
+            request.generation_id_or_member_epoch,
+        );
         for some in Vec::from_iter(all).chunks(self.rows_per_commit()) {
-            let committed =
-                self.store.commit(None, |state, changes| commit(state, changes, &request, some));
+            let committed = self.store.commit(None, |state, changes| {
+                commit(state, changes, &request, some, self.runtime.wall())
+            });
             match committed.await {
                 Ok((results, _)) => codes.extend(results.iter().map(group_status)),
                 Err(failure) => codes.extend(some.iter().map(|_| failure.group_code())),
@@ -164,6 +177,7 @@ fn commit(
     changes: &mut Changes,
     request: &OffsetCommitRequest,
     partitions: &[(&TopicName, &OffsetCommitRequestPartition)],
+    now: common::WallTime,
 ) -> Result<Vec<Result<()>>> {
     let name = request.group_id.to_string();
     let group = state.groups.get(&name).map(|stored| &stored.row);
@@ -183,13 +197,14 @@ fn commit(
         )
     });
     let results: Vec<Result<()>> = results.collect();
-    // Without members the row is written too, so that a concurrent deletion or expiry of the group conflicts.
-    match group {
-        Some(group) if group.phase != Phase::Empty => changes.depend_on::<GroupRow>(&name)?,
-        _ if results.iter().any(Result::is_ok) => {
-            changes.put(&state.groups, &name, group.unwrap_or(&GroupRow::default()))?;
+    if results.iter().any(Result::is_ok) {
+        changes.touch::<OffsetRow>(&(name.clone(), ANY_STREAM))?;
+        match state.groups.get(&name) {
+            Some(of) if of.row.phase != Phase::Empty || state.age_of(of, now) < RENEWAL => {
+                changes.depend_on::<GroupRow>(&name)?;
+            }
+            _ => changes.put(&state.groups, &name, group.unwrap_or(&GroupRow::default()))?,
         }
-        _ => {}
     }
     Ok(results)
 }

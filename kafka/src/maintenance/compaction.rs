@@ -20,6 +20,7 @@ use crate::topics::Settings;
 const TOPIC_DELAY: Duration = Duration::from_mins(1);
 /// Every gateway follows the state much more closely than this.
 const STATE_DELAY_TICKS: u32 = 20;
+const DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
@@ -43,6 +44,8 @@ struct Progress {
     snapshot: (Offset, u64, Version),
     dirty_since: Option<Time>,
     due: Option<(Version, Time)>,
+    /// Each doubles the delay: a failed attempt's chunks take space until the next success.
+    failures: u32,
 }
 
 impl Gateway {
@@ -87,6 +90,8 @@ impl Gateway {
         (rule.compaction.through, rule.compaction.start_offset) = (through, range.start);
         let compacted = snapshot::compact(&self.session, stream, &rule.compaction).await;
         self.ranges.forget(stream);
+        progress.failures =
+            if compacted.is_ok() { 0 } else { DOUBLINGS_MAX.min(progress.failures + 1) };
         if let Some(snapshot) = compacted? {
             progress.snapshot = (snapshot.end_offset, snapshot.bytes, snapshot.through);
             if snapshot.is_partial {
@@ -163,7 +168,9 @@ impl Progress {
         if is_large || now.since(*self.dirty_since.get_or_insert(now)) >= rule.lag_max {
             self.due.get_or_insert((state.last_version, now));
         }
-        let (through, _) = self.due.take_if(|(_, since)| now.since(*since) >= rule.delay)?;
+        let (through, _) = self.due.take_if(|(_, since)| {
+            now.since(*since) >= rule.delay.saturating_mul(1 << self.failures)
+        })?;
         self.dirty_since = None;
         Some(through)
     }

@@ -15,12 +15,14 @@ use self::compaction::Scope;
 use crate::Gateway;
 use crate::error::Result;
 use crate::state::rows::{GroupRow, Phase, Row};
-use crate::state::{State, Stored, Table};
+use crate::state::{STATE_BYTES_MAX, State, Stored, Table};
 
 const PASS_TICKS: u32 = 10;
 /// Rows are scanned once in this many passes.
 const SCAN_PASSES: u64 = 10;
 const PRODUCER_RETENTION: Duration = Duration::from_hours(24);
+/// While the state is over half its limit. Well above the time for which clients retry by default.
+const PRODUCER_RETENTION_MIN: Duration = Duration::from_mins(30);
 /// For a group without members or commits, and its offsets.
 const GROUP_RETENTION: Duration = Duration::from_hours(7 * 24);
 const ROWS_PER_COMMIT_MAX: u64 = 1024;
@@ -95,6 +97,13 @@ impl Gateway {
 
     async fn expire_rows(&self) -> Result<()> {
         let now = self.runtime.wall();
+        let producer_retention = |state: &State| {
+            if state.bytes > STATE_BYTES_MAX / 2 {
+                PRODUCER_RETENTION_MIN
+            } else {
+                PRODUCER_RETENTION
+            }
+        };
         let is_deleted = |state: &State, stream: u64| !state.catalog.contains(StreamId(stream));
         self.delete_rows(|state| &state.topics, |state, stream, _| is_deleted(state, *stream))
             .await?;
@@ -104,7 +113,7 @@ impl Gateway {
         self.delete_rows(
             |state| &state.producers,
             |state, key, row| {
-                is_deleted(state, key.0) || state.age_of(row, now) > PRODUCER_RETENTION
+                is_deleted(state, key.0) || state.age_of(row, now) > producer_retention(state)
             },
         )
         .await?;

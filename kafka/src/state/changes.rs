@@ -3,12 +3,12 @@
 use client::{Transaction, conflict_key};
 use common::StreamId;
 
-use super::rows::{FORMAT, Row, encode};
+use super::rows::{BrokerRow, FORMAT, Row, encode};
 use super::{STREAM_NAME, State, Table};
 use crate::error::{Kafka, Result, fail};
 
 /// Beyond this size, rows can only be deleted or rewritten without much growth.
-const STATE_BYTES_MAX: usize = 256 << 20;
+pub(crate) const STATE_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Changes {
     pub(crate) transaction: Transaction,
@@ -32,9 +32,18 @@ impl Changes {
         Ok(())
     }
 
+    /// Conflicts with the transactions that depend on this row, and not with others that touch it.
+    pub(crate) fn touch<R: Row>(&mut self, key: &R::Key) -> Result<()> {
+        self.transaction.write_point(&self.conflict_key(&encode(R::KIND, key))?);
+        Ok(())
+    }
+
     pub(crate) fn put<R: Row>(&mut self, table: &Table<R>, key: &R::Key, row: &R) -> Result<()> {
         let value = encode(FORMAT, row);
-        if self.is_full && table.get(key).is_none_or(|old| old.bytes < value.len()) {
+        if self.is_full
+            && R::KIND != BrokerRow::KIND
+            && table.get(key).is_none_or(|old| old.bytes < value.len())
+        {
             let message = format!(
                 "the gateway's state exceeds {STATE_BYTES_MAX} bytes; delete unused groups"
             );

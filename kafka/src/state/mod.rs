@@ -12,12 +12,12 @@ use common::catalog::Catalog;
 use common::record::{Op, RecordRef};
 use common::{Code, Position, StreamId, Version, WallTime};
 
-pub(crate) use self::changes::Changes;
+pub(crate) use self::changes::{Changes, STATE_BYTES_MAX};
 use self::rows::{BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, TopicRow};
 pub(crate) use self::store::{READ_TIMEOUT, Store};
 
-/// Not a legal topic name, so Kafka clients cannot see it.
-pub(crate) const STREAM_NAME: &str = "__kafka/state";
+/// The stream of the gateway's state. It is not a legal topic name, so Kafka clients cannot see it.
+pub const STREAM_NAME: &str = "__kafka/state";
 /// Memory of a row beside its encoded size, roughly.
 const ROW_OVERHEAD_BYTES: usize = 200;
 

@@ -106,6 +106,8 @@ impl Store {
             if changes.transaction.is_empty() {
                 return Ok((output, None));
             }
+            // Without any read, the session would resend an abandoned commit after later ones.
+            changes.transaction.read_point(STREAM_NAME.as_bytes());
             match self
                 .runtime
                 .timeout(COMMIT_TIMEOUT, self.session.commit(changes.transaction))

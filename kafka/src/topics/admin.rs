@@ -178,6 +178,14 @@ impl Gateway {
         if streams.is_empty() {
             return Ok(());
         }
+        for (stream, retention) in self.session.list_retention().await? {
+            if let Some((cursor, _)) = retention.lowest().filter(|_| streams.contains(&stream)) {
+                return fail(
+                    Kafka::PolicyViolation,
+                    format!("{stream} has the native cursor {cursor:?}"),
+                );
+            }
+        }
         self.session.call(|session, cx, call| session.delete_streams(cx, call, streams)).await?;
         self.store.refresh().await
     }

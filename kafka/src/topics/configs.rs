@@ -172,12 +172,16 @@ impl Gateway {
             let is_current = position(state, topic) == seen;
             let mut configs =
                 if is_current { effective(topic, &ledger) } else { topic.row.configs.clone() };
+            let retention =
+                |configs: &Configs| (Settings(configs).policy(), Settings(configs).compacts());
+            let before = retention(&configs);
             edit(&mut configs)?;
+            // A native stream without a policy stays trimmed by its cursors.
+            let is_unchanged = retention(&configs) == before;
+            let policies_pending =
+                if is_unchanged { topic.row.policies_pending } else { topic.partition_count() };
             let partitions = topic.row.partitions.clone();
-            Ok((
-                topic.id,
-                TopicRow { partitions, configs, policies_pending: topic.partition_count() },
-            ))
+            Ok((topic.id, TopicRow { partitions, configs, policies_pending }))
         })
         .await
     }

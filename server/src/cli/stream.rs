@@ -108,7 +108,7 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             StreamVerb::Locate(args) => locate(args, output).await?,
             StreamVerb::Trim { name, through, connect } => {
                 let client = connect.open().await?;
-                let stream = find_unambiguous(&client, name).await?;
+                let stream = find_removable(&client, name).await?;
                 let state = client.trim(stream, Version(*through)).await?;
                 let json = json!({
                     "name": name,
@@ -129,7 +129,7 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
 
 async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     let snapshot =
-        client.compact_stream(find_unambiguous(client, name).await?).await?.unwrap_or_default();
+        client.compact_stream(find_removable(client, name).await?).await?.unwrap_or_default();
     let (records, bytes, through) = (snapshot.record_count, snapshot.bytes, snapshot.through);
     if snapshot.is_partial {
         output.say("too_many_keys: some keys kept all their records");
@@ -140,8 +140,8 @@ async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     })
 }
 
-/// For commands that remove records.
-async fn find_unambiguous(client: &Client, name: &str) -> Result<common::StreamId> {
+/// For commands that remove records: refuses an ambiguous name, snapshots and the Kafka gateway's state.
+async fn find_removable(client: &Client, name: &str) -> Result<common::StreamId> {
     let stream = find_stream(client, name).await?;
     if let Some(named) = client.find_stream(name).await?.filter(|named| *named != stream) {
         let detail = format!(
@@ -149,11 +149,23 @@ async fn find_unambiguous(client: &Client, name: &str) -> Result<common::StreamI
         );
         return Err(Error::new(Code::BadName, detail).into());
     }
+    let streams = client.list_streams().await?;
+    let is_internal = |name: &str| {
+        name == kafka::STATE_STREAM
+            || streams.iter().any(|(_, id)| common::catalog::snapshot_name(*id) == name)
+    };
+    if let Some((name, _)) = streams.iter().find(|(name, id)| *id == stream && is_internal(name)) {
+        return Err(Error::new(
+            Code::SystemStream,
+            format!("stream {name:?} is managed by Millrace"),
+        )
+        .into());
+    }
     Ok(stream)
 }
 
 async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
-    let stream = find_unambiguous(client, name).await?;
+    let stream = find_removable(client, name).await?;
     if !force
         && let Some((_, retention)) =
             client.list_retention().await?.iter().find(|(id, _)| *id == stream)
