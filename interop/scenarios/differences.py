@@ -8,13 +8,13 @@ class Difference(NamedTuple):
     # The label of the requests; None for all.
     case: str | None
     field: str
-    kafka: object
     # An ellipsis stands for any value.
+    kafka: object
     millrace: object
 
     def explains(self, case: str, field: str, kafka: object, millrace: object) -> bool:
         same_place = self.case in (None, case) and self.field == field
-        return same_place and self.kafka == kafka and self.millrace in (..., millrace)
+        return same_place and self.kafka in (..., kafka) and self.millrace in (..., millrace)
 
 
 DIFFERENCES = [
@@ -28,6 +28,9 @@ DIFFERENCES = [
     Difference("A batch that cannot be decompressed is corrupt", "not gzip", "error_code", -1, 2),
     Difference("A record without a timestamp gets its commit time", "timestamp -1", "timestamp", -1, ...),
     Difference("Timestamps far in the future are accepted", "timestamp in 2200", "error_code", 32, 0),
-    Difference("zstd is accepted in every version", "zstd before version 7", "error_code", 76, 0),
+    *(
+        Difference("A duplicate has no log append time", case, "log_append_time_ms", ..., -1)
+        for case in ("duplicate of the last batch", "duplicate of the fifth last batch", "retry")
+    ),
     Difference("A deleted batch's offset is unknown", "duplicate of a deleted batch", "error_code", 0, 46),
 ]

@@ -119,7 +119,7 @@ impl Phase {
     }
 }
 
-/// As in Kafka, only a stable group shows its protocol and assignments.
+/// As in Kafka, only a stable group shows its protocol and metadata.
 fn describe(group: &GroupRow) -> DescribedGroup {
     let is_stable = group.phase == Phase::Stable;
     let members = group.members.iter().map(|(id, member)| {
@@ -133,11 +133,7 @@ fn describe(group: &GroupRow) -> DescribedGroup {
                 .filter(|_| is_stable)
                 .cloned()
                 .unwrap_or_default(),
-            member_assignment: if is_stable {
-                member.assignment.clone()
-            } else {
-                bytes::Bytes::new()
-            },
+            member_assignment: member.assignment.clone(),
         })
     });
     message!(DescribedGroup {

@@ -45,6 +45,15 @@ pub(crate) struct Progress {
 /// sequence, so its later batches would otherwise overtake the retry.
 type Failed = BTreeMap<(u32, i32, i64), Sequence>;
 
+/// A batch before decoding.
+struct Raw<'a> {
+    version: i16,
+    acks: i16,
+    topic: &'a TopicName,
+    index: i32,
+    data: &'a [u8],
+}
+
 impl Gateway {
     /// Ids are random, so they need no commit and stay unique after a restore from backup.
     pub(crate) fn init_producer_id(
@@ -67,13 +76,16 @@ impl Gateway {
         out: &mut BytesMut,
     ) -> Result<(), Close> {
         let mut batches = Vec::new();
-        for (request, _) in &requests {
+        for (request, frame) in &requests {
             for topic in &request.topic_data {
                 let partitions = topic.partition_data.iter();
-                batches.extend(
-                    partitions
-                        .map(|of| (request.acks, &topic.name, of.index, of.records.as_deref())),
-                );
+                batches.extend(partitions.map(|of| Raw {
+                    version: frame.version,
+                    acks: request.acks,
+                    topic: &topic.name,
+                    index: of.index,
+                    data: of.records.as_deref().unwrap_or_default(),
+                }));
             }
         }
         let mut results = Vec::with_capacity(batches.len());
@@ -116,16 +128,17 @@ impl Gateway {
 
     /// Decodes the batches of the next commit. A bad batch is the last, so that a request full of highly
     /// compressed ones does not hold the thread.
-    fn decode_some<'a>(
-        &self,
-        batches: &[(i16, &'a TopicName, i32, Option<&[u8]>)],
-    ) -> (Vec<Incoming<'a>>, usize) {
+    fn decode_some<'a>(&self, batches: &[Raw<'a>]) -> (Vec<Incoming<'a>>, usize) {
         let knobs = &self.config.knobs;
         let bytes_max = BATCH_BYTES_MAX.min(knobs.transaction_bytes_max / 3 * 2) as usize;
         let (mut incoming, mut bytes) = (Vec::new(), 0);
-        for &(acks, topic, index, data) in batches.iter().take(self.rows_per_commit()) {
-            let data = data.unwrap_or_default();
+        for &Raw { version, acks, topic, index, data } in
+            batches.iter().take(self.rows_per_commit())
+        {
             let batch = match acks {
+                _ if version < 7 && records::is_zstd(data) => {
+                    Err(Kafka::UnsupportedCompressionType.into())
+                }
                 -1..=1 => records::decode(data, bytes_max),
                 _ => fail(Kafka::InvalidRequiredAcks, "acks must be -1, 0 or 1"),
             };

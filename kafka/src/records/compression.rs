@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use bytes::Buf;
 
+pub(super) const ZSTD: u16 = 4;
 /// Java's snappy framing: this, two 4-byte versions, then blocks with a 4-byte length each.
 const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// zstd's highest level uses a window of 128 MiB. Only the part that the output fills is touched.
@@ -21,7 +22,7 @@ pub(super) fn decompress(
         1 => read(flate2::bufread::MultiGzDecoder::new(data), bytes_max)?,
         2 => snappy(data, bytes_max)?,
         3 => read(lz4_flex::frame::FrameDecoder::new(data), bytes_max)?,
-        4 => {
+        ZSTD => {
             let mut decoder = zstd::Decoder::with_buffer(data)?;
             decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
             read(decoder, bytes_max)?

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use common::record::{Op, encode_fields};
 
-use super::compression::decompress;
+use super::compression::{ZSTD, decompress};
 use super::{CHECKSUM_END, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint};
 use crate::error::{Failure, Kafka, Result, fail};
 
@@ -99,6 +99,12 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
         return invalid("the batch has more records than its count");
     }
     Ok(Batch { records: out.freeze(), count: count as u32, sequence, has_null_key })
+}
+
+pub(crate) fn is_zstd(batch: &[u8]) -> bool {
+    batch
+        .get(CHECKSUM_END + 1)
+        .is_some_and(|attributes| u16::from(*attributes) & CODEC_BITS == ZSTD)
 }
 
 struct Record<'a> {

@@ -15,6 +15,7 @@ mod decode;
 mod encode;
 pub(crate) mod varint;
 
+pub(crate) use decode::is_zstd;
 pub use decode::{Batch, Sequence, decode};
 pub use encode::{BatchWriter, Timestamps};
 
