@@ -41,6 +41,7 @@ pub struct Node {
     options: Vec<String>,
     address: String,
     http: Option<String>,
+    kafka: Option<String>,
     child: Child,
 }
 
@@ -80,7 +81,8 @@ impl Node {
                 assert_eq!(ready["pid"], child.id());
                 let address = ready["serving"].as_str().unwrap().to_owned();
                 let http = ready["http"].as_str().map(str::to_owned);
-                Ok(Self { directory: directory.to_owned(), options, address, http, child })
+                let kafka = ready["kafka"].as_str().map(str::to_owned);
+                Ok(Self { directory: directory.to_owned(), options, address, http, kafka, child })
             }
             None => {
                 let code = child.wait().unwrap().code();
@@ -109,6 +111,15 @@ impl Node {
     #[must_use]
     pub fn http(&self) -> &str {
         self.http.as_deref().expect("the node was started with --http")
+    }
+
+    /// The address of its Kafka gateway.
+    ///
+    /// # Panics
+    /// If it was started without `--kafka`.
+    #[must_use]
+    pub fn kafka(&self) -> &str {
+        self.kafka.as_deref().expect("the node was started with --kafka")
     }
 
     /// What it has said on stderr in this life.

@@ -184,6 +184,14 @@ mod tests {
     }
 
     #[test]
+    fn a_group_is_reported_with_an_escaped_name_until_it_is_gone() {
+        let mut metrics = Metrics::default();
+        let text = metrics.render(&json!({"kafka": {"groups": [{"group": "a\\\"\n", "lag": 3}]}}));
+        assert!(text.contains(r#"millrace_kafka_group_lag{group="a\\\"\n"} 3"#), "{text}");
+        assert!(!metrics.render(&json!({})).contains("group_lag"));
+    }
+
+    #[test]
     fn names_tell_their_unit() {
         let rows = || NODE.iter().chain(GROUP).chain(LISTS.iter().flat_map(|list| list.rows));
         for row in rows() {

@@ -1,0 +1,108 @@
+//! A blocking Kafka client for partition 0, without retries.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use bytes::{Bytes, BytesMut};
+use common::record::{Record, borrowed_records, decode_records};
+use common::{Offset, WallTime};
+use kafka::message;
+use kafka::records::BatchWriter;
+use kafka::wire::string;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{FetchRequest, ProduceRequest, RequestHeader, ResponseHeader};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
+use tests::{HANG, Node};
+
+pub(crate) struct Wire(pub(crate) TcpStream);
+
+impl Wire {
+    pub(crate) fn connect(node: &Node) -> Self {
+        let socket = TcpStream::connect(node.kafka()).unwrap();
+        socket.set_read_timeout(Some(HANG)).unwrap();
+        Self(socket)
+    }
+
+    /// In the highest supported version.
+    pub(crate) fn call<R: Request>(&mut self, request: &R) -> R::Response {
+        let version =
+            *kafka::wire::APIS.iter().find(|api| api.key as i16 == R::KEY).unwrap().versions.end();
+        let header =
+            message!(RequestHeader { request_api_key: R::KEY, request_api_version: version });
+        let mut frame = BytesMut::new();
+        header.encode(&mut frame, R::header_version(version)).unwrap();
+        request.encode(&mut frame, version).unwrap();
+        let mut response = self.exchange(frame.len(), &frame).expect("the connection stays open");
+        ResponseHeader::decode(&mut response, R::Response::header_version(version)).unwrap();
+        R::Response::decode(&mut response, version).unwrap()
+    }
+
+    /// `None` if the gateway closes the connection.
+    pub(crate) fn exchange(&mut self, length: usize, frame: &[u8]) -> Option<Bytes> {
+        self.0.write_all(&[&(length as u32).to_be_bytes(), frame].concat()).unwrap();
+        let mut length = [0; 4];
+        if let Err(error) = self.0.read_exact(&mut length) {
+            assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "neither answered nor closed");
+            return None;
+        }
+        let mut response = vec![0; u32::from_be_bytes(length) as usize];
+        self.0.read_exact(&mut response).unwrap();
+        Some(response.into())
+    }
+
+    /// The base offset or the error code.
+    pub(crate) fn produce(&mut self, topic: &str, batch: Bytes) -> Result<i64, i16> {
+        let partition_data = vec![message!(PartitionProduceData { records: Some(batch) })];
+        let topic_data = vec![message!(TopicProduceData { name: string(topic), partition_data })];
+        let response = self.call(&message!(ProduceRequest { acks: -1, topic_data }));
+        let result = &response.responses[0].partition_responses[0];
+        if result.error_code == 0 { Ok(result.base_offset) } else { Err(result.error_code) }
+    }
+
+    /// Asks for one byte, and so gets one record.
+    pub(crate) fn fetch(&mut self, topic: &str, fetch_offset: i64) -> PartitionData {
+        let partitions = vec![message!(FetchPartition { fetch_offset, partition_max_bytes: 1 })];
+        let topics = vec![message!(FetchTopic { topic: string(topic), partitions })];
+        self.call(&message!(FetchRequest { topics })).responses.remove(0).partitions.remove(0)
+    }
+
+    /// From offset 0 to the high watermark, without timestamps.
+    pub(crate) fn read_all(&mut self, topic: &str) -> Vec<(i64, Record)> {
+        let mut all: Vec<(i64, Record)> = Vec::new();
+        loop {
+            let next = all.last().map_or(0, |(offset, _)| offset + 1);
+            let data = self.fetch(topic, next);
+            assert_eq!(data.error_code, 0);
+            if next == data.high_watermark {
+                return all;
+            }
+            let batch = data.records.unwrap();
+            let record = decode_records(&kafka::records::decode(&batch, 1 << 20).unwrap().records)
+                .unwrap()
+                .remove(0);
+            all.push((
+                i64::from_be_bytes(*batch.first_chunk().unwrap()),
+                Record { event_time_us: None, ..record },
+            ));
+        }
+    }
+}
+
+/// With a sequence, the batch is producer 0's.
+pub(crate) fn batch(records: &[Record], sequence: Option<i32>) -> Bytes {
+    let (mut encoded, mut writer) = (BytesMut::new(), BatchWriter::default());
+    records.iter().for_each(|record| record.encode(&mut encoded));
+    for (offset, record) in (0..).zip(borrowed_records(&encoded)) {
+        assert!(writer.push(Offset(offset), WallTime(0), &record.unwrap(), usize::MAX));
+    }
+    let mut batch = writer.finish().to_vec();
+    if let Some(sequence) = sequence {
+        batch[43..53].fill(0);
+        batch[53..57].copy_from_slice(&sequence.to_be_bytes());
+        let checksum = crc32c::crc32c(&batch[21..]);
+        batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+    }
+    batch.into()
+}
