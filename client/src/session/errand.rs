@@ -55,7 +55,8 @@ impl VersionWait {
         (self.version > Version::ZERO && self.reached.take() != Some(at)).then(|| Ask::Pull {
             at,
             streams: Vec::new(),
-            after: self.version.minus_saturating(1),
+            // A read version may be uncommitted, and a pull that times out reports `after` as progress (I11).
+            after: Version::ZERO,
             bytes_max: 1,
             wait_ms: cx.knobs.retransmit_ms,
             want: self.version,
