@@ -8,6 +8,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use common::ages::VersionAges;
 use common::{Offset, StreamId};
 use futures_util::future::join3;
 
@@ -43,16 +44,17 @@ impl Gateway {
     }
 
     async fn run_cleanup(&self) {
-        let mut trimmed = BTreeMap::new();
+        let (mut trimmed, mut ages) = (BTreeMap::new(), VersionAges::default());
         for pass in 0_u64.. {
             self.runtime.sleep(self.config.tick * PASS_TICKS).await;
             self.cursors.expire(self.runtime.now());
             self.ranges.forget_deleted();
+            ages.observe(self.runtime.now(), self.store.state().through);
             if pass % SCAN_PASSES == 0 && self.brokers().controller() == self.config.broker_id {
                 let results = [
                     self.finish_trims(&mut trimmed).await,
                     self.finish_policies().await,
-                    self.expire_rows().await,
+                    self.expire_rows(&ages).await,
                 ];
                 for error in results.into_iter().filter_map(Result::err) {
                     tracing::debug!("the Kafka gateway's maintenance failed: {error}");
@@ -95,7 +97,9 @@ impl Gateway {
         Ok(())
     }
 
-    async fn expire_rows(&self) -> Result<()> {
+    /// A wall-clock jump before a recovery makes versions jump too, so only `ages` proves that a row is old.
+    /// They count from this gateway's start.
+    async fn expire_rows(&self, ages: &VersionAges) -> Result<()> {
         let now = self.runtime.wall();
         let producer_retention = |state: &State| {
             if state.bytes > STATE_BYTES_MAX / 2 {
@@ -113,13 +117,16 @@ impl Gateway {
         self.delete_rows(
             |state| &state.producers,
             |state, key, row| {
-                is_deleted(state, key.0) || state.age_of(row, now) > producer_retention(state)
+                is_deleted(state, key.0)
+                    || row.position.version <= ages.older_than(producer_retention(state))
             },
         )
         .await?;
 
         let is_expired = |state: &State, group: &Stored<GroupRow>| {
-            group.row.phase == Phase::Empty && state.age_of(group, now) > GROUP_RETENTION
+            group.row.phase == Phase::Empty
+                && state.age_of(group, now) > GROUP_RETENTION
+                && group.position.version <= ages.older_than(GROUP_RETENTION)
         };
         let expired = |state: &State| -> Vec<String> {
             state
