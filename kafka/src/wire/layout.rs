@@ -95,7 +95,8 @@ const fn api(key: ApiKey, versions: RangeInclusive<i16>, fields: &'static [Field
 impl Api {
     /// Advances `frame` over the header and the body, and returns the number of elements.
     pub(super) fn check(&self, frame: &mut &[u8], version: i16) -> Result<usize, String> {
-        let mut walk = Walk { rest: frame, version, is_flexible: false, element_count: 0 };
+        let mut walk =
+            Walk { rest: frame, key: self.key, version, is_flexible: false, element_count: 0 };
         let walked = walk.fields(&[Fixed(8), Text]).and_then(|()| {
             walk.is_flexible = self.key.request_header_version(version) >= 2;
             walk.tagged_fields()?;
@@ -114,6 +115,7 @@ impl Api {
 
 struct Walk<'a> {
     rest: &'a [u8],
+    key: ApiKey,
     version: i16,
     is_flexible: bool,
     element_count: usize,
@@ -149,8 +151,12 @@ impl Walk<'_> {
     fn tagged_fields(&mut self) -> Option<()> {
         let count = if self.is_flexible { self.varint()? } else { 0 };
         self.repeat(count, |walk| {
-            let (_tag, bytes) = (walk.varint()?, walk.varint()?);
-            walk.skip(bytes)
+            let (tag, bytes) = (walk.varint()?, walk.varint()?);
+            let left = walk.rest.len().checked_sub(bytes)?;
+            // The library ignores the size of a tag that it knows. Fetch's cluster id is the only one.
+            let is_cluster_id = walk.key == ApiKey::Fetch && tag == 0;
+            walk.field(&if is_cluster_id { Text } else { Fixed(bytes) })?;
+            (walk.rest.len() == left).then_some(())
         })
     }
 
