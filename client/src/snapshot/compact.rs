@@ -15,7 +15,7 @@ use super::{Head, Scan, Snapshot, describe, format};
 use crate::handle::SessionHandle;
 use crate::{Error, RecordRun, Transaction, conflict_key};
 
-/// Settings of one compaction. Ages count back from the last record that it includes.
+/// Settings of one compaction.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Compaction {
@@ -25,8 +25,8 @@ pub struct Compaction {
     pub start_offset: Offset,
     /// A delete is kept for at least this long after it first entered a snapshot. Default: a day.
     pub tombstone_retention: Duration,
-    /// Older records are dropped even if they are their key's last. Default: no limit.
-    pub retention: Duration,
+    /// Records through this version are dropped even if they are their key's last. Default: none.
+    pub expired_through: Version,
     /// Memory for keys; further keys keep all their records. Default: 128 MiB.
     pub key_bytes_max: usize,
     /// The size of a chunk, unless one record is larger. Default: 1 MiB.
@@ -39,7 +39,7 @@ impl Default for Compaction {
             through: Version::MAX,
             start_offset: Offset::ZERO,
             tombstone_retention: Duration::from_hours(24),
-            retention: Duration::MAX,
+            expired_through: Version::ZERO,
             key_bytes_max: 128 << 20,
             chunk_bytes: 1 << 20,
         }
@@ -118,15 +118,11 @@ impl Writer<'_> {
         let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
         while let Some(runs) = scan.next().await? {
             for run in &runs {
-                let age = elapsed(
-                    (run.position.version, run.commit_time),
-                    (end.version, end.commit_time),
-                );
                 for record in run.records() {
                     let (offset, record) = record?;
                     let is_live = match keys.status(offset, &record) {
                         Status::Superseded => false,
-                        Status::Needed => age <= self.settings.retention,
+                        Status::Needed => run.position.version > self.settings.expired_through,
                         Status::Tombstone => offset >= tombstones_from,
                     };
                     // The last record always stays, so that a reader's position reaches the end.

@@ -8,6 +8,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use client::snapshot::{self, Compaction};
+use common::ages::VersionAges;
 use common::{Offset, StreamId, Time, Version};
 
 use super::PASS_TICKS;
@@ -35,6 +36,8 @@ struct Rule {
     /// After this long, any new record makes the stream due.
     lag_max: Duration,
     delay: Duration,
+    /// For `compact,delete`. Measured from this gateway's start, so that no clock jump drops records.
+    retention: Option<Duration>,
     compaction: Compaction,
 }
 
@@ -51,8 +54,10 @@ struct Progress {
 impl Gateway {
     pub(super) async fn run_compaction(&self, scope: Scope) {
         let mut streams = BTreeMap::<StreamId, Progress>::new();
+        let mut ages = VersionAges::default();
         loop {
             self.runtime.sleep(self.config.tick * PASS_TICKS).await;
+            ages.observe(self.runtime.now(), self.store.state().through);
             let owned = self.owned_streams(scope);
             streams.retain(|stream, _| self.rule(*stream).is_some());
             if owned.is_empty() {
@@ -61,9 +66,11 @@ impl Gateway {
             let Ok(round) = self.ranges.of_streams(owned.iter().copied()).await else { continue };
             for stream in owned {
                 // Looked up now: the topic's settings may have changed during an earlier compaction.
-                let (Some(rule), Ok(range)) = (self.rule(stream), &round[&stream]) else {
+                let (Some(mut rule), Ok(range)) = (self.rule(stream), &round[&stream]) else {
                     continue;
                 };
+                rule.compaction.expired_through =
+                    rule.retention.map_or(Version::ZERO, |age| ages.older_than(age));
                 if let Err(error) =
                     self.compact_if_due(range, rule, streams.entry(stream).or_default()).await
                 {
@@ -135,14 +142,15 @@ impl Gateway {
         compaction.chunk_bytes =
             compaction.chunk_bytes.min(self.config.knobs.transaction_bytes_max as usize / 16);
         compaction.tombstone_retention = settings.duration("delete.retention.ms");
-        if settings.deletes() {
-            compaction.retention = settings.duration("retention.ms");
-        }
+
         let lag_max =
             settings.duration("max.compaction.lag.ms").min(settings.duration("segment.ms"));
         Rule {
             bytes_min: self.config.compaction_bytes_min.min(settings.number("segment.bytes")),
             dirty_ratio: settings.text("min.cleanable.dirty.ratio").parse().unwrap_or_default(),
+            retention: Some(settings.policy().age_ms)
+                .filter(|ms| *ms > 0)
+                .map(Duration::from_millis),
             lag_max,
             delay: TOPIC_DELAY.min(lag_max).max(settings.duration("min.compaction.lag.ms")),
             compaction,
