@@ -150,7 +150,7 @@ impl Cx<'_> {
     /// Whether a planted bug is on: never, but in the simulator.
     #[must_use]
     pub const fn planted(&self, plant: Plant) -> bool {
-        cfg!(feature = "plants") && self.knobs.plants.has(plant)
+        self.knobs.plants.is_active(plant)
     }
 
     /// Says that a rare branch was taken.

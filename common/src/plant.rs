@@ -110,6 +110,12 @@ plants! {
     ShortestLog "D01" "A leader takes the shortest log's end for the recovery version." ["I9" "I11" "O9"],
     TrustReadBack "D02" "A leader trusts an indeterminate register write that it has read back." ["I10"],
     HolesIgnored "D03" "A log server opens a log that lacks a segment." ["I12" "O11" "O5" "workload"],
+    StaleProducerRow "G01" "A gateway does not notice that a producer's row has changed." ["K1"],
+    SharedBaseOffset "G02" "A gateway acknowledges all batches of a commit at one offset." ["K1"],
+    StaleWatermark "G03" "A gateway reads high watermarks without a new read version." ["K2"],
+    SnapshotIgnored "G04" "A gateway starts a compacted partition after its snapshot." ["K3"],
+    AssignmentUnpersisted "G05" "A coordinator gives out assignments without persisting them." ["K4"],
+    CommitUnfenced "G06" "A gateway accepts offset commits of earlier generations." ["K5"],
 }
 
 /// The planted bugs that are on.
@@ -126,6 +132,13 @@ impl Plants {
     #[must_use]
     pub const fn only(plant: Plant) -> Self {
         Self(1 << plant as u64)
+    }
+
+    /// Whether it is on and compiled in.
+    #[must_use]
+    #[inline]
+    pub const fn is_active(self, plant: Plant) -> bool {
+        cfg!(feature = "plants") && self.has(plant)
     }
 
     /// Whether it is on.

@@ -31,7 +31,7 @@ use core::time::Duration;
 use std::rc::Rc;
 
 use client::handle::SessionHandle;
-use common::Knobs;
+use common::{Knobs, Plant};
 
 pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
@@ -134,5 +134,10 @@ impl Gateway {
         gateway.runtime.spawn(Box::pin(gateway.clone().run_group_timers()));
         gateway.runtime.spawn(Box::pin(gateway.clone().run_maintenance()));
         gateway
+    }
+
+    /// Always false outside the simulator.
+    const fn planted(&self, plant: Plant) -> bool {
+        self.config.knobs.plants.is_active(plant)
     }
 }

@@ -13,7 +13,7 @@ use std::sync::{Mutex, OnceLock};
 use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
-use sim::run::{Options, Outcome, run};
+use sim::run::{Options, Outcome, run, run_kafka};
 
 /// The exit code when a seed has failed.
 const FAILED: u8 = 10;
@@ -50,6 +50,9 @@ enum Verb {
         /// As in `run`
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
         damage: bool,
+        /// As in `run`
+        #[arg(long)]
+        kafka: bool,
     },
     /// Find the fewest faults and operations with which a failing seed still fails
     Shrink(minimize::ShrinkArgs),
@@ -89,6 +92,26 @@ enum Output {
     Json,
 }
 
+/// Which clients a run has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Mode {
+    Native,
+    Kafka,
+}
+
+impl Mode {
+    const fn new(is_kafka: bool) -> Self {
+        if is_kafka { Self::Kafka } else { Self::Native }
+    }
+
+    fn run(self, seed: u64, options: &Options) -> Outcome {
+        match self {
+            Self::Native => run(seed, options),
+            Self::Kafka => run_kafka(seed, options),
+        }
+    }
+}
+
 impl Command {
     pub(crate) fn carry_out(self) -> ExitCode {
         // The failure itself says what a panic said; the hook's text would only mix threads.
@@ -96,11 +119,14 @@ impl Command {
         match self.verb {
             Verb::Run(args) => batch::run_seeds(&args),
             Verb::Soak(args) => batch::soak(&args),
-            Verb::Replay { seed, trace, edits, plant, damage } => {
+            Verb::Replay { seed, trace, edits, plant, damage, kafka } => {
                 match replay_options(edits.as_deref(), plant.as_deref()) {
-                    Ok(options) => {
-                        replay(seed, trace, &Options { without_damage: !damage, ..options })
-                    }
+                    Ok(options) => replay(
+                        Mode::new(kafka),
+                        seed,
+                        trace,
+                        &Options { without_damage: !damage, ..options },
+                    ),
                     Err(what) => {
                         say(&what);
                         ExitCode::from(2)
@@ -144,16 +170,16 @@ fn panic_place() -> String {
 }
 
 /// Runs a seed; says where it panicked if it did.
-fn run_placed(seed: u64, options: &Options) -> Outcome {
-    let mut outcome = run(seed, options);
+fn run_placed(mode: Mode, seed: u64, options: &Options) -> Outcome {
+    let mut outcome = mode.run(seed, options);
     if let Some(failure) = outcome.failure.as_mut().filter(|failure| failure.rule == "panic") {
         failure.detail = format!("{} at {}", failure.detail, panic_place());
     }
     outcome
 }
 
-fn replay(seed: u64, trace: bool, options: &Options) -> ExitCode {
-    let outcome = run(seed, options);
+fn replay(mode: Mode, seed: u64, trace: bool, options: &Options) -> ExitCode {
+    let outcome = mode.run(seed, options);
     say(&outcome.config);
     let skip = match (trace, &outcome.failure) {
         (true, _) => 0,

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod edits;
 pub mod explore;
 pub mod faults;
+mod kafka;
 pub mod layout;
 mod mends;
 pub mod network;

@@ -8,6 +8,7 @@
 //! ```
 
 mod bad_disks;
+mod gateways;
 mod old_register;
 mod quorums;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod verify_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 
 use common::disk::File;
 use common::joined::{DiskId, NodeCard};
@@ -24,6 +26,7 @@ use common::register::RegisterState;
 use common::{Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role};
 
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
+pub use self::gateways::run_kafka;
 use crate::atlas::Atlas;
 use crate::clock::Moment;
 use crate::cluster::Cluster;
@@ -31,6 +34,7 @@ use crate::damage::{self, Condition, Remedy};
 use crate::disk::Crash;
 use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
+use crate::kafka::Workload;
 use crate::mends;
 use crate::observe::ConsumerId;
 use crate::oracle::{Oracles, Probe, Violation};
@@ -115,7 +119,15 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 
 /// Runs a seed with a configuration of its own.
 #[must_use]
-pub fn run_config(mut config: Config, options: &Options) -> Outcome {
+pub fn run_config(config: Config, options: &Options) -> Outcome {
+    run_with(config, options, Run::through_all_phases)
+}
+
+fn run_with(
+    mut config: Config,
+    options: &Options,
+    phases: impl FnOnce(&mut Run) -> Result<(), Violation>,
+) -> Outcome {
     let (seed, randomness) = (config.seed, Randomness::new(config.seed));
     options.edits.simplify(&mut config);
     if options.without_damage {
@@ -124,7 +136,11 @@ pub fn run_config(mut config: Config, options: &Options) -> Outcome {
     config.knobs.plants = options.plants;
     let json = config.to_json();
     let mut run = Run::new(config, randomness, options);
-    let judged = catch_unwind(AssertUnwindSafe(|| run.through_all_phases()));
+    let judged = catch_unwind(AssertUnwindSafe(|| phases(&mut run)));
+    if let Some(workload) = &run.kafka {
+        workload.stop();
+        run.struck.extend(workload.counts.take());
+    }
     let failure = match judged {
         Ok(Err(violation)) if run.left_promise(&violation) => {
             run.world.say(|| format!("beyond the promise: {violation:?}"));
@@ -160,6 +176,7 @@ struct Run {
     world: World<Cluster>,
     oracles: Oracles,
     shared: SharedHandle,
+    kafka: Option<Rc<Workload>>,
     nodes: Vec<NodeId>,
     clients: Vec<NodeId>,
     plan: Vec<(Moment, Fault)>,
@@ -246,6 +263,7 @@ impl Run {
             world,
             oracles,
             shared,
+            kafka: None,
             nodes,
             clients,
             plan,
@@ -267,13 +285,14 @@ impl Run {
         }
     }
 
-    fn through_all_phases(&mut self) -> Result<(), Violation> {
+    fn start_all(&mut self) {
         self.world.say(|| "warm-up".to_owned());
         for node in self.nodes.iter().chain(&self.clients) {
             self.world.start(*node);
         }
-        self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
+    }
 
+    fn through_chaos(&mut self) -> Result<(), Violation> {
         self.world.say(|| "chaos".to_owned());
         let begin = self.world.now();
         for (at, fault) in core::mem::take(&mut self.plan) {
@@ -283,7 +302,13 @@ impl Run {
 
         self.world.say(|| "calm".to_owned());
         self.calm();
-        self.advance(AFTER_CHAOS_MS)?;
+        self.advance(AFTER_CHAOS_MS)
+    }
+
+    fn through_all_phases(&mut self) -> Result<(), Violation> {
+        self.start_all();
+        self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
+        self.through_chaos()?;
 
         self.world.say(|| "end".to_owned());
         self.shared.borrow_mut().is_stopping = true;
@@ -356,6 +381,9 @@ impl Run {
                     self.judge()?;
                 }
             }
+            if let Some(workload) = &self.kafka {
+                workload.step(&mut self.world)?;
+            }
             // A planted bug is for the oracles to find: a role's own check would come first.
             if self.config.knobs.plants == Plants::NONE {
                 self.world.check_states();
@@ -420,6 +448,7 @@ impl Run {
                 self.atlas.wrote(*node, request);
             }
             Happened::Note(from, note) => {
+                self.count_state_compaction(note);
                 self.judge_damage(*from, note)?;
                 self.judge_answers(*from, note)?;
             }

@@ -289,6 +289,14 @@ impl<S: Spawn> World<S> {
         self.schedule_at(at, Event::Wake(number));
     }
 
+    /// Fires a timer of a live process now, armed or not.
+    pub(crate) fn fire(&mut self, node: NodeId, key: TimerKey) {
+        if let Some(me) = self.live(node) {
+            self.trace.event(self.now, node.0, 3);
+            self.give(me, Input::Timer(key));
+        }
+    }
+
     /// Starts the next life of a node; one that is lost has none.
     pub fn start(&mut self, node: NodeId) {
         if self.lost == Some(node) {

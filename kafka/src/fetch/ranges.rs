@@ -11,7 +11,7 @@ use std::rc::Rc;
 use client::snapshot::Snapshot;
 use common::catalog::snapshot_name;
 use common::message::StreamState;
-use common::{Knobs, Offset, StreamId, Version};
+use common::{Knobs, Offset, Plant, Plants, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
 use crate::error::{Failure, Result};
@@ -35,6 +35,7 @@ pub(crate) type Round = Rc<BTreeMap<StreamId, Result<Range>>>;
 pub(crate) struct Ranges {
     store: Rc<Store>,
     streams_per_request: usize,
+    plants: Plants,
     rounds: Rounds<BTreeSet<StreamId>, Round>,
     trimmed: RefCell<BTreeMap<StreamId, Trimmed>>,
 }
@@ -52,6 +53,7 @@ impl Ranges {
         Rc::new(Self {
             store,
             streams_per_request,
+            plants: knobs.plants,
             rounds: Rounds::new(),
             trimmed: RefCell::default(),
         })
@@ -115,7 +117,11 @@ impl Ranges {
 
     async fn run_round(&self, streams: Vec<StreamId>) -> Result<Round> {
         let session = &self.store.session;
-        let version = session.read_version().await?;
+        let version = if self.plants.is_active(Plant::StaleWatermark) {
+            self.store.state().through
+        } else {
+            session.read_version().await?
+        };
         let requests = streams
             .chunks(self.streams_per_request)
             .map(|some| session.describe_at(some.to_vec(), version));
@@ -146,7 +152,9 @@ impl Ranges {
     async fn load(&self, state: &StreamState) -> Result<Trimmed> {
         let StreamState { stream, first_offset, .. } = *state;
         let mut trimmed = Trimmed { first_offset, snapshot: None };
-        if self.store.state().catalog.find(&snapshot_name(stream)).is_some() {
+        if self.store.state().catalog.find(&snapshot_name(stream)).is_some()
+            && !self.plants.is_active(Plant::SnapshotIgnored)
+        {
             let latest = self
                 .store
                 .runtime

@@ -7,7 +7,7 @@ use core::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use common::{Position, Time};
+use common::{Plant, Position, Time};
 use futures_util::lock::Mutex;
 
 use super::check_name;
@@ -15,6 +15,7 @@ use super::membership::{Group, Identity, Outcome};
 use crate::Gateway;
 use crate::error::{Kafka, Result};
 use crate::state::State;
+use crate::state::rows::Phase;
 
 /// Groups with members that one gateway coordinates.
 const GROUPS_MAX: usize = 10_000;
@@ -50,6 +51,9 @@ impl Gateway {
             _ => self.load_group(name).await?,
         };
         let outcome = change(&mut loaded.group, self.runtime.now());
+        if self.planted(Plant::AssignmentUnpersisted) && loaded.group.row.phase == Phase::Stable {
+            loaded.group.is_dirty = false;
+        }
         if core::mem::take(&mut loaded.group.is_dirty) {
             self.persist_group(name, &mut loaded).await?;
         }

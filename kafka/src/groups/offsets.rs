@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Buf;
-use common::StreamId;
+use common::{Plant, StreamId};
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
@@ -38,7 +38,15 @@ const RENEWAL: core::time::Duration = core::time::Duration::from_hours(1);
 pub(super) const ANY_STREAM: u64 = 0;
 
 impl Gateway {
-    pub(crate) async fn offset_commit(&self, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    pub(crate) async fn offset_commit(
+        &self,
+        mut request: OffsetCommitRequest,
+    ) -> OffsetCommitResponse {
+        if self.planted(Plant::CommitUnfenced)
+            && let Some(group) = self.store.state().groups.get(request.group_id.as_str())
+        {
+            request.generation_id_or_member_epoch = group.row.generation;
+        }
         let all = request
             .topics
             .iter()

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use client::Committed;
-use common::{Offset, StreamId, Version, WallTime};
+use common::{Offset, Plant, StreamId, Version, WallTime};
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, TopicName,
@@ -157,7 +157,14 @@ impl Gateway {
         progress: &mut Progress,
         incoming: &[Incoming<'_>],
     ) -> Vec<PartitionProduceResponse> {
+        let mut unread = Version::ZERO;
+        if self.planted(Plant::StaleProducerRow) {
+            unread = self.session.read_version().await.unwrap_or_default();
+        }
         let outcome = self.store.commit(Some(progress.version), |state, changes| {
+            if self.planted(Plant::StaleProducerRow) {
+                changes.transaction.read_version(unread.max(state.through));
+            }
             Plan::new(state, changes, progress.failed.clone()).build(incoming)
         });
         let (plans, committed) =
@@ -184,6 +191,7 @@ impl Gateway {
         committed: Option<&Committed>,
     ) -> Result<PartitionProduceResponse> {
         let Planned { stream, preceding, earlier, timestamps } = planned;
+        let preceding = if self.planted(Plant::SharedBaseOffset) { 0 } else { preceding };
         let (base, commit_time) = match earlier {
             Some(position) => self.find_transaction(stream, position).await?,
             None => {

@@ -14,7 +14,7 @@ use sim::random::Randomness;
 use sim::run::{Options, Outcome, run, run_config};
 use sim::swarm::{Config, FaultRates};
 
-use super::{FAILED, Output, commit, run_placed, say};
+use super::{FAILED, Mode, Output, commit, run_placed, say};
 
 /// Seeds of a batch after which a common mark must have been hit.
 const COMMON_SEEDS: u64 = 2_000;
@@ -22,6 +22,17 @@ const COMMON_SEEDS: u64 = 2_000;
 const UNCOMMON_SEEDS: u64 = 20_000;
 /// Seeds of a batch after which every kind of fault must have struck.
 const FAULT_SEEDS: u64 = 200;
+/// Seeds of a Kafka batch after which each of [`KAFKA_COUNTS`] must be positive.
+const KAFKA_SEEDS: u64 = 50;
+const KAFKA_COUNTS: [&str; 7] = [
+    "kafka.extreme_requests",
+    "kafka.fetched_after_gap",
+    "kafka.gateway_kills",
+    "kafka.producer_reconnects",
+    "kafka.record_deletions",
+    "kafka.state_trims",
+    "kafka.topic_recreations",
+];
 /// Failures that are printed in full, at most.
 const FAILURES_PRINTED_MAX: usize = 50;
 
@@ -45,6 +56,9 @@ pub(super) struct RunArgs {
     /// Skip seeds that have none of these faults, named by their rates, e.g. bad_disk_ms
     #[arg(long, value_delimiter = ',', value_parser = parse_rate)]
     with: Vec<String>,
+    /// Run Kafka gateways and clients instead of native clients
+    #[arg(long)]
+    kafka: bool,
     /// How to print the result
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
@@ -104,7 +118,7 @@ struct Summary {
 pub(super) fn run_seeds(args: &RunArgs) -> ExitCode {
     let deadline = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
     let options = Options { without_damage: !args.damage, ..Options::default() };
-    let how = (args.twice, args.output);
+    let how = (Mode::new(args.kafka), args.twice, args.output);
     let summary = run_all(args.seeds, &args.with, deadline, args.jobs, &options, how);
     report(&summary, args.output)
 }
@@ -116,7 +130,7 @@ pub(super) fn soak(args: &SoakArgs) -> ExitCode {
         say(&format!("seeds from {from}, {} minutes, commit {}", args.minutes, commit()));
     }
     let deadline = Instant::now() + Duration::from_secs(60 * args.minutes);
-    let (options, how) = (Options::default(), (true, args.output));
+    let (options, how) = (Options::default(), (Mode::Native, true, args.output));
     let summary = run_all((from, u64::MAX), &[], Some(deadline), args.jobs, &options, how);
     report(&summary, args.output)
 }
@@ -127,7 +141,7 @@ fn run_all(
     deadline: Option<Instant>,
     jobs: u64,
     options: &Options,
-    (twice, output): (bool, Output),
+    (mode, twice, output): (Mode, bool, Output),
 ) -> Summary {
     let (next, summary) = (AtomicU64::new(from), Mutex::new(Summary::default()));
     let cpu_before = cpu_seconds();
@@ -142,9 +156,10 @@ fn run_all(
                     if !with.is_empty() && !has_any(seed, with) {
                         continue;
                     }
-                    let outcome = run_checked(seed, options, twice && seed.is_multiple_of(20));
+                    let outcome =
+                        run_checked(mode, seed, options, twice && seed.is_multiple_of(20));
                     let mut summary = summary.lock().expect("no thread panics with it");
-                    summary.add(outcome, output);
+                    summary.add(mode, outcome, output);
                 }
             });
         }
@@ -152,10 +167,15 @@ fn run_all(
     let mut summary = summary.into_inner().expect("all threads have ended");
     summary.cpu_seconds = cpu_seconds() - cpu_before;
     summary.close(options);
-    if !with.is_empty() {
+    if !with.is_empty() || mode == Mode::Kafka {
         // A selection of seeds is not expected to cover everything.
         summary.marks_unhit.clear();
         summary.faults_unhit.clear();
+    }
+    if mode == Mode::Kafka && summary.seeds >= KAFKA_SEEDS {
+        summary
+            .marks_unhit
+            .extend(KAFKA_COUNTS.iter().filter(|name| !summary.faults.contains_key(*name)));
     }
     summary
 }
@@ -203,7 +223,7 @@ fn report(summary: &Summary, output: Output) -> ExitCode {
 }
 
 pub(super) fn count_marks(seeds: (u64, u64), jobs: u64) -> BTreeMap<&'static str, u64> {
-    run_all(seeds, &[], None, jobs, &Options::default(), (false, Output::Json)).marks
+    run_all(seeds, &[], None, jobs, &Options::default(), (Mode::Native, false, Output::Json)).marks
 }
 
 /// The figure to compare with other simulators: five nodes, 20 clients, faults as ever.
@@ -244,10 +264,10 @@ pub(super) fn print_hashes((from, to): (u64, u64)) -> ExitCode {
 }
 
 /// Runs a seed, some of them twice: the trace must be the same.
-fn run_checked(seed: u64, options: &Options, twice: bool) -> Outcome {
-    let mut outcome = run_placed(seed, options);
+fn run_checked(mode: Mode, seed: u64, options: &Options, twice: bool) -> Outcome {
+    let mut outcome = run_placed(mode, seed, options);
     if twice && outcome.failure.is_none() {
-        let again = run(seed, &Options { with_text: true, ..options.clone() });
+        let again = mode.run(seed, &Options { with_text: true, ..options.clone() });
         if again.trace_hash != outcome.trace_hash || again.events != outcome.events {
             let detail = format!(
                 "{:032x} after {} events, then {:032x} after {}",
@@ -260,7 +280,7 @@ fn run_checked(seed: u64, options: &Options, twice: bool) -> Outcome {
 }
 
 impl Summary {
-    fn add(&mut self, outcome: Outcome, output: Output) {
+    fn add(&mut self, mode: Mode, outcome: Outcome, output: Output) {
         self.seeds += 1;
         self.simulated_seconds += outcome.simulated_ns / 1_000_000;
         self.events += outcome.events;
@@ -274,7 +294,8 @@ impl Summary {
         let Some(failure) = outcome.failure else { return };
         self.failed += 1;
         self.by_rule.entry(failure.rule.to_owned()).or_default().push(outcome.seed);
-        let replay = format!("cargo run --profile sim -p sim -- replay {}", outcome.seed);
+        let flag = if mode == Mode::Kafka { " --kafka" } else { "" };
+        let replay = format!("cargo run --profile sim -p sim -- replay {}{flag}", outcome.seed);
         if output == Output::Text && self.failures.len() < FAILURES_PRINTED_MAX {
             say(&format!("FAIL seed={} {}: {}", outcome.seed, failure.rule, failure.detail));
             say(&format!("     commit={} {replay}", commit()));

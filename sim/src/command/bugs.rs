@@ -10,7 +10,7 @@ use serde::Serialize;
 use sim::oracle::Violation;
 use sim::run::Options;
 
-use super::{FAILED, Output, run_placed, say};
+use super::{FAILED, Mode, Output, run_placed, say};
 
 #[derive(Args, Debug)]
 pub(super) struct BugsArgs {
@@ -109,9 +109,10 @@ fn find(plant: Plant, seeds_max: u64, finds: u64) -> Found {
         seeds_needed: None,
         also_found_by: Vec::new(),
     };
+    let mode = Mode::new(found.expected_oracle.starts_with('K'));
     let mut times = 0;
     for seed in 0..seeds_max {
-        let Some(failure) = run_placed(seed, &options).failure else { continue };
+        let Some(failure) = run_placed(mode, seed, &options).failure else { continue };
         let rule = bitten_by(&failure);
         if plant.expected().iter().any(|expected| is_of(&rule, expected)) {
             times += 1;

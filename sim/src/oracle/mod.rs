@@ -57,7 +57,7 @@ macro_rules! demand {
         }
     };
 }
-use demand;
+pub(crate) use demand;
 
 /// What oracles may ask of the world at the moment of an event.
 pub trait Probe {

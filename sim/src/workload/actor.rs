@@ -10,6 +10,7 @@ use common::{Cx, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, Time, Ti
 use super::consumer::Consumer;
 use super::writer::Writer;
 use super::{FIRST_CLIENT, SharedHandle};
+use crate::kafka::{Host, WAKE};
 use crate::observe::Observation;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
 
@@ -27,6 +28,7 @@ pub struct Actor {
     io: Io,
     writer: Option<Writer>,
     consumer: Option<Consumer>,
+    gateway: Option<Host>,
 }
 
 /// What writer and consumer use of the process.
@@ -104,6 +106,7 @@ impl Actor {
     pub fn new(me: Peer, shared: &SharedHandle, writers: u64, rng: &mut Prng) -> Self {
         let is_writer = me.node.0 - FIRST_CLIENT < writers;
         let knobs = Rc::new(shared.borrow().knobs.clone());
+        let gateway = shared.borrow().kafka.clone().map(|of| Host::new(of, me.node, &knobs, rng));
         let io = Io {
             me,
             shared: shared.clone(),
@@ -119,8 +122,9 @@ impl Actor {
         Self {
             session: Session::new(me.endpoint(Role::Client)),
             io,
-            writer: is_writer.then(Writer::default),
+            writer: (is_writer && gateway.is_none()).then(Writer::default),
             consumer: (!is_writer).then(Consumer::default),
+            gateway,
         }
     }
 
@@ -137,6 +141,9 @@ impl Actor {
             out: &mut out,
         };
         run(self, &mut cx);
+        if let Some(gateway) = &mut self.gateway {
+            gateway.run(&mut cx, &mut self.session);
+        }
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "answers that lead to calls without end");
             let answers: Vec<Completion> = self.session.drain().collect();
@@ -212,6 +219,7 @@ impl Actor {
                     consumer.work(cx, &mut self.session, &mut self.io);
                 }
             }
+            timer if timer == WAKE.timer => {}
             Timer(number) if number >= REDIAL => {
                 self.io.effects.push(Effect::Dial(NodeId(u64::from(number - REDIAL))));
             }

@@ -172,6 +172,8 @@ pub struct Shared {
     pub begun: BTreeMap<u64, u64>,
     deletions: deletion::Deletions,
     pub(crate) expiry: expiry::ExpiryCheck,
+    /// If set, every client is a Kafka gateway.
+    pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
     next_txn: u64,
     unsettled: BTreeMap<NodeId, BTreeMap<TxnId, Unsettled>>,
 }
@@ -227,6 +229,7 @@ impl Shared {
             begun: BTreeMap::new(),
             expiry: expiry::ExpiryCheck::default(),
             deletions: deletion::Deletions::default(),
+            kafka: None,
             next_txn: 1,
             unsettled: BTreeMap::new(),
         }))

@@ -1,0 +1,138 @@
+//! A client's connection to a gateway: ordered frames with delays and resets.
+//!
+//! The gateway still handles the frames of a connection that its client has abandoned.
+
+use core::fmt::Debug;
+use core::time::Duration;
+use std::rc::Rc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use common::NodeId;
+use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures_util::{FutureExt, StreamExt};
+use kafka::wire::APIS;
+use kafka::{Close, Connection, Runtime, message};
+use kafka_protocol::messages::{RequestHeader, ResponseHeader};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
+
+use super::Workload;
+
+/// The only reasons for closing a connection whose requests are well formed.
+const EXPECTED_CLOSES: [&str; 2] = ["Metadata: ", "Produce with acks=0"];
+
+/// Holds at most a producer's window of frames. `None` from a method means that it must be replaced.
+pub(super) struct Link {
+    workload: Rc<Workload>,
+    node: NodeId,
+    requests: UnboundedSender<Bytes>,
+    responses: UnboundedReceiver<Bytes>,
+    versions: Vec<i16>,
+    received_count: usize,
+}
+
+impl Workload {
+    pub(super) fn connect(self: &Rc<Self>) -> Link {
+        self.connect_to(self.pick(&self.nodes))
+    }
+
+    pub(super) fn connect_to(self: &Rc<Self>, node: NodeId) -> Link {
+        let ((requests, incoming), (outgoing, responses)) = (unbounded(), unbounded());
+        if let Some((executor, gateway)) = self.gateways.borrow().get(&node) {
+            let connection =
+                Connection::new(gateway.upgrade().expect("its tasks hold it"), "client".to_owned());
+            executor.spawn(Box::pin(
+                self.clone().serve(executor.clone(), connection, incoming, outgoing).map(drop),
+            ));
+        }
+        Link {
+            workload: self.clone(),
+            node,
+            requests,
+            responses,
+            versions: Vec::new(),
+            received_count: 0,
+        }
+    }
+
+    async fn serve(
+        self: Rc<Self>,
+        runtime: Rc<dyn Runtime>,
+        mut connection: Connection,
+        mut incoming: UnboundedReceiver<Bytes>,
+        outgoing: UnboundedSender<Bytes>,
+    ) -> Option<()> {
+        let mut frames = Vec::new();
+        loop {
+            if frames.is_empty() {
+                frames.push(incoming.next().await?);
+                runtime
+                    .sleep(if self.fault(40) { self.ticks(30) } else { self.ticks(1) / 50 })
+                    .await;
+            }
+            frames.extend(core::iter::from_fn(|| incoming.next().now_or_never()?));
+            let reset_after = if self.fault(30) { self.ticks(2) } else { Duration::from_hours(1) };
+            let mut handled = match runtime.timeout(reset_after, connection.handle(&frames)).await?
+            {
+                Ok(handled) => handled,
+                Err(Close(why)) => {
+                    require!(
+                        self,
+                        "K7.closed",
+                        EXPECTED_CLOSES.iter().any(|start| why.starts_with(start)),
+                        "{why}"
+                    );
+                    return None;
+                }
+            };
+            frames.drain(..handled.frame_count);
+            while let Ok(length) = handled.responses.try_get_u32() {
+                let _abandoned =
+                    outgoing.unbounded_send(handled.responses.split_to(length as usize));
+            }
+        }
+    }
+}
+
+impl Link {
+    pub(super) async fn call<R: Request<Response: Debug> + Debug>(
+        &mut self,
+        request: R,
+    ) -> Option<R::Response> {
+        self.send(&request);
+        self.receive::<R>().await
+    }
+
+    /// Uses a random version among those that can express the request.
+    pub(super) fn send<R: Request + Debug>(&mut self, request: &R) {
+        let api = APIS.iter().find(|api| api.key as i16 == R::KEY).expect("a supported request");
+        let versions =
+            api.versions.clone().filter(|version| request.compute_size(*version).is_ok());
+        let version = self.workload.pick(&Vec::from_iter(versions));
+        let correlation_id = self.versions.len() as i32;
+        let header = message!(RequestHeader {
+            request_api_key: R::KEY,
+            request_api_version: version,
+            correlation_id
+        });
+        let mut frame = BytesMut::new();
+        header.encode(&mut frame, R::header_version(version)).expect("a valid header");
+        request.encode(&mut frame, version).expect("a valid request");
+        self.workload.trace(|| format!("{} <- v{version} {request:?}", self.node));
+        self.versions.push(version);
+        let _closed = self.requests.unbounded_send(frame.freeze());
+    }
+
+    pub(super) async fn receive<R: Request<Response: Debug>>(&mut self) -> Option<R::Response> {
+        let workload = &self.workload;
+        let limit = if workload.fault(12) { workload.ticks(2) } else { workload.timeout() * 2 };
+        let runtime: &dyn Runtime = &workload.executor;
+        let mut frame = runtime.timeout(limit, self.responses.next()).await??;
+        let version = self.versions[self.received_count];
+        let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version));
+        assert_eq!(header.expect("a valid header").correlation_id, self.received_count as i32);
+        self.received_count += 1;
+        let response = R::Response::decode(&mut frame, version).expect("a valid response");
+        workload.trace(|| format!("{} -> {response:?}", self.node));
+        Some(response)
+    }
+}
