@@ -19,6 +19,8 @@ mod error;
 mod fetch;
 mod groups;
 mod maintenance;
+#[cfg(test)]
+mod mutation;
 mod produce;
 pub mod records;
 pub mod report;

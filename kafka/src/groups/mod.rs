@@ -5,6 +5,8 @@ mod admin;
 mod coordinator;
 mod membership;
 mod offsets;
+#[cfg(test)]
+mod tests;
 
 use core::time::Duration;
 

@@ -13,6 +13,8 @@
 mod compression;
 mod decode;
 mod encode;
+#[cfg(test)]
+mod tests;
 pub(crate) mod varint;
 
 pub(crate) use decode::is_zstd;

@@ -1,6 +1,8 @@
 //! Kafka's request and response frames. `kafka-protocol` has the messages; this module bounds them.
 
 mod layout;
+#[cfg(test)]
+mod tests;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::api_versions_response::ApiVersion;
