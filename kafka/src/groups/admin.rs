@@ -71,6 +71,8 @@ impl Gateway {
     pub(crate) async fn delete_groups(&self, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
         let mut results = Vec::new();
         for group_id in request.groups_names {
+            // Its last member may have expired since the last tick.
+            self.tick_group(&group_id).await;
             let error_code = group_status(&self.delete_group(&group_id, |_, _| true).await);
             results.push(message!(DeletableGroupResult { group_id, error_code }));
         }

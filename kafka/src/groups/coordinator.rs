@@ -76,16 +76,19 @@ impl Gateway {
             }
             for name in due {
                 let gateway = self.clone();
-                self.runtime.spawn(Box::pin(async move {
-                    let tick = |group: &mut Group, now| {
-                        group.tick(now);
-                        Ok(())
-                    };
-                    if let Err(error) = gateway.with_group(&name, tick).await {
-                        tracing::debug!(group = ?name, "cannot update a group: {error}");
-                    }
-                }));
+                self.runtime.spawn(Box::pin(async move { gateway.tick_group(&name).await }));
             }
+        }
+    }
+
+    /// Applies the group's expired timers.
+    pub(super) async fn tick_group(&self, name: &str) {
+        let tick = |group: &mut Group, now| {
+            group.tick(now);
+            Ok(())
+        };
+        if let Err(error) = self.with_group(name, tick).await {
+            tracing::debug!(group = ?name, "cannot update a group: {error}");
         }
     }
 

@@ -178,7 +178,17 @@ impl Gateway {
             let response = async { self.acknowledge(planned?, committed.as_ref()).await }.await;
             let response = response.unwrap_or_else(|failure| {
                 let (error_code, error_message) = (failure.code(), failure.message);
-                message!(PartitionProduceResponse { error_code, error_message, base_offset: -1 })
+                let record_errors = if failure.error == Kafka::InvalidRecord {
+                    batch.null_keys()
+                } else {
+                    Vec::new()
+                };
+                message!(PartitionProduceResponse {
+                    error_code,
+                    error_message,
+                    record_errors,
+                    base_offset: -1
+                })
             });
             responses.push(response.with_index(batch.index));
         }

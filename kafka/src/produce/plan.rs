@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use common::StreamId;
+use common::record::{Op, borrowed_records};
+use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
 use super::Failed;
 use super::sequences::Admission;
@@ -10,6 +12,9 @@ use crate::error::{Kafka, Result, fail};
 use crate::records::{Batch, Sequence, Timestamps};
 use crate::state::rows::{BatchRow, ProducerRow};
 use crate::state::{Changes, State};
+
+/// Invalid records that a response names for one batch.
+const RECORD_ERRORS_MAX: usize = 16;
 
 /// One partition's part of a request.
 pub(super) struct Incoming<'a> {
@@ -106,6 +111,19 @@ impl<'a> Plan<'a> {
 impl Incoming<'_> {
     pub(super) fn sequence(&self) -> Option<Sequence> {
         self.batch.as_ref().ok()?.sequence
+    }
+
+    /// The records for which a compacted topic refuses a well-formed batch.
+    pub(super) fn null_keys(&self) -> Vec<BatchIndexAndErrorMessage> {
+        let records =
+            self.batch.iter().flat_map(|batch| borrowed_records(&batch.records)).flatten();
+        let keyless = (0..)
+            .zip(records)
+            .filter(|(_, record)| record.op == Op::Append)
+            .take(RECORD_ERRORS_MAX);
+        keyless
+            .map(|(index, _)| BatchIndexAndErrorMessage::default().with_batch_index(index))
+            .collect()
     }
 
     pub(super) fn track(&self, failed: &mut Failed, planned: &Result<Planned>) {
