@@ -112,7 +112,7 @@ impl View {
         Ok(())
     }
 
-    /// `deleted` is the row that the preceding record deleted: the base of a partial put that changes its key.
+    /// `deleted` is the row that the previous record deleted: the base of a partial put that changes its key.
     fn apply_record(
         &mut self,
         version: Version,

@@ -1,8 +1,8 @@
 //! Kafka's classic group protocol, as a state machine for one group.
 //!
 //! ```text
-//! Empty --join--> PreparingRebalance --all joined, or timeout--> CompletingRebalance --leader's sync--> Stable
-//!                        ^------------------ a member joins, leaves or expires ---------'----------------'
+//! Empty --join--> PreparingRebalance --all joined or timeout--> CompletingRebalance --leader syncs--> Stable
+//!                        ^------------------ a member joins, leaves or expires --------'---------------'
 //! ```
 //!
 //! Every change of phase is persisted before the responses are released. So a generation is never given out

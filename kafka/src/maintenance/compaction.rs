@@ -1,7 +1,7 @@
 //! Decides when compacted topics and the gateway's own state get a new snapshot.
 //!
 //! A stream is due when enough was written after its snapshot. It is then compacted through its last version
-//! of that moment, but only after a delay, so that readers near the end still see every record. The delay runs
+//! of that moment, but after a delay, so that readers near the end still see every record. The delay runs
 //! on the monotonic clock.
 
 use core::time::Duration;

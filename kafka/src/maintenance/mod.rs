@@ -63,7 +63,7 @@ impl Gateway {
         }
     }
 
-    /// Repeats the trims of DeleteRecords that a cursor held back. `done` has the start offsets that need none.
+    /// Repeats the trims of DeleteRecords that a cursor held back. `done` has the starts that need none.
     async fn finish_trims(&self, done: &mut BTreeMap<StreamId, Offset>) -> Result<()> {
         let mut starts: BTreeMap<_, _> = self
             .store

@@ -41,7 +41,7 @@ pub(crate) struct Progress {
     failed: Failed,
 }
 
-/// The first batch that failed, by topic hash, partition and producer. Without a row a producer may start at any
+/// The first failed batch, by topic hash, partition and producer. Without a row a producer may start at any
 /// sequence, so its later batches would otherwise overtake the retry.
 type Failed = BTreeMap<(u32, i32, i64), Sequence>;
 
