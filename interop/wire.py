@@ -110,11 +110,11 @@ class Connection:
         topics = [dict(name=topic, partitions=[dict(partition_index=partition, timestamp=timestamp)])]
         return only(self.call("ListOffsets", replica_id=-1, topics=topics), "topics", "partitions")
 
-    def read(self, topic: str, partition: int = 0) -> list[Record]:
-        """All records of a partition that starts at offset 0."""
+    def read(self, topic: str, partition: int = 0, start: int = 0) -> list[Record]:
+        """All records of a partition from offset `start`."""
         records: list[Record] = []
         end = succeeded(self.list_offset(topic, partition, LATEST))["offset"]
-        while (offset := records[-1].offset + 1 if records else 0) < end:
+        while (offset := records[-1].offset + 1 if records else start) < end:
             fetched = decode(succeeded(self.fetch(topic, partition, offset))["records"], offset)
             expect(fetched, f"{topic}/{partition}: no record at {offset}, below the end {end}")
             records += fetched

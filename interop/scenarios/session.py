@@ -114,10 +114,23 @@ class Session(Admin):
             for partition in (p for topic in normal["responses"] for p in topic["partitions"]):
                 partition["records"] = decode(partition["records"], offsets[partition["partition_index"]])
                 partition["aborted_transactions"] = partition["aborted_transactions"] or []
+            if "max_bytes" not in request:
+                self._read_rest(normal, offsets)
         if connection.api == "ListGroups":
             normal["groups"] = [group for group in normal["groups"] if group["group_id"] == self.name]
         self.transcript.append(Exchange(self.label, connection.api, connection.version, request, normal))
         return response
+
+    def _read_rest(self, fetched: Message, offsets: dict[int, int]) -> None:
+        """A broker may stop after any record, as a busy log server does. Consumers then fetch again."""
+        for topic in fetched["responses"]:
+            if not any(partition["records"] for partition in topic["partitions"]):
+                continue
+            for partition in topic["partitions"]:
+                index, records = partition["partition_index"], partition["records"]
+                start = records[-1].offset + 1 if records else offsets[index]
+                if not partition["error_code"] and start < partition["high_watermark"]:
+                    records += self.unrecorded.read(topic["topic"], index, start)
 
     def _normalise(self, value: Any, field: str = "") -> Any:
         if isinstance(value, dict):
