@@ -42,11 +42,16 @@ def check(context: Context) -> str:
     excluded = exclusions("librdkafka", cases)
     chosen = {case for case in cases - excluded if re.search(context.options.librdkafka_cases, case)}
     with_sasl = {case for case in chosen if case[:4] in SUITE["sasl"]}
+    without_creation = chosen & set(SUITE["no_auto_create"])
 
     errors: dict[str, str | None] = {}
-    for group, users in ((chosen - with_sasl, None), (with_sasl, {USER: PASSWORD})):
+    for group, users, options in (
+        (chosen - with_sasl - without_creation, None, NODE_OPTIONS),
+        (with_sasl, {USER: PASSWORD}, NODE_OPTIONS),
+        (without_creation, None, (*NODE_OPTIONS, "--kafka-no-auto-create")),
+    ):
         if group:
-            cluster = Millrace(context, nodes=3, users=users, options=NODE_OPTIONS)
+            cluster = Millrace(context, nodes=3, users=users, options=options)
             errors |= run_cases(context, group, cluster.bootstrap, SASL if users else {})
             cluster.stop()
     return summarize(errors, len(excluded))
@@ -91,11 +96,12 @@ def error_of(case: str, directory: Path, env: Mapping[str, str]) -> str | None:
     quick = [] if "SUB_TEST(" in source or number in SUITE["not_quick"] else ["-Q"]
     # The runner looks for this text in "FUNCTION:LINE: DESCRIPTION".
     selector = f"{subtest}:" if subtest.isidentifier() else subtest
+    scenario = "noautocreate" if case in SUITE["no_auto_create"] else "default"
     code, output = run_test(
         directory / f"{case}.log",
         *("./test-runner", "-L", f"-p{PARALLEL_CASES}", *quick),
         cwd=tests,
-        env={**env, "TESTS": number, "SUBTESTS": selector},
+        env={**env, "TESTS": number, "SUBTESTS": selector, "TEST_SCENARIO": scenario},
     )
     if code != 0:
         failure = re.search(r"### Test .* failed at (\S+) .*\n(.*)", output)
