@@ -19,7 +19,7 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, TopicName,
 };
 
-use self::plan::{Incoming, Plan, Planned};
+use self::plan::{Incoming, Plan, Planned, Producers};
 use crate::error::{Close, Failure, Kafka, Result, fail};
 use crate::records::{self, Sequence, Timestamps};
 use crate::state::READ_TIMEOUT;
@@ -38,6 +38,8 @@ const FAILED_MAX: usize = 4096;
 pub(crate) struct Progress {
     /// Of its last commit that wrote producer rows.
     version: Version,
+    /// Those rows, as of `version`. A commit that needs no others does not wait for the state to show them.
+    producers: Producers,
     failed: Failed,
 }
 
@@ -161,20 +163,26 @@ impl Gateway {
         if self.planted(Plant::StaleProducerRow) {
             unread = self.session.read_version().await.unwrap_or_default();
         }
-        let outcome = self.store.commit(Some(progress.version), |state, changes| {
+        let is_known =
+            incoming.iter().all(|batch| batch.is_covered(&self.store.state(), &progress.producers));
+        let needed = if is_known { Version::ZERO } else { progress.version };
+        let outcome = self.store.commit(Some(needed), |state, changes| {
             if self.planted(Plant::StaleProducerRow) {
                 changes.transaction.read_version(unread.max(state.through));
             }
-            Plan::new(state, changes, progress.failed.clone()).build(incoming)
+            Plan::new(state, changes, progress).build(incoming)
         });
-        let (plans, committed) =
-            outcome.await.unwrap_or_else(|failure| (vec![Err(failure); incoming.len()], None));
+        let ((plans, mut producers), committed) = outcome.await.unwrap_or_else(|failure| {
+            ((vec![Err(failure); incoming.len()], Producers::new()), None)
+        });
+        if let Some(committed) = committed.as_ref().filter(|_| !producers.is_empty()) {
+            producers.values_mut().for_each(|row| row.written_at(committed.position));
+            (progress.version, progress.producers) = (committed.position.version, producers);
+        }
         let mut responses = Vec::with_capacity(incoming.len());
         for (batch, planned) in incoming.iter().zip(plans) {
             batch.track(&mut progress.failed, &planned);
-            if let (Some(committed), Some(_)) = (&committed, batch.sequence()) {
-                progress.version = committed.position.version;
-            }
+
             let response = async { self.acknowledge(planned?, committed.as_ref()).await }.await;
             let response = response.unwrap_or_else(|failure| {
                 let (error_code, error_message) = (failure.code(), failure.message);

@@ -6,8 +6,8 @@ use common::StreamId;
 use common::record::{Op, borrowed_records};
 use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
-use super::Failed;
 use super::sequences::Admission;
+use super::{Failed, Progress};
 use crate::error::{Kafka, Result, fail};
 use crate::records::{Batch, Sequence, Timestamps};
 use crate::state::rows::{BatchRow, ProducerRow};
@@ -35,20 +35,40 @@ pub(super) struct Planned {
     pub(super) timestamps: Timestamps,
 }
 
+pub(super) type Producers = BTreeMap<(u64, i64), ProducerRow>;
+
 pub(super) struct Plan<'a> {
     state: &'a State,
     changes: &'a mut Changes,
     failed: Failed,
     record_counts: BTreeMap<StreamId, u32>,
-    producers: BTreeMap<(u64, i64), ProducerRow>,
+    producers: Producers,
+    /// The read version is ahead of `state`, so only the rows that `producers` began with are known at it.
+    is_ahead: bool,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) const fn new(state: &'a State, changes: &'a mut Changes, failed: Failed) -> Self {
-        Self { state, changes, failed, record_counts: BTreeMap::new(), producers: BTreeMap::new() }
+    pub(super) fn new(state: &'a State, changes: &'a mut Changes, progress: &Progress) -> Self {
+        let (is_ahead, mut producers) = (progress.version > state.through, Producers::new());
+        if is_ahead {
+            changes.transaction.read_version(progress.version);
+            producers.clone_from(&progress.producers);
+        }
+        Self {
+            state,
+            changes,
+            failed: progress.failed.clone(),
+            record_counts: BTreeMap::new(),
+            producers,
+            is_ahead,
+        }
     }
 
-    pub(super) fn build(mut self, incoming: &[Incoming<'_>]) -> Result<Vec<Result<Planned>>> {
+    /// Each batch's result, and the rows that the commit writes.
+    pub(super) fn build(
+        mut self,
+        incoming: &[Incoming<'_>],
+    ) -> Result<(Vec<Result<Planned>>, Producers)> {
         let mut plans = Vec::with_capacity(incoming.len());
         for batch in incoming {
             let planned = self.add(batch);
@@ -57,12 +77,12 @@ impl<'a> Plan<'a> {
             batch.track(&mut self.failed, &planned);
             plans.push(planned);
         }
+        self.producers
+            .retain(|_, row| row.batches.last().is_some_and(|last| last.position.is_none()));
         for (key, row) in &self.producers {
-            if row.batches.last().is_some_and(|last| last.position.is_none()) {
-                self.changes.put(&self.state.producers, key, row)?;
-            }
+            self.changes.put(&self.state.producers, key, row)?;
         }
-        Ok(plans)
+        Ok((plans, self.producers))
     }
 
     fn add(&mut self, incoming: &Incoming<'_>) -> Result<Planned> {
@@ -87,6 +107,7 @@ impl<'a> Plan<'a> {
         };
         if let Some(sequence) = batch.sequence {
             let key = (stream.0, sequence.producer_id);
+            self.changes.needs_fresh_state |= self.is_ahead && !self.producers.contains_key(&key);
             let stored =
                 || self.state.producers.get(&key).map(ProducerRow::resume).unwrap_or_default();
             let row = self.producers.entry(key).or_insert_with(stored);
@@ -109,7 +130,16 @@ impl<'a> Plan<'a> {
 }
 
 impl Incoming<'_> {
-    pub(super) fn sequence(&self) -> Option<Sequence> {
+    /// Whether it needs no producer row beyond these.
+    pub(super) fn is_covered(&self, state: &State, producers: &Producers) -> bool {
+        self.sequence().is_none_or(|sequence| {
+            let partition = state.partition(self.topic, self.index);
+            partition
+                .is_ok_and(|(stream, _)| producers.contains_key(&(stream.0, sequence.producer_id)))
+        })
+    }
+
+    fn sequence(&self) -> Option<Sequence> {
         self.batch.as_ref().ok()?.sequence
     }
 

@@ -18,10 +18,14 @@ impl ProducerRow {
     /// The row to start the next commit from.
     pub(super) fn resume(stored: &Stored<Self>) -> Self {
         let mut row = stored.row.clone();
-        for batch in &mut row.batches {
-            batch.position.get_or_insert((stored.position.version.0, stored.position.index));
-        }
+        row.written_at(stored.position);
         row
+    }
+
+    pub(super) fn written_at(&mut self, position: common::Position) {
+        for batch in &mut self.batches {
+            batch.position.get_or_insert((position.version.0, position.index));
+        }
     }
 
     /// Records the batch if it is the next. As in Kafka, an unknown producer may start anywhere.
