@@ -10,7 +10,7 @@ use futures_util::future::{Either, select};
 use kafka::wire::REQUEST_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -20,6 +20,8 @@ use crate::{Server, frames, refuse, sasl};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Without a request. Kafka's default, which clients stay below.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// For the requests of a client that has closed.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 /// Requests that are read ahead.
 const QUEUED_MAX: usize = 32;
 /// Smaller requests do not wait for memory, so that heartbeats pass under a load of large ones.
@@ -29,7 +31,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
 
-type Frame<'a> = (Bytes, SemaphorePermit<'a>);
+type Frame<'a> = (Bytes, [SemaphorePermit<'a>; 2]);
 
 pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
     let Ok(_admitted) = server.connections.try_acquire() else {
@@ -40,12 +42,14 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
     };
     let socket = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(server, socket))).await??;
     let (reader, writer) = tokio::io::split(socket);
+    // One connection that waits in a rebalance must not hold the memory of all.
+    let own_bytes = Semaphore::new(REQUEST_BYTES_MAX);
     let (sender, queue) = mpsc::channel(QUEUED_MAX);
     let connection = kafka::Connection::new(server.gateway.clone(), peer.ip().to_string());
-    let read = pin!(read_requests(server, BufReader::new(reader), sender));
+    let read = pin!(read_requests(server, &own_bytes, BufReader::new(reader), sender));
     match select(read, pin!(answer(connection, queue, writer))).await {
         // A producer with acks=0 may close right after its last request.
-        Either::Left((read, answering)) => answering.await.and(read),
+        Either::Left((read, answering)) => timeout(DRAIN_TIMEOUT, answering).await?.and(read),
         Either::Right((answered, _)) => answered,
     }
 }
@@ -63,16 +67,16 @@ async fn handshake(server: &Server, socket: TcpStream) -> io::Result<Box<dyn Soc
 
 async fn read_requests<'a>(
     server: &'a Server,
+    own_bytes: &'a Semaphore,
     mut reader: impl AsyncRead + Unpin,
     queue: mpsc::Sender<Frame<'a>>,
 ) -> io::Result<()> {
     while let Ok(slot) = queue.reserve().await {
         let bytes = frames::read_length(&mut reader, REQUEST_BYTES_MAX).await?;
-        let permit = server.request_bytes.acquire_many(bytes.saturating_sub(SMALL_BYTES)).await;
-        slot.send((
-            frames::read_body(&mut reader, bytes).await?,
-            permit.map_err(io::Error::other)?,
-        ));
+        let own = own_bytes.acquire_many(bytes).await.map_err(io::Error::other)?;
+        let shared = server.request_bytes.acquire_many(bytes.saturating_sub(SMALL_BYTES)).await;
+        let permits = [own, shared.map_err(io::Error::other)?];
+        slot.send((frames::read_body(&mut reader, bytes).await?, permits));
     }
     Ok(())
 }
