@@ -42,7 +42,7 @@ impl Gateway {
                     (Ok((range, _)), EARLIEST) => Ok((range.start.0 as i64, -1)),
                     (Ok(_), ..0) => Err(Kafka::UnsupportedVersion.into()),
                     (Ok((range, kind)), ms) => {
-                        self.within_timeout(self.find_timestamp(&range, kind, ms)).await
+                        self.store.within_timeout(self.find_timestamp(&range, kind, ms)).await
                     }
                 };
                 let response = match found {

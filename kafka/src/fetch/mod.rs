@@ -165,7 +165,7 @@ impl Gateway {
             .take(LOOKUPS_MAX);
         join_all(seeks.map(|part| async move {
             part.failure =
-                self.within_timeout(self.seek(&mut part.cursor, &part.range)).await.err();
+                self.store.within_timeout(self.seek(&mut part.cursor, &part.range)).await.err();
         }))
         .await;
 
@@ -241,10 +241,6 @@ impl Gateway {
             log_start_offset: part.range.start.0 as i64,
             records: Some(part.writer.finish()),
         }))
-    }
-
-    async fn within_timeout<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
-        self.runtime.timeout(READ_TIMEOUT, read).await.ok_or_else(Failure::unavailable)?
     }
 }
 

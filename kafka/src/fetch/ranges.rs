@@ -14,10 +14,10 @@ use common::message::StreamState;
 use common::{Knobs, Offset, Plant, Plants, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
-use crate::error::{Failure, Result};
+use crate::error::Result;
 use crate::records::Timestamps;
 use crate::runtime::Rounds;
-use crate::state::{READ_TIMEOUT, Store};
+use crate::state::Store;
 
 #[derive(Clone)]
 pub(crate) struct Range {
@@ -129,14 +129,16 @@ impl Ranges {
         reached?;
         let (mut round, mut is_refreshed) = (BTreeMap::new(), false);
         for state in states?.into_iter().flatten() {
-            let mut trimmed = Ok(self.cached(state.stream));
-            if self.cached(state.stream).first_offset != state.first_offset {
+            let cached = self.cached(state.stream);
+            let trimmed = if cached.first_offset == state.first_offset {
+                Ok(cached)
+            } else {
                 // The trim may belong to a first compaction that began after `version`.
                 if !core::mem::replace(&mut is_refreshed, true) {
                     self.store.refresh().await?;
                 }
-                trimmed = self.load(&state).await;
-            }
+                self.load(&state).await
+            };
             let range = trimmed.map(|trimmed| Range {
                 start: self.start(state.stream, &trimmed).min(state.next_offset),
                 end: state.next_offset,
@@ -155,11 +157,8 @@ impl Ranges {
         if self.store.state().catalog.find(&snapshot_name(stream)).is_some()
             && !self.plants.is_active(Plant::SnapshotIgnored)
         {
-            let latest = self
-                .store
-                .runtime
-                .timeout(READ_TIMEOUT, Snapshot::latest(&self.store.session, stream));
-            let latest = latest.await.ok_or_else(Failure::unavailable)??;
+            let latest =
+                self.store.within_timeout(Snapshot::latest(&self.store.session, stream)).await?;
             trimmed.snapshot = latest.filter(|snapshot| snapshot.covers(first_offset)).map(Rc::new);
         }
         self.trimmed.borrow_mut().insert(stream, trimmed.clone());

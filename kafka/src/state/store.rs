@@ -63,7 +63,19 @@ impl Store {
         let follow = move |version| async move { Ok(store.follow(version).await?) };
         let round =
             self.rounds.join(&*self.runtime, |wanted| *wanted = version.max(*wanted), follow);
-        self.runtime.timeout(READ_TIMEOUT, round).await.ok_or_else(Failure::unavailable)?
+        self.within_timeout(round).await
+    }
+
+    /// Gives up on a read from the cluster after [`READ_TIMEOUT`].
+    pub(crate) async fn within_timeout<T, E: Into<Failure>>(
+        &self,
+        read: impl Future<Output = Result<T, E>>,
+    ) -> Result<T> {
+        self.runtime
+            .timeout(READ_TIMEOUT, read)
+            .await
+            .ok_or_else(Failure::unavailable)?
+            .map_err(Into::into)
     }
 
     /// Runs `build` on fresh state and commits its changes, again after each conflict.

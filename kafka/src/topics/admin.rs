@@ -190,7 +190,7 @@ impl Gateway {
         self.store.refresh().await
     }
 
-    /// Replicas are the cluster's business, so any replication factor or assignment is accepted.
+    /// Replication is a cluster setting, so any replication factor or assignment is accepted.
     fn validate_new(&self, topic: &CreatableTopic) -> Result<(i32, BTreeMap<String, String>)> {
         check_name(&topic.name)?;
         let count = match (topic.assignments.len(), topic.num_partitions, topic.replication_factor)
