@@ -138,6 +138,15 @@ codes! {
     222 UnknownCursor "unknown_cursor" FixRequest,
     /// The trim would pass a cursor; the detail names the lowest. Advance or drop it first.
     223 CursorHolds "cursor_holds" FixRequest,
+    /// A setting of the source database prevents change capture. Change the setting named in the detail.
+    230 SourceSetting "source_setting" FixRequest,
+    /// The source database refused a login or a statement. Check the URL, password, TLS and privileges.
+    231 SourceRefused "source_refused" FixRequest,
+    /// A table cannot be captured exactly. Alter it as the detail says, or leave it out with `--exclude`.
+    232 SourceTable "source_table" FixRequest,
+    /// The source was created with another database or other options, or its slot or stream is taken. Use
+    /// the original options, or new names.
+    233 SourceMismatch "source_mismatch" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.
     300 DiskFull "disk_full" Wait,
     /// No epoch is serving. Wait; `millrace status` shows the recovery phase.
@@ -154,6 +163,12 @@ codes! {
     500 Corrupt "corrupt" Corrupt,
     /// The register is older than a log server's data. Stop all nodes and run `millrace cluster recover`.
     501 RegisterBehind "register_behind" Corrupt,
+    /// The source database has discarded changes that are not in the log: the slot is lost or the binlog
+    /// was purged. Run `millrace ingest` once with `--resnapshot`.
+    510 SourceHistoryLost "source_history_lost" Corrupt,
+    /// The log has transactions that the source database lost in a restore, failover or crash. Check the
+    /// URL, then run `millrace ingest` once with `--resnapshot`.
+    511 SourceDiverged "source_diverged" Corrupt,
     /// A bug in Millrace, or a code unknown to this build. Report it with the detail.
     600 Internal "internal" Internal,
 }
