@@ -20,13 +20,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::quic::tls::{self, Identity, TlsError};
 use common::register::{RegisterOp, RegisterOutcome, Revision};
+use db_connect::Secret;
+use db_connect::url::Bracketed;
 use etcd_client::{
     Certificate, Client, Compare, CompareOp, ConnectOptions, Error, TlsOptions, Txn, TxnOp,
 };
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::url::{Bracketed, Secret};
 use super::{RegisterOptions, RegisterSetupError, ServerUrl, describe};
 
 /// How often a lone server is tried: the first connection may have been dead for long.

@@ -20,15 +20,17 @@
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
-mod libpq;
 mod postgres;
 mod replace;
 mod url;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use common::quic::tls::{Identity, TlsError};
+use common::quic::tls::TlsError;
 use common::register::{REGISTER_BYTES_MAX, RegisterOp, RegisterOutcome};
+use db_connect::SettingsError;
+pub use db_connect::url::{ANSWER_TIMEOUT, ServerUrl, UrlError as RegisterUrlError};
+pub use db_connect::{Secret, TlsFiles as RegisterTls};
 use thiserror::Error;
 
 #[cfg(feature = "etcd")]
@@ -36,7 +38,7 @@ pub use etcd::EtcdRegister;
 pub use file::{FileRegister, RegisterError, SharedFileRegister};
 pub use postgres::PostgresRegister;
 pub use replace::{ReplaceError, Replaced, replace};
-pub use url::{ANSWER_TIMEOUT, RegisterUrl, RegisterUrlError, Secret, ServerUrl};
+pub use url::RegisterUrl;
 
 /// Which register a cluster uses.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,15 +51,6 @@ pub struct RegisterOptions {
     pub password: Option<Secret>,
     /// How its server is verified; without it etcd has no TLS, and PostgreSQL follows `sslmode`.
     pub tls: Option<RegisterTls>,
-}
-
-/// PEM files.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RegisterTls {
-    /// The certificates of the CA that has signed the server's.
-    pub ca: PathBuf,
-    /// What the client shows.
-    pub identity: Option<Identity>,
 }
 
 /// The name of a cluster that was given none.
@@ -94,6 +87,15 @@ pub enum RegisterSetupError {
         "register_not_built: this build has no etcd: `cargo build --features etcd`, which needs protoc"
     )]
     NoEtcd,
+}
+
+impl From<SettingsError> for RegisterSetupError {
+    fn from(error: SettingsError) -> Self {
+        match error {
+            SettingsError::Url(error) => Self::Url(error),
+            SettingsError::Tls(error) => Self::Tls(error),
+        }
+    }
 }
 
 /// An open register.

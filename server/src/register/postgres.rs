@@ -23,15 +23,16 @@
 
 use std::error::Error as _;
 use std::ffi::OsString;
+use std::fmt;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, fmt};
 
 use bytes::Bytes;
 use common::register::{RegisterOp, RegisterOutcome, Revision};
+use db_connect::libpq::{Settings, process_environment};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::config::LoadBalanceHosts;
@@ -39,7 +40,6 @@ use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, NoTls, Row};
 
-use super::libpq::Settings;
 use super::{RegisterOptions, RegisterSetupError, RegisterUrl, ServerUrl, describe};
 
 /// How often a read is tried: the first connection may have been dead for long.
@@ -107,10 +107,7 @@ impl PostgresRegister {
     /// # Errors
     /// See [`RegisterSetupError`].
     pub fn new(url: &ServerUrl, own: &RegisterOptions) -> Result<Self, RegisterSetupError> {
-        Self::with_environment(url, own, &|name| match name {
-            "HOME" => env::home_dir().map(OsString::from),
-            _ => env::var_os(name),
-        })
+        Self::with_environment(url, own, &process_environment)
     }
 
     /// Like [`Self::new`], but looks variables up in `environment` instead of the process's.
@@ -122,7 +119,8 @@ impl PostgresRegister {
         own: &RegisterOptions,
         environment: &dyn Fn(&str) -> Option<OsString>,
     ) -> Result<Self, RegisterSetupError> {
-        let settings = Settings::resolve(url, own, environment)?;
+        let settings =
+            Settings::resolve(url, own.password.as_ref(), own.tls.as_ref(), environment)?;
         let first = match settings.servers[0].config.get_load_balance_hosts() {
             LoadBalanceHosts::Disable => 0,
             _ => std::process::id() as usize % settings.servers.len(),

@@ -25,10 +25,10 @@ use rustls::{
     SupportedProtocolVersion,
 };
 use tokio_postgres::config::SslMode;
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::parameters::Parameters;
-use crate::register::{RegisterSetupError, RegisterTls, RegisterUrlError};
+use crate::url::UrlError;
+use crate::{SettingsError, TlsFiles};
 
 /// Where Linux distributions keep the CA bundle.
 const SYSTEM_ROOTS: [&str; 4] = [
@@ -54,8 +54,8 @@ enum Mode {
 /// The attempts to make on a TCP host, in order, and their TLS client.
 pub(super) fn configure(
     parameters: &Parameters,
-    flags: Option<&RegisterTls>,
-) -> Result<(&'static [SslMode], Option<MakeRustlsConnect>), RegisterSetupError> {
+    flags: Option<&TlsFiles>,
+) -> Result<(&'static [SslMode], Option<ClientConfig>), SettingsError> {
     let mode = mode(parameters, flags.is_some())?;
     let attempts: &[SslMode] = match mode {
         Mode::Disable => return Ok((PLAINTEXT, None)),
@@ -67,7 +67,7 @@ pub(super) fn configure(
         .iter()
         .all(|option| parameters.text(option).is_none());
     match client_config(parameters, flags, mode, &versions(parameters)?) {
-        Ok(config) => Ok((attempts, Some(MakeRustlsConnect::new(config)))),
+        Ok(config) => Ok((attempts, Some(config))),
         // TLS was not requested, so a stray file in the home directory must not stop the node.
         Err(error) if mode == Mode::Prefer && is_implicit => {
             tracing::warn!("{error}; connecting without TLS");
@@ -77,7 +77,7 @@ pub(super) fn configure(
     }
 }
 
-fn mode(parameters: &Parameters, has_ca_flag: bool) -> Result<Mode, RegisterUrlError> {
+fn mode(parameters: &Parameters, has_ca_flag: bool) -> Result<Mode, UrlError> {
     let refuse = |rule| Err(parameters.error("sslmode", rule));
     let trusts_system = parameters.text("sslrootcert") == Some("system");
     let requires = parameters.text("requiressl") == Some("1");
@@ -108,9 +108,7 @@ fn mode(parameters: &Parameters, has_ca_flag: bool) -> Result<Mode, RegisterUrlE
     }
 }
 
-fn versions(
-    parameters: &Parameters,
-) -> Result<Vec<&'static SupportedProtocolVersion>, RegisterUrlError> {
+fn versions(parameters: &Parameters) -> Result<Vec<&'static SupportedProtocolVersion>, UrlError> {
     let minor = |option, default| {
         let text = parameters.text(option).unwrap_or(default);
         let names = ["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"];
@@ -131,10 +129,10 @@ fn versions(
 
 fn client_config(
     parameters: &Parameters,
-    flags: Option<&RegisterTls>,
+    flags: Option<&TlsFiles>,
     mode: Mode,
     versions: &[&'static SupportedProtocolVersion],
-) -> Result<ClientConfig, RegisterSetupError> {
+) -> Result<ClientConfig, SettingsError> {
     let provider = rustls::crypto::ring::default_provider();
     let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
@@ -143,7 +141,8 @@ fn client_config(
     let builder = match ca_file(parameters, flags)?.as_deref().map(tls::roots).transpose()? {
         Some(roots) if mode == Mode::VerifyFull => builder.with_root_certificates(roots),
         None if mode >= Mode::VerifyCa => {
-            let rule = "needs a CA: --register-tls-ca, sslrootcert or PGSSLROOTCERT";
+            let rule =
+                "needs a CA: sslrootcert, PGSSLROOTCERT or, for a register, --register-tls-ca";
             return Err(parameters.error("sslmode", rule).into());
         }
         roots => {
@@ -161,10 +160,7 @@ fn client_config(
     Ok(config)
 }
 
-fn ca_file(
-    parameters: &Parameters,
-    flags: Option<&RegisterTls>,
-) -> Result<Option<PathBuf>, TlsError> {
+fn ca_file(parameters: &Parameters, flags: Option<&TlsFiles>) -> Result<Option<PathBuf>, TlsError> {
     if let Some(flags) = flags {
         return Ok(Some(flags.ca.clone()));
     }
@@ -184,8 +180,8 @@ fn ca_file(
 
 fn identity(
     parameters: &Parameters,
-    flags: Option<&RegisterTls>,
-) -> Result<Option<Identity>, RegisterUrlError> {
+    flags: Option<&TlsFiles>,
+) -> Result<Option<Identity>, UrlError> {
     if let Some(flags) = flags
         && (flags.identity.is_some() || parameters.text("sslcert").is_none())
     {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use self::Accepts::{Any, Only};
-use crate::register::{RegisterUrlError, ServerUrl};
+use crate::url::{ServerUrl, UrlError};
 
 enum Accepts {
     Any,
@@ -88,7 +88,7 @@ const PARAMETERS: &[(&str, &str, Accepts)] = &[
 ];
 
 /// Whether a PostgreSQL URL may have this option.
-pub(in crate::register) fn is_parameter(name: &str) -> bool {
+pub(super) fn is_parameter(name: &str) -> bool {
     PARAMETERS.iter().any(|(option, ..)| *option == name)
 }
 
@@ -106,7 +106,7 @@ impl Parameters {
     pub(super) fn gather(
         url: &ServerUrl,
         environment: &dyn Fn(&str) -> Option<OsString>,
-    ) -> Result<Self, RegisterUrlError> {
+    ) -> Result<Self, UrlError> {
         let variable = |name: &str| environment(name).filter(|value| !value.is_empty());
         let mut values = BTreeMap::new();
         for &(option, variable_name, ref accepts) in PARAMETERS {
@@ -116,12 +116,11 @@ impl Parameters {
                 None => (variable_name, variable(variable_name)),
             };
             let Some(value) = value.map(OsString::into_string) else { continue };
-            let value =
-                value.map_err(|_| RegisterUrlError::Value { name, rule: "must be UTF-8" })?;
+            let value = value.map_err(|_| UrlError::Value { name, rule: "must be UTF-8" })?;
             if let Only(allowed, rule) = accepts
                 && !allowed.contains(&value.as_str())
             {
-                return Err(RegisterUrlError::Value { name, rule });
+                return Err(UrlError::Value { name, rule });
             }
             values.insert(option, (name, value));
         }
@@ -138,7 +137,7 @@ impl Parameters {
     }
 
     /// An integer; zero and below mean the default.
-    pub(super) fn positive(&self, option: &'static str) -> Result<Option<u32>, RegisterUrlError> {
+    pub(super) fn positive(&self, option: &'static str) -> Result<Option<u32>, UrlError> {
         let Some(text) = self.text(option) else { return Ok(None) };
         let number: i32 =
             text.trim().parse().map_err(|_| self.error(option, "must be an integer"))?;
@@ -150,7 +149,7 @@ impl Parameters {
         &self,
         option: &'static str,
         rule: &'static str,
-    ) -> Result<Vec<Option<T>>, RegisterUrlError> {
+    ) -> Result<Vec<Option<T>>, UrlError> {
         let items = self.text(option).into_iter().flat_map(|text| text.split(','));
         let parsed = items.map(|item| (!item.is_empty()).then(|| item.parse()).transpose());
         parsed.collect::<Result<_, _>>().map_err(|_| self.error(option, rule))
@@ -163,8 +162,8 @@ impl Parameters {
     }
 
     /// An error that names the option, or the variable if the value came from there.
-    pub(super) fn error(&self, option: &'static str, rule: &'static str) -> RegisterUrlError {
+    pub(super) fn error(&self, option: &'static str, rule: &'static str) -> UrlError {
         let name = self.values.get(option).map_or(option, |(name, _)| name);
-        RegisterUrlError::Value { name, rule }
+        UrlError::Value { name, rule }
     }
 }

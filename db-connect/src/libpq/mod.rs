@@ -1,7 +1,7 @@
-//! Connection settings of the PostgreSQL register, resolved as libpq resolves them.
+//! Connection settings for PostgreSQL, resolved as libpq resolves them.
 //!
 //! ```text
-//! --register-* flags  >  URL  >  PG* variables  >  ~/.pgpass, ~/.postgresql/
+//! flags  >  URL  >  PG* variables  >  ~/.pgpass, ~/.postgresql/
 //! ```
 //!
 //! tokio-postgres reads neither variables nor files and knows only three of the six TLS modes.
@@ -19,26 +19,30 @@ use tokio_postgres::config::{ChannelBinding, LoadBalanceHosts, SslMode, TargetSe
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use self::parameters::Parameters;
-pub(super) use self::parameters::is_parameter;
-use super::url::{HOSTS_MAX, POSTGRES_PORT};
-use super::{RegisterOptions, RegisterSetupError, RegisterUrlError, Secret, ServerUrl};
+use crate::url::{HOSTS_MAX, ServerUrl, UrlError};
+use crate::{Secret, SettingsError, TlsFiles};
+
+const POSTGRES_PORT: u16 = 5432;
 
 /// The default socket directories of common libpq builds: `localhost` in a password file.
 const DEFAULT_SOCKETS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
 
 /// How to connect.
-pub(super) struct Settings {
+pub struct Settings {
     /// Never empty.
-    pub(super) servers: Vec<Server>,
-    pub(super) tls: Option<MakeRustlsConnect>,
+    pub servers: Vec<Server>,
+    /// The TLS client, unless all attempts are plaintext.
+    pub tls: Option<MakeRustlsConnect>,
     /// The URL with its omitted parts filled in.
-    pub(super) url: ServerUrl,
+    pub url: ServerUrl,
 }
 
 /// One host. Each has its own configuration, since the password and the use of TLS may differ.
-pub(super) struct Server {
-    pub(super) config: Config,
-    pub(super) attempts: &'static [SslMode],
+pub struct Server {
+    /// Address, credentials and session options.
+    pub config: Config,
+    /// The TLS modes to try, in order.
+    pub attempts: &'static [SslMode],
 }
 
 struct Host {
@@ -49,20 +53,25 @@ struct Host {
 
 impl Settings {
     /// Checks all parameters and reads the files that they name.
-    pub(super) fn resolve(
+    ///
+    /// # Errors
+    /// When a parameter or a file is unusable.
+    pub fn resolve(
         url: &ServerUrl,
-        flags: &RegisterOptions,
+        password: Option<&Secret>,
+        tls_files: Option<&TlsFiles>,
         environment: &dyn Fn(&str) -> Option<OsString>,
-    ) -> Result<Self, RegisterSetupError> {
+    ) -> Result<Self, SettingsError> {
         let parameters = Parameters::gather(url, environment)?;
-        let (attempts, tls) = tls::configure(&parameters, flags.tls.as_ref())?;
+        let (attempts, tls) = tls::configure(&parameters, tls_files)?;
+        let tls = tls.map(MakeRustlsConnect::new);
         let hosts = hosts(url, &parameters)?;
         let url = fill_in(url, &parameters, &hosts);
         let user = url.user.clone().or_else(|| whoami::username().ok());
         let user =
             user.ok_or_else(|| parameters.error("user", "is required: this uid has no name"))?;
         let database = if url.path.is_empty() { &user } else { &url.path };
-        let password = flags.password.as_ref().or(url.password.as_ref()).map(Secret::reveal);
+        let password = password.or(url.password.as_ref()).map(Secret::reveal);
         let password = password.or(parameters.text("password"));
         let passfile = parameters.file("passfile", ".pgpass").filter(|_| password.is_none());
         let passfile = passfile.as_deref().and_then(passfile::read).unwrap_or_default();
@@ -81,14 +90,42 @@ impl Settings {
                 config.password(password);
             }
             // `sslmode` does not apply to Unix sockets. The CA flag always demands TLS.
-            let is_exempt = name.starts_with('/') && address.is_none() && flags.tls.is_none();
+            let is_exempt = name.starts_with('/') && address.is_none() && tls_files.is_none();
             Server { config, attempts: if is_exempt { tls::PLAINTEXT } else { attempts } }
         };
         Ok(Self { servers: hosts.into_iter().map(server).collect(), tls, url })
     }
 }
 
-fn hosts(url: &ServerUrl, parameters: &Parameters) -> Result<Vec<Host>, RegisterUrlError> {
+/// Parses the text after `postgres://`.
+///
+/// # Errors
+/// When the URL is invalid.
+pub fn parse_url(rest: &str) -> Result<ServerUrl, UrlError> {
+    ServerUrl::parse(rest, POSTGRES_PORT, parameters::is_parameter)
+}
+
+/// Looks up a variable of this process. `HOME` falls back to the user database.
+#[must_use]
+pub fn process_environment(name: &str) -> Option<OsString> {
+    match name {
+        "HOME" => std::env::home_dir().map(OsString::from),
+        _ => std::env::var_os(name),
+    }
+}
+
+/// The TLS modes to try and their client, from the URL's `ssl*` options alone, for other databases.
+///
+/// # Errors
+/// When an option or a file is unusable.
+pub fn tls_of(
+    url: &ServerUrl,
+) -> Result<(&'static [SslMode], Option<rustls::ClientConfig>), SettingsError> {
+    let environment = |name: &str| std::env::var_os(name).filter(|_| name == "SSL_CERT_FILE");
+    tls::configure(&Parameters::gather(url, &environment)?, None)
+}
+
+fn hosts(url: &ServerUrl, parameters: &Parameters) -> Result<Vec<Host>, UrlError> {
     const PORTS: &str = "must be one port number, or one for each host";
     const ADDRESSES: &str = "must be one IP address for each host";
     let (mut names, mut ports): (Vec<_>, Vec<_>) =
@@ -106,7 +143,7 @@ fn hosts(url: &ServerUrl, parameters: &Parameters) -> Result<Vec<Host>, Register
     let no_host = || parameters.error("host", "is required: set it in the URL or in PGHOST");
     match names.len() {
         0 => return Err(no_host()),
-        count if count > HOSTS_MAX => return Err(RegisterUrlError::Hosts),
+        count if count > HOSTS_MAX => return Err(UrlError::Hosts),
         count if ports.len() > 1 && ports.len() != count => {
             return Err(parameters.error("port", PORTS));
         }
@@ -138,10 +175,7 @@ fn fill_in(url: &ServerUrl, parameters: &Parameters, hosts: &[Host]) -> ServerUr
 }
 
 /// The settings that are the same for all hosts.
-fn shared_config(
-    parameters: &Parameters,
-    connect_max: Duration,
-) -> Result<Config, RegisterUrlError> {
+fn shared_config(parameters: &Parameters, connect_max: Duration) -> Result<Config, UrlError> {
     let seconds = |option| {
         parameters.positive(option).map(|count| count.map(u64::from).map(Duration::from_secs))
     };

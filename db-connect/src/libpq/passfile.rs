@@ -13,7 +13,7 @@ pub(super) fn read(path: &Path) -> Option<String> {
         fs::read(path)
     });
     let warn = |error: &io::Error| {
-        tracing::warn!("register_password: skipping {}: {error}", path.display())
+        tracing::warn!("skipping the password file {}: {error}", path.display())
     };
     Some(String::from_utf8_lossy(&bytes.inspect_err(warn).ok()?).into_owned())
 }
