@@ -1,4 +1,4 @@
-//! Turns row changes into records, following the conventions of [`client::row`].
+//! Finds the keys of wal2json's row changes, and turns them into records.
 //!
 //! PostgreSQL omits unchanged TOAST values from an update and does not say so. An insert lists all columns,
 //! so an update is known to be complete only if it has every column seen since the table's last insert.
@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use client::row;
 use common::record::Record;
 use common::{Code, Refusal};
 
 use crate::change::{Action, Columns, Row, RowChange, TableName};
 use crate::identity::IdentityIndex;
 use crate::key::{key_of, was_rounded};
+use crate::keyed::{Image, KeyedChange};
 use crate::layout::KeyLayout;
 use crate::streams::stream_name;
 
@@ -77,12 +77,13 @@ impl TableEncoder {
     /// The records of a change: two if the key changed, otherwise one.
     pub(crate) fn encode(&mut self, change: &RowChange) -> Result<Vec<Record>, Refusal> {
         self.learn_key(change);
-        let mut records = match change.action {
-            Action::Insert => vec![self.insert(change)?],
+        let keyed = match change.action {
+            Action::Insert => KeyedChange::Insert(self.insert(change)?),
             Action::Update => self.update(change)?,
-            Action::Delete => vec![self.delete(change)?],
-            Action::Truncate => vec![row::truncate()],
+            Action::Delete => KeyedChange::Delete(self.delete(change)?),
+            Action::Truncate => KeyedChange::Truncate,
         };
+        let mut records = keyed.into_records();
         for record in &mut records {
             record.event_time_us = change.event_time_us;
             self.indexes.iter_mut().try_for_each(|index| index.apply(record))?;
@@ -131,61 +132,48 @@ impl TableEncoder {
         self.indexes.push(index);
     }
 
-    fn insert(&mut self, change: &RowChange) -> Result<Record, Refusal> {
+    fn insert(&mut self, change: &RowChange) -> Result<Image, Refusal> {
         let new = change.new.columns();
-        let record = self.upsert(change, &new)?;
+        let image = self.new_image(change, &new)?;
         self.columns = Some(new.into_keys().collect());
-        Ok(record)
+        Ok(image)
     }
 
-    fn update(&mut self, change: &RowChange) -> Result<Vec<Record>, Refusal> {
+    fn update(&mut self, change: &RowChange) -> Result<KeyedChange, Refusal> {
         let old = change.old.columns();
         // A column that only the old row has is an unchanged TOAST value.
         let mut new = old.clone();
         new.extend(change.new.columns());
-        let mut record = self.upsert(change, &new)?;
+        let image = self.new_image(change, &new)?;
         let column_count = new.len();
         let is_partial = self.columns.as_mut().is_none_or(|known| {
             known.extend(new.into_keys());
             known.len() > column_count
         });
-        if is_partial {
-            record.headers.push((row::PARTIAL.0.into(), row::PARTIAL.1.into()));
-        }
-        match self.old_key(change, &old) {
-            Some(old_key) if old_key != record.key => {
-                if is_partial {
-                    record.headers.push((row::OLD_KEY.into(), old_key.clone()));
-                }
-                return Ok(vec![Record::delete(old_key), record]);
-            }
-            None if !old.is_empty() => record.headers.push((row::OLD.into(), bytes(&change.old))),
-            _ => {}
-        }
-        Ok(vec![record])
+        let key = self.old_key(change, &old);
+        let old = (!old.is_empty()).then(|| Image { key, json: bytes(&change.old) });
+        Ok(KeyedChange::Update { old, new: image, is_partial })
     }
 
-    fn delete(&mut self, change: &RowChange) -> Result<Record, Refusal> {
+    fn delete(&mut self, change: &RowChange) -> Result<Image, Refusal> {
         let old = change.old.columns();
-        match self.old_key(change, &old) {
-            Some(key) => Ok(Record::delete(key)),
-            None if change.key_columns.is_empty() || self.index(&old).is_some() => {
-                Ok(event(Action::Delete, &change.old))
-            }
-            None => Err(self.missing_key()),
+        let key = self.old_key(change, &old);
+        if key.is_none() && !change.key_columns.is_empty() && self.index(&old).is_none() {
+            return Err(self.missing_key());
         }
+        Ok(Image { key, json: bytes(&change.old) })
     }
 
-    fn upsert(&self, change: &RowChange, columns: &Columns<'_>) -> Result<Record, Refusal> {
+    fn new_image(&self, change: &RowChange, columns: &Columns<'_>) -> Result<Image, Refusal> {
         let row = Row::new(columns);
         if self.is_keyless(change) {
-            return Ok(event(change.action, &row));
+            return Ok(Image { key: None, json: bytes(&row) });
         }
         let key = self.listed_key(change, columns).or_else(|| {
             let old = change.old.columns();
             self.layout.as_ref()?.complete(change, columns, &self.index(&old)?.key(&old)?)
         });
-        Ok(Record::put(key.ok_or_else(|| self.missing_key())?, bytes(&row)))
+        Ok(Image { key: Some(key.ok_or_else(|| self.missing_key())?), json: bytes(&row) })
     }
 
     fn old_key(&mut self, change: &RowChange, old: &Columns<'_>) -> Option<Bytes> {
@@ -228,11 +216,6 @@ impl TableEncoder {
         );
         Refusal::new(Code::Malformed, detail)
     }
-}
-
-fn event(action: Action, row: &Row) -> Record {
-    let headers = vec![(row::ACTION.into(), action.letter().into())];
-    Record { headers, ..Record::append(bytes(row)) }
 }
 
 fn bytes(row: &Row) -> Bytes {

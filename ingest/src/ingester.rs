@@ -11,6 +11,7 @@
 //!   transactions are in the log.
 //! - An acknowledged commit proves ownership, so the read version advances. After a pause longer than the
 //!   conflict window, the next commit fails as `too_old` and the source must be claimed again.
+//! - A live source also logs each takeover, so that a fenced ingester exits instead of claiming again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,10 +19,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use client::face::{Client, CommitFuture, Lane};
 use client::{Error, Transaction};
-use common::record::Record;
 use common::{Code, Refusal, StreamId, Version};
 
-use crate::position::{Position, position_stream};
+use crate::position::{LIVE_FORMAT, Position, position_stream};
 use crate::streams::{ensure_stream, scan, trimmed_through};
 use crate::wal2json::SourceTransaction;
 
@@ -30,6 +30,7 @@ pub(crate) const PIPELINE_MAX: usize = 64;
 /// Attempts at a request. Each waits for the cluster until the client's timeout.
 pub(crate) const ATTEMPTS_MAX: u32 = 50;
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
+pub(crate) const OWNER_KEY: &str = "owner";
 const POSITION_KEY: &str = "position";
 
 /// An upstream, and the streams it is ingested into.
@@ -56,6 +57,14 @@ pub struct Ingester<'a> {
     /// The version of the commit that wrote `stored`.
     stored_at: Version,
     in_flight: VecDeque<(Position, Instant, CommitFuture)>,
+    takeover: Option<Takeover>,
+}
+
+/// The stream that logs takeovers. It has none after this ingester's, up to `checked_through`.
+#[derive(Clone, Copy)]
+struct Takeover {
+    stream: StreamId,
+    checked_through: Version,
 }
 
 impl<'a> Ingester<'a> {
@@ -64,7 +73,37 @@ impl<'a> Ingester<'a> {
     /// # Errors
     /// When the cluster stays unavailable, or the stored position is invalid or trimmed.
     pub async fn claim(client: &'a Client, source: &'a Source) -> Result<Self> {
-        retry(|| Self::try_claim(client, source, Version::ZERO)).await
+        let ingester = retry(|| Self::try_claim(client, source, Version::ZERO, None)).await?;
+        if ingester.stored.format == Some(LIVE_FORMAT) {
+            let detail =
+                "the position has format 3, which belongs to a live database; use another --source";
+            return Err(Refusal::new(Code::SourceMismatch, detail).into());
+        }
+        Ok(ingester)
+    }
+
+    /// Like [`Self::claim`], but also puts `owner` into `stream`, which ends the previous ingester.
+    pub(crate) async fn take_over(
+        client: &'a Client,
+        source: &'a Source,
+        stream: StreamId,
+        owner: &str,
+    ) -> Result<Self> {
+        let announce = || async {
+            let mut transaction = source.claim_at(client.read_version().await?);
+            transaction.put(stream, OWNER_KEY, owner.to_owned());
+            Ok(client.commit(transaction).await?.position.version)
+        };
+        let takeover = Takeover { stream, checked_through: retry(announce).await? };
+        retry(|| Self::try_claim(client, source, Version::ZERO, Some(takeover))).await
+    }
+
+    /// Fails as `locked` after another ingester's takeover.
+    pub(crate) async fn check_owner(&mut self) -> Result<()> {
+        let (client, Some(takeover)) = (self.client, &mut self.takeover) else { return Ok(()) };
+        let known = *takeover;
+        takeover.checked_through = retry(|| known.check(client)).await?;
+        Ok(())
     }
 
     /// The ordinal of the last source transaction in the log.
@@ -92,11 +131,11 @@ impl<'a> Ingester<'a> {
         while self.in_flight.len() >= PIPELINE_MAX {
             acknowledged(self.next_acknowledgement().await?);
         }
-        let mut records = Vec::new();
+        let mut records = Transaction::new();
         for change in changes {
-            records.push((self.stream_of(&change.table).await?, change.record.clone()));
+            records.record(self.stream_of(&change.table).await?, &change.record);
         }
-        self.submit(&records, Position { ordinal, xid, ..Position::default() }).await;
+        self.submit(records, Position { ordinal, xid, ..Position::default() }).await;
         Ok(())
     }
 
@@ -119,20 +158,19 @@ impl<'a> Ingester<'a> {
     /// on are read, so a long position stream cannot make every claim outlast the conflict window.
     pub(crate) async fn reclaim(&mut self) -> Result<()> {
         let after = self.stored_at.minus_saturating(1);
-        let claimed = retry(|| Self::try_claim(self.client, self.source, after)).await?;
+        let claimed =
+            retry(|| Self::try_claim(self.client, self.source, after, self.takeover)).await?;
         *self = Self { streams: std::mem::take(&mut self.streams), ..claimed };
         Ok(())
     }
 
-    pub(crate) async fn submit(&mut self, records: &[(StreamId, Record)], position: Position) {
-        let mut transaction = Transaction::new();
-        transaction.read_version(self.owned_through).read_point(&self.source.conflict_key("owner"));
+    pub(crate) async fn submit(&mut self, mut transaction: Transaction, position: Position) {
+        transaction
+            .read_version(self.owned_through)
+            .read_point(&self.source.conflict_key(OWNER_KEY));
         transaction.write_point(&self.source.conflict_key(POSITION_KEY));
         // The stored position resolves an unknown outcome, so no idempotency id is needed.
         transaction.at_most_once();
-        for (stream, record) in records {
-            transaction.record(*stream, record);
-        }
         transaction.put(self.position_stream, POSITION_KEY, position.encode());
         let sent = Instant::now();
         let verdict = self.lane.submit(transaction).await;
@@ -169,16 +207,19 @@ impl<'a> Ingester<'a> {
         }
     }
 
-    async fn try_claim(client: &'a Client, source: &'a Source, after: Version) -> Result<Self> {
+    async fn try_claim(
+        client: &'a Client,
+        source: &'a Source,
+        after: Version,
+        takeover: Option<Takeover>,
+    ) -> Result<Self> {
         let name = position_stream(&source.name);
         let position_stream = ensure_stream(client, &name).await?;
-        let owner = source.conflict_key("owner");
-        let mut transaction = Transaction::new();
-        transaction
-            .read_version(client.read_version().await?)
-            .read_point(&owner)
-            .write_point(&owner);
-        let claimed = client.commit(transaction).await?.position.version;
+        let read_version = match takeover {
+            Some(takeover) => takeover.check(client).await?,
+            None => client.read_version().await?,
+        };
+        let claimed = client.commit(source.claim_at(read_version)).await?.position.version;
         let (mut value, mut stored_at) = (None, Version::ZERO);
         scan(client, position_stream, after, claimed, |delivered| {
             (value, stored_at) = (Some(delivered.record.value), delivered.position.version);
@@ -203,13 +244,39 @@ impl<'a> Ingester<'a> {
             stored: stored.unwrap_or_default(),
             stored_at,
             in_flight: VecDeque::new(),
+            takeover,
         };
         ingester.trim_positions().await;
         Ok(ingester)
     }
 }
 
+impl Takeover {
+    /// A current read version, if no other ingester has taken over by then.
+    async fn check(self, client: &Client) -> Result<Version> {
+        let through = client.read_version().await?;
+        scan(client, self.stream, self.checked_through, through, |found| {
+            if found.record.key == OWNER_KEY {
+                return Err(Refusal::new(
+                    Code::Locked,
+                    "another ingester has taken over the source",
+                )
+                .into());
+            }
+            Ok(())
+        })
+        .await?;
+        Ok(through)
+    }
+}
+
 impl Source {
+    fn claim_at(&self, read_version: Version) -> Transaction {
+        let (owner, mut transaction) = (self.conflict_key(OWNER_KEY), Transaction::new());
+        transaction.read_version(read_version).read_point(&owner).write_point(&owner);
+        transaction
+    }
+
     fn conflict_key(&self, name: &str) -> Vec<u8> {
         format!("ingest/{}/{name}", self.name).into_bytes()
     }

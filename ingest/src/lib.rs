@@ -7,8 +7,8 @@
 //!           cluster <--ingester-- records <--encode-- writer: retries          async task
 //! ```
 //!
-//! [`capture::ingest`] runs the whole pipeline. The model of a change and the writer do not depend on
-//! wal2json. [`Ingester`] is the low-level interface: it resumes by ordinal and leaves retries to its caller.
+//! [`capture::ingest`] runs that for wal2json, and [`live`] reads from a running database instead.
+//! [`Ingester`] is the low-level interface: it resumes by ordinal and leaves retries to its caller.
 #![forbid(unsafe_code)]
 
 pub mod capture;
@@ -20,8 +20,11 @@ mod identity;
 mod ingester;
 pub mod input;
 mod key;
+mod keyed;
 mod layout;
 mod lines;
+pub mod live;
+mod pipeline;
 mod position;
 mod resume;
 mod streams;

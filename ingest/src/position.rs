@@ -4,9 +4,11 @@
 //! format 1  {"ordinal":2,"xid":740}
 //! format 2  {"format":2,"ordinal":2,"xid":740,"lsn":"0/15AB780","first_lsn":"0/15AB6D0","time_us":..}
 //!           {"format":2,"ordinal":2,"xid":740,"fingerprint":"..","first_fingerprint":"..","chained":2}
+//! format 3  {"format":3,"ordinal":2,"xid":0,"checkpoint":{"at":{"lsn":"0/15AB780"},"last":..,"part":..}}
 //! ```
 //!
-//! Format 2 only adds keys, so readers of format 1 can parse it.
+//! Format 2 only adds keys, so readers of format 1 can parse it. Format 3 is for live sources, whose ordinal
+//! counts commits.
 
 use std::fmt;
 
@@ -15,7 +17,11 @@ use common::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The newest format of a position.
+use crate::live::Checkpoint;
+
+/// The format of a live source's position, and the newest one.
+pub(crate) const LIVE_FORMAT: u32 = 3;
+/// The format of a capture's position.
 pub(crate) const FORMAT: u32 = 2;
 
 /// The name of the stream that stores a source's position.
@@ -67,6 +73,8 @@ pub(crate) struct Position {
     /// The source was started with plain stream names for schemas with a dot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dotted_names: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) checkpoint: Option<Checkpoint>,
 }
 
 impl Position {
@@ -74,9 +82,9 @@ impl Position {
         let position: Self = serde_json::from_slice(value).map_err(|error| {
             Refusal::new(Code::Malformed, format!("invalid position record: {error}"))
         })?;
-        if let Some(format) = position.format.filter(|format| *format > FORMAT) {
+        if let Some(format) = position.format.filter(|format| *format > LIVE_FORMAT) {
             let detail =
-                format!("the position has format {format}; this build reads up to {FORMAT}");
+                format!("the position has format {format}; this build reads up to {LIVE_FORMAT}");
             return Err(Refusal::new(Code::Unsupported, detail));
         }
         Ok(position)
@@ -98,7 +106,7 @@ impl Position {
 /// A PostgreSQL log sequence number, written as `16/B374D848`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Lsn(u64);
+pub(crate) struct Lsn(pub(crate) u64);
 
 impl TryFrom<String> for Lsn {
     type Error = &'static str;

@@ -1,13 +1,10 @@
-//! Writes upstream transactions exactly once, across recoveries and pauses.
-//!
-//! A pipe cannot be read twice, so each transaction is kept until it is acknowledged. After a failed commit
-//! the writer claims the source again, drops what the stored position covers, and resubmits the rest.
+//! Encodes the transactions of a capture and submits them, one commit each.
 
-use std::collections::VecDeque;
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use client::Transaction;
 use client::face::Client;
 use common::record::Record;
 use common::{Code, Refusal, StreamId, Version};
@@ -15,39 +12,19 @@ use common::{Code, Refusal, StreamId, Version};
 use crate::change::{Action, RowChange, UpstreamTransaction};
 use crate::encode::Encoders;
 use crate::identity::IdentityIndex;
-use crate::ingester::{
-    ATTEMPTS_MAX, Ingester, PIPELINE_MAX, RETRY_DELAY, Source, retry, transient,
-};
+use crate::ingester::{Ingester, Source, retry};
 use crate::layout::KeyLayout;
+use crate::pipeline::Pipeline;
 use crate::position::Position;
 use crate::streams::{first_row, last_row, scan, warn_of_renaming};
-
-/// Record bytes in flight. A larger transaction is sent alone.
-const PIPELINE_BYTES_MAX: usize = 4 << 20;
-/// Commits between trims of the position stream. It bounds what the next claim has to read.
-const TRIM_INTERVAL_COMMITS: u64 = 1 << 14;
 
 pub(crate) struct Writer<'a, F> {
     client: &'a Client,
     prefix: &'a str,
     /// Stored with each position, so that later runs use the same stream names.
     dotted_names: bool,
-    ingester: Ingester<'a>,
+    pipeline: Pipeline<'a, F>,
     encoders: Encoders,
-    pending: VecDeque<Pending>,
-    /// Called with the latency of each committed transaction.
-    acknowledged: F,
-    submitted: u64,
-}
-
-/// A transaction that is not acknowledged yet.
-struct Pending {
-    origin: String,
-    records: Vec<(StreamId, Record)>,
-    bytes: usize,
-    position: Position,
-    sent: Instant,
-    failures: u32,
 }
 
 impl<'a, F: FnMut(Duration)> Writer<'a, F> {
@@ -74,17 +51,14 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             client,
             prefix: &source.prefix,
             dotted_names,
-            ingester,
+            pipeline: Pipeline::new(ingester, acknowledged),
             encoders,
-            pending: VecDeque::new(),
-            acknowledged,
-            submitted: 0,
         })
     }
 
     /// The last position known to be durable.
     pub(crate) const fn stored(&self) -> &Position {
-        self.ingester.stored()
+        self.pipeline.ingester.stored()
     }
 
     /// Submits a transaction. If it is refused, the earlier ones are committed first.
@@ -106,38 +80,24 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             Err(error) => return self.flush().await.and(Err(error.context(origin))),
         };
         let bytes = records.iter().map(|(_, record)| record.encoded_bytes()).sum();
-        while !self.has_room(bytes) {
-            self.wait_for_oldest().await?;
+        let mut commit = Transaction::new();
+        for (stream, record) in records {
+            commit.record(stream, &record);
         }
-        let sent = Instant::now();
-        self.ingester.submit(&records, position.clone()).await;
-        self.pending.push_back(Pending { origin, records, bytes, position, sent, failures: 0 });
-        self.submitted += 1;
-        if self.submitted.is_multiple_of(TRIM_INTERVAL_COMMITS) {
-            self.ingester.trim_positions().await;
-        }
-        Ok(())
+        self.pipeline.submit(origin, commit, bytes, position).await
     }
 
     /// Waits for `input`, and handles acknowledgements and retries meanwhile.
     pub(crate) async fn drive_until<T>(&mut self, input: impl Future<Output = T>) -> Result<T> {
         let mut input = pin!(input);
-        while !self.pending.is_empty() {
-            tokio::select! {
-                biased;
-                outcome = self.ingester.next_acknowledgement() => self.handle(outcome).await?,
-                value = &mut input => return Ok(value),
-            }
+        match self.pipeline.drive_while_busy(input.as_mut()).await? {
+            Some(value) => Ok(value),
+            None => Ok(input.await),
         }
-        Ok(input.await)
     }
 
-    /// Waits until all submitted transactions are durable.
     pub(crate) async fn flush(&mut self) -> Result<()> {
-        while !self.pending.is_empty() {
-            self.wait_for_oldest().await?;
-        }
-        Ok(())
+        self.pipeline.flush().await
     }
 
     /// Learns the table's key. An update may not list all of it, so a run that begins with one asks the log.
@@ -148,7 +108,7 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         }
         let (client, encoder) = (self.client, self.encoders.of(&change.table)?);
         if encoder.layout.is_none() && change.action == Action::Update {
-            let stream = self.ingester.stream_of(&encoder.stream).await?;
+            let stream = self.pipeline.ingester.stream_of(&encoder.stream).await?;
             let mut record = retry(|| first_row(client, stream)).await?;
             // The key may have been redefined since the first row.
             if record.as_ref().is_some_and(|first| KeyLayout::of_record(first).is_shortened(change))
@@ -169,7 +129,8 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         self.flush().await?;
         let context = || format!("{origin}: table {}", change.table);
         let (client, encoder) = (self.client, self.encoders.of(&change.table)?);
-        let stream = self.ingester.stream_of(&encoder.stream).await.with_context(context)?;
+        let stream =
+            self.pipeline.ingester.stream_of(&encoder.stream).await.with_context(context)?;
         let index = retry(|| async {
             let mut index = IdentityIndex::new(columns.clone());
             let through = client.read_version().await?;
@@ -185,71 +146,12 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         let mut records = Vec::with_capacity(changes.len());
         for change in changes {
             let encoder = self.encoders.of(&change.table)?;
-            let stream = self.ingester.stream_of(&encoder.stream).await?;
-            if self.ingester.stored().began_in_format_1() {
+            let stream = self.pipeline.ingester.stream_of(&encoder.stream).await?;
+            if self.pipeline.ingester.stored().began_in_format_1() {
                 encoder.warn_of_rounded_key(&change);
             }
             records.extend(encoder.encode(&change)?.into_iter().map(|record| (stream, record)));
         }
         Ok(records)
-    }
-
-    fn has_room(&self, bytes: usize) -> bool {
-        let in_flight: usize = self.pending.iter().map(|pending| pending.bytes).sum();
-        self.pending.is_empty()
-            || (self.pending.len() < PIPELINE_MAX && in_flight + bytes <= PIPELINE_BYTES_MAX)
-    }
-
-    async fn wait_for_oldest(&mut self) -> Result<()> {
-        let outcome = self.ingester.next_acknowledgement().await;
-        self.handle(outcome).await
-    }
-
-    /// Handles the outcome of the oldest commit.
-    async fn handle(&mut self, outcome: Result<Duration>) -> Result<()> {
-        let Err(error) = outcome else {
-            self.acknowledge(1);
-            return Ok(());
-        };
-        let oldest = self.pending.front_mut().expect("each commit in flight is pending");
-        let origin = oldest.origin.clone();
-        // A full disk or an outage can end. A commit that never fits the conflict window cannot succeed.
-        let is_hopeless = |code| code == Code::TooOld && oldest.failures >= ATTEMPTS_MAX;
-        if transient(&error).is_none_or(|error| is_hopeless(error.code())) {
-            return Err(error.context(origin));
-        }
-        if oldest.failures == 2 {
-            tracing::warn!("{origin}: retrying the commit: {error}");
-        }
-        tokio::time::sleep(RETRY_DELAY * oldest.failures).await;
-        oldest.failures = ATTEMPTS_MAX.min(oldest.failures + 1);
-        self.resubmit().await.context(origin)
-    }
-
-    async fn resubmit(&mut self) -> Result<()> {
-        let before = self.stored().clone();
-        self.ingester.reclaim().await?;
-        let stored = self.stored();
-        match self.pending.iter().position(|pending| pending.position == *stored) {
-            Some(index) => self.acknowledge(index + 1),
-            None if *stored == before => {}
-            None => {
-                let detail = format!(
-                    "another ingester has taken over the source and moved its position from {} to {}",
-                    before.ordinal, stored.ordinal
-                );
-                return Err(Refusal::new(Code::Locked, detail).into());
-            }
-        }
-        for pending in &self.pending {
-            self.ingester.submit(&pending.records, pending.position.clone()).await;
-        }
-        Ok(())
-    }
-
-    fn acknowledge(&mut self, count: usize) {
-        for pending in self.pending.drain(..count).filter(|pending| !pending.records.is_empty()) {
-            (self.acknowledged)(pending.sent.elapsed());
-        }
     }
 }

@@ -14,9 +14,9 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use rustls::ClientConfig;
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, LoadBalanceHosts, SslMode, TargetSessionAttrs};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use self::parameters::Parameters;
 use crate::url::{HOSTS_MAX, ServerUrl, UrlError};
@@ -32,7 +32,7 @@ pub struct Settings {
     /// Never empty.
     pub servers: Vec<Server>,
     /// The TLS client, unless all attempts are plaintext.
-    pub tls: Option<MakeRustlsConnect>,
+    pub tls: Option<ClientConfig>,
     /// The URL with its omitted parts filled in.
     pub url: ServerUrl,
 }
@@ -64,7 +64,6 @@ impl Settings {
     ) -> Result<Self, SettingsError> {
         let parameters = Parameters::gather(url, environment)?;
         let (attempts, tls) = tls::configure(&parameters, tls_files)?;
-        let tls = tls.map(MakeRustlsConnect::new);
         let hosts = hosts(url, &parameters)?;
         let url = fill_in(url, &parameters, &hosts);
         let user = url.user.clone().or_else(|| whoami::username().ok());
@@ -120,7 +119,7 @@ pub fn process_environment(name: &str) -> Option<OsString> {
 /// When an option or a file is unusable.
 pub fn tls_of(
     url: &ServerUrl,
-) -> Result<(&'static [SslMode], Option<rustls::ClientConfig>), SettingsError> {
+) -> Result<(&'static [SslMode], Option<ClientConfig>), SettingsError> {
     let environment = |name: &str| std::env::var_os(name).filter(|_| name == "SSL_CERT_FILE");
     tls::configure(&Parameters::gather(url, &environment)?, None)
 }

@@ -117,12 +117,8 @@ impl RegisterArgs {
 
     /// The file's, or the environment's.
     fn password(&self) -> Result<Option<Secret>> {
-        let Some(path) = &self.register_password_file else {
-            return Ok(std::env::var(PASSWORD_VARIABLE).ok().map(Secret::from));
-        };
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            Failure::usage(format!("register_password: {}: {error}", path.display()))
-        })?;
-        Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned().into()))
+        let file = self.register_password_file.as_deref();
+        Secret::load(file, PASSWORD_VARIABLE)
+            .map_err(|error| Failure::usage(format!("register_password: {error:#}")).into())
     }
 }

@@ -39,6 +39,7 @@ use tokio_postgres::config::LoadBalanceHosts;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, NoTls, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{RegisterOptions, RegisterSetupError, RegisterUrl, ServerUrl, describe};
 
@@ -283,7 +284,7 @@ impl PostgresRegister {
             let mut config = servers[index].config.clone();
             for &mode in servers[index].attempts {
                 config.ssl_mode(mode);
-                let connected = match tls.clone() {
+                let connected = match tls.clone().map(MakeRustlsConnect::new) {
                     Some(tls) => config.connect(tls).await.map(Link::drive),
                     None => config.connect(NoTls).await.map(Link::drive),
                 };

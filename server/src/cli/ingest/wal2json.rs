@@ -1,25 +1,18 @@
-//! `millrace ingest`: loads database changes into streams, exactly once.
+//! `millrace ingest wal2json`: loads a capture into streams, exactly once.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use bench::Latencies;
-use clap::{Args, Subcommand};
+use clap::Args;
 use ingest::Source;
 use ingest::capture::{self, Capture, Report, STDIN};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::connect::{ConnectArgs, block_on};
-use super::exit::{Exit, Failure};
-use super::output::{Output, progress};
-
-/// The kind of input.
-#[derive(Subcommand, Debug)]
-pub(crate) enum IngestVerb {
-    /// Ingests PostgreSQL changes captured with wal2json.
-    Wal2json(Wal2jsonArgs),
-}
+use super::signals;
+use crate::cli::connect::{ConnectArgs, block_on};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{Output, progress};
 
 /// Ingests a capture, skipping the transactions that are already in the log.
 #[derive(Args, Debug)]
@@ -49,12 +42,7 @@ pub(crate) struct Wal2jsonArgs {
     connect: ConnectArgs,
 }
 
-/// Runs `ingest`.
-///
-/// # Errors
-/// When the capture is invalid or the cluster is unavailable.
-pub(crate) fn run(verb: &IngestVerb, output: Output) -> Result<Exit> {
-    let IngestVerb::Wal2json(args) = verb;
+pub(super) fn run(args: &Wal2jsonArgs, output: Output) -> Result<Exit> {
     args.files.iter().try_for_each(|path| check_file(path))?;
     block_on(async {
         let client = args.connect.open().await?;
@@ -69,9 +57,11 @@ pub(crate) fn run(verb: &IngestVerb, output: Output) -> Result<Exit> {
             latencies.record(latency);
             bar.inc(1);
         };
+        // The first signal waits for the commits in flight, the second does not.
+        let [first, second] = [1, 2].map(|count| signals(args.follow, count));
         let report = tokio::select! {
-            report = capture::ingest(&client, &source, input, signals(args, 1)?, acknowledged) => report,
-            () = signals(args, 2)? => Err(Failure::unavailable("interrupted; run again to resume").into()),
+            report = capture::ingest(&client, &source, input, first?, acknowledged) => report,
+            () = second? => Err(Failure::unavailable("interrupted; run again to resume").into()),
         };
         bar.finish_and_clear();
         let Report { resumed_at, position, skipped, .. } = report?;
@@ -103,22 +93,4 @@ fn check_file(path: &Path) -> Result<(), Failure> {
         Err(error) => error.to_string(),
     };
     Err(Failure::refused(format!("cannot read {}: {cause}", path.display())))
-}
-
-/// With `--follow`, completes after `count` stop signals: the first waits for the commits in flight, the
-/// second does not. Otherwise a signal kills the process, so an incomplete run never exits with 0.
-fn signals(args: &Wal2jsonArgs, count: u32) -> Result<impl Future<Output = ()>> {
-    let listen = |kind| args.follow.then(|| signal(kind)).transpose();
-    let listeners = listen(SignalKind::interrupt())?.zip(listen(SignalKind::terminate())?);
-    Ok(async move {
-        let Some((mut interrupt, mut terminate)) = listeners else {
-            return std::future::pending().await;
-        };
-        for _ in 0..count {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-        }
-    })
 }

@@ -1,0 +1,74 @@
+//! A row change whose keys are known, and its records by the conventions of [`client::row`].
+//!
+//! All sources produce this form. wal2json has to infer the keys first; see [`crate::encode`].
+
+use bytes::Bytes;
+use client::row;
+use common::record::Record;
+
+use crate::change::Action;
+
+#[derive(Debug)]
+pub(crate) enum KeyedChange {
+    Insert(Image),
+    Update {
+        /// May be absent if the key is unchanged.
+        old: Option<Image>,
+        new: Image,
+        /// `new` may lack unchanged columns.
+        is_partial: bool,
+    },
+    Delete(Image),
+    Truncate,
+}
+
+/// A row before or after a change.
+#[derive(Clone, Debug)]
+pub(crate) struct Image {
+    pub(crate) key: Option<Bytes>,
+    /// An object with sorted column names. An old row may have its replica identity only.
+    pub(crate) json: Bytes,
+}
+
+impl KeyedChange {
+    /// Two records if the key changed, otherwise one.
+    pub(crate) fn into_records(self) -> Vec<Record> {
+        match self {
+            Self::Insert(new) => vec![upsert(Action::Insert, new)],
+            Self::Update { old, new, is_partial } => update(old, new, is_partial),
+            Self::Delete(Image { key: Some(key), .. }) => vec![Record::delete(key)],
+            Self::Delete(old) => vec![event(Action::Delete, old.json)],
+            Self::Truncate => vec![row::truncate()],
+        }
+    }
+}
+
+fn update(old: Option<Image>, new: Image, is_partial: bool) -> Vec<Record> {
+    let mut record = upsert(Action::Update, new);
+    if is_partial {
+        record.headers.push((row::PARTIAL.0.into(), row::PARTIAL.1.into()));
+    }
+    match old {
+        Some(Image { key: Some(old_key), .. }) if old_key != record.key => {
+            if is_partial {
+                record.headers.push((row::OLD_KEY.into(), old_key.clone()));
+            }
+            return vec![Record::delete(old_key), record];
+        }
+        Some(Image { key: None, json }) => record.headers.push((row::OLD.into(), json)),
+        _ => {}
+    }
+    vec![record]
+}
+
+fn upsert(action: Action, new: Image) -> Record {
+    match new.key {
+        Some(key) => Record::put(key, new.json),
+        None => event(action, new.json),
+    }
+}
+
+fn event(action: Action, json: Bytes) -> Record {
+    let headers = vec![(row::ACTION.into(), action.letter().into())];
+    Record { headers, ..Record::append(json) }
+}

@@ -1,0 +1,71 @@
+//! How much of a database's history is in the log: the key `checkpoint` of a position in format 3.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::mysql::{Domains, GtidSet};
+use crate::change::TableName;
+use crate::position::Lsn;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    /// All transactions before this point are in the log.
+    pub(super) at: Point,
+    /// The last of them. Reading it again shows whether the database still has the same history.
+    pub(super) last: Option<Header>,
+    /// The next transaction, if some of it is in the log.
+    pub(super) part: Option<Part>,
+}
+
+/// A point between two transactions of the database.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Point {
+    Lsn(Lsn),
+    Gtids(GtidSet),
+    Mariadb(Domains),
+}
+
+/// Identifies a transaction of the database.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    /// The point just before its commit.
+    pub(super) from: Point,
+    /// The xid or GTID.
+    pub(super) id: String,
+    pub(super) time_us: i64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Part {
+    pub(super) transaction: Header,
+    /// The number of stored changes. It is kept by table, because a later run may select other tables.
+    pub(super) changes: Vec<(TableName, u64)>,
+}
+
+impl Point {
+    /// What `other` has and this point lacks: bytes of WAL, or transactions.
+    pub(super) fn distance_to(&self, other: &Self) -> u64 {
+        match (self, other) {
+            (Self::Lsn(own), Self::Lsn(other)) => other.0.saturating_sub(own.0),
+            (Self::Gtids(own), Self::Gtids(other)) => own.distance_to(other),
+            (Self::Mariadb(own), Self::Mariadb(other)) => own.distance_to(other),
+            _ => u64::MAX,
+        }
+    }
+
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.distance_to(other) == 0
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lsn(lsn) => lsn.fmt(f),
+            Self::Gtids(set) => set.fmt(f),
+            Self::Mariadb(domains) => domains.fmt(f),
+        }
+    }
+}

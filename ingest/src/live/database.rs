@@ -1,0 +1,212 @@
+//! What a session needs from a database.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
+use std::sync::Arc;
+
+use anyhow::{Error, Result};
+use common::{Code, Refusal};
+use serde::{Deserialize, Serialize};
+
+use super::checkpoint::{Checkpoint, Header, Point};
+use crate::change::TableName;
+use crate::keyed::{Image, KeyedChange};
+
+const RESNAPSHOT: &str =
+    "Run once with --resnapshot to bring the streams up to the tables' current rows";
+
+/// A connection for catalog queries and snapshots.
+pub(super) trait Database {
+    type Feed: Feed;
+
+    fn origin(&self) -> &Origin;
+
+    /// Checks that a new source would not take over what another one has created.
+    async fn check_unused(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Prepares the database for a source without a checkpoint, and returns where its changes begin.
+    async fn start(&mut self) -> Result<Point>;
+
+    /// The end of the database's history.
+    async fn head(&mut self) -> Result<Point>;
+
+    /// All user tables, selected or not.
+    async fn tables(&mut self) -> Result<Vec<Table>>;
+
+    /// Makes the database send the changes of exactly these tables.
+    async fn publish(&mut self, _tables: &[&TableName]) -> Result<()> {
+        Ok(())
+    }
+
+    /// Begins a transaction that sees these tables as of the returned point.
+    async fn begin_snapshot(&mut self, tables: &[TableName]) -> Result<Point>;
+
+    /// Visits a table's rows in the snapshot.
+    async fn scan(
+        &mut self,
+        table: &Table,
+        visit: impl AsyncFnMut(Image) -> Result<()>,
+    ) -> Result<()>;
+
+    async fn end_snapshot(&mut self) -> Result<()>;
+
+    /// Opens a feed at the checkpoint's last transaction if the database can still send that, and otherwise
+    /// at the checkpoint. Returns the point that it chose.
+    async fn open_feed(
+        &mut self,
+        checkpoint: &Checkpoint,
+        tables: Synced,
+    ) -> Result<(Self::Feed, Point)>;
+}
+
+/// A replication connection.
+pub(super) trait Feed {
+    /// Decodes one received message. Returns false if there is none.
+    fn decode(&mut self, events: &mut VecDeque<Event>) -> Result<bool>;
+
+    /// Waits for more input. Cancel safe.
+    async fn receive(&mut self) -> Result<()>;
+
+    /// Lets the database discard its history before this point.
+    async fn confirm(&mut self, _stored: &Point) -> Result<()> {
+        Ok(())
+    }
+
+    async fn close(self);
+}
+
+/// The tables whose changes a feed decodes.
+pub(super) type Synced = BTreeMap<TableName, Definition>;
+
+#[derive(Debug)]
+pub(super) enum Event {
+    /// All transactions before this point have been sent.
+    Reached(Point),
+    Begin(Header),
+    Change(Arc<TableName>, KeyedChange),
+    /// The table changed in a way that only a snapshot can capture, for this reason.
+    Unsynced(TableName, &'static str),
+    /// DDL changed the table's columns.
+    Altered(TableName),
+    Commit(Point),
+}
+
+/// The database that a source reads.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) connector: String,
+    pub(super) database: String,
+    /// Whatever else must stay the same, by name.
+    pub(super) details: BTreeMap<String, String>,
+}
+
+/// A table in the database's catalog.
+#[derive(Debug, Deserialize)]
+pub(super) struct Table {
+    pub(super) name: TableName,
+    pub(super) definition: Definition,
+    /// Why it cannot be captured, with the remedy.
+    pub(super) blocker: Option<String>,
+    pub(super) is_published: bool,
+}
+
+/// What a snapshot depends on. It is stored, and compared with the catalog.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Definition {
+    pub(super) columns: Vec<Column>,
+    /// Empty if the table has no key.
+    pub(super) key: Vec<String>,
+    /// `SCHEMA.TABLE` of the partitioned tables that it belongs to.
+    #[serde(default)]
+    pub(super) parents: Vec<String>,
+    #[serde(default)]
+    pub(super) relation: Relation,
+    /// DDL may have changed the values of existing rows since the snapshot.
+    #[serde(default)]
+    pub(super) is_altered: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Column {
+    pub(super) name: String,
+    /// PostgreSQL's type oid, or MySQL's type name.
+    pub(super) kind: String,
+}
+
+/// PostgreSQL's identifiers for a table. All are zero for MySQL, whose binlog has the DDL instead.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Relation {
+    pub(super) oid: u32,
+    /// Changes if the table leaves the publication and returns, or the publication's options change.
+    pub(super) membership: u64,
+    /// Includes dropped columns, so it shows that one was dropped and added again.
+    pub(super) column_count: u32,
+    pub(super) file: u32,
+    /// Changes when a column is altered.
+    pub(super) revision: u64,
+}
+
+impl Definition {
+    /// Whether rows stored under this definition may differ from the table's `current` ones.
+    pub(super) fn is_outdated(&self, current: &Self, ignores_column_changes: bool) -> bool {
+        let (old, new) = (&self.relation, &current.relation);
+        // A new file alone is a TRUNCATE or VACUUM FULL. ALTER TYPE ... USING also touches a column.
+        let is_rewritten = old.file != new.file && old.revision != new.revision;
+        let has_other_columns = self.is_altered
+            || is_rewritten
+            || self.columns != current.columns
+            || old.column_count != new.column_count;
+        (old.oid, old.membership) != (new.oid, new.membership)
+            || !self.identifying_columns().eq(current.identifying_columns())
+            || (has_other_columns && (self.key.is_empty() || !ignores_column_changes))
+    }
+
+    /// Whether changes with these columns identify the stored rows. Without a key, all columns do that.
+    pub(super) fn identifies_rows(&self, names: &[&str]) -> bool {
+        if self.key.is_empty() {
+            return self.names() == names;
+        }
+        self.key.iter().all(|name| names.contains(&name.as_str()))
+    }
+
+    pub(super) fn names(&self) -> Vec<&str> {
+        self.columns.iter().map(|column| column.name.as_str()).collect()
+    }
+
+    pub(super) fn identifying_columns(&self) -> impl Iterator<Item = &Column> {
+        self.columns.iter().filter(|column| self.key.is_empty() || self.key.contains(&column.name))
+    }
+}
+
+/// A failure that a new connection may not have.
+pub(super) fn interrupted(cause: impl Display) -> Error {
+    Refusal::new(Code::TimedOut, format!("the source database is unavailable: {cause}")).into()
+}
+
+pub(super) fn is_interruption(error: &Error) -> bool {
+    has_code(error, Code::TimedOut)
+}
+
+pub(super) fn has_code(error: &Error, code: Code) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code() == code)
+}
+
+pub(super) fn history_lost(cause: impl Display) -> Error {
+    Refusal::new(Code::SourceHistoryLost, format!("{cause}. {RESNAPSHOT}")).into()
+}
+
+pub(super) fn diverged(cause: impl Display) -> Error {
+    let detail =
+        format!("{cause}: it was restored, lost commits, or is another server. {RESNAPSHOT}");
+    Refusal::new(Code::SourceDiverged, detail).into()
+}
+
+pub(super) fn missing(transaction: &Header) -> Error {
+    diverged(format!("the log has a transaction {} that the database lacks", transaction.id))
+}
+
+pub(super) fn unexpected(what: impl Display) -> Error {
+    Refusal::new(Code::Malformed, format!("the source database sent {what}")).into()
+}

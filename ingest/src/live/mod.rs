@@ -1,0 +1,174 @@
+//! Change capture from a running PostgreSQL or MySQL.
+//!
+//! ```text
+//! database --postgres, mysql--> events, snapshot rows --session--> sink --pipeline--> cluster
+//! ```
+//!
+//! The invariant: the stream of each *synced* table folds to that table's rows at the stored checkpoint. A
+//! table becomes synced through a snapshot that is taken exactly at a checkpoint and compared with the
+//! stream. That serves the first run, an interrupted snapshot, a new table, and every change that the
+//! database does not log as rows.
+
+mod checkpoint;
+mod database;
+mod debezium;
+mod filter;
+mod follow;
+mod metrics;
+mod mysql;
+mod postgres;
+mod reconcile;
+mod session;
+mod sink;
+mod socket;
+mod state;
+mod values;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use client::face::Client;
+use common::{Code, Refusal};
+use db_connect::SettingsError;
+use db_connect::url::UrlError;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::checkpoint::Checkpoint;
+use self::database::{Database, is_interruption};
+pub use self::filter::TableFilter;
+pub use self::metrics::{Metrics, Progress};
+pub use self::mysql::MysqlSource;
+pub use self::postgres::PostgresSource;
+use self::session::Session;
+use self::sink::Sink;
+use self::state::Settings;
+use crate::Source;
+
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
+
+/// What to capture, and how.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The source's name and stream prefix.
+    pub source: Source,
+    /// The format of the records.
+    pub format: Format,
+    /// The tables to capture.
+    pub tables: TableFilter,
+    /// Return after catching up, instead of following.
+    pub once: bool,
+    /// Discard the stored checkpoint, and compare all tables with their streams.
+    pub resnapshot: bool,
+    /// Do not update the existing rows of a keyed table after its columns change.
+    pub ignores_column_changes: bool,
+    /// How often to look for new, altered and dropped tables.
+    pub catalog_interval: Duration,
+}
+
+/// The format of a table's records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Format {
+    /// Puts and deletes of JSON rows; see [`client::row`].
+    Rows,
+    /// Debezium's JSON envelope, without a schema.
+    Debezium,
+}
+
+impl Options {
+    /// Follows all tables in [`Format::Rows`].
+    #[must_use]
+    pub fn new(source: Source) -> Self {
+        Self {
+            source,
+            format: Format::Rows,
+            tables: TableFilter::default(),
+            once: false,
+            resnapshot: false,
+            ignores_column_changes: false,
+            catalog_interval: Duration::from_secs(5),
+        }
+    }
+}
+
+/// Takes over the source, and runs one session for each connection to the database.
+async fn run<D: Database>(
+    client: &Client,
+    options: &Options,
+    metrics: &Metrics,
+    connect: impl AsyncFn() -> Result<D>,
+) -> Result<()> {
+    let mut database = connect().await?;
+    let settings = check(client, options, &mut database).await?;
+    let mut sink = Sink::claim(client, options, &settings, metrics).await?;
+    let (mut first, mut delay) = (Some(database), RECONNECT_DELAY_MIN);
+    loop {
+        let commits_before = sink.commits();
+        let session = async {
+            let database = match first.take() {
+                Some(database) => database,
+                None => connect().await?,
+            };
+            settings.check_origin(database.origin())?;
+            metrics.update(|progress| progress.is_connected = true);
+            Session::new(database, &mut sink, options).run().await
+        };
+        let Err(error) = session.await else { return Ok(()) };
+        metrics.update(|progress| progress.is_connected = false);
+        if is_interruption(&error) {
+            if sink.commits() > commits_before {
+                delay = RECONNECT_DELAY_MIN;
+            }
+            tracing::warn!("{error:#}; reconnecting in {delay:?}");
+            metrics.update(|progress| progress.reconnects += 1);
+            tokio::time::sleep(delay).await;
+            delay = RECONNECT_DELAY_MAX.min(delay * 2);
+        } else {
+            sink.adopt_commit_limit(error)?;
+        }
+        sink.rewind().await?;
+    }
+}
+
+/// Refuses wrong options before a running ingester is fenced or anything is created.
+async fn check(
+    client: &Client,
+    options: &Options,
+    database: &mut impl Database,
+) -> Result<Settings> {
+    let settings = Settings::new(options, database.origin());
+    if let Some(stored) = state::stored_settings(client, &options.source.name).await? {
+        stored.check(&settings, options.resnapshot)?;
+        return Ok(settings);
+    }
+    if !options.resnapshot {
+        database.check_unused().await?;
+    }
+    let mut tables = database.tables().await?;
+    options.tables.check_matches(&tables)?;
+    tables.retain(|table| options.tables.selects(&table.name, &table.definition));
+    session::refuse_blocked(&tables)?;
+    Ok(settings)
+}
+
+fn refuse<T>(code: Code, detail: impl Into<String>) -> Result<T> {
+    Err(Refusal::new(code, detail).into())
+}
+
+/// The text after one of the schemes. No error repeats the URL, which may hold a password.
+fn strip_scheme<'a>(url: &'a str, schemes: [&str; 2]) -> Result<&'a str, Refusal> {
+    let rest = schemes.iter().find_map(|scheme| url.strip_prefix(scheme));
+    let expected = || format!("the URL must have the form {}USER@HOST:PORT/DATABASE", schemes[0]);
+    rest.ok_or_else(|| Refusal::new(Code::Malformed, expected()))
+}
+
+fn invalid_url(error: impl Into<SettingsError>) -> Refusal {
+    let detail = match error.into() {
+        SettingsError::Url(UrlError::Value { name, rule }) => format!("{name} {rule}"),
+        other => other.to_string(),
+    };
+    Refusal::new(Code::Malformed, format!("database URL: {detail}"))
+}

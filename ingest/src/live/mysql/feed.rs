@@ -1,0 +1,136 @@
+//! Requests the binlog, verifies its checksums and unpacks compressed transactions.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{BufRead, BufReader, Cursor};
+
+use anyhow::Result;
+use bytes::Bytes;
+use mysql_common::packets::{ComBinlogDump, ComBinlogDumpGtid, Sid};
+
+use super::binlog::{Decoder, HEADER_BYTES, kind};
+use super::connection::{Connection, OK, serialize};
+use crate::live::checkpoint::Point;
+use crate::live::database::{Event, Feed, interrupted, unexpected};
+use crate::live::socket::{MESSAGE_BYTES_MAX, Reader};
+
+/// Accepts checksums and MariaDB's GTID events, and asks for a heartbeat each second.
+const REPLICA: &str = "SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32', \
+    @master_heartbeat_period = 1000000000, @source_heartbeat_period = 1000000000, \
+    @mariadb_slave_capability = 4";
+const FIRST_EVENT_OFFSET: u32 = 4;
+
+pub(in crate::live) struct BinlogFeed {
+    connection: Connection,
+    decoder: Decoder,
+    has_checksums: bool,
+    /// The remaining events of a compressed transaction, which are unpacked one at a time.
+    payload: Option<Box<dyn BufRead + Send>>,
+}
+
+impl BinlogFeed {
+    pub(super) async fn open(
+        mut connection: Connection,
+        start: &Point,
+        decoder: Decoder,
+    ) -> Result<Self> {
+        // The server disconnects another replica with the same id. Configured ids are usually small.
+        let server_id = RandomState::new().hash_one(0) as u32 | 1 << 31;
+        connection.execute(REPLICA).await?;
+        let request = if connection.is_mariadb {
+            connection.execute(&format!("SET @slave_connect_state = '{start}'")).await?;
+            serialize(&ComBinlogDump::new(server_id).with_pos(FIRST_EVENT_OFFSET))
+        } else {
+            let sids: Result<Vec<Sid<'_>>, _> =
+                start.to_string().split_terminator(',').map(str::parse).collect();
+            serialize(
+                &ComBinlogDumpGtid::new(server_id)
+                    .with_pos(FIRST_EVENT_OFFSET.into())
+                    .with_sids(sids?),
+            )
+        };
+        connection.command(&request).await?;
+        // The response is an error, or an event with the first file's name.
+        connection.packet().await?;
+        Ok(Self { connection, decoder, has_checksums: false, payload: None })
+    }
+
+    fn verified(&self, event: Bytes) -> Result<Bytes> {
+        let Some((body, checksum)) = event.split_last_chunk().filter(|_| self.has_checksums) else {
+            return Ok(event);
+        };
+        let mut crc = flate2::Crc::new();
+        crc.update(body);
+        if crc.sum() != u32::from_le_bytes(*checksum) {
+            return Err(unexpected(
+                "a binlog event with a wrong checksum; if it recurs, use --resnapshot",
+            ));
+        }
+        Ok(event.slice(..body.len()))
+    }
+}
+
+impl Feed for BinlogFeed {
+    fn decode(&mut self, events: &mut VecDeque<Event>) -> Result<bool> {
+        if let Some(payload) = &mut self.payload {
+            match next_event(payload)
+                .map_err(|error| unexpected(format!("a bad payload: {error}")))?
+            {
+                Some(event) => self.decoder.decode(&event, events)?,
+                None => self.payload = None,
+            }
+            return Ok(true);
+        }
+        let Some(packet) = self.connection.buffered()? else { return Ok(false) };
+        if packet.len() <= HEADER_BYTES || packet[0] != OK {
+            return Err(interrupted("it ended replication"));
+        }
+        let event = packet.slice(1..);
+        match event[4] {
+            kind::FORMAT_DESCRIPTION => {
+                self.has_checksums = matches!(event[..], [.., 1, _, _, _, _]);
+                self.decoder.report_position(events);
+            }
+            kind::ROTATE | kind::HEARTBEAT | kind::HEARTBEAT_V2 => {
+                self.decoder.report_position(events)
+            }
+            kind::PAYLOAD => self.payload = Some(open_payload(&self.verified(event)?)?),
+            _ => self.decoder.decode(&self.verified(event)?, events)?,
+        }
+        Ok(true)
+    }
+
+    async fn receive(&mut self) -> Result<()> {
+        self.connection.socket.receive_many().await
+    }
+
+    async fn close(self) {}
+}
+
+fn open_payload(event: &Bytes) -> Result<Box<dyn BufRead + Send>> {
+    const COMPRESSION_FIELD: usize = 2;
+    let (mut reader, mut is_zstd) = (Reader(event), false);
+    reader.take(HEADER_BYTES)?;
+    while let field @ 1.. = reader.count()? {
+        is_zstd |= reader.counted()? == [0] && field == COMPRESSION_FIELD;
+    }
+    let data = Cursor::new(event.slice_ref(reader.0));
+    Ok(if is_zstd {
+        Box::new(BufReader::new(zstd::Decoder::with_buffer(data)?))
+    } else {
+        Box::new(data)
+    })
+}
+
+fn next_event(payload: &mut impl BufRead) -> Result<Option<Vec<u8>>> {
+    if payload.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let mut event = vec![0; HEADER_BYTES];
+    payload.read_exact(&mut event)?;
+    let size = Reader(&event[9..]).little_endian(4)? as usize;
+    anyhow::ensure!((HEADER_BYTES..=MESSAGE_BYTES_MAX).contains(&size), "an event of {size} bytes");
+    event.resize(size, 0);
+    payload.read_exact(&mut event[HEADER_BYTES..])?;
+    Ok(Some(event))
+}

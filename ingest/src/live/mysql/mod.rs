@@ -1,0 +1,228 @@
+//! MySQL or MariaDB as a source: InnoDB snapshots, and the row binlog by GTID.
+
+mod binlog;
+mod catalog;
+mod charset;
+mod connection;
+mod feed;
+mod gtid;
+mod json;
+mod rows;
+mod statement;
+mod types;
+
+use anyhow::Result;
+use client::face::Client;
+use common::{Code, Refusal};
+use db_connect::url::{ServerUrl, UrlError};
+use db_connect::{Secret, libpq};
+use tokio_postgres::config::SslMode;
+use tokio_rustls::rustls::ClientConfig;
+
+use self::binlog::Decoder;
+use self::catalog::Server;
+use self::connection::{Connection, field};
+use self::feed::BinlogFeed;
+pub(super) use self::gtid::{Domains, GtidSet};
+use self::types::Selected;
+use super::checkpoint::{Checkpoint, Point};
+use super::database::{Database, Origin, Synced, Table, diverged, has_code, unexpected};
+use super::socket::Reader;
+use super::values::{Shape, Values};
+use super::{Format, Metrics, Options, invalid_url, strip_scheme};
+use crate::change::TableName;
+use crate::keyed::Image;
+
+const PORT: u16 = 3306;
+const URL_OPTIONS: [&str; 5] = ["sslmode", "ssl-mode", "sslrootcert", "sslcert", "sslkey"];
+/// MySQL sends a transaction just before it counts it as executed.
+const COMMIT_WAIT_S: u32 = 3;
+
+/// A MySQL or MariaDB database to capture.
+pub struct MysqlSource {
+    url: ServerUrl,
+    attempts: &'static [SslMode],
+    tls: Option<ClientConfig>,
+    /// Capture tables even if foreign keys change their rows without writing to the binlog.
+    pub ignores_cascades: bool,
+}
+
+struct Mysql<'a> {
+    source: &'a MysqlSource,
+    connection: Connection,
+    server: Server,
+    origin: Origin,
+    format: Format,
+}
+
+impl MysqlSource {
+    /// Parses `mysql://USER@HOST:PORT/DATABASE`, which takes libpq's TLS options.
+    ///
+    /// # Errors
+    /// When the URL, or a file that it names, is unusable.
+    pub fn new(url: &str, password: Option<&Secret>) -> Result<Self, Refusal> {
+        let rest = strip_scheme(url, ["mysql://", "mariadb://"])?;
+        let mut url = ServerUrl::parse(rest, PORT, |name| URL_OPTIONS.contains(&name))
+            .map_err(invalid_url)?;
+        let parts = [
+            ("user", url.user.is_none()),
+            ("host", url.hosts.is_empty()),
+            ("database", url.path.is_empty()),
+        ];
+        if let Some((name, _)) = parts.into_iter().find(|(_, is_missing)| *is_missing) {
+            return Err(invalid_url(UrlError::Value { name, rule: "is required" }));
+        }
+        if let Some(mode) = url.options.remove("ssl-mode") {
+            url.options
+                .entry("sslmode".to_owned())
+                .or_insert(libpq_mode(&mode.to_lowercase()).to_owned());
+        }
+        url.password = password.cloned().or(url.password);
+        let (attempts, tls) = libpq::tls_of(&url).map_err(invalid_url)?;
+        Ok(Self { url, attempts, tls, ignores_cascades: false })
+    }
+
+    /// Captures the database, like [`PostgresSource::ingest`](super::PostgresSource::ingest).
+    ///
+    /// # Errors
+    /// When the first connection fails, another ingester takes over, or an operator has to act.
+    pub async fn ingest(
+        &self,
+        client: &Client,
+        options: &Options,
+        metrics: &Metrics,
+    ) -> Result<()> {
+        let connect = async || {
+            let mut connection = Connection::open(self).await?;
+            let server = Server::check(&mut connection, &self.url.path).await?;
+            let connector = if connection.is_mariadb { "mariadb" } else { "mysql" }.to_owned();
+            let origin = Origin { connector, database: self.url.path.clone(), details: [].into() };
+            Ok(Mysql { source: self, connection, server, origin, format: options.format })
+        };
+        super::run(client, options, metrics, connect).await
+    }
+}
+
+impl Database for Mysql<'_> {
+    type Feed = BinlogFeed;
+
+    fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    async fn start(&mut self) -> Result<Point> {
+        self.head().await
+    }
+
+    async fn head(&mut self) -> Result<Point> {
+        let is_mariadb = self.connection.is_mariadb;
+        let sql = if is_mariadb {
+            "SELECT @@global.gtid_binlog_pos"
+        } else {
+            "SELECT @@global.gtid_executed"
+        };
+        let [text] =
+            self.connection.query(sql).await?.pop().ok_or_else(|| unexpected("an empty result"))?;
+        if is_mariadb {
+            text.try_into().map(Point::Mariadb)
+        } else {
+            text.try_into().map(Point::Gtids)
+        }
+        .map_err(unexpected)
+    }
+
+    async fn tables(&mut self) -> Result<Vec<Table>> {
+        self.server.tables(&mut self.connection, self.source.ignores_cascades).await
+    }
+
+    /// A second connection blocks writes to the tables until both the snapshot and its position are fixed.
+    async fn begin_snapshot(&mut self, tables: &[TableName]) -> Result<Point> {
+        let mut locker = Connection::open(self.source).await?;
+        if !tables.is_empty() {
+            let locks: Vec<_> =
+                tables.iter().map(|table| format!("{} READ", quote(&table.name))).collect();
+            // This adds InnoDB's own table locks, which also wait for prepared XA transactions.
+            locker.execute("SET autocommit = 0, innodb_table_locks = 1").await?;
+            locker.execute(&format!("LOCK TABLES {}", locks.join(", "))).await?;
+        }
+        self.connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ").await?;
+        self.connection.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").await?;
+        let point = self.head().await?;
+        // Success proves that the locks were held until now.
+        locker.execute("UNLOCK TABLES").await?;
+        Ok(point)
+    }
+
+    async fn scan(
+        &mut self,
+        table: &Table,
+        mut visit: impl AsyncFnMut(Image) -> Result<()>,
+    ) -> Result<()> {
+        let (mut kinds, mut list) = (Vec::new(), Vec::new());
+        for column in &table.definition.columns {
+            let kind = Selected::of(&column.kind).expect("an unknown type blocks its table");
+            list.push(kind.expression(&quote(&column.name)));
+            kinds.push(kind);
+        }
+        let shape = Shape::new(&table.definition.names(), &table.definition.key, self.format);
+        let sql = format!("SELECT {} FROM {}", list.join(", "), quote(&table.name.name));
+        let (has_rows, mut values) = (self.connection.start_query(&sql).await?, Values::default());
+        while has_rows && let Some(row) = self.connection.next_row().await? {
+            let mut reader = Reader(&row);
+            values.clear();
+            for kind in &kinds {
+                values.push(|out| kind.write(field(&mut reader)?, self.format, out))?;
+            }
+            visit(shape.image(&values)).await?;
+        }
+        Ok(())
+    }
+
+    async fn end_snapshot(&mut self) -> Result<()> {
+        self.connection.execute("COMMIT AND NO CHAIN NO RELEASE").await
+    }
+
+    async fn open_feed(
+        &mut self,
+        checkpoint: &Checkpoint,
+        tables: Synced,
+    ) -> Result<(BinlogFeed, Point)> {
+        let stored = &checkpoint.at;
+        if matches!(stored, Point::Gtids(_)) && !self.head().await?.covers(stored) {
+            self.connection
+                .execute(&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{stored}', {COMMIT_WAIT_S})"))
+                .await?;
+        }
+        let head = self.head().await?;
+        if !head.covers(stored) {
+            return Err(diverged(format!("the log is at {stored}, but the database is at {head}")));
+        }
+        let open = async |start: &Point| {
+            let mut connection = Connection::open(self.source).await?;
+            // A setting may have changed, which would otherwise cause one snapshot after another.
+            let server = Server::check(&mut connection, &self.origin.database).await?;
+            let decoder = Decoder::new(start.clone(), tables.clone(), server, self.format);
+            Ok((BinlogFeed::open(connection, start, decoder).await?, start.clone()))
+        };
+        match open(checkpoint.last.as_ref().map_or(stored, |last| &last.from)).await {
+            Err(error) if has_code(&error, Code::SourceHistoryLost) => open(stored).await,
+            outcome => outcome,
+        }
+    }
+}
+
+/// Translates a value of MySQL's `ssl-mode`.
+fn libpq_mode(mode: &str) -> &str {
+    match mode {
+        "disabled" => "disable",
+        "preferred" => "prefer",
+        "required" => "require",
+        "verify_ca" => "verify-ca",
+        "verify_identity" => "verify-full",
+        other => other,
+    }
+}
+
+fn quote(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}

@@ -1,0 +1,299 @@
+//! PostgreSQL as a source: a publication, a logical slot with pgoutput, and snapshots from temporary slots.
+
+mod connection;
+mod feed;
+mod pgoutput;
+mod types;
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use client::face::Client;
+use common::{Code, Refusal};
+use db_connect::Secret;
+use db_connect::libpq::{self, Settings};
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use postgres_protocol::message::frontend;
+
+use self::connection::{Connection, field};
+use self::feed::SlotFeed;
+use self::pgoutput::Decoder;
+use super::checkpoint::{Checkpoint, Point};
+use super::database::{Database, Origin, Synced, Table, history_lost, interrupted, unexpected};
+use super::socket::Reader;
+use super::values::{Shape, Values};
+use super::{Format, Metrics, Options, invalid_url, refuse, strip_scheme};
+use crate::change::TableName;
+use crate::keyed::Image;
+use crate::position::Lsn;
+
+const VERSION_MIN: u32 = 140_000;
+const NAME_BYTES_MAX: usize = 63;
+
+/// A PostgreSQL database to capture.
+pub struct PostgresSource {
+    settings: Settings,
+    /// The replication slot to create. The default is `millrace_SOURCE`.
+    pub slot: Option<String>,
+    /// An existing publication to read. By default the ingester maintains one with the slot's name.
+    pub publication: Option<String>,
+}
+
+struct Postgres<'a> {
+    source: &'a PostgresSource,
+    connection: Connection,
+    /// Both names have passed [`check_name`], so they need no escaping.
+    slot: &'a str,
+    publication: &'a str,
+    origin: Origin,
+    format: Format,
+}
+
+impl PostgresSource {
+    /// Resolves a URL as libpq does, with its environment variables and files.
+    ///
+    /// # Errors
+    /// When the URL, or a file that it names, is unusable.
+    pub fn new(url: &str, password: Option<&Secret>) -> Result<Self, Refusal> {
+        let url = libpq::parse_url(strip_scheme(url, ["postgres://", "postgresql://"])?);
+        let settings = Settings::resolve(
+            &url.map_err(invalid_url)?,
+            password,
+            None,
+            &libpq::process_environment,
+        );
+        Ok(Self { settings: settings.map_err(invalid_url)?, slot: None, publication: None })
+    }
+
+    /// Captures the database. The future may be dropped at any time; a later run resumes.
+    ///
+    /// # Errors
+    /// When the first connection fails, another ingester takes over, or an operator has to act.
+    pub async fn ingest(
+        &self,
+        client: &Client,
+        options: &Options,
+        metrics: &Metrics,
+    ) -> Result<()> {
+        let default = format!(
+            "millrace_{}",
+            options.source.name.to_lowercase().replace(['.', '-', '/'], "_")
+        );
+        let slot = check_name("--slot", self.slot.as_ref().unwrap_or(&default))?;
+        let publication = check_name("--publication", self.publication.as_deref().unwrap_or(slot))?;
+        let connect = async || {
+            let mut connection = Connection::open(&self.settings).await?;
+            check_server(&mut connection).await?;
+            let [system, _, _, database] = connection.row("IDENTIFY_SYSTEM").await?;
+            let details =
+                [("system", system.as_str()), ("slot", slot), ("publication", publication)];
+            let details = details.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            let origin = Origin { connector: "postgresql".to_owned(), database, details };
+            Ok(Postgres {
+                source: self,
+                connection,
+                slot,
+                publication,
+                origin,
+                format: options.format,
+            })
+        };
+        super::run(client, options, metrics, connect).await
+    }
+}
+
+impl Database for Postgres<'_> {
+    type Feed = SlotFeed;
+
+    fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    async fn check_unused(&mut self) -> Result<()> {
+        let slot = self.slot;
+        let sql = format!("SELECT FROM pg_replication_slots WHERE slot_name = '{slot}'");
+        let would_alter_publication =
+            self.source.publication.is_none() && self.has_publication().await?;
+        if !would_alter_publication && self.connection.query::<0>(&sql).await?.is_empty() {
+            return Ok(());
+        }
+        let detail = format!(
+            "the source is new, but a slot or publication {slot} exists; choose another --slot, or if \
+             nothing else uses it, take it over with --resnapshot"
+        );
+        refuse(Code::SourceMismatch, detail)
+    }
+
+    async fn start(&mut self) -> Result<Point> {
+        let Self { slot, publication, .. } = *self;
+        // pgoutput looks the publication up as of each change, so it must be older than the slot.
+        if !self.has_publication().await? {
+            self.connection.execute(&format!("CREATE PUBLICATION \"{publication}\"")).await?;
+        }
+        let sql = format!(
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+             WHERE slot_name = '{slot}' AND database = current_database()"
+        );
+        self.connection.execute(&sql).await?;
+        self.create_slot(&format!("\"{slot}\" LOGICAL pgoutput NOEXPORT_SNAPSHOT")).await
+    }
+
+    async fn head(&mut self) -> Result<Point> {
+        let [lsn] = self.connection.row("SELECT pg_current_wal_flush_lsn()").await?;
+        parse_point(lsn)
+    }
+
+    async fn tables(&mut self) -> Result<Vec<Table>> {
+        self.has_publication().await?;
+        let sql = include_str!("tables.sql")
+            .replace("$1", &escape_literal(self.publication))
+            .replace("$2", &(self.format == Format::Debezium).to_string())
+            .replace("$3", &self.source.publication.is_none().to_string());
+        let rows = self.connection.query(&sql).await?;
+        rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected)).collect()
+    }
+
+    async fn publish(&mut self, tables: &[&TableName]) -> Result<()> {
+        if self.source.publication.is_some() {
+            return Ok(());
+        }
+        let wanted: BTreeSet<_> = tables.iter().copied().collect();
+        for Table { name, is_published, .. } in self.tables().await? {
+            if is_published != wanted.contains(&name) {
+                let verb = if is_published { "DROP" } else { "ADD" };
+                let sql = format!(
+                    "ALTER PUBLICATION \"{}\" {verb} TABLE ONLY {}",
+                    self.publication,
+                    quote(&name)
+                );
+                self.connection.execute(&sql).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn begin_snapshot(&mut self, _tables: &[TableName]) -> Result<Point> {
+        let [slot] = self.connection.row("SELECT 'millrace_snapshot_' || pg_backend_pid()").await?;
+        self.connection.execute("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ").await?;
+        let point =
+            self.create_slot(&format!("{slot} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT")).await?;
+        // The transaction keeps the snapshot.
+        self.connection.execute(&format!("DROP_REPLICATION_SLOT {slot}")).await?;
+        Ok(point)
+    }
+
+    async fn scan(
+        &mut self,
+        table: &Table,
+        mut visit: impl AsyncFnMut(Image) -> Result<()>,
+    ) -> Result<()> {
+        let (name, definition) = (quote(&table.name), &table.definition);
+        // The first query locks the table. One that was rewritten since the snapshot would appear empty.
+        let sql = format!(
+            "SELECT FROM ONLY {name} LIMIT 0; SELECT pg_relation_filenode({})",
+            escape_literal(&name)
+        );
+        if self.connection.row(&sql).await? != [definition.relation.file.to_string()] {
+            return Err(interrupted("the table was truncated or rewritten during the snapshot"));
+        }
+        let names = definition.names();
+        let shape = Shape::new(&names, &definition.key, self.format);
+        let oids: Vec<u32> =
+            definition.columns.iter().map(|it| it.kind.parse()).collect::<Result<_, _>>()?;
+        let list = names.into_iter().map(escape_identifier).collect::<Vec<_>>().join(", ");
+        self.connection
+            .send(|out| frontend::query(&format!("SELECT {list} FROM ONLY {name}"), out))
+            .await?;
+        let mut values = Values::default();
+        while let Some(row) = self.connection.next_row().await? {
+            let mut reader = Reader(&row);
+            values.clear();
+            for oid in &oids {
+                values.push(|out| types::write(*oid, field(&mut reader)?, self.format, out))?;
+            }
+            visit(shape.image(&values)).await?;
+        }
+        Ok(())
+    }
+
+    async fn end_snapshot(&mut self) -> Result<()> {
+        self.connection.execute("COMMIT").await
+    }
+
+    async fn open_feed(
+        &mut self,
+        checkpoint: &Checkpoint,
+        tables: Synced,
+    ) -> Result<(SlotFeed, Point)> {
+        if !self.has_publication().await? {
+            return Err(history_lost(format!("the publication {} was dropped", self.publication)));
+        }
+        let connection = Connection::open(&self.source.settings).await?;
+        let decoder = Decoder::new(tables, self.format);
+        SlotFeed::open(connection, self.slot, self.publication, checkpoint, decoder).await
+    }
+}
+
+impl Postgres<'_> {
+    async fn create_slot(&mut self, arguments: &str) -> Result<Point> {
+        tracing::info!(
+            "creating a slot, which waits for the database's running write transactions"
+        );
+        let [_, lsn] = self.connection.row(&format!("CREATE_REPLICATION_SLOT {arguments}")).await?;
+        parse_point(lsn)
+    }
+
+    /// Refuses a publication that would omit changes, and a missing one that the user has named.
+    async fn has_publication(&mut self) -> Result<bool> {
+        let name = self.publication;
+        let sql = format!(
+            "SELECT pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot \
+             FROM pg_publication WHERE pubname = '{name}'"
+        );
+        let detail = match self.connection.query(&sql).await?.pop() {
+            Some([is_complete]) if is_complete == "t" => return Ok(true),
+            None if self.source.publication.is_none() => return Ok(false),
+            None => format!("there is no publication {name}; create it, or omit --publication"),
+            Some(_) => format!(
+                "the publication omits changes; run ALTER PUBLICATION {name} SET (publish = 'insert, update, \
+                 delete, truncate', publish_via_partition_root = false)"
+            ),
+        };
+        refuse(Code::SourceSetting, detail)
+    }
+}
+
+async fn check_server(connection: &mut Connection) -> Result<()> {
+    let sql = "SELECT current_setting('server_version_num'), current_setting('wal_level')";
+    let [version, level] = connection.row(sql).await?;
+    if version.parse::<u32>()? < VERSION_MIN {
+        return refuse(
+            Code::SourceSetting,
+            format!("server_version_num is {version}; {VERSION_MIN} is needed"),
+        );
+    }
+    if level != "logical" {
+        let remedy = "run ALTER SYSTEM SET wal_level = logical and restart PostgreSQL";
+        return refuse(Code::SourceSetting, format!("wal_level is {level}; {remedy}"));
+    }
+    Ok(())
+}
+
+fn check_name<'a>(flag: &str, name: &'a str) -> Result<&'a str> {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(name);
+    }
+    refuse(
+        Code::BadName,
+        format!("{flag} {name:?} must have 1 to {NAME_BYTES_MAX} characters of a-z0-9_"),
+    )
+}
+
+fn quote(table: &TableName) -> String {
+    format!("{}.{}", escape_identifier(&table.schema), escape_identifier(&table.name))
+}
+
+fn parse_point(lsn: String) -> Result<Point> {
+    Lsn::try_from(lsn).map(Point::Lsn).map_err(|_| unexpected("an invalid LSN"))
+}

@@ -1,0 +1,293 @@
+//! Writes a source's changes, table states and checkpoints to the log.
+
+mod batcher;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use anyhow::{Error, Result};
+use client::Transaction;
+use client::face::Client;
+use common::{Code, Knobs, StreamId, Version};
+use serde_json::json;
+
+use self::batcher::{Batcher, Counts};
+use super::checkpoint::Checkpoint;
+use super::database::Synced;
+use super::debezium::Envelopes;
+use super::reconcile::Reconciler;
+use super::state::{self, Settings, TableState, state_stream, table_record};
+use super::{Format, Metrics, Options, refuse};
+use crate::change::TableName;
+use crate::ingester::{Ingester, retry};
+use crate::keyed::KeyedChange;
+use crate::pipeline::Pipeline;
+use crate::position::{LIVE_FORMAT, Position};
+use crate::streams::{ensure_stream, scan, stream_name, trimmed_through};
+
+pub(super) struct Sink<'a> {
+    client: &'a Client,
+    options: &'a Options,
+    settings: &'a Settings,
+    pub(super) metrics: &'a Metrics,
+    pipeline: Pipeline<'a>,
+    pub(super) batcher: Batcher,
+    commit_bytes_max: usize,
+    state_stream: StreamId,
+    tables: BTreeMap<TableName, TableState>,
+    outputs: BTreeMap<TableName, (StreamId, Envelopes)>,
+    /// The ordinal of the last submitted position.
+    ordinal: u64,
+    /// What the metrics do not include yet, by ordinal.
+    unreported: VecDeque<(u64, Counts)>,
+}
+
+impl<'a> Sink<'a> {
+    /// Fences the previous ingester and reads the source's state.
+    pub(super) async fn claim(
+        client: &'a Client,
+        options: &'a Options,
+        settings: &'a Settings,
+        metrics: &'a Metrics,
+    ) -> Result<Self> {
+        let name = state_stream(&options.source.name);
+        let state_stream = retry(|| ensure_stream(client, &name)).await?;
+        let owner = json!(settings).to_string();
+        let ingester = Ingester::take_over(client, &options.source, state_stream, &owner).await?;
+        let commit_bytes_max = Knobs::default().transaction_bytes_max as usize;
+        let mut sink = Self {
+            client,
+            options,
+            settings,
+            metrics,
+            pipeline: Pipeline::new(ingester, drop),
+            batcher: Batcher::new(state_stream, commit_bytes_max, None),
+            commit_bytes_max,
+            state_stream,
+            tables: BTreeMap::new(),
+            outputs: BTreeMap::new(),
+            ordinal: 0,
+            unreported: VecDeque::new(),
+        };
+        sink.rewind().await?;
+        if options.resnapshot {
+            sink.batcher.reset();
+            sink.flush().await?;
+        }
+        Ok(sink)
+    }
+
+    /// Drops all that has not committed, and continues from the log's state.
+    pub(super) async fn rewind(&mut self) -> Result<()> {
+        self.pipeline.abandon().await?;
+        self.report();
+        self.unreported.clear();
+        self.ordinal = self.commits();
+        self.batcher =
+            Batcher::new(self.state_stream, self.commit_bytes_max, self.stored().cloned());
+        self.tables = retry(|| state::load(self.client, self.state_stream)).await?.tables;
+        Ok(())
+    }
+
+    /// Learns a lower commit limit from the cluster's refusal, its only mention. Returns any other error.
+    pub(super) fn adopt_commit_limit(&mut self, error: Error) -> Result<()> {
+        let refusal = error.downcast_ref().map(client::Error::refusal);
+        let Some(refusal) = refusal.filter(|it| it.code() == Code::TransactionTooLarge) else {
+            return Err(error);
+        };
+        let limit = refusal.detail.rsplit(' ').next().and_then(|number| number.parse().ok());
+        let remedy =
+            "one row exceeds the commit limit: shorten it and use --resnapshot, or use --exclude";
+        self.commit_bytes_max = limit
+            .filter(|limit| *limit < self.commit_bytes_max)
+            .ok_or_else(|| error.context(remedy))?;
+        Ok(())
+    }
+
+    pub(super) async fn check_owner(&mut self) -> Result<()> {
+        self.pipeline.ingester.check_owner().await
+    }
+
+    /// The last checkpoint known to be durable.
+    pub(super) const fn stored(&self) -> Option<&Checkpoint> {
+        self.pipeline.ingester.stored().checkpoint.as_ref()
+    }
+
+    pub(super) const fn commits(&self) -> u64 {
+        self.pipeline.ingester.position()
+    }
+
+    pub(super) const fn tables(&self) -> &BTreeMap<TableName, TableState> {
+        &self.tables
+    }
+
+    pub(super) fn synced(&self) -> Synced {
+        let synced = self.tables.iter().filter_map(|(table, state)| match state {
+            TableState::Synced(definition) => Some((table.clone(), definition.clone())),
+            _ => None,
+        });
+        synced.collect()
+    }
+
+    pub(super) fn is_synced(&self, table: &TableName) -> bool {
+        matches!(self.tables.get(table), Some(TableState::Synced(_)))
+    }
+
+    pub(super) fn set_state(&mut self, table: &TableName, state: TableState) {
+        if self.tables.get(table) != Some(&state) {
+            self.batcher.add(self.state_stream, &[table_record(table, &state)]);
+            self.tables.insert(table.clone(), state);
+        }
+    }
+
+    /// Adds a change of the open transaction, or else of a snapshot.
+    pub(super) async fn write(&mut self, table: &TableName, change: KeyedChange) -> Result<()> {
+        if self.batcher.skip_repeat(table) {
+            return Ok(());
+        }
+        if !self.outputs.contains_key(table) {
+            Box::pin(self.open_output(table)).await?;
+        }
+        if matches!(change, KeyedChange::Truncate) && self.options.format == Format::Debezium {
+            Box::pin(self.delete_all(table)).await?;
+        } else {
+            self.add(table, change);
+        }
+        self.batcher.count(table);
+        self.submit().await
+    }
+
+    pub(super) async fn is_trimmed(&mut self, table: &TableName) -> Result<bool> {
+        let stream = self.open_output(table).await?;
+        Ok(retry(|| trimmed_through(self.client, stream)).await? > Version::ZERO)
+    }
+
+    /// Reads the rows of a table's stream. `None` if there are none, or if they are unknown, in which case
+    /// a truncate removes them.
+    pub(super) async fn stored_rows(&mut self, table: &TableName) -> Result<Option<Reconciler>> {
+        let (client, format, stream) =
+            (self.client, self.options.format, self.open_output(table).await?);
+        self.batcher.close_stream(stream);
+        self.flush().await?;
+        let rows = retry(|| async {
+            let mut rows = Reconciler::new(format);
+            let through = client.read_version().await?;
+            scan(client, stream, Version::ZERO, through, |found| rows.add_stored(&found.record))
+                .await?;
+            Ok((trimmed_through(client, stream).await? == Version::ZERO).then_some(rows))
+        });
+        let rows = rows.await?;
+        let is_empty = rows.as_ref().is_some_and(Reconciler::is_empty);
+        if !is_empty && !self.tables.contains_key(table) && !self.options.resnapshot {
+            let detail = format!(
+                "the stream of {table} has records from elsewhere; use a new --source with a --prefix, or \
+                 --resnapshot to replace its rows"
+            );
+            return refuse(Code::SourceMismatch, detail);
+        }
+        if self.batcher.transaction().is_none() {
+            self.set_state(table, TableState::Pending);
+        }
+        let rows = rows.filter(Reconciler::is_complete);
+        if rows.is_none() {
+            tracing::warn!(
+                "the stream of {table} is trimmed or has foreign records: writing a truncate"
+            );
+            self.add(table, KeyedChange::Truncate);
+        }
+        Ok(rows.filter(|_| !is_empty))
+    }
+
+    /// Waits for `input`. Meanwhile, commits what has accumulated as soon as no commit is in flight.
+    pub(super) async fn drive_until<T>(&mut self, input: impl Future<Output = T>) -> Result<T> {
+        let mut input = std::pin::pin!(input);
+        loop {
+            let value = self.pipeline.drive_while_busy(input.as_mut()).await?;
+            self.report();
+            match value {
+                Some(value) => return Ok(value),
+                None if self.batcher.has_records() => self.batcher.close_group(),
+                None => return Ok(input.await),
+            }
+            self.submit().await?;
+        }
+    }
+
+    /// Waits until all but the open transaction is durable.
+    pub(super) async fn flush(&mut self) -> Result<()> {
+        self.batcher.close_group();
+        self.submit().await?;
+        self.pipeline.flush().await?;
+        self.report();
+        Ok(())
+    }
+
+    /// Submits the closed batches.
+    pub(super) async fn submit(&mut self) -> Result<()> {
+        while let Some((batch, checkpoint)) = self.batcher.closed.pop_front() {
+            let largest =
+                batch.sections.iter().max_by_key(|(_, section)| section.len()).map(|(id, _)| id);
+            let table = self.outputs.iter().find(|(_, (stream, _))| Some(stream) == largest);
+            let origin = table
+                .map_or_else(|| "checkpoint".to_owned(), |(table, _)| format!("table {table}"));
+            let mut records = Transaction::new();
+            for (stream, section) in batch.sections {
+                records.append_encoded(stream, section.freeze());
+            }
+            self.ordinal += 1;
+            let (format, ordinal) = (Some(LIVE_FORMAT), self.ordinal);
+            let position = Position { format, ordinal, checkpoint, ..Position::default() };
+            self.unreported.push_back((ordinal, batch.counts));
+            // Boxed, because this function's future is created for each row.
+            Box::pin(self.pipeline.submit(origin, records, batch.bytes, position)).await?;
+            self.report();
+        }
+        Ok(())
+    }
+
+    /// Flink rejects Debezium's truncate event, so each row is deleted. After an interruption, the stream
+    /// shows which rows remain.
+    async fn delete_all(&mut self, table: &TableName) -> Result<()> {
+        let Some(rows) = self.stored_rows(table).await? else { return Ok(()) };
+        rows.differences(async |change| {
+            self.add(table, change);
+            self.submit().await
+        })
+        .await
+    }
+
+    async fn open_output(&mut self, table: &TableName) -> Result<StreamId> {
+        let stream = self.pipeline.ingester.stream_of(&stream_name(table, false)).await?;
+        let envelopes = Envelopes::new(&self.options.source.name, &self.settings.origin, table);
+        self.outputs.insert(table.clone(), (stream, envelopes));
+        Ok(stream)
+    }
+
+    fn add(&mut self, table: &TableName, change: KeyedChange) {
+        let ((stream, envelopes), transaction) = (&self.outputs[table], self.batcher.transaction());
+        let mut records = match self.options.format {
+            Format::Rows => change.into_records(),
+            Format::Debezium => envelopes.records(change, transaction),
+        };
+        for record in &mut records {
+            record.event_time_us = transaction.map(|header| header.time_us);
+        }
+        self.batcher.add(*stream, &records);
+    }
+
+    fn report(&mut self) {
+        let stored = self.pipeline.ingester.stored();
+        self.metrics.update(|progress| {
+            while let Some((_, counts)) =
+                self.unreported.pop_front_if(|(at, _)| *at <= stored.ordinal)
+            {
+                progress.changes += counts.changes;
+                progress.snapshot_rows += counts.snapshot_rows;
+            }
+            if let Some(Checkpoint { at, last, .. }) = &stored.checkpoint {
+                progress.position = at.to_string();
+                progress.complete_at_us =
+                    progress.complete_at_us.max(last.as_ref().map(|it| it.time_us));
+            }
+        });
+    }
+}

@@ -1,0 +1,183 @@
+//! The stream `ingest/SOURCE/state`. Its records commit together with the rows that they describe.
+//!
+//! ```text
+//! key            value
+//! owner          Settings, written by each ingester as it takes over
+//! table/STREAM   {"table":{"schema":..,"name":..},"state":"pending" | "synced" | "retired",..}
+//! transaction    {"id":..,"state":"begin" | "end" | "abandoned"}, around the parts of a split transaction
+//! ```
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use client::face::Client;
+use common::record::Record;
+use common::{Code, StreamId, Version};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::checkpoint::Header;
+use super::database::{Definition, Origin};
+use super::{Format, Options, refuse};
+use crate::change::TableName;
+use crate::ingester::{OWNER_KEY, retry};
+use crate::position::position_stream;
+use crate::streams::{scan, stream_name, trimmed_through};
+
+const TABLE_PREFIX: &str = "table/";
+
+/// What stays the same for the life of a source.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub(super) origin: Origin,
+    format: Format,
+    prefix: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "state", content = "definition", rename_all = "snake_case")]
+pub(super) enum TableState {
+    /// It needs a snapshot. Until then, its changes are not stored.
+    Pending,
+    Synced(Definition),
+    /// It was dropped or is no longer selected.
+    Retired,
+}
+
+#[derive(Serialize, Deserialize)]
+struct TableEntry {
+    table: TableName,
+    #[serde(flatten)]
+    state: TableState,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    settings: Option<Settings>,
+    pub(super) tables: BTreeMap<TableName, TableState>,
+}
+
+pub(super) fn state_stream(source: &str) -> String {
+    format!("{}/state", position_stream(source))
+}
+
+/// The settings of an existing source, or `None` if the name is free.
+pub(super) async fn stored_settings(client: &Client, source: &str) -> Result<Option<Settings>> {
+    let find = async |name: String| retry(|| async { Ok(client.find_stream(&name).await?) }).await;
+    if source.is_empty() || source.contains('/') {
+        return refuse(Code::BadName, format!("--source {source:?} is empty or contains a slash"));
+    }
+    if let Some(stream) = find(state_stream(source)).await? {
+        return Ok(retry(|| load(client, stream)).await?.settings);
+    }
+    if find(position_stream(source)).await?.is_some() {
+        let detail =
+            format!("the source {source:?} belongs to another kind of input; use another --source");
+        return refuse(Code::SourceMismatch, detail);
+    }
+    Ok(None)
+}
+
+pub(super) async fn load(client: &Client, stream: StreamId) -> Result<State> {
+    if trimmed_through(client, stream).await? > Version::ZERO {
+        let detail =
+            "the source's state stream has been trimmed; use a new --source with --resnapshot";
+        return refuse(Code::Trimmed, detail);
+    }
+    let mut state = State::default();
+    scan(client, stream, Version::ZERO, client.read_version().await?, |found| {
+        let Record { key, value, .. } = found.record;
+        if key == OWNER_KEY {
+            state.settings = Some(decode(&value)?);
+        } else if key.starts_with(TABLE_PREFIX.as_bytes()) {
+            let entry: TableEntry = decode(&value)?;
+            state.tables.insert(entry.table, entry.state);
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(state)
+}
+
+pub(super) fn table_record(table: &TableName, state: &TableState) -> Record {
+    let entry = TableEntry { table: table.clone(), state: state.clone() };
+    Record::put(format!("{TABLE_PREFIX}{}", stream_name(table, false)), json!(entry).to_string())
+}
+
+pub(super) fn transaction_record(header: &Header, state: &str) -> Record {
+    Record::put("transaction", json!({"id": header.id, "state": state}).to_string())
+}
+
+impl TableState {
+    /// Without a key, later changes may no longer match the stored rows.
+    pub(super) fn altered(definition: &Definition) -> Self {
+        if definition.key.is_empty() {
+            return Self::Pending;
+        }
+        Self::Synced(Definition { is_altered: true, ..definition.clone() })
+    }
+}
+
+impl Settings {
+    pub(super) fn new(options: &Options, origin: &Origin) -> Self {
+        Self {
+            origin: origin.clone(),
+            format: options.format,
+            prefix: options.source.prefix.clone(),
+        }
+    }
+
+    pub(super) fn check(&self, wanted: &Self, is_resnapshot: bool) -> Result<()> {
+        if (self.format, &self.prefix) != (wanted.format, &wanted.prefix) {
+            let detail = format!(
+                "the source was created with --format {} --prefix {:?}; pass those, or use a new --source",
+                json!(self.format),
+                self.prefix
+            );
+            return refuse(Code::SourceMismatch, detail);
+        }
+        if is_resnapshot { Ok(()) } else { self.check_origin(&wanted.origin) }
+    }
+
+    pub(super) fn check_origin(&self, found: &Origin) -> Result<()> {
+        if self.origin == *found {
+            return Ok(());
+        }
+        let detail = format!(
+            "the source reads {}, but this is {}; use a new --source, or --resnapshot to move this one",
+            json!(self.origin),
+            json!(found)
+        );
+        refuse(Code::SourceMismatch, detail)
+    }
+}
+
+fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
+    serde_json::from_slice(value).or_else(|error| {
+        refuse(Code::Malformed, format!("invalid record in the source's state stream: {error}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::position::Position;
+
+    #[test]
+    fn records_of_format_3_keep_their_meaning() {
+        fn assert_round_trip<T: Serialize + DeserializeOwned>(lines: &[&str]) {
+            for line in lines {
+                assert_eq!(
+                    serde_json::to_string(&decode::<T>(line.as_bytes()).unwrap()).unwrap(),
+                    *line
+                );
+            }
+        }
+        let lines: Vec<_> =
+            include_str!("../../../tests/data/source-format-3.jsonl").lines().collect();
+        assert_round_trip::<Position>(&lines[..3]);
+        assert_round_trip::<Settings>(&lines[3..4]);
+        assert_round_trip::<TableEntry>(&lines[4..7]);
+    }
+}
