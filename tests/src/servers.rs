@@ -1,4 +1,4 @@
-//! Private PostgreSQL and etcd servers on loopback, for tests of the registers.
+//! Private database servers on loopback, for tests of registers and sources.
 //!
 //! ```text
 //! RegisterServer::postgres() --initdb, postgres--> 127.0.0.1:<free port>, user millrace with a password
@@ -7,8 +7,10 @@
 //! stop, kill, freeze ... thaw, start_again         on the same port, with the same data
 //! ```
 //!
-//! The programs are Debian's (see `scripts/setup`). PostgreSQL does not run as root: root starts
+//! The programs come from `scripts/setup`. PostgreSQL does not run as root: root starts
 //! it as the user `postgres`. A server ends with the thread that started it, at the latest.
+
+mod mysql;
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -23,7 +25,7 @@ use common::quic::tls::{ClientTls, Development, Identity};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// The password of PostgreSQL's user `millrace`.
+/// The password of the user `millrace`, also in MySQL.
 pub const POSTGRES_PASSWORD: &str = "f3nce & JUMP";
 /// Another process may take a port between its choice and its use.
 const PORTS_TRIED: usize = 5;
@@ -41,6 +43,8 @@ pub struct RegisterServer {
     /// What stands before and after host and port.
     url: (&'static str, &'static str),
     tls: Option<ClientTls>,
+    /// The program and its arguments.
+    sql_client: &'static [&'static str],
     child: Option<Child>,
 }
 
@@ -140,6 +144,26 @@ impl RegisterServer {
         self.tls.as_ref()
     }
 
+    /// The database's own client, logged in as `millrace`. It reads SQL from standard input, stops at the
+    /// first error, and prints tab-separated rows under a header.
+    ///
+    /// # Panics
+    /// For etcd.
+    #[must_use]
+    pub fn sql_client(&self, database: &str) -> Command {
+        let [name, arguments @ ..] = self.sql_client else { panic!("not a SQL server") };
+        let mut command = Command::new(program(name));
+        command.args(arguments).env("PGCLIENTENCODING", "UTF8");
+        command.envs(["PGPASSWORD", "MYSQL_PWD"].map(|variable| (variable, POSTGRES_PASSWORD)));
+        if let Some(Identity { certificate, key }) =
+            self.tls.as_ref().and_then(|tls| tls.identity.as_ref())
+        {
+            command.env("PGSSLCERT", certificate).env("PGSSLKEY", key);
+        }
+        command.args(["--host=127.0.0.1", &format!("--port={}", self.port), database]);
+        command
+    }
+
     /// Starts it again, on the same port.
     ///
     /// # Panics
@@ -166,8 +190,17 @@ impl RegisterServer {
     /// # Panics
     /// When it had ended before.
     pub fn kill(&mut self) {
-        self.signal(Signal::KILL);
+        // Stopped first, so that it starts no child between the listing and the kill.
+        self.freeze();
+        let children = self.signal(Signal::KILL);
         self.child.take().expect("it runs").wait().unwrap();
+        // PostgreSQL does not start while a child still has the old shared memory.
+        while children
+            .iter()
+            .any(|pid| fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())).is_ok())
+        {
+            thread::sleep(POLL);
+        }
     }
 
     /// Keeps it from running until [`Self::thaw`].
@@ -180,19 +213,23 @@ impl RegisterServer {
         self.signal(Signal::CONT);
     }
 
-    /// To the process, then to its children, of which PostgreSQL has one a connection.
-    fn signal(&self, signal: Signal) {
-        let Some(child) = &self.child else { return };
+    /// To the process, then to its children, of which PostgreSQL has one a connection. Returns those.
+    fn signal(&self, signal: Signal) -> Vec<Pid> {
+        let Some(child) = &self.child else { return Vec::new() };
         let parent = Pid::from_child(child);
         let id = parent.as_raw_nonzero();
         // Listed before: the children of a killed process are somebody else's at once.
         let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
         let _ = kill_process(parent, signal);
-        for child in children.unwrap_or_default().split_ascii_whitespace() {
-            if let Some(pid) = child.parse().ok().and_then(Pid::from_raw) {
-                let _ = kill_process(pid, signal);
-            }
+        let children = children.unwrap_or_default();
+        let children: Vec<_> = children
+            .split_ascii_whitespace()
+            .filter_map(|id| Pid::from_raw(id.parse().ok()?))
+            .collect();
+        for pid in &children {
+            let _ = kill_process(*pid, signal);
         }
+        children
     }
 
     fn start_on_a_free_port(&mut self, arguments: impl Fn(u16) -> Vec<String>) {
@@ -211,7 +248,8 @@ impl RegisterServer {
         let log = File::options().create(true).append(true).open(self.directory.path().join("log"));
         let log = log.unwrap();
         let mut child = Command::new("setpriv")
-            .args(["--pdeathsig", "INT"])
+            // MySQL ignores SIGINT.
+            .args(["--pdeathsig", if self.stop_signal == Signal::KILL { "KILL" } else { "INT" }])
             .args(&self.arguments)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -283,6 +321,15 @@ fn run_postgres(
         // A fast shutdown.
         stop_signal: Signal::INT,
         url: ("postgres://millrace@", "/postgres?application_name=test"),
+        sql_client: &[
+            "psql",
+            "-XqA",
+            "-F\t",
+            "-Pfooter=off",
+            "-Pnull=NULL",
+            "-vON_ERROR_STOP=1",
+            "-Umillrace",
+        ],
         tls: certificates.map(Certificates::into_client),
         child: None,
     };
@@ -337,6 +384,7 @@ fn start_etcd(with_tls: bool, quota_bytes: u64) -> RegisterServer {
         arguments: Vec::new(),
         stop_signal: Signal::TERM,
         url: ("etcd://", "/test?servername=127.0.0.1"),
+        sql_client: &[],
         tls: certificates.map(Certificates::into_client),
         child: None,
     };
@@ -425,10 +473,15 @@ impl Owner {
     }
 }
 
-/// A program where Debian's package has put it, as in `/usr/lib/postgresql/15/bin`, or on the path.
+/// A program where `scripts/setup` has put it, as in `/usr/lib/postgresql/15/bin`, or on the path.
 fn program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = std::env::split_paths(&path).map(|directory| directory.join(name));
+    let others = [concat!(env!("CARGO_MANIFEST_DIR"), "/../target/mysql/bin"), "/usr/sbin"]
+        .map(PathBuf::from);
+    let on_path = others
+        .into_iter()
+        .chain(std::env::split_paths(&path))
+        .map(|directory| directory.join(name));
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let packaged = versions.map(|version| version.path().join("bin").join(name));
     let newest = packaged.filter(|file| file.is_file()).max();

@@ -30,8 +30,12 @@ pub(crate) struct Folded {
 
 impl Harness {
     pub(crate) fn start() -> Self {
+        Self::with_options(SMALL_FILES)
+    }
+
+    pub(crate) fn with_options(options: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        Self { node: Node::start(&directory.path().join("node"), SMALL_FILES), directory }
+        Self { node: Node::start(&directory.path().join("node"), options), directory }
     }
 
     /// Writes a file and returns its path.
@@ -133,7 +137,10 @@ fn fold_keyless(records: &[Record]) -> Vec<Row> {
         rows.swap_remove(rows.iter().position(matches).unwrap())
     }
     let mut rows = Vec::new();
-    for record in records.iter().filter(|record| record.op == Op::Append) {
+    // Debezium's envelopes have no headers.
+    for record in
+        records.iter().filter(|record| record.op == Op::Append && !record.headers.is_empty())
+    {
         match &row::header(record, row::ACTION).unwrap()[..] {
             b"T" => rows.clear(),
             b"I" => rows.push(parse_row(&record.value)),

@@ -1,6 +1,8 @@
 //! `millrace ingest` against a real node: exact values, exactly once, and clear refusals.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+#[cfg(any(feature = "postgres", feature = "mysql", feature = "mariadb"))]
+mod databases;
 mod harness;
 mod keys;
 mod live;

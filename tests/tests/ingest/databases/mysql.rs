@@ -1,0 +1,221 @@
+//! MySQL and MariaDB as live sources. A server takes seconds to set up, so each test has several scenarios.
+
+use tests::{POSTGRES_PASSWORD, RegisterServer};
+
+use super::rig::{Rig, insert, wait_until};
+use super::{kills, scenarios};
+
+const VALUES: &[(&str, &str, &str)] = &[
+    ("year", "0", "0"),
+    ("year", "2155", "2155"),
+    ("tinyint", "-128", "-128"),
+    ("bit(9)", "257", "257"),
+    ("mediumint", "-2", "-2"),
+    ("int(6) zerofill", "42", "42"),
+    ("bigint unsigned", "18446744073709551615", "18446744073709551615"),
+    ("bit(64)", "18446744073709551615", "18446744073709551615"),
+    ("decimal(40, 20)", "-12345678900000000001.5", "-12345678900000000001.50000000000000000000"),
+    ("decimal(12, 2) zerofill", "0.05", "0.05"),
+    ("decimal(5)", "0", "0"),
+    ("float", "1.2345678", "1.2345678"),
+    ("float(7, 2)", "0.1", "0.1"),
+    ("double", "-1.7976931348623157e308", "-1.7976931348623157e308"),
+    ("date", "'2026-00-03'", r#""2026-00-03""#),
+    ("time", "'-838:59:59'", r#""-838:59:59""#),
+    ("time(1)", "'-00:00:00.5'", r#""-00:00:00.5""#),
+    ("time(4)", "'-01:02:03.0004'", r#""-01:02:03.0004""#),
+    ("time(6)", "'-01:02:03.000004'", r#""-01:02:03.000004""#),
+    ("datetime", "0", r#""0000-00-00 00:00:00""#),
+    ("datetime(6)", "'9999-12-31 23:59:59.999999'", r#""9999-12-31 23:59:59.999999""#),
+    ("timestamp(3) NULL", "'2026-02-03 05:30:00.05'", r#""2026-02-03 00:00:00.050""#),
+    ("timestamp NULL", "0", r#""0000-00-00 00:00:00""#),
+    ("point", "point(0, 1)", r#""0000000001010000000000000000000000000000000000f03f""#),
+    ("char(200)", "'😀\"  '", r#""😀\"""#),
+    ("varchar(9) charset latin1", "'é€ '", r#""é€ ""#),
+    ("text charset cp1251", "'я'", r#""я""#),
+    ("binary(4)", "x'00ff'", r#""00ff0000""#),
+    ("varchar(300) charset ascii", "'a'", r#""a""#),
+    ("longblob", "''", r#""""#),
+    ("enum('a', 'é') charset latin1", "'é'", r#""é""#),
+    ("enum('a')", "'invalid'", r#""""#),
+    ("set('a', 'b', 'ü')", "'ü,a'", r#""a,ü""#),
+    ("int AS (n + 7) VIRTUAL", "DEFAULT", "7"),
+];
+
+macro_rules! shared_tests {
+    ($server:ident) => {
+        fn rig() -> Rig {
+            Rig::new(RegisterServer::$server(), "mysql")
+        }
+
+        #[test]
+        fn shared_scenarios() {
+            scenarios::all(&mut rig());
+        }
+
+        #[test]
+        fn random_kills() {
+            kills::run(&mut rig());
+        }
+
+        #[test]
+        #[ignore = "writes gigabytes; scripts/ingest-live runs it"]
+        fn large_transaction() {
+            scenarios::large_transaction(&mut rig());
+        }
+    };
+}
+
+#[cfg(feature = "mysql")]
+mod on_mysql {
+    use super::*;
+
+    shared_tests!(mysql);
+
+    const OWN_VALUES: &[(&str, &str, &str)] = &[
+        ("vector(1)", "string_to_vector('[1]')", r#""0000803f""#),
+        (
+            "json",
+            r#"'{"bb":[null,-70000],"c":"é\\n"}'"#,
+            r#""{\"c\": \"é\\n\", \"bb\": [null, -70000]}""#,
+        ),
+        ("json", "json_array(1.10, date '2026-02-03')", r#""[1.10, \"2026-02-03\"]""#),
+    ];
+
+    #[test]
+    fn values_events_and_refusals() {
+        let mut rig = rig();
+        scenarios::values(&mut rig, "rows", &[OWN_VALUES, VALUES].concat());
+        changes_without_row_events(&mut rig);
+        rig.sql(
+            "CREATE TABLE docs (id int PRIMARY KEY, doc json, v int AS (id + 1), INDEX ((id * 2)),
+            parent bigint, FOREIGN KEY (parent) REFERENCES t (id) ON DELETE CASCADE)",
+        );
+        rig.once(&[]);
+        let doubles = (-20..20)
+            .flat_map(|power| [format!("1e{power}"), format!("-1.2345678901234567e{power}")]);
+        let doubles = doubles.collect::<Vec<_>>().join(",");
+        rig.sql(&format!(
+            "SET binlog_transaction_compression = ON, gtid_next = 'AUTOMATIC:tagged'; {}
+            INSERT INTO docs (id, parent, doc) VALUES (1, 100, '{{}}'), (2, NULL, json_array({doubles}, 0e0,
+            now(), curtime(), CAST(repeat('b', 114) AS BINARY), repeat('large', 20000)));
+            DELETE FROM t WHERE id = 100",
+            insert("t", 100..200, 500)
+        ));
+        assert_eq!(rig.once(&[]), [0, 104]);
+        rig.assert_equal(&["t", "docs"]);
+        rig.sql(
+            "SET binlog_row_value_options = PARTIAL_JSON;
+            UPDATE docs SET doc = json_set(doc, '$[0]', 5)",
+        );
+        assert_eq!(rig.once(&[]), [1, 0]);
+        rig.assert_equal(&["docs"]);
+        refusals(&mut rig);
+    }
+}
+
+#[cfg(feature = "mariadb")]
+mod on_mariadb {
+    use super::*;
+
+    shared_tests!(mariadb);
+
+    const OWN_VALUES: &[(&str, &str, &str)] = &[
+        ("uuid", "'01234567-89ab-1def-8123-456789abcd00'", r#""0123456789ab1def8123456789abcd00""#),
+        ("inet4", "'127.0.0.0'", r#""7f000000""#),
+        ("text COLLATE utf8mb4_uca1400_ai_ci", "'é'", r#""é""#),
+        ("text UNIQUE", "NULL", "null"),
+    ];
+
+    #[test]
+    fn values_events_and_refusals() {
+        let mut rig = rig();
+        rig.sql("SET GLOBAL log_bin_compress = ON, GLOBAL log_bin_compress_min_len = 10");
+        scenarios::values(&mut rig, "rows", &[OWN_VALUES, VALUES].concat());
+        changes_without_row_events(&mut rig);
+        refusals(&mut rig);
+        rig.sql(
+            "SET gtid_domain_id = 7; INSERT INTO t (id) VALUES (50);
+            CREATE TABLE child (id bigint, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)",
+        );
+        rig.assert_fails(&[], 3, &["source_table", "--ignore-cascades"]);
+        rig.once(&["--ignore-cascades"]);
+        rig.assert_equal(&["t", "child"]);
+    }
+}
+
+fn changes_without_row_events(rig: &mut Rig) {
+    rig.begin("events", "debezium");
+    rig.create("t", 9);
+    rig.sql("CREATE TABLE split (id int, v int AS (id + 1)) PARTITION BY HASH (id) PARTITIONS 2");
+    rig.once(&[]);
+    let prepare = "XA START 'x'; UPDATE t SET n = n + 1 WHERE id = 3; XA END 'x'; XA PREPARE 'x'";
+    for (sql, counts) in [
+        (
+            "INSERT INTO split (id) VALUES (1), (2), (3); UPDATE split SET id = 4 WHERE id = 3",
+            [0, 4],
+        ),
+        ("ALTER TABLE split TRUNCATE PARTITION p0", [2, 0]),
+        ("SET binlog_format = STATEMENT; UPDATE t SET n = 1 WHERE id = 1", [1, 0]),
+        ("SET binlog_row_image = MINIMAL; UPDATE t SET n = 1 WHERE id = 2", [1, 0]),
+        (&format!("{prepare}; XA ROLLBACK 'x'"), [0, 0]),
+        (
+            "CREATE TABLE copy (PRIMARY KEY (id)) SELECT * FROM t WHERE id > 0;
+            DROP TABLE t; RENAME TABLE copy TO t",
+            [1, 0],
+        ),
+    ] {
+        rig.sql(sql);
+        assert_eq!(rig.once(&[]), counts, "{sql}");
+        rig.assert_equal(&["t", "split"]);
+    }
+    // The snapshot must wait for the outcome, also after a restart.
+    rig.sql(prepare);
+    rig.server.kill();
+    rig.start_server();
+    let mut follower = rig.follow();
+    follower.wait_for("reconnects_total", 1);
+    rig.sql("XA COMMIT 'x'");
+    follower.wait_for("snapshot_rows_total", 1);
+    rig.assert_equal(&["t"]);
+}
+
+fn refusals(rig: &mut Rig) {
+    rig.begin("refusals", "rows");
+    rig.create("t", 2);
+    rig.user = "reader";
+    rig.assert_fails(&[], 3, &["source_refused"]);
+    rig.sql(&format!(
+        "CREATE USER reader IDENTIFIED BY '{POSTGRES_PASSWORD}'; GRANT SELECT, LOCK TABLES ON * TO reader;
+        GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO reader;
+        CREATE TABLE old (n int) ENGINE = MyISAM; SET GLOBAL binlog_row_metadata = MINIMAL"
+    ));
+    rig.url_options = "ssl-mode=DISABLED".to_owned();
+    rig.assert_fails(&[], 3, &["source_setting", "binlog_row_metadata = 'FULL'"]);
+    rig.sql("SET GLOBAL binlog_row_metadata = FULL; ALTER USER reader REQUIRE SSL");
+    rig.assert_fails(&[], 3, &["source_refused"]);
+    let verified =
+        |ca: &std::path::Path| format!("sslmode=verify-full&sslrootcert={}", ca.display());
+    rig.url_options = verified(&rig.harness.node.directory().join("tls/ca.pem"));
+    rig.assert_fails(&[], 3, &["source_refused", "TLS"]);
+    rig.url_options = verified(&rig.server.tls().unwrap().ca);
+    rig.assert_fails(&[], 3, &["source_table", "InnoDB"]);
+    rig.once(&["--exclude", "old"]);
+    rig.sql("DROP TABLE old");
+    rig.once(&[]);
+    purge_binlog(rig);
+    assert_eq!(rig.once(&[]), [0, 0], "nothing unread was purged");
+    rig.sql("DELETE FROM t WHERE id = 1");
+    purge_binlog(rig);
+    rig.assert_fails(&[], 5, &["source_history_lost", "--resnapshot"]);
+    assert_eq!(rig.once(&["--resnapshot"]), [1, 0]);
+    rig.assert_equal(&["t"]);
+}
+
+fn purge_binlog(rig: &Rig) {
+    let files = rig.sql("FLUSH BINARY LOGS; SHOW BINARY LOGS");
+    let newest = files.iter().map(|file| &file["Log_name"]).max().unwrap();
+    wait_until(|| {
+        rig.sql(&format!("PURGE BINARY LOGS TO '{newest}'; SHOW BINARY LOGS")).len() == 1
+    });
+}

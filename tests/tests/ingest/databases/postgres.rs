@@ -1,0 +1,179 @@
+//! PostgreSQL as a live source.
+
+use std::fs;
+
+use tests::{POSTGRES_PASSWORD, RegisterServer, run};
+
+use super::rig::{Rig, insert, wait_until};
+use super::{kills, scenarios};
+
+/// Logical decoding, and output settings that the ingester must override.
+const SETTINGS: &str = "wal_level = logical\nmax_replication_slots = 30\nautovacuum = off\n\
+    timezone = '<+0530>-5:30'\ndatestyle = German\nextra_float_digits = -3\nbytea_output = escape\n";
+
+const VALUES: &[(&str, &str, &str)] = &[
+    ("int8", "-9223372036854775807", "-9223372036854775807"),
+    ("numeric(40, 20)", "12345678901234567890.5", "12345678901234567890.50000000000000000000"),
+    ("numeric", "'NaN'", r#""NaN""#),
+    ("float8", "0.30000000000000004", "0.30000000000000004"),
+    ("float8", "'-Infinity'", r#""-Infinity""#),
+    ("float4", "1e30", "1e+30"),
+    ("bool", "false", "false"),
+    ("text", r#"E'"\\\n😀'"#, r#""\"\\\n😀""#),
+    ("text", "''", r#""""#),
+    ("char(3)", "'a'", r#""a  ""#),
+    ("bytea", r"'\x00ff10'", r#""00ff10""#),
+    ("date", "'2026-02-03'", r#""2026-02-03""#),
+    ("timestamptz", "'2026-02-03 04:05:06.5+01'", r#""2026-02-03 03:05:06.5+00""#),
+    ("interval", "'36 hours'", r#""36:00:00""#),
+    ("jsonb", r#"'{"a":1.10}'"#, r#""{\"a\": 1.10}""#),
+    ("int[]", "ARRAY[1, NULL]", r#""{1,NULL}""#),
+];
+
+pub(super) fn rig() -> Rig {
+    let mut rig = Rig::new(RegisterServer::postgres(), "postgres");
+    configure(&mut rig);
+    rig
+}
+
+fn configure(rig: &mut Rig) {
+    rig.server.stop();
+    fs::write(rig.server.directory().join("data/postgresql.auto.conf"), SETTINGS).unwrap();
+    rig.start_server();
+}
+
+#[test]
+fn shared_scenarios() {
+    scenarios::all(&mut rig());
+}
+
+#[test]
+fn random_kills() {
+    kills::run(&mut rig());
+}
+
+#[test]
+#[ignore = "writes gigabytes; scripts/ingest-live runs it"]
+fn large_transaction() {
+    scenarios::large_transaction(&mut rig());
+}
+
+#[test]
+fn values_and_table_kinds() {
+    let mut rig = rig();
+    scenarios::values(&mut rig, "rows", VALUES);
+    let time = ("timestamptz", "'2026-02-03 04:05:06+01'", r#""2026-02-03 03:05:06Z""#);
+    scenarios::values(&mut rig, "debezium", &[time, ("bytea", r"'\x00ff10'", r#""AP8Q""#)]);
+    rig.begin("kinds", "rows");
+    rig.sql(
+        r#"CREATE TABLE sales (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE low PARTITION OF sales FOR VALUES FROM (0) TO (10);
+        CREATE TABLE indexed (id int PRIMARY KEY, code text NOT NULL, "it's ""n" int,
+            UNIQUE (code) INCLUDE (id));
+        ALTER TABLE indexed REPLICA IDENTITY USING INDEX indexed_code_id_key, ALTER code SET STORAGE EXTERNAL;
+        CREATE TABLE swapped (id int PRIMARY KEY DEFERRABLE, n int);
+        ALTER TABLE swapped REPLICA IDENTITY FULL;
+        INSERT INTO sales VALUES (1), (2); INSERT INTO swapped VALUES (1, 1), (2, 2);
+        INSERT INTO indexed VALUES (1, repeat('k', 2300), 0), (2, 'b', 0)"#,
+    );
+    let filter = ["--table", "sales,public.*ed"];
+    assert_eq!(rig.once(&filter), [6, 0]);
+    rig.sql(
+        "CREATE TABLE high PARTITION OF sales DEFAULT; UPDATE sales SET id = 11 WHERE id = 1; TRUNCATE low;
+        UPDATE indexed SET id = id + 10; DELETE FROM indexed WHERE id = 12; UPDATE swapped SET id = 3 - id",
+    );
+    assert_eq!(rig.once(&filter), [1, 7]);
+    rig.assert_equal(&["low", "high", "indexed", "swapped"]);
+    rig.sql(
+        "ALTER TABLE indexed ALTER id TYPE int USING id * 2;
+        ALTER PUBLICATION millrace_kinds_rows DROP TABLE low;
+        INSERT INTO low VALUES (5); ALTER PUBLICATION millrace_kinds_rows ADD TABLE low",
+    );
+    assert_eq!(rig.once(&filter), [2, 0]);
+    rig.assert_equal(&["low", "indexed"]);
+}
+
+#[test]
+fn slots_and_refusals() {
+    let mut rig = Rig::new(RegisterServer::postgres(), "postgres");
+    rig.assert_fails(&[], 3, &["source_setting", "wal_level = logical"]);
+    configure(&mut rig);
+    rig.create("t", 2);
+    rig.sql(
+        "CREATE TABLE bare (n int); SELECT pg_create_logical_replication_slot('taken', 'pgoutput')",
+    );
+    rig.assert_fails(&["--slot", "taken"], 3, &["source_mismatch", "--slot"]);
+    rig.assert_fails(&[], 3, &["source_table", "ALTER TABLE public.bare REPLICA IDENTITY FULL"]);
+    rig.once(&["--exclude", "bare"]);
+    let mut follower = rig.follow();
+    follower.wait_for("tables_blocked", 1);
+    // The update would fail if the table were published.
+    let head = rig
+        .sql("INSERT INTO bare VALUES (1); UPDATE bare SET n = 2; SELECT pg_current_wal_lsn() lsn");
+    let advanced = format!(
+        "SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn >= '{}'",
+        head[0]["lsn"]
+    );
+    wait_until(|| !rig.sql(&advanced).is_empty());
+    drop(follower);
+    rig.sql("DROP TABLE bare");
+    for loss in [
+        "SELECT pg_replication_slot_advance('millrace_postgres', pg_current_wal_lsn())",
+        "SELECT pg_drop_replication_slot('millrace_postgres')",
+        "DROP PUBLICATION millrace_postgres",
+    ] {
+        wait_until(|| rig.sql("SELECT 1 FROM pg_replication_slots WHERE active").is_empty());
+        rig.sql(&format!("UPDATE t SET n = n + 1 WHERE id = 1; {loss}"));
+        rig.assert_fails(&[], 5, &["source_history_lost", "--resnapshot"]);
+        assert_eq!(rig.once(&["--resnapshot"]), [1, 0]);
+        rig.assert_equal(&["t"]);
+    }
+    assert_a_trimmed_stream_is_rewritten(&rig);
+}
+
+fn assert_a_trimmed_stream_is_rewritten(rig: &Rig) {
+    run(async {
+        let client = rig.harness.node.client().await;
+        let stream = client.find_stream("postgres/public.t").await.unwrap().unwrap();
+        let version = client.read_version().await.unwrap();
+        client.trim(stream, version).await.unwrap();
+        while client.describe_streams([stream]).await.unwrap()[0].trimmed_through < version {}
+    });
+    rig.sql("ALTER TABLE t ADD extra int DEFAULT 1");
+    rig.assert_fails(&[], 0, &["keep their old columns"]);
+    rig.assert_fails(&["--resnapshot"], 0, &["writing a truncate"]);
+    assert_eq!(rig.harness.node.cli(&["pull", "postgres/public.t"]).json().len(), 3);
+}
+
+#[test]
+fn tls_and_a_role_that_owns_nothing() {
+    let mut rig = Rig::new(RegisterServer::postgres_with_tls(), "postgres");
+    configure(&mut rig);
+    rig.create("t", 2);
+    rig.sql(&format!(
+        "CREATE ROLE reader LOGIN REPLICATION PASSWORD '{POSTGRES_PASSWORD}'; GRANT SELECT ON t TO reader;
+        CREATE PUBLICATION everything FOR ALL TABLES; CREATE PUBLICATION inserts WITH (publish = 'insert')"
+    ));
+    rig.assert_fails(&[], 3, &["source_refused", "certificate"]);
+    let tls = rig.server.tls().unwrap();
+    let identity = tls.identity.as_ref().unwrap();
+    let [ca, certificate, key] =
+        [&tls.ca, &identity.certificate, &identity.key].map(|path| path.display());
+    rig.url_options = format!(
+        "sslmode=verify-full&channel_binding=require&sslrootcert={ca}&sslcert={certificate}&sslkey={key}"
+    );
+    rig.user = "nobody";
+    rig.assert_fails(&[], 3, &["source_refused", "password"]);
+    rig.user = "reader";
+    rig.assert_fails(&[], 3, &["source_table", "--publication"]);
+    rig.assert_fails(&["--publication", "inserts"], 3, &["source_setting", "ALTER PUBLICATION"]);
+    assert_eq!(rig.once(&["--publication", "everything"]), [2, 0]);
+    rig.sql(&insert("t", 2..3, 1));
+    assert_eq!(rig.once(&["--publication", "everything"]), [0, 1]);
+    rig.sql(
+        "ALTER PUBLICATION everything SET (publish = 'insert'); DELETE FROM t WHERE id = 1;
+        ALTER PUBLICATION everything SET (publish = 'insert, update, delete, truncate')",
+    );
+    assert_eq!(rig.once(&["--publication", "everything"]), [1, 0]);
+    rig.assert_equal(&["t"]);
+}
