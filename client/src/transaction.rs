@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! 's' <stream id, 8 bytes big-endian> <key>
+//! 'e' 00 <stream id, 8 bytes big-endian>      the stream's end: see `Transaction::read_end`
 //! ```
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use common::{
 use crate::Error;
 
 const KEYED: u8 = b's';
+const END: &[u8] = b"e\0";
 
 /// The conflict key of a keyed record.
 #[must_use]
@@ -34,6 +36,10 @@ pub fn conflict_key_end(stream: StreamId) -> Vec<u8> {
         Some(next) => conflict_key(StreamId(next), b""),
         None => vec![KEYED + 1],
     }
+}
+
+fn end_key(stream: StreamId) -> Vec<u8> {
+    [END, &stream.0.to_be_bytes()].concat()
 }
 
 /// Whose idempotency id a transaction carries.
@@ -108,6 +114,17 @@ impl Transaction {
     pub fn write_point(&mut self, key: &[u8]) -> &mut Self {
         self.writes.push(key, None);
         self
+    }
+
+    /// Conflicts if a transaction with [`Transaction::write_end`] of this stream commits after the read
+    /// version. Appends that do not declare it go unnoticed.
+    pub fn read_end(&mut self, stream: StreamId) -> &mut Self {
+        self.read_point(&end_key(stream))
+    }
+
+    /// Declares an append to the stream, for [`Transaction::read_end`] and Kafka's conditional produce.
+    pub fn write_end(&mut self, stream: StreamId) -> &mut Self {
+        self.write_point(&end_key(stream))
     }
 
     /// From here on, [`Transaction::put`] and [`Transaction::delete`] also write the
