@@ -71,7 +71,7 @@ pub use message::Message;
 pub use note::Note;
 pub use ordered::{Offer, Ordered};
 pub use payload::Payload;
-pub use plant::{Plant, Plants};
+pub use plant::{GatewayPlant, Plant, Plants};
 pub use pool::{Lent, Pool};
 pub use prng::Prng;
 pub use range::{KeyRange, RangeEnd, RangeError, Ranges};

@@ -5,14 +5,14 @@
 //! the feature `plants`, and nothing but the simulator ever sets the switch.
 
 macro_rules! plants {
-    ($($name:ident $id:literal $text:literal [$($rule:literal)+],)*) => {
-        /// A planted bug.
+    ($(#[$meta:meta])* $type:ident: $($name:ident $id:literal $text:literal [$($rule:literal)+],)*) => {
+        $(#[$meta])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        pub enum Plant {
+        pub enum $type {
             $(#[doc = $text] $name),*
         }
 
-        impl Plant {
+        impl $type {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
@@ -39,6 +39,8 @@ macro_rules! plants {
 }
 
 plants! {
+    /// A planted bug.
+    Plant:
     AckBeforeSync "P01" "A log server writes frames without a barrier." ["I7"],
     OneLogMissing "P02" "A proxy replies while one log server is not durable." ["I3"],
     ReplyBeforeLogs "P03" "A log server tells proxies of what it has only accepted." ["I3"],
@@ -110,19 +112,32 @@ plants! {
     ShortestLog "D01" "A leader takes the shortest log's end for the recovery version." ["I9" "I11" "O9"],
     TrustReadBack "D02" "A leader trusts an indeterminate register write that it has read back." ["I10"],
     HolesIgnored "D03" "A log server opens a log that lacks a segment." ["I12" "O11" "O5" "workload"],
+}
+
+plants! {
+    /// An injected bug of the Kafka gateway.
+    #[non_exhaustive]
+    GatewayPlant:
     StaleProducerRow "G01" "A gateway does not notice that a producer's row has changed." ["K1"],
     SharedBaseOffset "G02" "A gateway acknowledges all batches of a commit at one offset." ["K1"],
     StaleWatermark "G03" "A gateway reads high watermarks without a new read version." ["K2"],
     SnapshotIgnored "G04" "A gateway starts a compacted partition after its snapshot." ["K3"],
     AssignmentUnpersisted "G05" "A coordinator gives out assignments without persisting them." ["K4"],
     CommitUnfenced "G06" "A gateway accepts offset commits of earlier generations." ["K5"],
+    TransactionUnfenced "G07" "A gateway accepts requests of a fenced transactional producer." ["K8"],
+    CopyRepeated "G08" "A coordinator resumes a commit at the last batch that was copied." ["K8"],
+    CommitAborted "G09" "A new producer aborts a transaction that is partly copied." ["K8"],
+    AbortedCopied "G10" "A transaction inherits the staged batches of an aborted one." ["K8"],
+    UnstableOffset "G11" "A gateway reports an offset as stable while a transaction is pending." ["K8"],
+    EndUnread "G12" "A conditional batch does not conflict with concurrent appends." ["K9"],
+    FirstBatchOvertaken "G13" "A gateway lets an unknown producer start at any sequence." ["K1"],
 }
 
 /// The planted bugs that are on.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub struct Plants(u128);
 
-const _: () = assert!(Plant::ALL.len() <= 128, "a bit for each");
+const _: () = assert!(Plant::ALL.len() + GatewayPlant::ALL.len() <= 128, "a bit for each");
 
 impl Plants {
     /// None.
@@ -132,6 +147,19 @@ impl Plants {
     #[must_use]
     pub const fn only(plant: Plant) -> Self {
         Self(1 << plant as u64)
+    }
+
+    /// Only this bug of the gateway.
+    #[must_use]
+    pub const fn only_in_gateway(plant: GatewayPlant) -> Self {
+        Self(1 << (Plant::ALL.len() + plant as usize))
+    }
+
+    /// Whether the gateway's bug is on and compiled in.
+    #[must_use]
+    #[inline]
+    pub const fn is_active_in_gateway(self, plant: GatewayPlant) -> bool {
+        cfg!(feature = "plants") && self.0 & Self::only_in_gateway(plant).0 != 0
     }
 
     /// Whether it is on and compiled in.

@@ -32,5 +32,9 @@ DIFFERENCES = [
         Difference("A duplicate has no log append time", case, "log_append_time_ms", ..., -1)
         for case in ("duplicate of the last batch", "duplicate of the fifth last batch", "retry")
     ),
+    *(
+        Difference("An unknown producer must resend a batch that is not its first", case, "error_code", 0, 19)
+        for case in ("first batch of a partition not from 0", "first batch of a producer not from 0")
+    ),
     Difference("A deleted batch's offset is unknown", "duplicate of a deleted batch", "error_code", 0, 46),
 ]

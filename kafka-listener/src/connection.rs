@@ -6,9 +6,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, select};
-use kafka::wire::REQUEST_BYTES_MAX;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use futures_util::future::{Either, join, select};
+use kafka::wire::{REQUEST_BYTES_MAX, Request};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
@@ -90,10 +90,40 @@ async fn answer(
     while !waiting.is_empty()
         || timeout(IDLE_TIMEOUT, queue.recv_many(&mut waiting, QUEUED_MAX)).await? > 0
     {
-        let requests: Vec<Bytes> = waiting.iter().map(|(frame, _)| frame.clone()).collect();
-        let handled = connection.handle(&requests).await.map_err(refuse)?;
-        frames::write(&mut writer, &handled.responses).await?;
+        let handled = handle(&mut connection, &waiting).await?;
+        let written = frames::write(&mut writer, &handled.responses).await;
         waiting.drain(..handled.frame_count);
+        if written.is_err() {
+            drop(handled);
+            let drained = join(writer.shutdown(), drain(connection, waiting, queue));
+            return timeout(DRAIN_TIMEOUT, Box::pin(drained)).await?.1.and(written);
+        }
     }
     Ok(())
+}
+
+/// Stores the remaining requests with `acks=0` of a client that cannot be answered: it will not resend them.
+async fn drain<'a>(
+    mut connection: kafka::Connection,
+    mut waiting: Vec<Frame<'a>>,
+    mut queue: mpsc::Receiver<Frame<'a>>,
+) -> io::Result<()> {
+    while !waiting.is_empty() || queue.recv_many(&mut waiting, QUEUED_MAX).await > 0 {
+        waiting.retain(|(frame, _)| {
+            Request::parse(frame.clone()).is_ok_and(|request| !request.expects_response())
+        });
+        if !waiting.is_empty() {
+            let handled = handle(&mut connection, &waiting).await?;
+            waiting.drain(..handled.frame_count);
+        }
+    }
+    Ok(())
+}
+
+async fn handle(
+    connection: &mut kafka::Connection,
+    waiting: &[Frame<'_>],
+) -> io::Result<kafka::Handled> {
+    let requests: Vec<Bytes> = waiting.iter().map(|(frame, _)| frame.clone()).collect();
+    connection.handle(&requests).await.map_err(refuse)
 }

@@ -33,7 +33,7 @@ use core::time::Duration;
 use std::rc::Rc;
 
 use client::handle::SessionHandle;
-use common::{Knobs, Plant};
+use common::{GatewayPlant, Knobs};
 
 pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
@@ -139,7 +139,7 @@ impl Gateway {
     }
 
     /// Always false outside the simulator.
-    const fn planted(&self, plant: Plant) -> bool {
-        self.config.knobs.plants.is_active(plant)
+    const fn planted(&self, plant: GatewayPlant) -> bool {
+        self.config.knobs.plants.is_active_in_gateway(plant)
     }
 }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use client::snapshot::Snapshot;
 use common::catalog::snapshot_name;
 use common::message::StreamState;
-use common::{Knobs, Offset, Plant, Plants, StreamId, Version};
+use common::{GatewayPlant, Knobs, Offset, Plants, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
 use crate::error::Result;
@@ -117,7 +117,7 @@ impl Ranges {
 
     async fn run_round(&self, streams: Vec<StreamId>) -> Result<Round> {
         let session = &self.store.session;
-        let version = if self.plants.is_active(Plant::StaleWatermark) {
+        let version = if self.plants.is_active_in_gateway(GatewayPlant::StaleWatermark) {
             self.store.state().through
         } else {
             session.read_version().await?
@@ -155,7 +155,7 @@ impl Ranges {
         let StreamState { stream, first_offset, .. } = *state;
         let mut trimmed = Trimmed { first_offset, snapshot: None };
         if self.store.state().catalog.find(&snapshot_name(stream)).is_some()
-            && !self.plants.is_active(Plant::SnapshotIgnored)
+            && !self.plants.is_active_in_gateway(GatewayPlant::SnapshotIgnored)
         {
             let latest =
                 self.store.within_timeout(Snapshot::latest(&self.store.session, stream)).await?;

@@ -7,7 +7,7 @@ use core::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use common::{Plant, Position, Time};
+use common::{GatewayPlant, Position, Time};
 use futures_util::lock::Mutex;
 
 use super::check_name;
@@ -51,7 +51,9 @@ impl Gateway {
             _ => self.load_group(name).await?,
         };
         let outcome = change(&mut loaded.group, self.runtime.now());
-        if self.planted(Plant::AssignmentUnpersisted) && loaded.group.row.phase == Phase::Stable {
+        if self.planted(GatewayPlant::AssignmentUnpersisted)
+            && loaded.group.row.phase == Phase::Stable
+        {
             loaded.group.is_dirty = false;
         }
         if core::mem::take(&mut loaded.group.is_dirty) {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Buf;
-use common::{Plant, StreamId};
+use common::{GatewayPlant, StreamId};
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
@@ -42,7 +42,7 @@ impl Gateway {
         &self,
         mut request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
-        if self.planted(Plant::CommitUnfenced)
+        if self.planted(GatewayPlant::CommitUnfenced)
             && let Some(group) = self.store.state().groups.get(request.group_id.as_str())
         {
             request.generation_id_or_member_epoch = group.row.generation;

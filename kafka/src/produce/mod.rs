@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use client::Committed;
-use common::{Offset, Plant, StreamId, Version, WallTime};
+use common::{GatewayPlant, Offset, StreamId, Version, WallTime};
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, TopicName,
@@ -43,8 +43,8 @@ pub(crate) struct Progress {
     failed: Failed,
 }
 
-/// The first failed batch, by topic hash, partition and producer. Without a row a producer may start at any
-/// sequence, so its later batches would otherwise overtake the retry.
+/// The first failed batch, by topic hash, partition and producer. It decides where a producer without a row
+/// may start.
 type Failed = BTreeMap<(u32, i32, i64), Sequence>;
 
 /// A batch before decoding.
@@ -160,17 +160,17 @@ impl Gateway {
         incoming: &[Incoming<'_>],
     ) -> Vec<PartitionProduceResponse> {
         let mut unread = Version::ZERO;
-        if self.planted(Plant::StaleProducerRow) {
+        if self.planted(GatewayPlant::StaleProducerRow) {
             unread = self.session.read_version().await.unwrap_or_default();
         }
         let is_known =
             incoming.iter().all(|batch| batch.is_covered(&self.store.state(), &progress.producers));
         let needed = if is_known { Version::ZERO } else { progress.version };
         let outcome = self.store.commit(Some(needed), |state, changes| {
-            if self.planted(Plant::StaleProducerRow) {
+            if self.planted(GatewayPlant::StaleProducerRow) {
                 changes.transaction.read_version(unread.max(state.through));
             }
-            Plan::new(state, changes, progress).build(incoming)
+            Plan::new(self, state, changes, progress).build(incoming)
         });
         let ((plans, mut producers), committed) = outcome.await.unwrap_or_else(|failure| {
             ((vec![Err(failure); incoming.len()], Producers::new()), None)
@@ -209,7 +209,7 @@ impl Gateway {
         committed: Option<&Committed>,
     ) -> Result<PartitionProduceResponse> {
         let Planned { stream, preceding, earlier, timestamps } = planned;
-        let preceding = if self.planted(Plant::SharedBaseOffset) { 0 } else { preceding };
+        let preceding = if self.planted(GatewayPlant::SharedBaseOffset) { 0 } else { preceding };
         let (base, commit_time) = match earlier {
             Some(position) => self.find_transaction(stream, position).await?,
             None => {

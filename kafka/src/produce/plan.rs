@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use common::StreamId;
 use common::record::{Op, borrowed_records};
+use common::{GatewayPlant, StreamId};
 use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
 use super::sequences::Admission;
 use super::{Failed, Progress};
+use crate::Gateway;
 use crate::error::{Kafka, Result, fail};
 use crate::records::{Batch, Sequence, Timestamps};
 use crate::state::rows::{BatchRow, ProducerRow};
@@ -38,6 +39,7 @@ pub(super) struct Planned {
 pub(super) type Producers = BTreeMap<(u64, i64), ProducerRow>;
 
 pub(super) struct Plan<'a> {
+    gateway: &'a Gateway,
     state: &'a State,
     changes: &'a mut Changes,
     failed: Failed,
@@ -48,13 +50,19 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(state: &'a State, changes: &'a mut Changes, progress: &Progress) -> Self {
+    pub(super) fn new(
+        gateway: &'a Gateway,
+        state: &'a State,
+        changes: &'a mut Changes,
+        progress: &Progress,
+    ) -> Self {
         let (is_ahead, mut producers) = (progress.version > state.through, Producers::new());
         if is_ahead {
             changes.transaction.read_version(progress.version);
             producers.clone_from(&progress.producers);
         }
         Self {
+            gateway,
             state,
             changes,
             failed: progress.failed.clone(),
@@ -111,11 +119,8 @@ impl<'a> Plan<'a> {
             let stored =
                 || self.state.producers.get(&key).map(ProducerRow::resume).unwrap_or_default();
             let row = self.producers.entry(key).or_insert_with(stored);
-            if row.batches.is_empty() && incoming.overtakes(&self.failed, sequence) {
-                return fail(
-                    Kafka::OutOfOrderSequenceNumber,
-                    "an earlier batch of the producer has failed",
-                );
+            if row.batches.is_empty() && !self.gateway.planted(GatewayPlant::FirstBatchOvertaken) {
+                incoming.check_first(&self.failed, sequence)?;
             }
             if let Admission::Duplicate(BatchRow { position, preceding, .. }) =
                 row.admit(sequence, batch.count, *record_count)?
@@ -162,6 +167,22 @@ impl Incoming<'_> {
             failed.insert(self.key(sequence), sequence);
         } else if planned.is_ok() && !failed.is_empty() {
             failed.remove(&self.key(sequence));
+        }
+    }
+
+    /// A producer without a row starts at 0, unless its row has expired or its topic was re-created. Clients
+    /// resend in order, so a batch that comes again with no earlier one ahead of it has overtaken nothing.
+    /// Refusing it for good would be fatal to librdkafka.
+    fn check_first(&self, failed: &Failed, sequence: Sequence) -> Result<()> {
+        if self.overtakes(failed, sequence) {
+            fail(Kafka::OutOfOrderSequenceNumber, "an earlier batch of the producer has failed")
+        } else if sequence.first != 0 && failed.get(&self.key(sequence)) != Some(&sequence) {
+            fail(
+                Kafka::NotEnoughReplicas,
+                "the producer's earlier batches are unknown; resend in order",
+            )
+        } else {
+            Ok(())
         }
     }
 

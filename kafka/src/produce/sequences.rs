@@ -28,7 +28,7 @@ impl ProducerRow {
         }
     }
 
-    /// Records the batch if it is the next. As in Kafka, an unknown producer may start anywhere.
+    /// Records the batch if it is the next. The caller checks an unknown producer's first batch.
     pub(super) fn admit(
         &mut self,
         sequence: Sequence,

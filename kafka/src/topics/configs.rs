@@ -32,6 +32,7 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+const RETENTION_CONFIGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 
 type Configs = BTreeMap<String, String>;
 type Ledger = BTreeMap<StreamId, Retention>;
@@ -95,7 +96,8 @@ impl Gateway {
         {
             let (resource_type, resource_name) =
                 (resource.resource_type, resource.resource_name.clone());
-            let altered = self.alter(resource_type, &resource_name, mode, |configs| {
+            let named = resource.configs.iter().map(|config| &config.name);
+            let altered = self.alter(resource_type, &resource_name, mode, named, |configs| {
                 admitted.clone()?;
                 configs.clear();
                 let mut given = resource.configs.iter().filter(|config| config.value.is_some());
@@ -125,7 +127,8 @@ impl Gateway {
         {
             let (resource_type, resource_name) =
                 (resource.resource_type, resource.resource_name.clone());
-            let altered = self.alter(resource_type, &resource_name, mode, |configs| {
+            let named = resource.configs.iter().map(|config| &config.name);
+            let altered = self.alter(resource_type, &resource_name, mode, named, |configs| {
                 admitted.clone()?;
                 distinct(&resource.configs, |of| &of.name).into_iter().try_for_each(
                     |(config, admitted)| {
@@ -155,6 +158,7 @@ impl Gateway {
         kind: i8,
         name: &str,
         mode: Mode,
+        mut named: impl Iterator<Item = &StrBytes>,
         edit: impl Fn(&mut Configs) -> Result<()>,
     ) -> Result<()> {
         if kind != RESOURCE_TOPIC {
@@ -166,6 +170,7 @@ impl Gateway {
         let seen =
             self.store.state().topic(name).map(|topic| position(&self.store.state(), topic))?;
         let ledger = Ledger::from_iter(self.session.list_retention().await?);
+        let names_retention = named.any(|name| RETENTION_CONFIGS.contains(&name.as_str()));
         self.update_topic(name, mode, |state, _| {
             let topic = state.topic(name)?;
             // A concurrent change has written its own policy, which `ledger` may not show.
@@ -176,8 +181,8 @@ impl Gateway {
                 |configs: &Configs| (Settings(configs).policy(), Settings(configs).compacts());
             let before = retention(&configs);
             edit(&mut configs)?;
-            // A native stream without a policy stays trimmed by its cursors.
-            let is_unchanged = retention(&configs) == before;
+            // The reported value may not be in effect: a partition can have no policy, or its own.
+            let is_unchanged = !names_retention && retention(&configs) == before;
             let policies_pending =
                 if is_unchanged { topic.row.policies_pending } else { topic.partition_count() };
             let partitions = topic.row.partitions.clone();

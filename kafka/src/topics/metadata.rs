@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::StreamId;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
+use uuid::Uuid;
 
 use super::admin::Mode;
 use super::{Topic, check_name};
@@ -26,9 +28,20 @@ impl Gateway {
         version: i16,
     ) -> Result<MetadataResponse, Close> {
         self.refresh_brokers().await.map_err(|error| Close(format!("Metadata: {error}")))?;
+        let mut unknown_ids = Vec::new();
         let mut names: Vec<TopicName> =
             match request.topics.filter(|all| version > 0 || !all.is_empty()) {
-                Some(topics) => topics.into_iter().filter_map(|topic| topic.name).collect(),
+                Some(topics) => {
+                    let names = topics.into_iter().filter_map(|topic| {
+                        if version < 12 || topic.topic_id.is_nil() {
+                            return topic.name;
+                        }
+                        let name = self.topic_name(topic.topic_id);
+                        unknown_ids.extend(name.is_none().then_some(topic.topic_id));
+                        name
+                    });
+                    names.collect()
+                }
                 None => self.store.state().all_topics().map(|(name, _)| string(name)).collect(),
             };
         let mut seen = BTreeSet::new();
@@ -41,12 +54,17 @@ impl Gateway {
         let describe = |name: TopicName| match check_name(&name).and_then(|()| state.topic(&name)) {
             Ok(topic) => message!(MetadataResponseTopic {
                 partitions: partitions(topic, &brokers),
+                topic_id: self.topic_id(topic.id),
                 name: Some(name)
             }),
             Err(failure) => {
                 message!(MetadataResponseTopic { name: Some(name), error_code: failure.code() })
             }
         };
+        let unknown = unknown_ids.into_iter().map(|topic_id| {
+            let error_code = Kafka::UnknownTopicId.code();
+            message!(MetadataResponseTopic { name: None, topic_id, error_code })
+        });
         let listed = brokers.0.iter().map(|(id, row)| {
             message!(MetadataResponseBroker {
                 node_id: (*id).into(),
@@ -58,8 +76,19 @@ impl Gateway {
             brokers: listed.collect(),
             cluster_id: Some(string(&self.config.cluster_id)),
             controller_id: brokers.controller().into(),
-            topics: names.into_iter().map(describe).collect(),
+            topics: names.into_iter().map(describe).chain(unknown).collect(),
         }))
+    }
+
+    /// Stream ids are not reused. librdkafka lowers a topic's partition count only when this id changes.
+    fn topic_id(&self, stream: StreamId) -> Uuid {
+        Uuid::from_u64_pair(crc32c::crc32c(self.config.cluster_id.as_bytes()).into(), stream.0)
+    }
+
+    fn topic_name(&self, id: Uuid) -> Option<TopicName> {
+        let (state, stream) = (self.store.state(), StreamId(id.as_u64_pair().1));
+        let (name, index) = state.partition_of(stream)?;
+        (index == 0 && self.topic_id(stream) == id).then(|| string(name))
     }
 
     async fn create_missing(&self, names: &[TopicName]) {

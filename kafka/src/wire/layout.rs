@@ -54,7 +54,10 @@ pub const APIS: &[Api] = &[
     api(ApiKey::ListOffsets, 1..=6, &[
         Fixed(4), Since(2, &Fixed(1)), Structs(&[Text, Structs(&[Fixed(12), Since(4, &Fixed(4))])]),
     ]),
-    api(ApiKey::Metadata, 0..=8, &[Structs(&[Text]), Since(4, &Fixed(1)), Since(8, &Fixed(2))]),
+    api(ApiKey::Metadata, 0..=12, &[
+        Structs(&[Since(10, &Fixed(16)), Text]),
+        Since(4, &Fixed(1)), Since(8, &Fixed(1)), Since(8, &Until(10, &Fixed(1))),
+    ]),
     api(ApiKey::OffsetCommit, 2..=8, &[
         Text, Fixed(4), Text, Since(7, &Text), Until(4, &Fixed(8)),
         Structs(&[Text, Structs(&[Fixed(12), Since(6, &Fixed(4)), Text])]),

@@ -6,7 +6,9 @@ mod tests;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, RequestHeader, ResponseHeader};
+use kafka_protocol::messages::{
+    ApiKey, ApiVersionsResponse, ProduceRequest, RequestHeader, ResponseHeader,
+};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 pub use self::layout::{APIS, Api, ELEMENTS_MAX};
@@ -73,6 +75,13 @@ impl Request {
     /// For a null where none is allowed, or a string that is not UTF-8.
     pub fn decode<T: Decodable>(&self) -> Result<T, Close> {
         T::decode(&mut self.body.clone(), self.version).map_err(|why| self.close(why))
+    }
+
+    /// False for Produce with `acks=0`.
+    #[must_use]
+    pub fn expects_response(&self) -> bool {
+        self.key != ApiKey::Produce
+            || !self.decode().is_ok_and(|body: ProduceRequest| body.acks == 0)
     }
 
     /// Appends the response frame, with its length prefix.

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
-use common::{Plant, Plants};
+use common::{GatewayPlant, Plant, Plants};
 use serde::Serialize;
 use sim::oracle::Violation;
 use sim::run::Options;
@@ -44,25 +44,42 @@ struct Found {
     also_found_by: Vec<String>,
 }
 
+/// An injected bug of a role or of the gateway.
+#[derive(Clone, Copy)]
+struct Bug {
+    id: &'static str,
+    text: &'static str,
+    expected: &'static [&'static str],
+    plants: Plants,
+}
+
+fn all_bugs() -> impl Iterator<Item = Bug> {
+    let bug = |id, text, expected, plants| Bug { id, text, expected, plants };
+    let roles =
+        Plant::ALL.iter().map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only(*of)));
+    let gateway = GatewayPlant::ALL
+        .iter()
+        .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_gateway(*of)));
+    roles.chain(gateway)
+}
+
 /// The switch of a planted bug, if one is asked for.
 pub(super) fn plant_named(id: Option<&str>) -> Result<Plants, String> {
     let Some(id) = id else { return Ok(Plants::NONE) };
-    let found = Plant::ALL.iter().find(|plant| plant.id() == id);
+    let found = all_bugs().find(|plant| plant.id == id);
     let plant = found.ok_or_else(|| format!("no planted bug is called {id}"))?;
     if !cfg!(feature = "plants") {
         return Err("this build has no planted bugs; build with --features plants".to_owned());
     }
-    Ok(Plants::only(*plant))
+    Ok(plant.plants)
 }
 
 pub(super) fn find_bugs(args: &BugsArgs) -> ExitCode {
     if !cfg!(feature = "plants") {
         return run_with_plants();
     }
-    let wanted: Vec<Plant> = Plant::ALL
-        .iter()
-        .copied()
-        .filter(|plant| args.only.is_empty() || args.only.iter().any(|id| id == plant.id()))
+    let wanted: Vec<Bug> = all_bugs()
+        .filter(|plant| args.only.is_empty() || args.only.iter().any(|id| id == plant.id))
         .collect();
     let (next, all) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
@@ -99,12 +116,12 @@ fn line(found: &Found) -> String {
     )
 }
 
-fn find(plant: Plant, seeds_max: u64, finds: u64) -> Found {
-    let options = Options { plants: Plants::only(plant), ..Options::default() };
+fn find(plant: Bug, seeds_max: u64, finds: u64) -> Found {
+    let options = Options { plants: plant.plants, ..Options::default() };
     let mut found = Found {
-        id: plant.id(),
-        text: plant.text(),
-        expected_oracle: plant.expected()[0],
+        id: plant.id,
+        text: plant.text,
+        expected_oracle: plant.expected[0],
         found_by: None,
         seeds_needed: None,
         also_found_by: Vec::new(),
@@ -114,7 +131,7 @@ fn find(plant: Plant, seeds_max: u64, finds: u64) -> Found {
     for seed in 0..seeds_max {
         let Some(failure) = run_placed(mode, seed, &options).failure else { continue };
         let rule = bitten_by(&failure);
-        if plant.expected().iter().any(|expected| is_of(&rule, expected)) {
+        if plant.expected.iter().any(|expected| is_of(&rule, expected)) {
             times += 1;
             found.found_by = Some(rule);
             found.seeds_needed = Some((seed + 1).div_ceil(times));

@@ -42,6 +42,10 @@ impl Workload {
                 let request =
                     produce_request(PARTITIONS[partition], producer, sequence, ids.clone());
                 (next_id, sequence) = (ids.end, sequence + (ids.end - ids.start) as i32);
+                if self.fault(8) {
+                    // As after a change of leader, it may overtake the earlier batches.
+                    self.connect().send(&request);
+                }
                 window.push_back((request, ids));
             }
             if self.send_window(&mut link, partition, &mut window).await.is_none() {

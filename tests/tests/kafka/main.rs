@@ -5,6 +5,7 @@ mod wire;
 
 use client::{Client, Transaction};
 use common::record::Record;
+use common::retention::Policy;
 use common::{Code, StreamId, Version};
 use kafka::message;
 use kafka::wire::string;
@@ -12,14 +13,17 @@ use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest, OffsetCommitRequest};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, DeleteTopicsRequest, MetadataRequest, OffsetCommitRequest,
+};
 use tempfile::TempDir;
 use tests::{Node, SMALL_FILES, TINY_FILES, run};
 
-use self::wire::{Wire, batch};
+use self::wire::{Wire, batch, fetch_request, produce_request};
 
 fn start(options: &[&str]) -> (TempDir, Node, Wire) {
     let directory = tempfile::tempdir().unwrap();
@@ -126,11 +130,77 @@ fn a_native_cursor_protects_a_topic_from_deletion() {
 }
 
 #[test]
+fn setting_the_reported_retention_writes_every_policy() {
+    let (_directory, node, mut wire) = start(&[SMALL_FILES, &["--kafka-partitions", "2"]].concat());
+    let topics = Some(vec![message!(MetadataRequestTopic { name: Some(string("wide")) })]);
+    wire.call(&message!(MetadataRequest { topics }));
+    run(async {
+        let client = node.client().await;
+        for (topic, name, age_ms) in [("t", "t", 0), ("wide", "wide/1", 5000)] {
+            let (handle, before) = (client.handle(), Policy { age_ms, bytes: 0 });
+            let stream = client.find_stream(name).await.unwrap().unwrap();
+            handle.set_policy(stream, before).await.unwrap();
+            wire.set_config(topic, "max.message.bytes", "1000");
+            assert_eq!(handle.retention(stream).await.unwrap().policy, before);
+            wire.set_config(topic, "retention.ms", "-1");
+            assert_eq!(handle.retention(stream).await.unwrap().policy, Policy::UNLIMITED);
+        }
+    });
+}
+
+#[test]
+fn the_first_batches_of_a_producer_keep_their_order_over_two_connections() {
+    let (_directory, node, mut wire) = start(SMALL_FILES);
+    let at = |sequence| batch(&[Record::append("v")], Some(sequence));
+    let resend = Err(Kafka::NotEnoughReplicas.code());
+    assert_eq!(wire.produce("t", at(1)), resend);
+    assert_eq!(Wire::connect(&node).produce("t", at(0)), Ok(0));
+    assert_eq!(wire.produce("t", at(1)), Ok(1));
+
+    // The producer continues in a re-created topic.
+    node.cli(&["stream", "delete", "t"]);
+    node.cli(&["stream", "create", "t"]);
+    let results = [2, 3, 2, 3].map(|sequence| wire.produce("t", at(sequence)));
+    assert_eq!(results, [resend, Err(Kafka::OutOfOrderSequenceNumber.code()), Ok(0), Ok(1)]);
+}
+
+#[test]
+fn requests_without_acks_are_stored_after_a_response_has_failed() {
+    let (_directory, node, mut wire) = start(SMALL_FILES);
+    let records = batch(&[Record::append("v")], None);
+    let wait_for = |offset| fetch_request("t", offset).with_max_wait_ms(30_000);
+    let mut closing = Wire::connect(&node);
+    // The first response to the closed socket causes a reset, and a later one fails.
+    for _ in 0..4 {
+        closing.send(&wait_for(0));
+    }
+    closing.send(&produce_request("t", records.clone()).with_acks(0));
+    drop(closing);
+    assert_eq!(wire.produce("t", records), Ok(0));
+    assert_eq!(wire.call(&wait_for(1)).responses[0].partitions[0].high_watermark, 2);
+}
+
+#[test]
+fn a_recreated_topic_has_a_new_id() {
+    let (_directory, node, mut wire) = start(SMALL_FILES);
+    let mut describe = |topic| {
+        wire.call(&message!(MetadataRequest { topics: Some(vec![topic]) })).topics.remove(0)
+    };
+    let by_name = message!(MetadataRequestTopic { name: Some(string("t")) });
+    let old = describe(by_name.clone());
+    let by_id = message!(MetadataRequestTopic { topic_id: old.topic_id });
+    assert_eq!(describe(by_id.clone()), old);
+    node.cli(&["stream", "delete", "t"]);
+    assert_ne!(describe(by_name).topic_id, old.topic_id);
+    assert_eq!(describe(by_id).error_code, Kafka::UnknownTopicId.code());
+}
+
+#[test]
 fn a_bad_frame_closes_only_its_connection() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     let huge_array = b"\0\x03\0\x01\0\0\0\0\xff\xff\x7f\xff\xff\xff";
     for (length, frame) in [(1 << 30, &[][..]), (0, &[]), (8, &[99; 8]), (14, huge_array)] {
-        assert_eq!(Wire::connect(&node).exchange(length, frame), None);
+        assert_eq!(Wire::connect(&node).write(length, frame).receive(), None);
     }
     assert_eq!(wire.produce("t", "garbage".into()), Err(Kafka::InvalidRecord.code()));
     assert_eq!(wire.produce("t", batch(&[Record::append("v")], None)), Ok(0));

@@ -11,8 +11,13 @@ use kafka::records::BatchWriter;
 use kafka::wire::string;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{FetchRequest, ProduceRequest, RequestHeader, ResponseHeader};
+use kafka_protocol::messages::{
+    FetchRequest, IncrementalAlterConfigsRequest, ProduceRequest, RequestHeader, ResponseHeader,
+};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use tests::{HANG, Node};
 
@@ -25,8 +30,15 @@ impl Wire {
         Self(socket)
     }
 
-    /// In the highest supported version.
     pub(crate) fn call<R: Request>(&mut self, request: &R) -> R::Response {
+        let version = self.send(request);
+        let mut response = self.receive().expect("the connection stays open");
+        ResponseHeader::decode(&mut response, R::Response::header_version(version)).unwrap();
+        R::Response::decode(&mut response, version).unwrap()
+    }
+
+    /// Uses the highest supported version, and returns it.
+    pub(crate) fn send<R: Request>(&mut self, request: &R) -> i16 {
         let version =
             *kafka::wire::APIS.iter().find(|api| api.key as i16 == R::KEY).unwrap().versions.end();
         let header =
@@ -34,14 +46,17 @@ impl Wire {
         let mut frame = BytesMut::new();
         header.encode(&mut frame, R::header_version(version)).unwrap();
         request.encode(&mut frame, version).unwrap();
-        let mut response = self.exchange(frame.len(), &frame).expect("the connection stays open");
-        ResponseHeader::decode(&mut response, R::Response::header_version(version)).unwrap();
-        R::Response::decode(&mut response, version).unwrap()
+        self.write(frame.len(), &frame);
+        version
+    }
+
+    pub(crate) fn write(&mut self, length: usize, frame: &[u8]) -> &mut Self {
+        self.0.write_all(&[&(length as u32).to_be_bytes(), frame].concat()).unwrap();
+        self
     }
 
     /// `None` if the gateway closes the connection.
-    pub(crate) fn exchange(&mut self, length: usize, frame: &[u8]) -> Option<Bytes> {
-        self.0.write_all(&[&(length as u32).to_be_bytes(), frame].concat()).unwrap();
+    pub(crate) fn receive(&mut self) -> Option<Bytes> {
         let mut length = [0; 4];
         if let Err(error) = self.0.read_exact(&mut length) {
             assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "neither answered nor closed");
@@ -54,18 +69,32 @@ impl Wire {
 
     /// The base offset or the error code.
     pub(crate) fn produce(&mut self, topic: &str, batch: Bytes) -> Result<i64, i16> {
-        let partition_data = vec![message!(PartitionProduceData { records: Some(batch) })];
-        let topic_data = vec![message!(TopicProduceData { name: string(topic), partition_data })];
-        let response = self.call(&message!(ProduceRequest { acks: -1, topic_data }));
+        self.produce_with(&produce_request(topic, batch))
+    }
+
+    pub(crate) fn produce_with(&mut self, request: &ProduceRequest) -> Result<i64, i16> {
+        let response = self.call(request);
         let result = &response.responses[0].partition_responses[0];
         if result.error_code == 0 { Ok(result.base_offset) } else { Err(result.error_code) }
     }
 
-    /// Asks for one byte, and so gets one record.
-    pub(crate) fn fetch(&mut self, topic: &str, fetch_offset: i64) -> PartitionData {
-        let partitions = vec![message!(FetchPartition { fetch_offset, partition_max_bytes: 1 })];
-        let topics = vec![message!(FetchTopic { topic: string(topic), partitions })];
-        self.call(&message!(FetchRequest { topics })).responses.remove(0).partitions.remove(0)
+    pub(crate) fn fetch(&mut self, topic: &str, offset: i64) -> PartitionData {
+        self.call(&fetch_request(topic, offset)).responses.remove(0).partitions.remove(0)
+    }
+
+    pub(crate) fn set_config(&mut self, topic: &str, name: &str, value: &str) {
+        let configs =
+            vec![message!(AlterableConfig { name: string(name), value: Some(string(value)) })];
+        let resources = vec![message!(AlterConfigsResource {
+            resource_type: 2,
+            resource_name: string(topic),
+            configs
+        })];
+        assert_eq!(
+            self.call(&message!(IncrementalAlterConfigsRequest { resources })).responses[0]
+                .error_code,
+            0
+        );
     }
 
     /// From offset 0 to the high watermark, without timestamps.
@@ -88,6 +117,19 @@ impl Wire {
             ));
         }
     }
+}
+
+pub(crate) fn produce_request(topic: &str, batch: Bytes) -> ProduceRequest {
+    let partition_data = vec![message!(PartitionProduceData { records: Some(batch) })];
+    let topic_data = vec![message!(TopicProduceData { name: string(topic), partition_data })];
+    message!(ProduceRequest { acks: -1, topic_data })
+}
+
+/// Asks for one byte, and so gets one record.
+pub(crate) fn fetch_request(topic: &str, fetch_offset: i64) -> FetchRequest {
+    let partitions = vec![message!(FetchPartition { fetch_offset, partition_max_bytes: 1 })];
+    let topics = vec![message!(FetchTopic { topic: string(topic), partitions })];
+    message!(FetchRequest { topics, min_bytes: 1 })
 }
 
 /// With a sequence, the batch is producer 0's.
