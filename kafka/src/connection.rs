@@ -86,9 +86,14 @@ impl Connection {
             ApiKey::Metadata => {
                 request.respond(out, &gateway.metadata(request.decode()?, version).await?)
             }
-            ApiKey::InitProducerId => {
-                request.respond(out, &gateway.init_producer_id(&request.decode()?))
-            }
+            ApiKey::InitProducerId => answer!(init_producer_id, version),
+            ApiKey::AddPartitionsToTxn => answer!(add_partitions_to_txn, version),
+            ApiKey::AddOffsetsToTxn => answer!(add_offsets_to_txn, version),
+            ApiKey::TxnOffsetCommit => answer!(txn_offset_commit),
+            ApiKey::EndTxn => answer!(end_txn, version),
+            ApiKey::ListTransactions => answer!(list_transactions),
+            ApiKey::DescribeTransactions => answer!(describe_transactions),
+            ApiKey::DescribeProducers => answer!(describe_producers),
             ApiKey::Fetch => answer!(fetch, self.id),
             ApiKey::ListOffsets => answer!(list_offsets),
             ApiKey::DeleteRecords => answer!(delete_records),

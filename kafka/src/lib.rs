@@ -27,6 +27,7 @@ pub mod report;
 mod runtime;
 mod state;
 mod topics;
+mod transactions;
 pub mod wire;
 
 use core::time::Duration;
@@ -73,6 +74,8 @@ pub struct Config {
     pub initial_rebalance_delay: Duration,
     /// A stream is not compacted for fewer new bytes, unless its topic's settings ask for it.
     pub compaction_bytes_min: u64,
+    /// A larger Kafka transaction reaches its topics in several commits.
+    pub atomic_bytes_max: usize,
 }
 
 impl Config {
@@ -91,6 +94,7 @@ impl Config {
             session_timeout_min: Duration::from_secs(6),
             initial_rebalance_delay: Duration::from_millis(500),
             compaction_bytes_min: 4 << 20,
+            atomic_bytes_max: 32 << 20,
         }
     }
 }
@@ -107,6 +111,7 @@ pub struct Gateway {
     ranges: Rc<fetch::Ranges>,
     cursors: fetch::Cursors,
     groups: groups::Coordinator,
+    copies: transactions::Copies,
     produce_budget: budget::Budget,
     fetch_budget: budget::Budget,
 }
@@ -125,6 +130,7 @@ impl Gateway {
             is_disk_full: false.into(),
             cursors: fetch::Cursors::default(),
             groups: groups::Coordinator::default(),
+            copies: transactions::Copies::default(),
             produce_budget: budget::Budget::new(produce::IN_FLIGHT_BYTES_MAX),
             fetch_budget: budget::Budget::new(fetch::IN_FLIGHT_BYTES_MAX),
         });
@@ -135,6 +141,7 @@ impl Gateway {
         gateway.runtime.spawn(Box::pin(gateway.clone().run_heartbeats()));
         gateway.runtime.spawn(Box::pin(gateway.clone().run_group_timers()));
         gateway.runtime.spawn(Box::pin(gateway.clone().run_maintenance()));
+        gateway.runtime.spawn(Box::pin(gateway.clone().run_transaction_timers()));
         gateway
     }
 

@@ -63,11 +63,18 @@ impl Cursor {
         &mut self,
         mut take: impl FnMut(Offset, WallTime, &RecordRef<'_>) -> bool,
     ) -> Result<()> {
+        self.drain_with_runs(|offset, run, record| take(offset, run.commit_time, record))
+    }
+
+    pub(super) fn drain_with_runs(
+        &mut self,
+        mut take: impl FnMut(Offset, &RecordRun, &RecordRef<'_>) -> bool,
+    ) -> Result<()> {
         while let Some(run) = self.runs.front_mut() {
             let (mut count, mut bytes) = (0, 0);
             for record in run.records() {
                 let (offset, record) = record?;
-                if offset >= self.offset && !take(offset, run.commit_time, &record) {
+                if offset >= self.offset && !take(offset, run, &record) {
                     break;
                 }
                 self.offset = self.offset.max(offset.plus(1));

@@ -45,6 +45,7 @@ struct Part {
     range: Range,
     cursor: Cursor,
     writer: BatchWriter,
+    shows_versions: bool,
     bytes_max: usize,
     failure: Option<Failure>,
 }
@@ -92,7 +93,7 @@ impl Gateway {
         let names: Vec<_> =
             all().map(|(topic, partition)| (topic.topic.as_str(), partition.partition)).collect();
         let (ranges, mut seen) = (self.ranges.of_partitions(&names).await, BTreeSet::new());
-        let parts = all().zip(ranges).map(|((_, partition), range)| {
+        let parts = all().zip(ranges).map(|((topic, partition), range)| {
             let (range, timestamps) = range?;
             let (stream, offset) = (range.state.stream, Offset(partition.fetch_offset as u64));
             if !(range.start..=range.end).contains(&offset) {
@@ -104,7 +105,9 @@ impl Gateway {
             let (cursor, writer) =
                 (self.cursors.take((connection, stream), offset), BatchWriter::new(timestamps));
             let bytes_max = partition.partition_max_bytes.max(0) as usize;
-            Ok(Part { range, cursor, writer, bytes_max, failure: None })
+            let shows_versions =
+                self.store.state().topic(&topic.topic)?.settings().shows_versions();
+            Ok(Part { range, cursor, writer, shows_versions, bytes_max, failure: None })
         });
         parts.collect()
     }
@@ -253,9 +256,17 @@ impl Part {
     fn encode(&mut self, response_bytes: usize, response_bytes_max: usize) -> usize {
         let before = self.writer.bytes();
         let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
-        let drained = self.cursor.drain(|offset, commit_time, record| {
+        let drained = self.cursor.drain_with_runs(|offset, run, record| {
+            if self.shows_versions {
+                self.writer.set_commit_version(run.position.version);
+            }
             let is_first = response_bytes + self.writer.bytes() == 0;
-            self.writer.push(offset, commit_time, record, if is_first { usize::MAX } else { limit })
+            self.writer.push(
+                offset,
+                run.commit_time,
+                record,
+                if is_first { usize::MAX } else { limit },
+            )
         });
         self.failure = self.failure.take().or(drained.err());
         self.writer.bytes() - before

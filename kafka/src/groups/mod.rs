@@ -23,6 +23,7 @@ use kafka_protocol::protocol::StrBytes;
 
 pub(crate) use self::coordinator::Coordinator;
 use self::membership::{Identity, Join, Outcome};
+pub(crate) use self::offsets::{authorize_transactional, keep_group};
 use crate::error::{Kafka, Result, fail, group_status};
 use crate::state::rows::MemberRow;
 use crate::wire::{Request, string};
@@ -34,6 +35,7 @@ const ID_PREFIX_BYTES_MAX: usize = 255;
 const PROTOCOLS_MAX: usize = 64;
 const SESSION_TIMEOUT_MAX: Duration = Duration::from_mins(30);
 const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
 
 impl Gateway {
     pub(crate) async fn find_coordinator(
@@ -41,9 +43,8 @@ impl Gateway {
         request: FindCoordinatorRequest,
     ) -> FindCoordinatorResponse {
         let refreshed = match request.key_type {
-            GROUP_KEY => self.refresh_brokers().await,
-            // The one error that makes every client give up at once.
-            _ => fail(Kafka::TransactionalIdAuthorizationFailed, "transactions are not supported"),
+            GROUP_KEY | TRANSACTION_KEY => self.refresh_brokers().await,
+            _ => fail(Kafka::InvalidRequest, "only groups and transactions have coordinators"),
         };
         if let Err(failure) = refreshed {
             let (error_code, error_message) = (failure.group_code(), failure.message);

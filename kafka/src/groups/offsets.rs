@@ -19,7 +19,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
-    OffsetFetchRequest, OffsetFetchResponse, TopicName,
+    OffsetFetchRequest, OffsetFetchResponse, TopicName, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -90,6 +90,14 @@ impl Gateway {
         let state = self.store.state();
         let offsets: BTreeMap<_, _> =
             state.offsets_of(&request.group_id).filter(|_| error_code == 0).collect();
+        let is_checked = request.require_stable
+            && error_code == 0
+            && !self.planted(GatewayPlant::UnstableOffset);
+        let pending = state
+            .unfinished_transactions()
+            .filter(|_| is_checked)
+            .filter_map(|(_, row)| row.groups.get(request.group_id.as_str()));
+        let unstable: BTreeSet<_> = pending.flat_map(BTreeMap::keys).collect();
         let wanted: Vec<(TopicName, Vec<i32>)> = match request.topics {
             Some(topics) => {
                 topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
@@ -108,6 +116,15 @@ impl Gateway {
             let partitions = indexes.into_iter().map(|partition_index| {
                 let stream = state.partition(&name, partition_index).ok();
                 match stream.and_then(|(stream, _)| offsets.get(&stream)) {
+                    _ if stream.is_some_and(|(stream, _)| unstable.contains(&stream.0)) => {
+                        let (committed_offset, error_code) =
+                            (-1, Kafka::UnstableOffsetCommit.code());
+                        message!(OffsetFetchResponsePartition {
+                            partition_index,
+                            committed_offset,
+                            error_code
+                        })
+                    }
                     Some(Stored { row, .. }) => message!(OffsetFetchResponsePartition {
                         partition_index,
                         committed_offset: row.offset,
@@ -169,6 +186,16 @@ impl Gateway {
     }
 }
 
+impl OffsetRow {
+    pub(crate) fn new(offset: i64, leader_epoch: i32, metadata: Option<&StrBytes>) -> Result<Self> {
+        let metadata = metadata.cloned().unwrap_or_default().into_bytes();
+        if metadata.len() > METADATA_BYTES_MAX {
+            return Err(Kafka::OffsetMetadataTooLarge.into());
+        }
+        Ok(Self { offset, leader_epoch, metadata })
+    }
+}
+
 impl State {
     /// Includes offsets of deleted streams until maintenance has removed them.
     pub(crate) fn offsets_of(
@@ -193,28 +220,51 @@ fn commit(
     let results = partitions.iter().map(|(topic, partition)| {
         let (stream, _) = state.partition(topic, partition.partition_index)?;
         authorized?;
-        let metadata = partition.committed_metadata.clone().unwrap_or_default().into_bytes();
-        if metadata.len() > METADATA_BYTES_MAX {
-            return Err(Kafka::OffsetMetadataTooLarge.into());
-        }
-        let (offset, leader_epoch) = (partition.committed_offset, partition.committed_leader_epoch);
-        changes.put(
-            &state.offsets,
-            &(name.clone(), stream.0),
-            &OffsetRow { offset, leader_epoch, metadata },
-        )
+        let row = OffsetRow::new(
+            partition.committed_offset,
+            partition.committed_leader_epoch,
+            partition.committed_metadata.as_ref(),
+        )?;
+        changes.put(&state.offsets, &(name.clone(), stream.0), &row)
     });
     let results: Vec<Result<()>> = results.collect();
     if results.iter().any(Result::is_ok) {
-        changes.touch::<OffsetRow>(&(name.clone(), ANY_STREAM))?;
-        match state.groups.get(&name) {
-            Some(of) if of.row.phase != Phase::Empty || state.age_of(of, now) < RENEWAL => {
-                changes.depend_on::<GroupRow>(&name)?;
-            }
-            _ => changes.put(&state.groups, &name, group.unwrap_or(&GroupRow::default()))?,
-        }
+        keep_group(state, changes, &name, now)?;
     }
     Ok(results)
+}
+
+/// Goes with each write of offsets: creates or renews the group's row, and conflicts with its changes.
+pub(crate) fn keep_group(
+    state: &State,
+    changes: &mut Changes,
+    name: &String,
+    now: common::WallTime,
+) -> Result<()> {
+    changes.touch::<OffsetRow>(&(name.clone(), ANY_STREAM))?;
+    match state.groups.get(name) {
+        Some(of) if of.row.phase != Phase::Empty || state.age_of(of, now) < RENEWAL => {
+            changes.depend_on::<GroupRow>(name)
+        }
+        group => changes.put(&state.groups, name, group.map_or(&GroupRow::default(), |of| &of.row)),
+    }
+}
+
+/// A transaction may commit during a rebalance, and need not name a member.
+pub(crate) fn authorize_transactional(
+    state: &State,
+    request: &TxnOffsetCommitRequest,
+) -> Result<()> {
+    check_name(&request.group_id)?;
+    let group = state.groups.get(request.group_id.as_str()).map(|stored| &stored.row);
+    let sender = identity(&request.member_id, &request.group_instance_id);
+    let is_anonymous = sender.member_id.is_empty() && sender.instance_id.is_none();
+    if request.generation_id < 0
+        && (is_anonymous || group.is_none_or(|of| of.phase == Phase::Empty))
+    {
+        return Ok(());
+    }
+    Ok(group.ok_or(Kafka::IllegalGeneration)?.authorize(sender, request.generation_id)?)
 }
 
 /// A consumer that assigns partitions itself commits with generation -1, while the group has no members.

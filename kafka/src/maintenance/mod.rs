@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use common::ages::VersionAges;
 use common::{Offset, StreamId};
-use futures_util::future::join3;
+use futures_util::future::join4;
 
 use self::compaction::Scope;
 use crate::Gateway;
@@ -18,7 +18,7 @@ use crate::error::Result;
 use crate::state::rows::{GroupRow, Phase, Row};
 use crate::state::{STATE_BYTES_MAX, State, Stored, Table};
 
-const PASS_TICKS: u32 = 10;
+pub(crate) const PASS_TICKS: u32 = 10;
 /// Rows are scanned once in this many passes.
 const SCAN_PASSES: u64 = 10;
 const PRODUCER_RETENTION: Duration = Duration::from_hours(24);
@@ -26,12 +26,15 @@ const PRODUCER_RETENTION: Duration = Duration::from_hours(24);
 const PRODUCER_RETENTION_MIN: Duration = Duration::from_mins(30);
 /// For a group without members or commits, and its offsets.
 const GROUP_RETENTION: Duration = Duration::from_hours(7 * 24);
+/// For an unused transactional id. While the state is over half its limit, [`PRODUCER_RETENTION`] applies.
+const TRANSACTION_RETENTION: Duration = Duration::from_hours(7 * 24);
 const ROWS_PER_COMMIT_MAX: u64 = 1024;
 
 impl Gateway {
     /// A long compaction of a topic must not hold up that of the state.
     pub(crate) async fn run_maintenance(self: Rc<Self>) {
-        join3(
+        join4(
+            self.run_staging_trims(),
             self.run_cleanup(),
             self.run_compaction(Scope::State),
             self.run_compaction(Scope::Topics),
@@ -101,13 +104,12 @@ impl Gateway {
     /// They count from this gateway's start.
     async fn expire_rows(&self, ages: &VersionAges) -> Result<()> {
         let now = self.runtime.wall();
-        let producer_retention = |state: &State| {
-            if state.bytes > STATE_BYTES_MAX / 2 {
-                PRODUCER_RETENTION_MIN
+        let (producer_retention, transaction_retention) =
+            if self.state_bytes() > STATE_BYTES_MAX / 2 {
+                (PRODUCER_RETENTION_MIN, PRODUCER_RETENTION)
             } else {
-                PRODUCER_RETENTION
-            }
-        };
+                (PRODUCER_RETENTION, TRANSACTION_RETENTION)
+            };
         let is_deleted = |state: &State, stream: u64| !state.catalog.contains(StreamId(stream));
         self.delete_rows(|state| &state.topics, |state, stream, _| is_deleted(state, *stream))
             .await?;
@@ -118,8 +120,14 @@ impl Gateway {
             |state| &state.producers,
             |state, key, row| {
                 is_deleted(state, key.0)
-                    || row.position.version <= ages.older_than(producer_retention(state))
+                    || row.position.version <= ages.older_than(producer_retention)
             },
+        )
+        .await?;
+        let expired = ages.older_than(transaction_retention);
+        self.delete_rows(
+            |state| &state.transactions,
+            |_, _, of| !of.row.is_unfinished() && of.position.version <= expired,
         )
         .await?;
 

@@ -1,4 +1,4 @@
-//! Produce and InitProducerId.
+//! Produce.
 //!
 //! A connection has one commit in flight, and the requests that arrive meanwhile share the next. That keeps
 //! their order through retries and recoveries.
@@ -15,11 +15,9 @@ use bytes::BytesMut;
 use client::Committed;
 use common::{GatewayPlant, Offset, StreamId, Version, WallTime};
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use kafka_protocol::messages::{
-    InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, TopicName,
-};
+use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 
-use self::plan::{Incoming, Plan, Planned, Producers};
+use self::plan::{Ends, Incoming, Plan, Planned, Producers};
 use crate::error::{Close, Failure, Kafka, Result, fail};
 use crate::records::{self, Sequence, Timestamps};
 use crate::state::READ_TIMEOUT;
@@ -51,26 +49,13 @@ type Failed = BTreeMap<(u32, i32, i64), Sequence>;
 struct Raw<'a> {
     version: i16,
     acks: i16,
+    transactional_id: Option<&'a str>,
     topic: &'a TopicName,
     index: i32,
     data: &'a [u8],
 }
 
 impl Gateway {
-    /// Ids are random, so they need no commit and stay unique after a restore from backup.
-    pub(crate) fn init_producer_id(
-        &self,
-        request: &InitProducerIdRequest,
-    ) -> InitProducerIdResponse {
-        if request.transactional_id.is_some() {
-            let error_code = Kafka::TransactionalIdAuthorizationFailed.code();
-            return message!(InitProducerIdResponse { error_code, producer_epoch: -1 });
-        }
-        message!(InitProducerIdResponse {
-            producer_id: ((self.runtime.random() >> 1) as i64).into()
-        })
-    }
-
     pub(crate) async fn produce(
         &self,
         progress: &mut Progress,
@@ -84,6 +69,7 @@ impl Gateway {
                 batches.extend(partitions.map(|of| Raw {
                     version: frame.version,
                     acks: request.acks,
+                    transactional_id: request.transactional_id.as_ref().map(|id| id.as_str()),
                     topic: &topic.name,
                     index: of.index,
                     data: of.records.as_deref().unwrap_or_default(),
@@ -92,9 +78,7 @@ impl Gateway {
         }
         let mut results = Vec::with_capacity(batches.len());
         while results.len() < batches.len() {
-            while self.produce_budget.free_bytes() == 0 {
-                self.runtime.sleep(self.config.tick / 20).await;
-            }
+            self.wait_for_produce_memory().await;
             let (incoming, bytes) = self.decode_some(&batches[results.len()..]);
             let _reservation = self.produce_budget.reserve(bytes);
             results.extend(self.append(progress, &incoming).await);
@@ -128,13 +112,23 @@ impl Gateway {
         Ok(())
     }
 
+    pub(crate) async fn wait_for_produce_memory(&self) {
+        while self.produce_budget.free_bytes() == 0 {
+            self.runtime.sleep(self.config.tick / 20).await;
+        }
+    }
+
+    /// Leaves room in a commit for rows.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX.min(self.config.knobs.transaction_bytes_max / 3 * 2) as usize
+    }
+
     /// Decodes the batches of the next commit. A bad batch is the last, so that a request full of highly
     /// compressed ones does not hold the thread.
     fn decode_some<'a>(&self, batches: &[Raw<'a>]) -> (Vec<Incoming<'a>>, usize) {
-        let knobs = &self.config.knobs;
-        let bytes_max = BATCH_BYTES_MAX.min(knobs.transaction_bytes_max / 3 * 2) as usize;
+        let bytes_max = self.batch_bytes_max();
         let (mut incoming, mut bytes) = (Vec::new(), 0);
-        for &Raw { version, acks, topic, index, data } in
+        for &Raw { version, acks, transactional_id, topic, index, data } in
             batches.iter().take(self.rows_per_commit())
         {
             let batch = match acks {
@@ -146,7 +140,13 @@ impl Gateway {
             };
             bytes += batch.as_ref().map_or(0, |batch| batch.records.len());
             let is_last = batch.is_err() || bytes >= bytes_max / 8;
-            incoming.push(Incoming { topic, index, wire_bytes: data.len(), batch });
+            incoming.push(Incoming {
+                transactional_id,
+                topic,
+                index,
+                wire_bytes: data.len(),
+                batch,
+            });
             if is_last {
                 break;
             }
@@ -166,12 +166,14 @@ impl Gateway {
         let is_known =
             incoming.iter().all(|batch| batch.is_covered(&self.store.state(), &progress.producers));
         let needed = if is_known { Version::ZERO } else { progress.version };
-        let outcome = self.store.commit(Some(needed), |state, changes| {
-            if self.planted(GatewayPlant::StaleProducerRow) {
-                changes.transaction.read_version(unread.max(state.through));
-            }
-            Plan::new(self, state, changes, progress).build(incoming)
-        });
+        let read_ends = async || self.read_ends(incoming).await;
+        let outcome =
+            self.store.read_and_commit(Some(needed), read_ends, |state, changes, ends| {
+                if self.planted(GatewayPlant::StaleProducerRow) {
+                    changes.transaction.read_version(unread.max(state.through));
+                }
+                Plan::new(self, state, changes, progress, ends).build(incoming)
+            });
         let ((plans, mut producers), committed) = outcome.await.unwrap_or_else(|failure| {
             ((vec![Err(failure); incoming.len()], Producers::new()), None)
         });
@@ -187,7 +189,7 @@ impl Gateway {
             let response = response.unwrap_or_else(|failure| {
                 let (error_code, error_message) = (failure.code(), failure.message);
                 let record_errors = if failure.error == Kafka::InvalidRecord {
-                    batch.null_keys()
+                    batch.null_keys(&self.store.state())
                 } else {
                     Vec::new()
                 };
@@ -203,16 +205,34 @@ impl Gateway {
         responses
     }
 
+    /// The ends of the partitions that have conditional batches.
+    async fn read_ends(&self, incoming: &[Incoming<'_>]) -> Result<Ends> {
+        let conditional = incoming
+            .iter()
+            .filter(|of| of.batch.as_ref().is_ok_and(|batch| batch.expected_offset.is_some()));
+        let names = Vec::from_iter(conditional.map(|of| (of.topic, of.index)));
+        let mut ends = Ends::new();
+        if !names.is_empty() {
+            for (range, _) in self.ranges.of_partitions(&names).await.into_iter().flatten() {
+                // A retry must be seen as a duplicate if it is the original that has moved the end.
+                self.store.reach(range.version).await?;
+                ends.insert(range.state.stream, (range.end, range.version));
+            }
+        }
+        Ok(ends)
+    }
+
     async fn acknowledge(
         &self,
         planned: Planned,
         committed: Option<&Committed>,
     ) -> Result<PartitionProduceResponse> {
-        let Planned { stream, preceding, earlier, timestamps } = planned;
+        let Planned { stream, preceding, earlier, staged_offset, timestamps } = planned;
         let preceding = if self.planted(GatewayPlant::SharedBaseOffset) { 0 } else { preceding };
-        let (base, commit_time) = match earlier {
-            Some(position) => self.find_transaction(stream, position).await?,
-            None => {
+        let (base, commit_time) = match (staged_offset, earlier) {
+            (Some(offset), _) => (Some(Offset(offset)), self.runtime.wall()),
+            (None, Some(position)) => self.find_transaction(stream, position).await?,
+            (None, None) => {
                 let committed = committed.expect("the plan appended records");
                 let index = committed.offsets.binary_search_by_key(&stream, |(stream, _)| *stream);
                 (index.ok().and_then(|index| committed.offsets[index].1), committed.commit_time)

@@ -3,22 +3,25 @@
 use std::collections::BTreeMap;
 
 use common::record::{Op, borrowed_records};
-use common::{GatewayPlant, StreamId};
+use common::{GatewayPlant, Offset, StreamId, Version};
 use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
 use super::sequences::Admission;
 use super::{Failed, Progress};
 use crate::Gateway;
-use crate::error::{Kafka, Result, fail};
+use crate::error::{Failure, Kafka, Result, fail};
 use crate::records::{Batch, Sequence, Timestamps};
-use crate::state::rows::{BatchRow, ProducerRow};
+use crate::state::rows::{BatchRow, Producer, ProducerRow, Status, TransactionRow};
 use crate::state::{Changes, State};
 
 /// Invalid records that a response names for one batch.
 const RECORD_ERRORS_MAX: usize = 16;
+/// A Kafka transaction may stage this many times the knob `transaction_bytes_max`.
+const STAGED_COMMITS_MAX: u64 = 64;
 
 /// One partition's part of a request.
 pub(super) struct Incoming<'a> {
+    pub(super) transactional_id: Option<&'a str>,
     pub(super) topic: &'a str,
     pub(super) index: i32,
     pub(super) wire_bytes: usize,
@@ -33,10 +36,14 @@ pub(super) struct Planned {
     pub(super) earlier: Option<(u64, u16)>,
     /// Records of that transaction and stream that precede them.
     pub(super) preceding: u32,
+    /// For a batch of a Kafka transaction: a lower bound of its offset.
+    pub(super) staged_offset: Option<u64>,
     pub(super) timestamps: Timestamps,
 }
 
 pub(super) type Producers = BTreeMap<(u64, i64), ProducerRow>;
+/// End offsets, each with a version through which it holds.
+pub(super) type Ends = BTreeMap<StreamId, (Offset, Version)>;
 
 pub(super) struct Plan<'a> {
     gateway: &'a Gateway,
@@ -44,6 +51,9 @@ pub(super) struct Plan<'a> {
     changes: &'a mut Changes,
     failed: Failed,
     record_counts: BTreeMap<StreamId, u32>,
+    ends: Ends,
+    /// By transactional producer, with earlier commits.
+    staged_bytes: BTreeMap<i64, u64>,
     producers: Producers,
     /// The read version is ahead of `state`, so only the rows that `producers` began with are known at it.
     is_ahead: bool,
@@ -55,14 +65,20 @@ impl<'a> Plan<'a> {
         state: &'a State,
         changes: &'a mut Changes,
         progress: &Progress,
+        ends: Ends,
     ) -> Self {
         let (is_ahead, mut producers) = (progress.version > state.through, Producers::new());
         if is_ahead {
             changes.transaction.read_version(progress.version);
             producers.clone_from(&progress.producers);
         }
+        if let Some(version) = ends.values().map(|(_, version)| *version).min() {
+            changes.transaction.read_version(version);
+        }
         Self {
             gateway,
+            ends,
+            staged_bytes: BTreeMap::new(),
             state,
             changes,
             failed: progress.failed.clone(),
@@ -106,37 +122,146 @@ impl<'a> Plan<'a> {
         if batch.has_null_key && settings.compacts() {
             return fail(Kafka::InvalidRecord, "a compacted topic needs a key in every record");
         }
-        let record_count = self.record_counts.entry(stream).or_default();
         let planned = Planned {
             stream,
             earlier: None,
-            preceding: *record_count,
+            preceding: 0,
+            staged_offset: None,
             timestamps: settings.timestamps(),
         };
-        if let Some(sequence) = batch.sequence {
-            let key = (stream.0, sequence.producer_id);
-            self.changes.needs_fresh_state |= self.is_ahead && !self.producers.contains_key(&key);
-            let stored =
-                || self.state.producers.get(&key).map(ProducerRow::resume).unwrap_or_default();
-            let row = self.producers.entry(key).or_insert_with(stored);
-            if row.batches.is_empty() && !self.gateway.planted(GatewayPlant::FirstBatchOvertaken) {
-                incoming.check_first(&self.failed, sequence)?;
-            }
-            if let Admission::Duplicate(BatchRow { position, preceding, .. }) =
-                row.admit(sequence, batch.count, *record_count)?
-            {
-                return Ok(Planned { earlier: position, preceding, ..planned });
-            }
+        match batch.sequence.filter(|_| batch.is_transactional) {
+            Some(sequence) => self.stage(incoming, batch, sequence, planned),
+            None => self.append(incoming, batch, planned),
         }
-        *record_count += batch.count;
-        self.changes.transaction.append_encoded(stream, batch.records.clone());
+    }
+
+    fn append(
+        &mut self,
+        incoming: &Incoming<'_>,
+        batch: &Batch,
+        mut planned: Planned,
+    ) -> Result<Planned> {
+        let stream = planned.stream;
+        planned.preceding = *self.record_counts.entry(stream).or_default();
+        let mut producer = None;
+        if let Some(sequence) = batch.sequence {
+            let mut row = self.producer_row(incoming, stream, sequence)?;
+            if let Admission::Duplicate(original) =
+                row.admit(sequence, batch.count, planned.preceding)?
+            {
+                return Ok(planned.duplicate_of(original));
+            }
+            producer = Some(((stream.0, sequence.producer_id), row));
+        }
+        if let Some(expected) = batch.expected_offset {
+            self.check_offset(planned, expected)?;
+        }
+        self.producers.extend(producer);
+        self.record_counts.insert(stream, planned.preceding + batch.count);
+        self.changes.append(stream, batch.records.clone());
         Ok(planned)
+    }
+
+    fn stage(
+        &mut self,
+        incoming: &Incoming<'_>,
+        batch: &Batch,
+        sequence: Sequence,
+        planned: Planned,
+    ) -> Result<Planned> {
+        let id =
+            incoming.transactional_id.ok_or(Kafka::TransactionalIdAuthorizationFailed)?.to_owned();
+        let (stream, producer) =
+            (planned.stream, Producer { id: sequence.producer_id, epoch: sequence.epoch });
+        let transaction = self.gateway.transaction_of(self.state, &id, producer)?;
+        let end = match (transaction.status, transaction.partitions.get(&stream.0)) {
+            (Status::Ongoing, Some(end)) => *end,
+            (Status::OverLimit, _) => {
+                return fail(Kafka::RecordListTooLarge, "the transaction was aborted for its size");
+            }
+            _ => {
+                return fail(Kafka::InvalidTxnState, "the partition is not in an open transaction");
+            }
+        };
+        let mut row = self.producer_row(incoming, stream, sequence)?;
+        if let Admission::Duplicate(original) = row.admit(sequence, batch.count, 0)? {
+            return Ok(planned.duplicate_of(original));
+        }
+        let bytes = batch.records.len() as u64;
+        self.grow(&id, transaction, bytes)?;
+        transaction.stage(self.changes, stream, batch.records.clone())?;
+        let staged_offset = Some(row.count_staged(transaction.begun, end, bytes));
+        self.producers.insert((stream.0, producer.id), row);
+        Ok(Planned { staged_offset, ..planned })
+    }
+
+    /// Makes the commit depend on the transaction, or aborts it if these bytes are too many.
+    fn grow(&mut self, id: &String, transaction: &TransactionRow, bytes: u64) -> Result<()> {
+        let total = self
+            .staged_bytes
+            .entry(transaction.producer.id)
+            .or_insert_with(|| transaction.staged_bytes(self.state));
+        *total += bytes;
+        let total_max = STAGED_COMMITS_MAX * self.gateway.config.knobs.transaction_bytes_max;
+        if *total <= total_max {
+            return self.changes.depend_on::<TransactionRow>(id);
+        }
+        self.changes.put(&self.state.transactions, id, &transaction.closed(Status::OverLimit))?;
+        fail(
+            Kafka::RecordListTooLarge,
+            format!("the transaction has {total} bytes; the limit is {total_max}"),
+        )
+    }
+
+    /// A copy, because the batch may still be refused.
+    fn producer_row(
+        &mut self,
+        incoming: &Incoming<'_>,
+        stream: StreamId,
+        sequence: Sequence,
+    ) -> Result<ProducerRow> {
+        let key = (stream.0, sequence.producer_id);
+        self.changes.needs_fresh_state |= self.is_ahead && !self.producers.contains_key(&key);
+        let row = self
+            .producers
+            .get(&key)
+            .cloned()
+            .or_else(|| self.state.producers.get(&key).map(ProducerRow::resume));
+        if row.is_none() && !self.gateway.planted(GatewayPlant::FirstBatchOvertaken) {
+            incoming.check_first(&self.failed, sequence)?;
+        }
+        Ok(row.unwrap_or_default())
+    }
+
+    fn check_offset(&mut self, planned: Planned, expected: u64) -> Result<()> {
+        let (end, _) = self.ends.get(&planned.stream).ok_or_else(Failure::unavailable)?;
+        let next = end.0 + u64::from(planned.preceding);
+        if next != expected {
+            return fail(
+                Kafka::InvalidRecord,
+                format!("millrace.expected-offset is {expected}, but the next offset is {next}"),
+            );
+        }
+        if !self.gateway.planted(GatewayPlant::EndUnread) {
+            self.changes.transaction.read_end(planned.stream);
+        }
+        Ok(())
+    }
+}
+
+impl Planned {
+    const fn duplicate_of(self, original: BatchRow) -> Self {
+        let BatchRow { position, preceding, staged_offset, .. } = original;
+        Self { earlier: position, preceding, staged_offset, ..self }
     }
 }
 
 impl Incoming<'_> {
-    /// Whether it needs no producer row beyond these.
+    /// Whether it needs nothing of the state beyond these producer rows.
     pub(super) fn is_covered(&self, state: &State, producers: &Producers) -> bool {
+        if self.batch.as_ref().is_ok_and(|of| of.is_transactional || of.expected_offset.is_some()) {
+            return false;
+        }
         self.sequence().is_none_or(|sequence| {
             let partition = state.partition(self.topic, self.index);
             partition
@@ -149,9 +274,14 @@ impl Incoming<'_> {
     }
 
     /// The records for which a compacted topic refuses a well-formed batch.
-    pub(super) fn null_keys(&self) -> Vec<BatchIndexAndErrorMessage> {
-        let records =
-            self.batch.iter().flat_map(|batch| borrowed_records(&batch.records)).flatten();
+    pub(super) fn null_keys(&self, state: &State) -> Vec<BatchIndexAndErrorMessage> {
+        let compacts = state.topic(self.topic).is_ok_and(|topic| topic.settings().compacts());
+        let records = self
+            .batch
+            .iter()
+            .filter(|_| compacts)
+            .flat_map(|batch| borrowed_records(&batch.records))
+            .flatten();
         let keyless = (0..)
             .zip(records)
             .filter(|(_, record)| record.op == Op::Append)

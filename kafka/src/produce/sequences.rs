@@ -3,7 +3,7 @@
 use crate::error::{Kafka, Result, fail};
 use crate::records::Sequence;
 use crate::state::Stored;
-use crate::state::rows::{BatchRow, ProducerRow};
+use crate::state::rows::{BatchRow, ProducerRow, Staged};
 
 /// A producer has at most this many batches of a partition in flight.
 const BATCHES_KEPT: usize = 5;
@@ -49,7 +49,7 @@ impl ProducerRow {
                 );
             }
             Some(_) if epoch > self.epoch => 0,
-            Some(last) => last.first_sequence.wrapping_add_unsigned(last.count) & i32::MAX,
+            Some(last) => last.next_sequence(),
         };
         if first != expected {
             return fail(
@@ -59,9 +59,34 @@ impl ProducerRow {
         }
         let kept = if epoch == self.epoch { BATCHES_KEPT - 1 } else { 0 };
         self.batches.drain(..self.batches.len().saturating_sub(kept));
-        self.batches.push(BatchRow { first_sequence: first, count, position: None, preceding });
+        self.batches.push(BatchRow {
+            first_sequence: first,
+            count,
+            position: None,
+            preceding,
+            staged_offset: None,
+        });
         self.epoch = epoch;
         Ok(Admission::Append)
+    }
+
+    /// Counts the batch just admitted towards a transaction that began with the partition at `end`. Returns the
+    /// offset that it gets if nobody else appends.
+    pub(super) fn count_staged(&mut self, begun: u64, end: u64, bytes: u64) -> u64 {
+        let batch = self.batches.last_mut().expect("a batch was admitted");
+        let before = if self.staged.begun == begun { self.staged } else { Staged::default() };
+        self.staged = Staged {
+            begun,
+            count: before.count + u64::from(batch.count),
+            bytes: before.bytes + bytes,
+        };
+        *batch.staged_offset.insert(end + before.count)
+    }
+}
+
+impl BatchRow {
+    pub(crate) const fn next_sequence(&self) -> i32 {
+        self.first_sequence.wrapping_add_unsigned(self.count) & i32::MAX
     }
 }
 

@@ -4,11 +4,14 @@ use bytes::{Buf, Bytes, BytesMut};
 use common::record::{Op, encode_fields};
 
 use super::compression::{ZSTD, decompress};
-use super::{CHECKSUM_END, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint};
+use super::{
+    CHECKSUM_END, COMMIT_VERSION, EXPECTED_OFFSET, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint,
+};
 use crate::error::{Failure, Kafka, Result, fail};
 
 const CODEC_BITS: u16 = 0x07;
-const TRANSACTIONAL_OR_CONTROL_BITS: u16 = 0x30;
+const TRANSACTIONAL_BIT: u16 = 0x10;
+const CONTROL_BIT: u16 = 0x20;
 const NO_TIMESTAMP: i64 = -1;
 const RESERVED_PREFIX: &[u8] = b"millrace.";
 /// One less than a record can hold, to leave room for [`NULLS`].
@@ -27,6 +30,10 @@ pub struct Batch {
     pub sequence: Option<Sequence>,
     /// Whether any key is null, which a compacted topic refuses.
     pub has_null_key: bool,
+    /// Whether it belongs to a transaction. Then it has a sequence and no expected offset.
+    pub is_transactional: bool,
+    /// The offset that the first record must get.
+    pub expected_offset: Option<u64>,
 }
 
 /// A batch's place among those of an idempotent producer.
@@ -66,8 +73,9 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
     };
     let sequence = (sequence.producer_id >= 0).then_some(sequence);
     let count = header.get_i32();
-    if attributes & TRANSACTIONAL_OR_CONTROL_BITS != 0 {
-        return invalid("transactions are not supported");
+    let is_transactional = attributes & TRANSACTIONAL_BIT != 0;
+    if attributes & CONTROL_BIT != 0 || (is_transactional && sequence.is_none()) {
+        return invalid("the batch is a control batch, or transactional without a producer id");
     }
     if count < 1 || last_delta != count - 1 || sequence.is_some_and(|sequence| sequence.first < 0) {
         return invalid("the record batch has an invalid count, last offset or sequence");
@@ -86,10 +94,19 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
         .ok_or_else(too_large)?;
     let expected_bytes = data.len() + GROWTH_BYTES * data.len().min(count as usize);
     let mut out = BytesMut::with_capacity(expected_bytes.min(bytes_max));
-    let (mut rest, mut has_null_key) = (&data[..], false);
-    for _ in 0..count {
+    let (mut rest, mut has_null_key, mut expected_offset) = (&data[..], false, None);
+    for index in 0..count as u64 {
         let Some(record) = Record::read(&mut rest) else { return invalid("a record is malformed") };
         has_null_key |= record.key.is_none();
+        for text in &record.expected_offsets {
+            let offset = str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
+            let base = offset.and_then(|offset| offset.checked_sub(index));
+            if base.is_none_or(|base| *expected_offset.get_or_insert(base) != base) {
+                return invalid(
+                    "millrace.expected-offset is not a number, or contradicts its batch",
+                );
+            }
+        }
         record.translate(base_timestamp, &mut out)?;
         if out.len() > bytes_max {
             return Err(too_large());
@@ -98,7 +115,17 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
     if !rest.is_empty() {
         return invalid("the batch has more records than its count");
     }
-    Ok(Batch { records: out.freeze(), count: count as u32, sequence, has_null_key })
+    if is_transactional && expected_offset.is_some() {
+        return invalid("millrace.expected-offset cannot be used in a transaction");
+    }
+    Ok(Batch {
+        records: out.freeze(),
+        count: count as u32,
+        sequence,
+        has_null_key,
+        is_transactional,
+        expected_offset,
+    })
 }
 
 pub(crate) fn is_zstd(batch: &[u8]) -> bool {
@@ -107,12 +134,14 @@ pub(crate) fn is_zstd(batch: &[u8]) -> bool {
         .is_some_and(|attributes| u16::from(*attributes) & CODEC_BITS == ZSTD)
 }
 
+#[derive(Default)]
 struct Record<'a> {
     timestamp_delta: i64,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     headers: Vec<(&'a [u8], &'a [u8])>,
     nulls: Vec<u8>,
+    expected_offsets: Vec<&'a [u8]>,
 }
 
 impl<'a> Record<'a> {
@@ -120,19 +149,24 @@ impl<'a> Record<'a> {
         let (_attributes, mut body) = nullable(rest)??.split_first()?;
         let (timestamp_delta, _offset_delta) = (varint::get(&mut body)?, varint::get(&mut body)?);
         let (key, value) = (nullable(&mut body)?, nullable(&mut body)?);
-        let mut record =
-            Self { timestamp_delta, key, value, headers: Vec::new(), nulls: Vec::new() };
+        let mut record = Self { timestamp_delta, key, value, ..Self::default() };
         if key.is_none() && value.is_none() {
             record.set_null(0);
         }
         let count = varint::get(&mut body).filter(|count| (0..=HEADERS_MAX).contains(count))?;
-        for bit in 1..=count as usize {
+        for _ in 0..count {
             let name = nullable(&mut body)?.filter(|name| name.len() <= usize::from(u16::MAX))?;
             let value = nullable(&mut body)?;
-            if value.is_none() {
-                record.set_null(bit);
+            match name {
+                EXPECTED_OFFSET => record.expected_offsets.push(value.unwrap_or_default()),
+                COMMIT_VERSION => {}
+                _ => {
+                    record.headers.push((name, value.unwrap_or_default()));
+                    if value.is_none() {
+                        record.set_null(record.headers.len());
+                    }
+                }
             }
-            record.headers.push((name, value.unwrap_or_default()));
         }
         body.is_empty().then_some(record)
     }
@@ -143,7 +177,7 @@ impl<'a> Record<'a> {
     }
 
     fn translate(self, base_timestamp: i64, out: &mut BytesMut) -> Result<()> {
-        let Self { timestamp_delta, key, value, nulls, headers } = self;
+        let Self { timestamp_delta, key, value, nulls, headers, .. } = self;
         let mut headers: Vec<(&[u8], &[u8])> = headers;
         if headers.iter().any(|(name, _)| name.starts_with(RESERVED_PREFIX)) {
             return invalid("header names that start with \"millrace.\" are reserved");

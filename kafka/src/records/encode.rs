@@ -2,9 +2,9 @@
 
 use bytes::{BufMut, Bytes};
 use common::record::{Op, RecordRef};
-use common::{Offset, WallTime};
+use common::{Offset, Version, WallTime};
 
-use super::{CHECKSUM_END, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint};
+use super::{CHECKSUM_END, COMMIT_VERSION, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint};
 
 const LOG_APPEND_TIME_BIT: u16 = 0x08;
 
@@ -31,6 +31,8 @@ pub struct BatchWriter {
     timestamps: Timestamps,
     out: Vec<u8>,
     open: Option<OpenBatch>,
+    /// The value of [`COMMIT_VERSION`]; empty for no such header.
+    version: String,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,11 @@ impl BatchWriter {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.out.len()
+    }
+
+    /// The following records get this version as a header.
+    pub fn set_commit_version(&mut self, version: Version) {
+        self.version = version.0.to_string();
     }
 
     /// Adds a record, unless the size would then exceed `bytes_max`. Offsets must ascend, and may have gaps.
@@ -86,7 +93,7 @@ impl BatchWriter {
 
         let deltas = [ms - batch.base_ms, batch.last_delta.into()];
         let mut length = 0;
-        for_each_field(record, deltas, |number, bytes| {
+        for_each_field(record, deltas, &self.version, |number, bytes| {
             length += varint::size(number) + bytes.len()
         });
         let header_bytes = if open.is_some() { 0 } else { HEADER_BYTES };
@@ -99,7 +106,7 @@ impl BatchWriter {
         }
         self.open = Some(batch);
         varint::put(&mut self.out, length as i64);
-        for_each_field(record, deltas, |number, bytes| {
+        for_each_field(record, deltas, &self.version, |number, bytes| {
             varint::put(&mut self.out, number);
             self.out.extend_from_slice(bytes);
         });
@@ -139,7 +146,12 @@ impl BatchWriter {
 
 /// A Kafka record is a series of varints, some followed by bytes.
 #[inline]
-fn for_each_field(record: &RecordRef<'_>, deltas: [i64; 2], mut field: impl FnMut(i64, &[u8])) {
+fn for_each_field(
+    record: &RecordRef<'_>,
+    deltas: [i64; 2],
+    version: &str,
+    mut field: impl FnMut(i64, &[u8]),
+) {
     let (header_count, nulls) = match record.headers().enumerate().last() {
         Some((index, (NULLS, nulls))) => (index, nulls),
         Some((index, _)) => (index + 1, &[][..]),
@@ -156,9 +168,13 @@ fn for_each_field(record: &RecordRef<'_>, deltas: [i64; 2], mut field: impl FnMu
     field(deltas[1], &[]);
     field(length(record.key, record.op == Op::Append), record.key);
     field(length(value, record.op == Op::Delete || is_null(0)), value);
-    field(header_count as i64, &[]);
+    field(header_count as i64 + i64::from(!version.is_empty()), &[]);
     for (bit, (name, value)) in (1..=header_count).zip(record.headers()) {
         field(name.len() as i64, name);
         field(length(value, is_null(bit)), value);
+    }
+    if !version.is_empty() {
+        field(COMMIT_VERSION.len() as i64, COMMIT_VERSION);
+        field(version.len() as i64, version.as_bytes());
     }
 }

@@ -25,6 +25,12 @@ pub use encode::{BatchWriter, Timestamps};
 /// lowest bit first: bit 0 for the record's value, and bit 1 + n for the value of header n.
 pub const NULLS: &[u8] = b"millrace.nulls";
 
+/// A produced record with this header must get that offset, in decimal. The header is not stored.
+pub const EXPECTED_OFFSET: &[u8] = b"millrace.expected-offset";
+/// Fetch adds this header, in decimal, where the topic asks for it. Produce drops it, because stream
+/// processors forward the headers that they consume.
+pub const COMMIT_VERSION: &[u8] = b"millrace.commit-version";
+
 const MAGIC: u8 = 2;
 const HEADER_BYTES: usize = 61;
 /// The batch's length field counts from here.

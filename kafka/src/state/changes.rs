@@ -1,5 +1,8 @@
 //! A transaction on the gateway's state.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use client::{Transaction, conflict_key};
 use common::StreamId;
 
@@ -16,6 +19,7 @@ pub(crate) struct Changes {
     pub(crate) needs_fresh_state: bool,
     stream: Option<StreamId>,
     is_full: bool,
+    appended: BTreeSet<StreamId>,
 }
 
 impl Changes {
@@ -23,7 +27,13 @@ impl Changes {
         let mut transaction = Transaction::new();
         transaction.read_version(state.through);
         let is_full = state.bytes > STATE_BYTES_MAX;
-        Self { transaction, needs_fresh_state: false, stream: state.stream, is_full }
+        Self {
+            transaction,
+            needs_fresh_state: false,
+            stream: state.stream,
+            is_full,
+            appended: BTreeSet::new(),
+        }
     }
 
     /// The commit fails if this row changes first. [`Changes::put`] and [`Changes::delete`] imply it.
@@ -52,6 +62,19 @@ impl Changes {
         let key = self.write::<R>(key)?;
         self.transaction.put(self.stream()?, key, value);
         Ok(())
+    }
+
+    /// Every append of the gateway conflicts with a conditional one.
+    pub(crate) fn append(&mut self, stream: StreamId, records: Bytes) {
+        if self.appended.insert(stream) {
+            self.transaction.write_end(stream);
+        }
+        self.transaction.append_encoded(stream, records);
+    }
+
+    /// For work that was promised before the state became full.
+    pub(crate) const fn allow_growth(&mut self) {
+        self.is_full = false;
     }
 
     pub(crate) fn delete<R: Row>(&mut self, key: &R::Key) -> Result<()> {

@@ -5,7 +5,7 @@ pub(crate) mod rows;
 mod store;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Error, RecordRun};
 use common::catalog::Catalog;
@@ -13,7 +13,9 @@ use common::record::{Op, RecordRef};
 use common::{Code, Position, StreamId, Version, WallTime};
 
 pub(crate) use self::changes::{Changes, STATE_BYTES_MAX};
-use self::rows::{BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, TopicRow};
+use self::rows::{
+    BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, TopicRow, TransactionRow,
+};
 pub(crate) use self::store::{READ_TIMEOUT, Store};
 
 /// The stream of the gateway's state. It is not a legal topic name, so Kafka clients cannot see it.
@@ -35,6 +37,9 @@ pub(crate) struct State {
     pub(crate) producers: Table<ProducerRow>,
     pub(crate) groups: Table<GroupRow>,
     pub(crate) offsets: Table<OffsetRow>,
+    pub(crate) transactions: Table<TransactionRow>,
+    /// The ids of unfinished transactions. Flink leaves a finished one behind at each checkpoint.
+    unfinished: BTreeSet<String>,
     /// An estimate of the rows' memory.
     pub(crate) bytes: usize,
 }
@@ -44,13 +49,19 @@ pub(crate) struct Stored<R> {
     pub(crate) row: R,
     /// Of the transaction that wrote it.
     pub(crate) position: Position,
-    commit_time: WallTime,
+    pub(crate) commit_time: WallTime,
     bytes: usize,
 }
 
 impl State {
     pub(crate) fn age_of<R>(&self, stored: &Stored<R>, now: WallTime) -> Duration {
         common::ages::elapsed((stored.position.version, stored.commit_time), (self.through, now))
+    }
+
+    pub(crate) fn unfinished_transactions(
+        &self,
+    ) -> impl Iterator<Item = (&String, &TransactionRow)> {
+        self.unfinished.iter().map(|id| (id, &self.transactions[id].row))
     }
 
     fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
@@ -68,6 +79,7 @@ impl State {
                 Some(ProducerRow::KIND) => apply(&mut self.producers, bytes, run, &record),
                 Some(GroupRow::KIND) => apply(&mut self.groups, bytes, run, &record),
                 Some(OffsetRow::KIND) => apply(&mut self.offsets, bytes, run, &record),
+                Some(TransactionRow::KIND) => self.apply_transaction(run, &record),
                 // A later release may add kinds.
                 _ => Some(()),
             };
@@ -78,6 +90,22 @@ impl State {
             })?;
         }
         Ok(())
+    }
+
+    fn apply_transaction(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
+        apply(&mut self.transactions, &mut self.bytes, run, record)?;
+        let id: String = postcard::from_bytes(&record.key[1..]).ok()?;
+        match self.transactions.get_mut(&id).filter(|stored| stored.row.is_unfinished()) {
+            Some(Stored { row, .. }) => {
+                if row.begun == 0 {
+                    row.begun = run.position.version.0;
+                    (row.started_ms, row.uncopied) = (run.commit_time.0 / 1000, (row.begun, 0));
+                }
+                self.unfinished.insert(id)
+            }
+            None => self.unfinished.remove(&id),
+        };
+        Some(())
     }
 }
 

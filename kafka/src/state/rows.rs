@@ -52,6 +52,16 @@ pub(crate) struct ProducerRow {
     pub(crate) epoch: i16,
     /// Oldest first.
     pub(crate) batches: Vec<BatchRow>,
+    pub(crate) staged: Staged,
+}
+
+/// What a producer's latest Kafka transaction has staged for one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Staged {
+    /// See [`TransactionRow::begun`].
+    pub(crate) begun: u64,
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
 }
 
 /// Offsets are assigned after a commit is built, so a batch is found by its transaction.
@@ -63,6 +73,8 @@ pub(crate) struct BatchRow {
     pub(crate) position: Option<(u64, u16)>,
     /// Records of that transaction and stream that precede the batch.
     pub(crate) preceding: u32,
+    /// The offset that a staged batch was acknowledged with.
+    pub(crate) staged_offset: Option<u64>,
 }
 
 /// A group, by name.
@@ -108,6 +120,46 @@ pub(crate) struct OffsetRow {
     pub(crate) metadata: Bytes,
 }
 
+/// A transactional id's producer and its latest transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TransactionRow {
+    pub(crate) producer: Producer,
+    /// The producer that asked for this epoch, and may ask again.
+    pub(crate) previous: Option<Producer>,
+    pub(crate) timeout_ms: u32,
+    pub(crate) status: Status,
+    /// The version that opened the transaction. That commit stores zero, which readers replace.
+    pub(crate) begun: u64,
+    pub(crate) started_ms: u64,
+    /// The stream of its staged batches.
+    pub(crate) staging: u64,
+    /// The batches that remain to be copied are after this version, from this offset of `staging` on.
+    pub(crate) uncopied: (u64, u64),
+    /// Each stream's end offset when it was added.
+    pub(crate) partitions: BTreeMap<u64, u64>,
+    /// Pending offsets, by group and stream.
+    pub(crate) groups: BTreeMap<String, BTreeMap<u64, OffsetRow>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Producer {
+    pub(crate) id: i64,
+    pub(crate) epoch: i16,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Status {
+    #[default]
+    Empty,
+    Ongoing,
+    /// Decided, and partly copied.
+    Committing,
+    Committed,
+    /// Aborted for exceeding a limit. No other transaction begins until the producer aborts it too.
+    OverLimit,
+    Aborted,
+}
+
 macro_rules! kinds {
     ($($kind:literal $row:ty => $key:ty,)*) => {
         $(impl Row for $row {
@@ -124,6 +176,7 @@ kinds! {
     4 ProducerRow => (u64, i64),
     5 GroupRow => String,
     6 OffsetRow => (String, u64),
+    7 TransactionRow => String,
 }
 
 #[cfg(test)]
@@ -145,12 +198,17 @@ mod tests {
         };
         frozen(17, topic, [b"\x02\x11", b"\x01\x01\x12\x01\x01a\x01b\x02"]);
         frozen(17, StartRow(5), [b"\x03\x11", b"\x01\x05"]);
-        let batches =
-            vec![BatchRow { first_sequence: 2, count: 3, position: Some((9, 8)), preceding: 7 }];
+        let batches = vec![BatchRow {
+            first_sequence: 2,
+            count: 3,
+            position: Some((9, 8)),
+            preceding: 7,
+            staged_offset: Some(6),
+        }];
         frozen(
             (17, 3),
-            ProducerRow { epoch: 1, batches },
-            [b"\x04\x11\x06", b"\x01\x02\x01\x04\x03\x01\x09\x08\x07"],
+            ProducerRow { epoch: 1, batches, staged: Staged { begun: 5, count: 4, bytes: 3 } },
+            [b"\x04\x11\x06", b"\x01\x02\x01\x04\x03\x01\x09\x08\x07\x01\x06\x05\x04\x03"],
         );
         let member = MemberRow {
             instance_id: Some("i".into()),
@@ -173,6 +231,21 @@ mod tests {
             b"\x01\x03\x04\x01t\x01p\x01m\x01\x01m\x01\x01i\x01c\x01h\x06\x07\x01\x01p\x01d\x01a";
         frozen("g".into(), group, [b"\x05\x01g", value]);
         let offset = OffsetRow { offset: 4, leader_epoch: -1, metadata: "x".into() };
+        let transaction = TransactionRow {
+            producer: Producer { id: 1, epoch: 3 },
+            previous: Some(Producer { id: 1, epoch: 2 }),
+            timeout_ms: 9,
+            status: Status::Aborted,
+            begun: 8,
+            started_ms: 7,
+            staging: 18,
+            uncopied: (10, 11),
+            partitions: [(17, 12)].into(),
+            groups: [("g".into(), [(17, offset.clone())].into())].into(),
+        };
+        let value = b"\x01\x02\x06\x01\x02\x04\x09\x05\x08\x07\x12\x0a\x0b\
+                      \x01\x11\x0c\x01\x01g\x01\x11\x08\x01\x01x";
+        frozen("t".into(), transaction, [b"\x07\x01t", value]);
         frozen(("g".into(), 17), offset, [b"\x06\x01g\x11", b"\x01\x08\x01\x01x"]);
     }
 }

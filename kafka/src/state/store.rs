@@ -95,8 +95,19 @@ impl Store {
     /// attempt uses any state that includes that version, which saves a round trip.
     pub(crate) async fn commit<T>(
         self: &Rc<Self>,
-        mut cached: Option<Version>,
+        cached: Option<Version>,
         mut build: impl FnMut(&State, &mut Changes) -> Result<T>,
+    ) -> Result<(T, Option<Committed>)> {
+        self.read_and_commit(cached, async || Ok(()), |state, changes, ()| build(state, changes))
+            .await
+    }
+
+    /// As [`Store::commit`], with a read from the cluster before each attempt.
+    pub(crate) async fn read_and_commit<R, T>(
+        self: &Rc<Self>,
+        mut cached: Option<Version>,
+        read: impl AsyncFn() -> Result<R>,
+        mut build: impl FnMut(&State, &mut Changes, R) -> Result<T>,
     ) -> Result<(T, Option<Committed>)> {
         let deadline = self.runtime.now().plus(COMMIT_TIMEOUT);
         let mut backoff_ms = 0;
@@ -109,8 +120,9 @@ impl Store {
             if self.state().stream.is_none() {
                 self.create_stream().await?;
             }
+            let input = read().await?;
             let mut changes = Changes::new(&self.state());
-            let output = build(&self.state(), &mut changes);
+            let output = build(&self.state(), &mut changes, input);
             if !is_fresh && (changes.needs_fresh_state || output.is_err()) {
                 continue;
             }

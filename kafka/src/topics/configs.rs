@@ -22,7 +22,7 @@ use crate::error::{Kafka, Result, admin_status, fail};
 use crate::state::State;
 use crate::state::rows::TopicRow;
 use crate::wire::string;
-use crate::{Gateway, message};
+use crate::{Gateway, message, transactions};
 
 const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
@@ -225,6 +225,7 @@ impl Gateway {
             ("log.retention.ms", default("retention.ms")),
             ("message.max.bytes", default("max.message.bytes")),
             ("num.partitions", self.config.default_partitions.to_string()),
+            ("transaction.max.timeout.ms", transactions::TIMEOUT_MAX.as_millis().to_string()),
         ];
         entries.map(|(name, value)| (name, value.into(), SOURCE_DEFAULT)).into()
     }

@@ -27,6 +27,7 @@ pub(super) const DEFINITIONS: &[(&str, &str, Kind)] = &[
     ("cleanup.policy", "delete", ListOf(&["compact", "delete"])),
     ("max.message.bytes", "1048588", AtLeast(0)),
     ("message.timestamp.type", "CreateTime", OneOf(&["CreateTime", "LogAppendTime"])),
+    ("millrace.commit.version.header", "false", BOOLEAN),
     ("retention.bytes", "-1", AtLeast(i64::MIN)),
     ("retention.ms", "-1", AtLeast(-1)),
     ("delete.retention.ms", "86400000", AtLeast(0)),
@@ -88,6 +89,10 @@ impl<'a> Settings<'a> {
 
     pub(crate) fn deletes(self) -> bool {
         self.text("cleanup.policy").contains("delete")
+    }
+
+    pub(crate) fn shows_versions(self) -> bool {
+        self.text("millrace.commit.version.header") == "true"
     }
 
     pub(crate) fn timestamps(self) -> Timestamps {

@@ -80,6 +80,13 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DeleteTopics, 1..=5, &[TEXTS, Fixed(4)]),
     api(ApiKey::DeleteRecords, 0..=2, &[Structs(&[Text, Structs(&[Fixed(12)])]), Fixed(4)]),
     api(ApiKey::InitProducerId, 0..=4, &[Text, Fixed(4), Since(3, &Fixed(10))]),
+    api(ApiKey::AddPartitionsToTxn, 0..=3, &[Text, Fixed(10), Structs(&[Text, INTS])]),
+    api(ApiKey::AddOffsetsToTxn, 0..=3, &[Text, Fixed(10), Text]),
+    api(ApiKey::EndTxn, 0..=3, &[Text, Fixed(11)]),
+    api(ApiKey::TxnOffsetCommit, 0..=3, &[
+        Text, Text, Fixed(10), Since(3, &Fixed(4)), Since(3, &Text), Since(3, &Text),
+        Structs(&[Text, Structs(&[Fixed(12), Since(2, &Fixed(4)), Text])]),
+    ]),
     api(ApiKey::DescribeConfigs, 1..=2, &[Structs(&[Fixed(1), Text, TEXTS]), Fixed(1)]),
     api(ApiKey::AlterConfigs, 0..=2, &[Structs(&[Fixed(1), Text, Structs(&[Text, Text])]), Fixed(1)]),
     api(ApiKey::SaslAuthenticate, 0..=2, &[Blob]),
@@ -89,6 +96,9 @@ pub const APIS: &[Api] = &[
         Structs(&[Fixed(1), Text, Structs(&[Text, Fixed(1), Text])]), Fixed(1),
     ]),
     api(ApiKey::OffsetDelete, 0..=0, &[Text, Structs(&[Text, Structs(&[Fixed(4)])])]),
+    api(ApiKey::DescribeProducers, 0..=0, &[Structs(&[Text, INTS])]),
+    api(ApiKey::DescribeTransactions, 0..=0, &[TEXTS]),
+    api(ApiKey::ListTransactions, 0..=1, &[TEXTS, Array(&Fixed(8)), Since(1, &Fixed(8))]),
 ];
 
 const fn api(key: ApiKey, versions: RangeInclusive<i16>, fields: &'static [Field]) -> Api {

@@ -91,7 +91,9 @@ fn undecoded_bytes(frame: &[u8]) -> Option<usize> {
         DescribeGroupsRequest ListGroupsRequest SaslHandshakeRequest ApiVersionsRequest CreateTopicsRequest
         DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest DescribeConfigsRequest
         AlterConfigsRequest SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest
-        IncrementalAlterConfigsRequest OffsetDeleteRequest
+        IncrementalAlterConfigsRequest OffsetDeleteRequest AddPartitionsToTxnRequest AddOffsetsToTxnRequest
+        EndTxnRequest TxnOffsetCommitRequest DescribeProducersRequest DescribeTransactionsRequest
+        ListTransactionsRequest
     };
     is_decoded.then_some(body.len())
 }

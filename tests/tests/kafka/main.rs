@@ -1,6 +1,7 @@
 //! The Kafka gateway and snapshots on a real node. `scripts/interop` has the tests with third-party clients.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod exactly_once;
 mod wire;
 
 use client::{Client, Transaction};

@@ -139,12 +139,23 @@ pub(crate) fn batch(records: &[Record], sequence: Option<i32>) -> Bytes {
     for (offset, record) in (0..).zip(borrowed_records(&encoded)) {
         assert!(writer.push(Offset(offset), WallTime(0), &record.unwrap(), usize::MAX));
     }
-    let mut batch = writer.finish().to_vec();
-    if let Some(sequence) = sequence {
-        batch[43..53].fill(0);
-        batch[53..57].copy_from_slice(&sequence.to_be_bytes());
-        let checksum = crc32c::crc32c(&batch[21..]);
-        batch[17..21].copy_from_slice(&checksum.to_be_bytes());
-    }
+    let batch = writer.finish();
+    sequence.map_or_else(|| batch.clone(), |sequence| with_producer(&batch, 0, 0, sequence))
+}
+
+/// In epoch 0.
+pub(crate) fn with_producer(
+    batch: &[u8],
+    attributes: u8,
+    producer_id: i64,
+    sequence: i32,
+) -> Bytes {
+    let mut batch = batch.to_vec();
+    batch[22] = attributes;
+    batch[43..57].copy_from_slice(
+        &[&producer_id.to_be_bytes()[..], &[0; 2], &sequence.to_be_bytes()].concat(),
+    );
+    let checksum = crc32c::crc32c(&batch[21..]);
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
     batch.into()
 }

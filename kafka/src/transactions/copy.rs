@@ -1,0 +1,125 @@
+//! Commits a transaction by copying its staged batches to their partitions.
+//!
+//! Each commit has some batches and the row that says where the others start. The first is also the decision,
+//! and the last has the offsets. For a small transaction they are the same commit.
+
+use core::cell::RefCell;
+use std::collections::BTreeSet;
+
+use common::{GatewayPlant, StreamId, Version};
+
+use super::staging::Part;
+use crate::Gateway;
+use crate::error::{Failure, Kafka, Result};
+use crate::groups::keep_group;
+use crate::state::rows::{Status, TransactionRow};
+use crate::state::{Changes, State};
+
+/// A transaction that needs several commits uses smaller ones, which delay other writers less.
+const PART_DIVISOR: usize = 8;
+
+/// The transactional ids that this gateway is copying. A second copy would be safe, but wasted.
+#[derive(Default)]
+pub(crate) struct Copies(RefCell<BTreeSet<String>>);
+
+struct Copying<'a>(&'a Copies, &'a str);
+
+impl Gateway {
+    /// Commits the transaction that was opened at `begun`. It may be decided after an error too, so every
+    /// error is one that clients retry.
+    pub(super) async fn commit_transaction(&self, id: &str, begun: u64) -> Result<()> {
+        let _copying = self.copies.start(id).ok_or(Kafka::ConcurrentTransactions)?;
+        loop {
+            match self.copy_part(id, begun).await {
+                Ok(Status::Committed) => return Ok(()),
+                Ok(Status::Ongoing | Status::Committing) => {}
+                Ok(_) => return Err(Kafka::ConcurrentTransactions.into()),
+                Err(failure) => {
+                    tracing::warn!(code = "kafka_commit_delayed", transactional_id = ?id, "{failure}");
+                    return Err(Failure { error: Kafka::CoordinatorNotAvailable, ..failure });
+                }
+            }
+        }
+    }
+
+    /// Returns the transaction's status, or `Empty` if it has been replaced.
+    async fn copy_part(&self, id: &str, begun: u64) -> Result<Status> {
+        self.wait_for_produce_memory().await;
+        let current = |state: &State| {
+            state
+                .transactions
+                .get(id)
+                .map(|of| of.row.clone())
+                .filter(|row| row.begun == begun)
+                .unwrap_or_default()
+        };
+        let (row, through) = (current(&self.store.state()), self.store.state().through);
+        if !row.is_unfinished() {
+            return Ok(row.status);
+        }
+        let bytes = row.staged_bytes(&self.store.state()) as usize;
+        let atomic_max = self.config.atomic_bytes_max.min(self.batch_bytes_max());
+        let bytes_max = if bytes <= atomic_max { atomic_max } else { atomic_max / PART_DIVISOR };
+        let _reservation = self.produce_budget.reserve(bytes.min(bytes_max));
+        let part = self.read_staged(&row, through, bytes_max).await?;
+
+        let copied = self.store.commit(Some(Version::ZERO), |state, changes| {
+            if current(state) != row
+                || row.producer_rows(state).any(|of| of.position.version > through)
+            {
+                return Ok(row.status);
+            }
+            changes.allow_growth();
+            row.depend_on_staged(changes)?;
+            let next = self.write_part(state, changes, &row, &part)?;
+            changes.put(&state.transactions, &id.to_owned(), &next).map(|()| next.status)
+        });
+        let (status, committed) = copied.await?;
+        if let Some(committed) = committed.filter(|_| status == Status::Committing) {
+            self.store.reach(committed.position.version).await?;
+        }
+        Ok(status)
+    }
+
+    /// Returns the next row. As in Kafka, what belongs to a deleted topic is dropped.
+    fn write_part(
+        &self,
+        state: &State,
+        changes: &mut Changes,
+        row: &TransactionRow,
+        part: &Part,
+    ) -> Result<TransactionRow> {
+        for (stream, records) in
+            part.batches.iter().filter(|(stream, _)| state.catalog.contains(*stream))
+        {
+            changes.append(*stream, records.clone());
+        }
+        if let Some(mut uncopied) = part.rest {
+            if self.planted(GatewayPlant::CopyRepeated) && row.status == Status::Ongoing {
+                uncopied = row.uncopied;
+            }
+            return Ok(TransactionRow { status: Status::Committing, uncopied, ..row.clone() });
+        }
+        for (group, offsets) in row.groups.iter().filter(|(_, offsets)| !offsets.is_empty()) {
+            keep_group(state, changes, group, self.runtime.wall())?;
+            for (stream, offset) in
+                offsets.iter().filter(|(stream, _)| state.catalog.contains(StreamId(**stream)))
+            {
+                changes.put(&state.offsets, &(group.clone(), *stream), offset)?;
+            }
+        }
+        Ok(row.closed(Status::Committed))
+    }
+}
+
+impl Copies {
+    fn start<'a>(&'a self, id: &'a str) -> Option<Copying<'a>> {
+        self.0.borrow_mut().insert(id.to_owned()).then(|| Copying(self, id))
+    }
+}
+
+impl Drop for Copying<'_> {
+    fn drop(&mut self) {
+        self.0.0.borrow_mut().remove(self.1);
+    }
+}

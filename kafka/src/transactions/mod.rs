@@ -1,0 +1,304 @@
+//! Kafka transactions: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit and EndTxn.
+//!
+//! ```text
+//! Add* --> Ongoing: Produce stages batches, offsets wait in the row --abort, timeout, new epoch--> Aborted
+//!             `--commit--> [Committing: one part of the batches each commit] --> Committed, with the offsets
+//! ```
+//!
+//! Every step reads the transactional id's row and conflicts on it, so any gateway can take any step. Topics
+//! get only committed records: they need no markers, and an open transaction holds up no reader.
+
+mod admin;
+mod copy;
+mod row;
+mod staging;
+mod timers;
+
+use core::time::Duration;
+
+use common::{GatewayPlant, Version};
+use kafka_protocol::messages::add_partitions_to_txn_response::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
+};
+use kafka_protocol::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
+    InitProducerIdResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+};
+
+pub(crate) use self::copy::Copies;
+use crate::error::{Kafka, Result, group_status};
+use crate::groups::{authorize_transactional, keep_group};
+use crate::state::rows::{OffsetRow, Producer, Status, TransactionRow};
+use crate::state::{Changes, State};
+use crate::{Gateway, message};
+
+/// Long, because Flink loses the output of a checkpoint whose transaction expires during an outage.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_hours(24);
+const ID_BYTES_MAX: usize = 1024;
+
+impl Gateway {
+    pub(crate) async fn init_producer_id(
+        &self,
+        request: InitProducerIdRequest,
+        version: i16,
+    ) -> InitProducerIdResponse {
+        // Random ids need no counter, and stay unique after a restore from backup.
+        let new = Producer { id: (self.runtime.random() >> 1) as i64, epoch: 0 };
+        let result = match &request.transactional_id {
+            Some(id) => self.start_epoch(id.to_string(), &request, new).await,
+            None => Ok(new),
+        };
+        let error_code = status(&result, version >= 4);
+        let Producer { id, epoch: producer_epoch } =
+            result.unwrap_or(Producer { id: -1, epoch: -1 });
+        message!(InitProducerIdResponse { error_code, producer_id: id.into(), producer_epoch })
+    }
+
+    pub(crate) async fn add_partitions_to_txn(
+        &self,
+        request: AddPartitionsToTxnRequest,
+        version: i16,
+    ) -> AddPartitionsToTxnResponse {
+        let (id, topics) = (request.v3_and_below_transactional_id, request.v3_and_below_topics);
+        let producer = Producer {
+            id: request.v3_and_below_producer_id.0,
+            epoch: request.v3_and_below_producer_epoch,
+        };
+        let names = topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|index| (topic.name.as_str(), *index)));
+        let ranges = self.ranges.of_partitions(&Vec::from_iter(names)).await;
+        let added = self.update_transaction(&id, producer, |state, changes, row| {
+            self.begin(state, changes, row)?;
+            for (range, _) in ranges.iter().flatten() {
+                row.partitions.entry(range.state.stream.0).or_insert(range.end.0);
+            }
+            Ok(())
+        });
+        let added = if ranges.iter().all(Result::is_ok) {
+            added.await
+        } else {
+            Err(Kafka::OperationNotAttempted.into())
+        };
+        let mut codes =
+            ranges.iter().map(|range| status(&range.clone().and(added.clone()), version >= 2));
+        let results = topics.into_iter().map(|topic| {
+            let results = topic.partitions.into_iter().zip(&mut codes).map(|(index, code)| {
+                AddPartitionsToTxnPartitionResult::default()
+                    .with_partition_index(index)
+                    .with_partition_error_code(code)
+            });
+            let results_by_partition = results.collect();
+            message!(AddPartitionsToTxnTopicResult { name: topic.name, results_by_partition })
+        });
+        message!(AddPartitionsToTxnResponse { results_by_topic_v3_and_below: results.collect() })
+    }
+
+    pub(crate) async fn add_offsets_to_txn(
+        &self,
+        request: AddOffsetsToTxnRequest,
+        version: i16,
+    ) -> AddOffsetsToTxnResponse {
+        let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
+        let added =
+            self.update_transaction(&request.transactional_id, producer, |state, changes, row| {
+                self.begin(state, changes, row)?;
+                row.groups.entry(request.group_id.to_string()).or_default();
+                Ok(())
+            });
+        message!(AddOffsetsToTxnResponse { error_code: status(&added.await, version >= 2) })
+    }
+
+    pub(crate) async fn txn_offset_commit(
+        &self,
+        request: TxnOffsetCommitRequest,
+    ) -> TxnOffsetCommitResponse {
+        let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
+        let results = self
+            .update_transaction(&request.transactional_id, producer, |state, changes, row| {
+                self.add_offsets(state, changes, row, &request)
+            })
+            .await;
+        let shared_code = group_status(&results);
+        let mut codes = results.iter().flatten().map(group_status);
+        let topics = request.topics.into_iter().map(|topic| {
+            let partitions = topic.partitions.iter().map(|of| {
+                let (partition_index, error_code) =
+                    (of.partition_index, codes.next().unwrap_or(shared_code));
+                message!(TxnOffsetCommitResponsePartition { partition_index, error_code })
+            });
+            message!(TxnOffsetCommitResponseTopic {
+                partitions: partitions.collect(),
+                name: topic.name
+            })
+        });
+        message!(TxnOffsetCommitResponse { topics: topics.collect() })
+    }
+
+    pub(crate) async fn end_txn(&self, request: EndTxnRequest, version: i16) -> EndTxnResponse {
+        message!(EndTxnResponse { error_code: status(&self.end(&request).await, version >= 2) })
+    }
+
+    /// The row of the transactional id, if `producer` is its current one.
+    pub(crate) fn transaction_of<'a>(
+        &self,
+        state: &'a State,
+        id: &str,
+        producer: Producer,
+    ) -> Result<&'a TransactionRow> {
+        let stored = state.transactions.get(id).filter(|of| of.row.producer.id == producer.id);
+        let row = &stored.ok_or(Kafka::InvalidProducerIdMapping)?.row;
+        if row.producer != producer && !self.planted(GatewayPlant::TransactionUnfenced) {
+            return Err(Kafka::InvalidProducerEpoch.into());
+        }
+        Ok(row)
+    }
+
+    async fn start_epoch(
+        &self,
+        id: String,
+        request: &InitProducerIdRequest,
+        new: Producer,
+    ) -> Result<Producer> {
+        let sender = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
+        if !(1..=ID_BYTES_MAX).contains(&id.len()) || (sender.id < 0) != (sender.epoch < 0) {
+            return Err(Kafka::InvalidRequest.into());
+        }
+        let timeout_ms = request.transaction_timeout_ms as u32;
+        if !(1..=TIMEOUT_MAX.as_millis()).contains(&timeout_ms.into()) {
+            return Err(Kafka::InvalidTransactionTimeout.into());
+        }
+        let previous = Some(sender).filter(|sender| sender.id >= 0);
+        let started = self.store.transact(|state, changes| {
+            let producer = match state.transactions.get(&id).map(|stored| &stored.row) {
+                None => new,
+                Some(row) if previous.is_some() && previous == row.previous => {
+                    return Ok(row.producer);
+                }
+                Some(row) if previous.is_some_and(|of| of != row.producer) => {
+                    return Err(Kafka::InvalidProducerEpoch.into());
+                }
+                Some(row)
+                    if row.status == Status::Committing
+                        && !self.planted(GatewayPlant::CommitAborted) =>
+                {
+                    return Err(Kafka::ConcurrentTransactions.into());
+                }
+                Some(row) => row.next_producer().unwrap_or(new),
+            };
+            let row =
+                TransactionRow { producer, previous, timeout_ms, ..TransactionRow::default() };
+            changes.put(&state.transactions, &id, &row).map(|()| producer)
+        });
+        started.await
+    }
+
+    fn begin(&self, state: &State, changes: &mut Changes, row: &mut TransactionRow) -> Result<()> {
+        match row.status {
+            Status::Ongoing | Status::OverLimit => return Ok(()),
+            Status::Committing => return Err(Kafka::ConcurrentTransactions.into()),
+            Status::Aborted if self.planted(GatewayPlant::AbortedCopied) => {}
+            Status::Empty | Status::Committed | Status::Aborted => row.begun = 0,
+        }
+        (row.status, row.staging) =
+            (Status::Ongoing, staging::stream_for(state, changes, row.producer).0);
+        Ok(())
+    }
+
+    fn add_offsets(
+        &self,
+        state: &State,
+        changes: &mut Changes,
+        row: &mut TransactionRow,
+        request: &TxnOffsetCommitRequest,
+    ) -> Result<Vec<Result<()>>> {
+        let group = request.group_id.to_string();
+        let pending = match row.status {
+            Status::Ongoing => row.groups.get_mut(&group),
+            Status::OverLimit => return Err(Kafka::InvalidCommitOffsetSize.into()),
+            _ => None,
+        };
+        let pending = pending.ok_or(Kafka::InvalidTxnState)?;
+        authorize_transactional(state, request)?;
+        keep_group(state, changes, &group, self.runtime.wall())?;
+        // Conflicts do not show that a topic was created, or deleted and created again.
+        changes.needs_fresh_state = true;
+        let all = request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|of| (&topic.name, of)));
+        let results = all.map(|(topic, of)| {
+            let (stream, _) = state.partition(topic, of.partition_index)?;
+            let metadata = of.committed_metadata.as_ref();
+            pending.insert(
+                stream.0,
+                OffsetRow::new(of.committed_offset, of.committed_leader_epoch, metadata)?,
+            );
+            Ok(())
+        });
+        Ok(results.collect())
+    }
+
+    async fn end(&self, request: &EndTxnRequest) -> Result<()> {
+        let id = request.transactional_id.as_str();
+        let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
+        self.store.refresh().await?;
+        let &TransactionRow { status, begun, .. } =
+            self.transaction_of(&self.store.state(), id, producer)?;
+        let abort = |_: &State, _: &mut Changes, row: &mut TransactionRow| {
+            // A retry after a conflict must not end a later transaction.
+            if (row.status, row.begun) != (status, begun) {
+                return Err(Kafka::ConcurrentTransactions.into());
+            }
+            *row = row.closed(Status::Aborted);
+            Ok(())
+        };
+        match (status, request.committed) {
+            (Status::Committed, true) | (Status::Aborted, false) => Ok(()),
+            (Status::Ongoing | Status::Committing, true) => {
+                self.commit_transaction(id, begun).await
+            }
+            (Status::Ongoing | Status::OverLimit, false) => {
+                self.update_transaction(id, producer, abort).await
+            }
+            _ => Err(Kafka::InvalidTxnState.into()),
+        }
+    }
+
+    /// Commits a change to the producer's row, or aborts the transaction if the row becomes too large.
+    async fn update_transaction<T>(
+        &self,
+        id: &str,
+        producer: Producer,
+        update: impl Fn(&State, &mut Changes, &mut TransactionRow) -> Result<T>,
+    ) -> Result<T> {
+        let updated = self.store.commit(Some(Version::ZERO), |state, changes| {
+            let mut row = self.transaction_of(state, id, producer)?.clone();
+            let output = update(state, changes, &mut row)?;
+            let fits = row.fits_one_commit(&self.config.knobs);
+            if !fits || row.status == Status::OverLimit {
+                row = row.closed(Status::OverLimit);
+            }
+            changes.put(&state.transactions, &id.to_owned(), &row)?;
+            Ok(fits.then_some(output))
+        });
+        let (output, committed) = updated.await?;
+        // Otherwise the producer's next request would conflict with this one.
+        self.store.reach(committed.expect("the row was written").position.version).await?;
+        Ok(output.ok_or(Kafka::PolicyViolation)?)
+    }
+}
+
+/// Later versions of the coordinator's requests have their own code for an old epoch.
+fn status<T>(result: &Result<T>, has_fenced_code: bool) -> i16 {
+    match result {
+        Err(failure) if has_fenced_code && failure.error == Kafka::InvalidProducerEpoch => {
+            Kafka::ProducerFenced.code()
+        }
+        _ => group_status(result),
+    }
+}
