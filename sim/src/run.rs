@@ -383,6 +383,10 @@ impl Run {
             }
             if let Some(workload) = &self.kafka {
                 workload.step(&mut self.world)?;
+                if let Some(kill) = workload.take_kill().filter(|_| !self.config.is_calm) {
+                    self.turn(Turn::Fault(kill));
+                    self.judge()?;
+                }
             }
             // A planted bug is for the oracles to find: a role's own check would come first.
             if self.config.knobs.plants == Plants::NONE {

@@ -24,7 +24,9 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds of a Kafka batch after which each of [`KAFKA_COUNTS`] must be positive.
 const KAFKA_SEEDS: u64 = 50;
-const KAFKA_COUNTS: [&str; 7] = [
+const KAFKA_COUNTS: [&str; 11] = [
+    "kafka.conditional_losses",
+    "kafka.coordinator_kills",
     "kafka.extreme_requests",
     "kafka.fetched_after_gap",
     "kafka.gateway_kills",
@@ -32,6 +34,8 @@ const KAFKA_COUNTS: [&str; 7] = [
     "kafka.record_deletions",
     "kafka.state_trims",
     "kafka.topic_recreations",
+    "kafka.transaction_commits",
+    "kafka.transaction_timeouts",
 ];
 /// Failures that are printed in full, at most.
 const FAILURES_PRINTED_MAX: usize = 50;

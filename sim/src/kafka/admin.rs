@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use super::consumer::{LATEST, fetch_topic, list_request, records_of};
 use super::group::commit_request;
 use super::producer::produce_request;
-use super::{COMPACTED, PARTITIONS, PLAIN, Workload};
+use super::{COMPACTED, EXACT, PARTITIONS, PLAIN, Workload};
 
 const GROUP: &str = "admin";
 
@@ -27,7 +27,11 @@ impl Workload {
             ("segment.ms", "1"),
             ("delete.retention.ms", self.pick(&["0", "86400000"])),
         ];
-        for request in [create_request(PLAIN, 2, &[]), create_request(COMPACTED, 1, &configs)] {
+        for request in [
+            create_request(PLAIN, 2, &[]),
+            create_request(COMPACTED, 1, &configs),
+            create_request(EXACT, 3, &[]),
+        ] {
             loop {
                 self.pause(2).await;
                 let Some(response) = self.connect().call(request.clone()).await else { continue };
@@ -95,7 +99,7 @@ impl Workload {
             records == [(0, id)],
             "{topic} has {records:?}, not record {id}"
         );
-        let offset = self.committed_offset(GROUP, partition).await?;
+        let offset = self.committed_offset(GROUP, partition, false).await?;
         require!(self, "K6.offset", offset == -1, "{topic} inherits offset {offset}");
         let committed = self.connect().call(commit_request(GROUP, partition, 1)).await?;
         succeeded(committed.topics[0].partitions[0].error_code)?;

@@ -71,6 +71,37 @@ impl Workload {
         }
     }
 
+    /// From `offset` to a high watermark that is read after this call.
+    pub(super) async fn read_to_end(
+        self: &Rc<Self>,
+        partition: (&str, i32),
+        offset: &mut i64,
+    ) -> Vec<Record> {
+        let mut records = Vec::new();
+        loop {
+            let topics = vec![fetch_topic(partition, *offset, i32::MAX)];
+            let response = self.connect().call(message!(FetchRequest { topics })).await;
+            let data = response.as_ref().map(|of| &of.responses[0].partitions[0]);
+            let Some(data) = data.filter(|data| data.error_code == 0) else {
+                self.pause(2).await;
+                continue;
+            };
+            for record in records_of(data) {
+                require!(
+                    self,
+                    "K3.dense",
+                    record.offset == *offset,
+                    "{record:?} is not at {offset}"
+                );
+                *offset += 1;
+                records.push(record);
+            }
+            if *offset >= data.high_watermark {
+                return records;
+            }
+        }
+    }
+
     pub(super) fn known(&self, partition: usize) -> Bounds {
         self.partitions.borrow()[partition].known
     }

@@ -154,6 +154,7 @@ impl Workload {
             }
             23 => link.send(&message!(InitProducerIdRequest {
                 transactional_id: self.one_in(2).then(|| string(name)),
+                transaction_timeout_ms: int(),
                 producer_id: long().into()
             })),
             _ => link.send(&ListGroupsRequest::default()),

@@ -78,13 +78,17 @@ impl Workload {
         self: &Rc<Self>,
         group: &str,
         (topic, index): (&str, i32),
+        require_stable: bool,
     ) -> Option<i64> {
         let topic = message!(OffsetFetchRequestTopic {
             name: string(topic),
             partition_indexes: vec![index]
         });
-        let request =
-            message!(OffsetFetchRequest { group_id: string(group), topics: Some(vec![topic]) });
+        let request = message!(OffsetFetchRequest {
+            group_id: string(group),
+            topics: Some(vec![topic]),
+            require_stable
+        });
         let response = self.connect().call(request).await?;
         Some(response.topics[0].partitions.iter().find(|of| of.error_code == 0)?.committed_offset)
     }
@@ -197,7 +201,7 @@ impl Workload {
 
     async fn check_offset(self: &Rc<Self>) -> Option<()> {
         let (known, generation) = self.group.borrow().stored?;
-        let offset = self.committed_offset(GROUP, PARTITIONS[0]).await?;
+        let offset = self.committed_offset(GROUP, PARTITIONS[0], false).await?;
         let mut history = self.group.borrow_mut();
         let commit = history.commits.get(offset as usize);
         require!(

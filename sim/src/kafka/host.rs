@@ -38,6 +38,7 @@ impl Host {
         config.session_timeout_min = workload.tick;
         config.initial_rebalance_delay = workload.tick;
         config.compaction_bytes_min = 200;
+        config.atomic_bytes_max = 600;
         let executor = Rc::new(Executor::new(Prng::new(rng.next())));
         let (session, jobs) = SessionHandle::new();
         let gateway = Rc::downgrade(&Gateway::start(config, session, executor.clone()));
@@ -60,12 +61,14 @@ impl Host {
             assert!(round < ROUNDS_MAX, "the gateway calls its session in a busy loop");
             for Completion { call, result } in session.drain() {
                 self.calls.remove(&call).expect("a call completes once").respond(result);
+                self.workload.count_call(self.node);
             }
             if !self.executor.run(cx.now, cx.wall) && round > 0 {
                 break;
             }
             while let Some(Some(job)) = self.jobs.next().now_or_never() {
                 self.last_call.0 += 1;
+                self.workload.count_call(self.node);
                 let call = self.last_call;
                 self.calls.extend(job.run(session, cx, call).map(|responder| (call, responder)));
             }

@@ -16,6 +16,7 @@ macro_rules! require {
 }
 
 mod admin;
+mod conditional;
 mod consumer;
 mod executor;
 mod extremes;
@@ -24,6 +25,7 @@ mod host;
 mod link;
 mod partition;
 mod producer;
+mod transactions;
 
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
@@ -31,7 +33,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use common::{NodeId, Prng, Time, WallTime};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, join3};
 use kafka::{Gateway, Runtime};
 
 use self::executor::Executor;
@@ -39,12 +41,15 @@ pub(crate) use self::host::{Host, WAKE};
 use self::partition::Partition;
 use crate::clock::Moment;
 use crate::cluster::Cluster;
+use crate::faults::Fault;
 use crate::oracle::Violation;
 use crate::random::log_uniform;
 use crate::world::World;
 
 const PLAIN: &str = "plain";
 const COMPACTED: &str = "compacted";
+/// Partitions 0 and 1 take transactions, and partition 2 conditional batches.
+const EXACT: &str = "exact";
 const PARTITIONS: [(&str, i32); 3] = [(PLAIN, 0), (PLAIN, 1), (COMPACTED, 0)];
 const PRODUCERS: usize = 2 * PARTITIONS.len();
 const TRACE_LINE_CHARS_MAX: usize = 900;
@@ -70,6 +75,8 @@ pub(crate) struct Workload {
     gateways: RefCell<BTreeMap<NodeId, LiveGateway>>,
     executor: Executor,
     armed: Cell<Option<Time>>,
+    /// A gateway to kill once this many of its calls have started or completed.
+    planned_kill: Cell<Option<(NodeId, u32)>>,
     partitions: RefCell<[Partition; PARTITIONS.len()]>,
     group: RefCell<group::History>,
     violation: RefCell<Option<Violation>>,
@@ -91,6 +98,7 @@ impl Workload {
             gateways: RefCell::default(),
             executor: Executor::new(rng),
             armed: Cell::default(),
+            planned_kill: Cell::default(),
             partitions: PARTITIONS.map(|(topic, _)| Partition::new(topic == COMPACTED)).into(),
             group: RefCell::default(),
             violation: RefCell::default(),
@@ -123,6 +131,15 @@ impl Workload {
         self.violation.take().map_or(Ok(()), Err)
     }
 
+    /// The kill of a gateway between two steps of a transaction, once it is due.
+    pub(crate) fn take_kill(&self) -> Option<Fault> {
+        let (node, _) =
+            self.planned_kill.get().filter(|(_, calls)| *calls == 0 && self.is_working())?;
+        self.planned_kill.set(None);
+        self.count("kafka.coordinator_kills");
+        Some(Fault::Kill { node: node.0, down_ms: 1 + self.ticks(20).as_millis() as u64 })
+    }
+
     /// Frees the clients.
     pub(crate) fn stop(&self) {
         self.executor.stop();
@@ -143,12 +160,19 @@ impl Workload {
         if self.one_in(3) {
             self.executor.spawn(Box::pin(self.clone().run_extremes()));
         }
-        join_all((0..PRODUCERS).map(|index| self.run_producer(index))).await;
+        let producers = join_all((0..PRODUCERS).map(|index| self.run_producer(index)));
+        join3(producers, self.run_transactions(), self.run_conditional_writers()).await;
         self.phase.set(Phase::ReadingAll);
         join_all((0..PARTITIONS.len()).map(|partition| self.read_all(partition))).await;
         self.phase.set(Phase::StabilizingGroup);
         self.until_group_is_stable().await;
         self.phase.set(Phase::Done);
+    }
+
+    fn count_call(&self, node: NodeId) {
+        if let Some((_, calls)) = self.planned_kill.get().filter(|(victim, _)| *victim == node) {
+            self.planned_kill.set(Some((node, calls.saturating_sub(1))));
+        }
     }
 
     fn is_working(&self) -> bool {

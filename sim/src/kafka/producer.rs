@@ -104,12 +104,20 @@ impl Workload {
 }
 
 pub(super) fn produce_request(
-    (topic, index): (&str, i32),
-    (producer_id, producer_epoch): (i64, i16),
+    partition: (&str, i32),
+    producer: (i64, i16),
     sequence: i32,
     ids: impl IntoIterator<Item = i64>,
 ) -> ProduceRequest {
-    let records = ids.into_iter().zip(0..).map(|(id, delta): (i64, i32)| Record {
+    request_of(partition, records(producer, sequence, ids))
+}
+
+pub(super) fn records(
+    (producer_id, producer_epoch): (i64, i16),
+    sequence: i32,
+    ids: impl IntoIterator<Item = i64>,
+) -> impl Iterator<Item = Record> {
+    ids.into_iter().zip(0..).map(move |(id, delta): (i64, i32)| Record {
         transactional: false,
         control: false,
         delete_horizon: false,
@@ -123,7 +131,13 @@ pub(super) fn produce_request(
         key: Some(key_of(id).to_vec().into()),
         value: value_of(id),
         headers: Default::default(),
-    });
+    })
+}
+
+pub(super) fn request_of(
+    (topic, index): (&str, i32),
+    records: impl IntoIterator<Item = Record>,
+) -> ProduceRequest {
     let (mut batch, options) =
         (BytesMut::new(), RecordEncodeOptions { version: 2, compression: Compression::None });
     RecordBatchEncoder::encode(&mut batch, &Vec::from_iter(records), &options)
