@@ -13,7 +13,9 @@ SMALL_JVM = ("-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 class Kafka:
     """One KRaft broker with id 1, and with Millrace's default of unlimited retention."""
 
-    def __init__(self, context: Context, jvm: Sequence[str] = SMALL_JVM) -> None:
+    def __init__(
+        self, context: Context, jvm: Sequence[str] = SMALL_JVM, overrides: Mapping[str, object] | None = None
+    ) -> None:
         directory = context.subdirectory("kafka")
         self.bootstrap, controller = f"{HOST}:{free_port()}", f"{HOST}:{free_port()}"
         settings = {
@@ -27,7 +29,12 @@ class Kafka:
             "log.cleaner.dedupe.buffer.size": 8 << 20,
             "offsets.topic.replication.factor": 1,
             "offsets.topic.num.partitions": 1,
+            "transaction.state.log.replication.factor": 1,
+            "transaction.state.log.min.isr": 1,
+            "transaction.state.log.num.partitions": 1,
+            "transaction.abort.timed.out.transaction.cleanup.interval.ms": 500,
             "group.initial.rebalance.delay.ms": 0,
+            **(overrides or {}),
         }
         file = write_properties(directory / "server.properties", settings)
         run(*java("kafka.tools.StorageTool"), "format", "--cluster-id", "interop", "--config", file)

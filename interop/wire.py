@@ -17,6 +17,8 @@ FETCH_BYTES = 8 << 20
 LATEST, EARLIEST = -1, -2
 # The non-flexible versions that Kafka 4 accepts.
 VERSIONS = {
+    "AddOffsetsToTxn": (0, 2),
+    "AddPartitionsToTxn": (0, 2),
     "AlterConfigs": (0, 1),
     "CreatePartitions": (0, 1),
     "CreateTopics": (2, 4),
@@ -25,6 +27,7 @@ VERSIONS = {
     "DeleteTopics": (1, 3),
     "DescribeConfigs": (1, 2),
     "DescribeGroups": (0, 4),
+    "EndTxn": (0, 2),
     "Fetch": (4, 11),
     "FindCoordinator": (0, 2),
     "Heartbeat": (0, 3),
@@ -40,6 +43,7 @@ VERSIONS = {
     "OffsetFetch": (1, 5),
     "Produce": (3, 8),
     "SyncGroup": (0, 3),
+    "TxnOffsetCommit": (0, 2),
 }
 
 Message = dict[str, Any]
@@ -86,7 +90,7 @@ class Connection:
         frame = self.reader.read(int.from_bytes(self.reader.read(4)))
         expect(frame, f"the broker closed the connection after {self.api} v{self.version}")
         expect(int.from_bytes(frame[:4]) == self.correlation_id, f"{self.api}: wrong correlation id")
-        response = message_class(f"{self.api}Response").decode(frame[4:], version=self.version)
+        response = message_class(f"{self.api}Response").decode(frame, version=self.version, header=True)
         return dict(response.to_dict(json=False))
 
     def create_topic(
@@ -135,10 +139,17 @@ def fetch_request(topic: str, offsets: Mapping[int, int]) -> Message:
 
 
 def encode(
-    records: Iterable[Record], codec: str = "none", producer_id: int = -1, epoch: int = -1, sequence: int = -1
+    records: Iterable[Record],
+    codec: str = "none",
+    producer_id: int = -1,
+    epoch: int = -1,
+    sequence: int = -1,
+    transactional: bool = False,
 ) -> bytes:
     """A record batch. It stays uncompressed if the codec does not shrink it."""
-    builder = DefaultRecordBatchBuilder(2, CODECS.index(codec), False, producer_id, epoch, sequence, 1 << 30)
+    builder = DefaultRecordBatchBuilder(
+        2, CODECS.index(codec), transactional, producer_id, epoch, sequence, 1 << 30
+    )
     for offset, record in enumerate(records):
         builder.append(offset, record.timestamp, record.key, record.value, record.headers)
     return bytes(builder.build())

@@ -11,7 +11,7 @@ from typing import Any
 from interop.apache import Kafka
 from interop.harness import Context, Failure, expect, wait_until
 from interop.millrace import Millrace
-from interop.scenarios import groups, records, topics
+from interop.scenarios import groups, records, topics, transactions
 from interop.scenarios.differences import DIFFERENCES, Difference
 from interop.scenarios.session import BARRIER_TOPIC, Exchange, Session
 from interop.wire import Connection, Record
@@ -19,7 +19,8 @@ from interop.wire import Connection, Record
 SUITES = {"quick", "all"}
 FIXED = [topics.topics, topics.configs, records.round_trips, records.invalid_batches, records.idempotence]
 FIXED += [groups.membership, groups.static_members, groups.offsets]
-SEEDED = [records.random_records, groups.random_groups]
+FIXED += [transactions.lifecycle, transactions.fencing, transactions.pending_offsets]
+SEEDED = [records.random_records, groups.random_groups, transactions.random_transactions]
 STEPS = 400
 # Later mismatches of a seed mostly follow from its first.
 MISMATCHES_PER_SEED = 3
@@ -61,7 +62,7 @@ def check(context: Context) -> str:
 
 
 def prepare(kafka: Kafka) -> None:
-    """Kafka loads its group coordinator and producer ids on first use."""
+    """Kafka loads its coordinators and producer ids on first use."""
     with Connection(kafka.bootstrap) as connection:
 
         def ready() -> bool:
@@ -69,6 +70,8 @@ def prepare(kafka: Kafka) -> None:
                 connection.call("FindCoordinator", key="any"),
                 connection.call("OffsetFetch", group_id="any", topics=None),
                 connection.call("InitProducerId", transactional_id=None),
+                connection.call("FindCoordinator", key="any", key_type=1),
+                connection.call("InitProducerId", transactional_id="any", transaction_timeout_ms=1000),
             ]
             return not any(values(responses, "error_code"))
 

@@ -36,5 +36,10 @@ DIFFERENCES = [
         Difference("An unknown producer must resend a batch that is not its first", case, "error_code", 0, 19)
         for case in ("first batch of a partition not from 0", "first batch of a producer not from 0")
     ),
+    Difference(
+        "Markers and aborted records take no offsets", "produce among transactions", "base_offset", ..., ...
+    ),
+    Difference("Open transactions take no offsets", "end during a transaction", "offset", 2, 0),
+    Difference("A transaction may stay open for a day", "timeout of 3600000 ms", "error_code", 50, 0),
     Difference("A deleted batch's offset is unknown", "duplicate of a deleted batch", "error_code", 0, 46),
 ]

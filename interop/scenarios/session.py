@@ -10,10 +10,18 @@ from interop.wire import TIMEOUT_MS, VERSIONS, Connection, Message, decode, only
 
 TOPIC_RESOURCE = 2
 SET, DELETE, APPEND, SUBTRACT = range(4)
-# Free text, and a broker's identity.
-IGNORED = {"error_message", "batch_index_error_message", "port", "cluster_id"}
+# Free text, and a broker's identity and its clock.
+IGNORED = {
+    "error_message",
+    "batch_index_error_message",
+    "port",
+    "cluster_id",
+    "transaction_start_time_ms",
+    "coordinator_epoch",
+    "last_timestamp",
+}
 # Ids that the broker generates are numbered in order of appearance.
-GENERATED = {"member_id", "leader", "producer_id"}
+GENERATED = {"member_id", "leader", "producer_id", "topic_id"}
 # The protocol does not order the entries of a response.
 SORT_KEYS = ("name", "topic", "index", "partition_index", "group_id", "member_id", "resource_name")
 CHANGES_METADATA = {
@@ -97,8 +105,8 @@ class Session(Admin):
         return self
 
     def call(self, api: str, **fields: Any) -> Message:
-        if self.vary_versions:
-            fields.setdefault("version", self.random.randint(*VERSIONS[api]))
+        if self.vary_versions and "version" not in fields:
+            fields["version"] = self.random.randint(*VERSIONS[api])
         self.send(api, **fields)
         response = self.record(self, fields)
         if self.is_kafka and api in CHANGES_METADATA:

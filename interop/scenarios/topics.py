@@ -47,6 +47,7 @@ def topics(s: Session) -> None:
     s.add_partitions(topic, 4)
     s.produce(topic, 3, encode([Record(b"k", b"new")]))
     s.fetch(topic, 3, 0)
+    s.case("topic id").call("Metadata", version=12, topics=[dict(name=topic)])
     s.case("no topics").call("Metadata", topics=[])
     s.case("create on first use").metadata(f"{topic}-auto", create=True)
     wait_until("the topic", lambda: s.unrecorded.list_offset(f"{topic}-auto", 0, LATEST)["error_code"] == 0)
