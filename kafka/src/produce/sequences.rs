@@ -70,8 +70,8 @@ impl ProducerRow {
         Ok(Admission::Append)
     }
 
-    /// Counts the batch just admitted towards a transaction that began with the partition at `end`. Returns the
-    /// offset that it gets if nobody else appends.
+    /// Counts the batch just admitted towards a transaction that began with the partition at `end`. Returns
+    /// the offset that it gets if nobody else appends.
     pub(super) fn count_staged(&mut self, begun: u64, end: u64, bytes: u64) -> u64 {
         let batch = self.batches.last_mut().expect("a batch was admitted");
         let before = if self.staged.begun == begun { self.staged } else { Staged::default() };
