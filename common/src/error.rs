@@ -147,6 +147,11 @@ codes! {
     /// The source was created with another database or other options, or its slot or stream is taken. Use
     /// the original options, or new names.
     233 SourceMismatch "source_mismatch" FixRequest,
+    /// An imported file can be read in more than one way. Give the option that the detail names.
+    240 AmbiguousInput "ambiguous_input" FixRequest,
+    /// Rows that were already imported have changed in the file. Restore them, or import the corrections
+    /// from a separate file.
+    241 InputChanged "input_changed" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.
     300 DiskFull "disk_full" Wait,
     /// No epoch is serving. Wait; `millrace status` shows the recovery phase.

@@ -3,6 +3,7 @@
 //! ```text
 //! matches = (no key prefix is given, or the key begins with any of them)
 //!       and every header that is asked for is there
+//!       and its time is in the range, if one is given
 //! ```
 //!
 //! 1. The log server leaves out blocks in which nothing matches; the client, which sees the records anyway,
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::record::{Record, RecordError, borrowed_records, sections};
-use crate::{Code, Refusal};
+use crate::{Code, Refusal, TimeRange, WallTime};
 
 /// Key prefixes of a filter, at most.
 pub const FILTER_PREFIXES_MAX: usize = 256;
@@ -36,6 +37,9 @@ pub const FILTER_BYTES_MAX: usize = 16 << 10;
 pub struct Filter {
     key_prefixes: Vec<Vec<u8>>,
     headers: Vec<WantedHeader>,
+    /// Sent as the pull's payload, because the body is frozen.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(crate) time_range: Option<TimeRange>,
 }
 
 /// A header that a record must have.
@@ -86,13 +90,33 @@ impl Filter {
         self
     }
 
+    /// Wants only records in this time range. The pull skips blocks that the time index excludes, so the
+    /// offsets of its blocks have gaps.
+    #[must_use]
+    pub const fn within(mut self, range: TimeRange) -> Self {
+        self.time_range = Some(range);
+        self
+    }
+
+    /// See [`Filter::within`].
+    #[must_use]
+    pub const fn time_range(&self) -> Option<TimeRange> {
+        self.time_range
+    }
+
     /// Whether it wants all records since nothing is asked for.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.key_prefixes.is_empty() && self.headers.is_empty()
+        self.key_prefixes.is_empty() && self.headers.is_empty() && self.time_range.is_none()
     }
 
-    /// Whether it wants this record.
+    /// Whether it wants a record with this commit time.
+    #[must_use]
+    pub fn matches_at(&self, record: &Record, commit_time: WallTime) -> bool {
+        self.has_time(record.event_time_us, commit_time) && self.matches(record)
+    }
+
+    /// Whether it wants this record's key and headers. [`Filter::matches_at`] also applies the time range.
     #[must_use]
     pub fn matches(&self, record: &Record) -> bool {
         self.has_key(&record.key)
@@ -108,18 +132,41 @@ impl Filter {
     /// # Errors
     /// [`RecordError`] where the body does not fit the layout, unless a record before that is wanted.
     pub fn matches_any(&self, body: &Bytes) -> Result<bool, RecordError> {
+        self.any_record(body, |_| true)
+    }
+
+    /// Like [`Filter::matches_any`], but also applies the time range.
+    ///
+    /// # Errors
+    /// As [`Filter::matches_any`].
+    pub fn matches_any_at(&self, body: &Bytes, commit_time: WallTime) -> Result<bool, RecordError> {
+        self.any_record(body, |event_time_us| self.has_time(event_time_us, commit_time))
+    }
+
+    fn any_record(
+        &self,
+        body: &Bytes,
+        has_time: impl Fn(Option<i64>) -> bool,
+    ) -> Result<bool, RecordError> {
         for section in sections(body)? {
             for record in borrowed_records(&section.records) {
                 let record = record?;
                 let has = |wanted: &WantedHeader| {
                     record.headers().any(|(name, value)| wanted.is(name, value))
                 };
-                if self.has_key(record.key) && self.headers.iter().all(has) {
+                if has_time(record.event_time_us)
+                    && self.has_key(record.key)
+                    && self.headers.iter().all(has)
+                {
                     return Ok(true);
                 }
             }
         }
         Ok(false)
+    }
+
+    fn has_time(&self, event_time_us: Option<i64>, commit_time: WallTime) -> bool {
+        self.time_range.is_none_or(|range| range.contains(event_time_us, commit_time))
     }
 
     fn has_key(&self, key: &[u8]) -> bool {
@@ -230,7 +277,7 @@ mod tests {
         assert_eq!(code(&long(FILTER_BYTES_MAX + 1)), Code::LimitExceeded);
         for wrong in [["b", "a"], ["a", "a"], ["a", "ab"]] {
             let key_prefixes = wrong.map(|prefix| prefix.as_bytes().to_vec()).to_vec();
-            assert_eq!(code(&Filter { key_prefixes, headers: vec![] }), Code::Malformed);
+            assert_eq!(code(&Filter { key_prefixes, ..Filter::new() }), Code::Malformed);
         }
     }
 

@@ -6,7 +6,7 @@
 //! ```text
 //!  ids time range payload          words and numbers
 //!  record packed transaction       what clients commit and consumers get
-//!  filter                          which records a consumer wants
+//!  filter time_range               which records a consumer wants
 //!  catalog retention               what the system itself keeps in streams
 //!  message/* wire                  what roles say to each other, and its bytes
 //!  machine disk register           the seams: events in, outputs out
@@ -52,6 +52,7 @@ pub mod register;
 pub mod retention;
 mod shares;
 mod time;
+mod time_range;
 pub mod transaction;
 pub mod wire;
 
@@ -71,9 +72,10 @@ pub use message::Message;
 pub use note::Note;
 pub use ordered::{Offer, Ordered};
 pub use payload::Payload;
-pub use plant::{GatewayPlant, Plant, Plants};
+pub use plant::{GatewayPlant, LogPlant, Plant, Plants};
 pub use pool::{Lent, Pool};
 pub use prng::Prng;
 pub use range::{KeyRange, RangeEnd, RangeError, Ranges};
 pub use shares::{SHARE_MOVES_MAX, Share, ShareMove, Shares};
 pub use time::{Time, WallTime};
+pub use time_range::{TimeKind, TimeRange};

@@ -133,11 +133,21 @@ plants! {
     FirstBatchOvertaken "G13" "A gateway lets an unknown producer start at any sequence." ["K1"],
 }
 
+plants! {
+    /// An injected bug of the log. New ones go here, because [`Plant`] is exhaustive.
+    #[non_exhaustive]
+    LogPlant:
+    ScanUnindexed "F02" "A restarted log server leaves scanned frames out of the time index." ["workload"],
+}
+
 /// The planted bugs that are on.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub struct Plants(u128);
 
-const _: () = assert!(Plant::ALL.len() + GatewayPlant::ALL.len() <= 128, "a bit for each");
+const _: () = assert!(
+    Plant::ALL.len() + GatewayPlant::ALL.len() + LogPlant::ALL.len() <= 128,
+    "a bit for each"
+);
 
 impl Plants {
     /// None.
@@ -160,6 +170,19 @@ impl Plants {
     #[inline]
     pub const fn is_active_in_gateway(self, plant: GatewayPlant) -> bool {
         cfg!(feature = "plants") && self.0 & Self::only_in_gateway(plant).0 != 0
+    }
+
+    /// Only this bug of the log.
+    #[must_use]
+    pub const fn only_in_log(plant: LogPlant) -> Self {
+        Self(1 << (Plant::ALL.len() + GatewayPlant::ALL.len() + plant as usize))
+    }
+
+    /// Whether the log's bug is on and compiled in.
+    #[must_use]
+    #[inline]
+    pub const fn is_active_in_log(self, plant: LogPlant) -> bool {
+        cfg!(feature = "plants") && self.0 & Self::only_in_log(plant).0 != 0
     }
 
     /// Whether it is on and compiled in.

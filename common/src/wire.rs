@@ -155,7 +155,7 @@ pub fn encode(envelope: &Envelope) -> Frame {
     head.resize(FRAME_HEADER_BYTES, 0);
     let mut head = envelope.message.encode_body(head);
     let body_bytes = head.len() - FRAME_HEADER_BYTES;
-    let payload = envelope.message.payload().cloned().unwrap_or_default();
+    let payload = envelope.message.payload();
     let flags = if envelope.message.has_checksums() { PAYLOAD_HAS_CHECKSUMS } else { 0 };
     let total = head.len() + payload.len();
     assert!(

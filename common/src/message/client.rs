@@ -7,7 +7,7 @@ use crate::joined::NodeCard;
 use crate::membership::{MemberChange, Seats};
 use crate::{
     Endpoint, Epoch, Filter, IdempotencyId, NodeId, Offset, Payload, Position, Ranges, Refusal,
-    RequestId, StreamId, Version, WallTime,
+    RequestId, StreamId, TimeRange, Version, WallTime,
 };
 
 /// What a commit request is for.
@@ -92,8 +92,8 @@ impl CommitRequest {
 }
 
 impl Body for CommitRequest {
-    fn payload(&self) -> Option<&Payload> {
-        Some(&self.payload)
+    fn payload(&self) -> Payload {
+        self.payload.clone()
     }
 
     fn set_payload(&mut self, payload: Payload) {
@@ -175,8 +175,18 @@ pub struct Pull {
     /// Don't wait once everything up to this version is known (inclusive): a progress mark is what the
     /// consumer needs then. 0 waits for blocks.
     pub want: Version,
-    /// Blocks in which no record matches may be left out.
+    /// Blocks in which no record matches may be left out; with a time range, so may their entries.
     pub filter: Filter,
+}
+
+impl Body for Pull {
+    fn payload(&self) -> Payload {
+        self.filter.time_range.map(|range| range.encode().into()).unwrap_or_default()
+    }
+
+    fn set_payload(&mut self, payload: Payload) {
+        self.filter.time_range = TimeRange::decode(&payload.contiguous());
+    }
 }
 
 impl Pull {
@@ -219,8 +229,8 @@ pub struct Pulled {
 impl Body for Pulled {
     const HAS_CHECKSUMS: bool = true;
 
-    fn payload(&self) -> Option<&Payload> {
-        Some(&self.payload)
+    fn payload(&self) -> Payload {
+        self.payload.clone()
     }
 
     fn set_payload(&mut self, payload: Payload) {
@@ -508,7 +518,6 @@ pub struct Refused {
 
 impl Body for ReadVersionRequest {}
 impl Body for ReadVersionReply {}
-impl Body for Pull {}
 impl Body for Pulling {}
 impl Body for Trim {}
 impl Body for Trimmed {}

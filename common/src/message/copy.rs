@@ -95,8 +95,8 @@ impl Body for Copy {}
 impl Body for Copied {
     const HAS_CHECKSUMS: bool = true;
 
-    fn payload(&self) -> Option<&Payload> {
-        Some(&self.payload)
+    fn payload(&self) -> Payload {
+        self.payload.clone()
     }
 
     fn set_payload(&mut self, payload: Payload) {

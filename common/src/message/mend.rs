@@ -36,8 +36,8 @@ pub struct FetchedBlock {
 impl Body for FetchBlock {}
 
 impl Body for FetchedBlock {
-    fn payload(&self) -> Option<&Payload> {
-        Some(&self.payload)
+    fn payload(&self) -> Payload {
+        self.payload.clone()
     }
 
     fn set_payload(&mut self, payload: Payload) {

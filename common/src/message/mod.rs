@@ -64,8 +64,8 @@ pub(crate) trait Body: Sized {
     /// The body has checksums of all of the payload, and whoever receives it checks them.
     const HAS_CHECKSUMS: bool = false;
 
-    fn payload(&self) -> Option<&Payload> {
-        None
+    fn payload(&self) -> Payload {
+        Payload::new()
     }
 
     fn set_payload(&mut self, _payload: Payload) {}
@@ -125,7 +125,7 @@ macro_rules! messages {
                 .expect("plain data encodes")
             }
 
-            pub(crate) fn payload(&self) -> Option<&Payload> {
+            pub(crate) fn payload(&self) -> Payload {
                 match self { $(Self::$name(body) => body.payload()),* }
             }
 

@@ -163,8 +163,8 @@ pub struct Push {
 }
 
 impl Body for Push {
-    fn payload(&self) -> Option<&Payload> {
-        Some(&self.payload)
+    fn payload(&self) -> Payload {
+        self.payload.clone()
     }
 
     fn set_payload(&mut self, payload: Payload) {
