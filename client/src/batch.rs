@@ -10,6 +10,7 @@
 //!
 //! With a filter some blocks come without their records, since none is wanted, and [`Block::records`] leaves
 //! out what is not wanted of the others. Every block is there all the same: offsets stay dense (I12).
+//! Only a time range skips blocks altogether.
 
 use std::sync::Arc;
 
@@ -108,6 +109,7 @@ pub struct Block {
     pub record_count: u32,
     /// Empty when the log server has left them out.
     sections: Vec<Section>,
+    commit_time: WallTime,
     filter: Arc<Filter>,
 }
 
@@ -128,6 +130,7 @@ impl Block {
     /// Checks a block against its entry.
     pub(crate) fn check(
         version: Version,
+        commit_time: WallTime,
         entry: &PulledBlock,
         body: &Bytes,
         filter: &Arc<Filter>,
@@ -138,7 +141,15 @@ impl Block {
             |what: String| Error::new(Code::Corrupt, format!("{stream} {version}: {what}"));
         if body.is_empty() && !filter.is_empty() && record_count > 0 {
             let sections = Vec::new();
-            return Ok(Self { stream, version, base_offset, record_count, sections, filter });
+            return Ok(Self {
+                stream,
+                version,
+                base_offset,
+                record_count,
+                sections,
+                commit_time,
+                filter,
+            });
         }
         let computed = crc32c::crc32c(body);
         if computed != entry.checksum {
@@ -157,7 +168,7 @@ impl Block {
         if !sections.windows(2).all(|pair| pair[0].index < pair[1].index) {
             return Err(corrupt("sections out of order".to_owned()));
         }
-        Ok(Self { stream, version, base_offset, record_count, sections, filter })
+        Ok(Self { stream, version, base_offset, record_count, sections, commit_time, filter })
     }
 
     /// The offset behind the last record.
@@ -198,8 +209,10 @@ impl Block {
                 )));
             }
             let position = Position { version: self.version, index: section.index };
-            let wanted =
-                records.into_iter().enumerate().filter(|(_, record)| self.filter.matches(record));
+            let wanted = records
+                .into_iter()
+                .enumerate()
+                .filter(|(_, record)| self.filter.matches_at(record, self.commit_time));
             delivered.extend(wanted.map(|(place, record)| Delivered {
                 stream: self.stream,
                 offset: first.plus(place as u64),
@@ -225,7 +238,7 @@ mod tests {
             checksum: 0,
         };
         let check = |count, filter: Filter| {
-            Block::check(Version(1), &entry(count), &Bytes::new(), &Arc::new(filter))
+            Block::check(Version(1), WallTime(0), &entry(count), &Bytes::new(), &Arc::new(filter))
         };
         let wants = || Filter::new().key_prefix("eu/");
         let block = check(3, wants()).unwrap();

@@ -28,6 +28,7 @@ pub mod handle;
 mod interactive;
 pub mod row;
 pub mod session;
+mod slice;
 pub mod snapshot;
 mod transaction;
 mod view;
@@ -40,5 +41,6 @@ pub use face::{
 };
 pub use interactive::ReadTransaction;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
+pub use slice::Slice;
 pub use transaction::{Transaction, conflict_key, conflict_key_end};
 pub use view::{View, ViewLoader};

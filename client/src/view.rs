@@ -281,7 +281,7 @@ mod tests {
             checksum: crc32c::crc32c(&body),
         };
         let version = Version(version);
-        let block = Block::check(version, &entry, &body, &Arc::default()).unwrap();
+        let block = Block::check(version, <_>::default(), &entry, &body, &Arc::default()).unwrap();
         Batch { version, commit_time: WallTime(0), blocks: vec![block] }
     }
 

@@ -792,7 +792,8 @@ fn offset_in(
     entry: &common::message::PulledBlock,
     body: &bytes::Bytes,
 ) -> Option<Offset> {
-    let block = Block::check(position.version, entry, body, &Arc::default()).ok()?;
+    let block =
+        Block::check(position.version, <_>::default(), entry, body, &Arc::default()).ok()?;
     let found = block.sections().find(|(_, section)| section.index == position.index);
     found.map(|(offset, _)| offset)
 }

@@ -25,7 +25,7 @@
 //! that the consumer wants to read at, or that another group has fetched: until then it can't be delivered.
 //!
 //! With a filter, log servers send the entries of some blocks without their records. Those count for all of
-//! the above like any other.
+//! the above like any other. With a time range they also skip entries, so offsets only have to ascend.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl PullFrom {
 
     /// Only records that the filter wants, instead of all. Log servers leave out whole blocks, which are all
     /// records of one stream in one version, and [`Block::records`] the rest. Versions and offsets go on as
-    /// without it.
+    /// without it, unless it has a time range ([`Filter::within`]).
     #[must_use]
     pub fn filter(mut self, filter: Filter) -> Self {
         self.filter = filter;
@@ -612,7 +612,13 @@ impl Group {
                 if !in_order || self.streams.binary_search(&entry.stream).is_err() {
                     return Err(corrupt(format!("{} was not requested", entry.stream)));
                 }
-                blocks.push(Block::check(version.version, entry, &body, filter)?);
+                blocks.push(Block::check(
+                    version.version,
+                    version.commit_time,
+                    entry,
+                    &body,
+                    filter,
+                )?);
             }
             batches.push(Batch {
                 version: version.version,
@@ -675,8 +681,10 @@ impl Puller {
     /// Offsets are dense (I12).
     fn expect(&mut self, block: &Block) -> Result<(), Error> {
         let Block { stream, version, base_offset, .. } = *block;
-        let is_cut = self.is_from_start && base_offset != Offset::ZERO;
+        let may_skip = self.filter.time_range().is_some();
+        let is_cut = self.is_from_start && !may_skip && base_offset != Offset::ZERO;
         match self.expected.insert(stream, block.end_offset()) {
+            Some(expected) if may_skip && expected < base_offset => Ok(()),
             Some(expected) if expected != base_offset => Err(Error::new(
                 Code::Corrupt,
                 format!("{stream} at {version}: {base_offset} where {expected} was expected"),

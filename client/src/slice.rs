@@ -1,0 +1,42 @@
+//! Finite, filtered reads of one stream, such as a time slice.
+
+use common::{Filter, StreamId, Version};
+
+use crate::handle::{Reader, SessionHandle};
+use crate::{Batch, Error, PullFrom};
+
+/// The matching records that a stream held when [`SessionHandle::slice`] was called, in commit order.
+#[derive(Debug)]
+pub struct Slice {
+    reader: Reader,
+    position: Version,
+    through: Version,
+}
+
+impl SessionHandle {
+    /// Reads a stream from its trim position through the latest committed version. With
+    /// [`Filter::within`], log servers skip what their time index excludes.
+    pub async fn slice(&self, stream: StreamId, filter: Filter) -> Result<Slice, Error> {
+        let through = self.read_version().await?;
+        let position = self.describe_at(vec![stream], through).await?[0].trimmed_through;
+        let reader = self.reader(PullFrom::after(vec![stream], position).filter(filter)).await?;
+        Ok(Slice { reader, position, through })
+    }
+}
+
+impl Slice {
+    /// The next versions, or `None` at the end. [`Batch::records`] returns their matching records, which
+    /// may be none. After dropping this future, drop the slice.
+    ///
+    /// # Errors
+    /// As [`Reader::next`]; `trimmed` if a trim overtakes the slice.
+    pub async fn next(&mut self) -> Result<Option<Vec<Batch>>, Error> {
+        if self.position >= self.through {
+            return Ok(None);
+        }
+        let mut pulled = self.reader.next(self.through).await?;
+        self.position = pulled.through;
+        pulled.batches.retain(|batch| batch.version <= self.through);
+        Ok(Some(pulled.batches).filter(|batches| !batches.is_empty()))
+    }
+}
