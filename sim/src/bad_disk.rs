@@ -12,8 +12,8 @@ use crate::disk::{Disk, Harm};
 
 /// Earlier states of a disk that are kept for rollbacks.
 const BACKUPS_MAX: usize = 4;
-/// Segment header, frame, footer, index page, trailer.
-const MAGICS: [&[u8]; 5] = [b"MRSG", b"MRFR", b"MRFT", b"MRLF", b"MRTR"];
+/// Segment header, frame, footer, index page, time index, trailer.
+const MAGICS: [&[u8]; 6] = [b"MRSG", b"MRFR", b"MRFT", b"MRLF", b"MRTI", b"MRTR"];
 const META_FILES: [File; 3] = [File::Meta(0), File::Meta(1), File::WITNESS];
 
 /// What is known about one disk in order to damage it.

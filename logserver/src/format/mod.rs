@@ -15,6 +15,7 @@
 //! - [`frame`]: one version, the unit of the chain
 //! - [`segment`]: what stands around the frames of a file
 //! - [`contents`]: which blocks a sealed segment holds, and [`rows`], how that is packed
+//! - `time_index`, `zones`: the event times and commit times of those blocks
 //! - [`meta`]: the little that isn't in the log
 //! - [`manifest`], [`witness`]: which frames the log must have
 //! - [`scan`]: tells the end of a log from a torn tail and both from rot
@@ -36,7 +37,9 @@ pub mod rows;
 pub(crate) mod sample;
 pub mod scan;
 pub mod segment;
+pub(crate) mod time_index;
 mod window;
 pub mod witness;
+pub(crate) mod zones;
 
 pub use flaw::Flaw;

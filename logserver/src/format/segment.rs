@@ -488,7 +488,7 @@ fn belongs(
     }
 }
 
-fn sealed_pages(mut bytes: Vec<u8>) -> Bytes {
+pub(super) fn sealed_pages(mut bytes: Vec<u8>) -> Bytes {
     seal(&mut bytes);
     bytes.resize(padded(bytes.len() as u64) as usize, 0);
     bytes.into()

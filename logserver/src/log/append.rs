@@ -247,6 +247,7 @@ impl Log {
             let place = place(&header, entry, at);
             let is_first = self.index.insert(entry.stream, place);
             segment.enter_block(entry.stream, is_first);
+            segment.times.zones().add(&header, entry.stream, block.body.pieces());
             block.body.pieces().iter().for_each(|piece| data.push(piece.clone()));
             at += u64::from(entry.bytes);
         }

@@ -23,6 +23,7 @@ use common::message::LogState;
 use common::{Cx, Mark, Note, Payload, SegmentId, Sequence, StreamId, Time, Version};
 
 use super::segments::{Seal, Segment, Shelf};
+use super::times::Times;
 use super::walk::Goal;
 use super::{CONDENSE, Edition, Log, Phase, Purpose};
 use crate::format::contents::{Contents, LeafEntry, encode_leaves};
@@ -31,7 +32,9 @@ use crate::format::scan::ScannedFrame;
 use crate::format::segment::{
     CondensedEnd, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max,
 };
+use crate::format::time_index::TimeIndex;
 use crate::format::witness::Witness;
+use crate::format::zones::Zones;
 
 /// A segment is condensed when at most one in so many of its bytes is live; again, of those that were.
 const LIVE_SHARE: u64 = 4;
@@ -49,6 +52,7 @@ pub(super) struct Condensing {
     /// What will follow the header page.
     frames: Vec<u8>,
     entries: Vec<LeafEntry>,
+    zones: Zones,
     previous_hash: u32,
     last_sequence: Sequence,
 }
@@ -62,6 +66,7 @@ struct Made {
     file_bytes: u64,
     frames_end: u64,
     shelf: Shelf,
+    times: TimeIndex,
     /// Until it is written.
     data: Payload,
     /// Whether it has its name.
@@ -121,6 +126,7 @@ impl Condensing {
         for (entry, body) in entries.iter().zip(bodies) {
             let offset = SEGMENT_HEADER_BYTES + self.frames.len() as u64;
             self.entries.push(LeafEntry::new(&header, entry, offset));
+            self.zones.add(&header, entry.stream, core::slice::from_ref(body));
             self.frames.extend_from_slice(body);
         }
     }
@@ -159,6 +165,7 @@ impl Log {
         let goal = Condensing {
             frames: Vec::new(),
             entries: Vec::new(),
+            zones: Zones::new(cx.knobs.segment_bytes),
             previous_hash,
             last_sequence: Sequence::ZERO,
         };
@@ -168,7 +175,7 @@ impl Log {
     /// The frames were read: the smaller segment is laid out, if all is there that must be.
     pub(super) fn end_condense(&mut self, cx: &mut Cx<'_>, id: SegmentId, goal: Condensing) {
         self.condenser.is_walking = false;
-        let Condensing { frames, mut entries, last_sequence, .. } = goal;
+        let Condensing { frames, mut entries, zones, last_sequence, .. } = goal;
         // Some may have been trimmed since they were read: of a stream the first ones.
         entries.retain(|entry| entry.version > self.index.trimmed_through(entry.stream));
         entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
@@ -189,10 +196,13 @@ impl Log {
         let leaves_at = footer.leaves_offset(footer_offset);
         let owner = contents.leaf_owner(node, id);
         let (encoded, leaves) = (footer.encode(), encode_leaves(owner, &entries));
+        let times = TimeIndex::new(&zones);
+        let time_pages = times.encode(owner, last.hash);
         // Should it be sealed again, its footer may take more: columns are as wide as their numbers.
         let (blocks, streams) = (contents.entry_count() as usize, contents.chapter_count());
-        let file_bytes = footer_offset + footer_bytes_max(blocks, streams, 0) + PAGE_BYTES;
-        let rest = file_bytes - PAGE_BYTES - leaves_at - leaves.len() as u64;
+        let footer_end = footer_offset + footer_bytes_max(blocks, streams, 0);
+        let file_bytes = footer_end + time_pages.len() as u64 + PAGE_BYTES;
+        let rest = footer_end - leaves_at - leaves.len() as u64;
         let header = SegmentHeader {
             segment_bytes: file_bytes,
             condensed: Some(CondensedEnd { sequence: last.sequence, hash: last.hash }),
@@ -203,7 +213,7 @@ impl Log {
         let padding = (footer_offset - frames_end) as usize;
         let trailer = witness.embed(&footer.trailer(footer_offset, &encoded).encode());
         let (padding, rest) = (vec![0; padding].into(), vec![0; rest as usize].into());
-        for piece in [frames.into(), padding, encoded, leaves, rest, trailer] {
+        for piece in [frames.into(), padding, encoded, leaves, time_pages, rest, trailer] {
             data.push(piece);
         }
         assert_eq!(data.len() as u64, file_bytes, "{id} has the length that its header says");
@@ -216,6 +226,7 @@ impl Log {
             file_bytes,
             frames_end,
             shelf,
+            times,
             data,
             is_there: false,
         });
@@ -311,6 +322,7 @@ impl Log {
         assert!(streams <= segment.live_streams, "{id} has {streams} streams");
         (segment.live_streams, segment.live_bytes, segment.kept_bytes) = (streams, bytes, bytes);
         let file = segment.file(id);
+        segment.times = Times::Sealed(made.times);
         segment.edition = made.edition;
         segment.frames_end = made.frames_end;
         let file_bytes = core::mem::replace(&mut segment.file_bytes, made.file_bytes);

@@ -25,7 +25,7 @@ use crate::format::contents::{Chapter, LEAF_ENTRIES, LeafEntry, leaf_entry};
 use crate::format::rows::bisect;
 
 /// Chapters that are looked for in one go, about.
-const LOOKUPS_MAX: usize = if cfg!(test) { 40 } else { 20_000 };
+pub(super) const LOOKUPS_MAX: usize = if cfg!(test) { 40 } else { 20_000 };
 /// Leaves of a chapter that are read beyond those that an answer needs.
 const LEAVES_AHEAD: u32 = 16;
 
@@ -59,7 +59,7 @@ impl Log {
     }
 
     /// The filed segments that hold something above `after`, oldest first.
-    fn filed_behind(
+    pub(super) fn filed_behind(
         &self,
         after: Version,
     ) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment, &Shelf)> + Clone {

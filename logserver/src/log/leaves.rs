@@ -259,6 +259,7 @@ impl Log {
         let shelves = self.segments.values().filter_map(|segment| segment.shelf.as_ref());
         let listed: usize = shelves.map(|shelf| shelf.contents.memory_bytes()).sum();
         let resident = self.index.resident_count() * size_of::<BlockRef>() as u64;
-        listed as u64 + resident + self.leaves.bytes()
+        let times: usize = self.segments.values().map(|segment| segment.times.memory_bytes()).sum();
+        (listed + times) as u64 + resident + self.leaves.bytes()
     }
 }

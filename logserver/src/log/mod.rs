@@ -11,6 +11,7 @@
 //! - [`index`], [`tail`]: where recent blocks lie, on disk and in memory
 //! - [`filed`], [`leaves`]: where all others lie, by what sealed segments list; [`refile`] when that is
 //!   damaged, [`condense`] when little of a segment is live; both [`walk`] over its frames
+//! - [`times`]: which blocks a time-bounded pull can skip
 //! - [`meta`]: locks, epochs and trims, persisted beside the log
 //! - [`open`]: reading all of it back
 //! - [`witness`]: the durable end, outside the active segment; [`discard`]: dropping what is damaged
@@ -37,6 +38,7 @@ mod read;
 mod refile;
 mod segments;
 mod tail;
+pub(crate) mod times;
 mod trim;
 mod walk;
 mod witness;
@@ -165,6 +167,8 @@ enum Purpose {
     Mend { id: MendId, op: MendOp },
     /// Some leaves of a reading.
     Leaves { id: LookupId, leaves: Range<u32> },
+    /// A segment's time index, or its first page.
+    Times { id: SegmentId, bytes: u64 },
     /// Frames of a walk.
     Walk { id: WalkId, bytes: u64 },
     /// A smaller segment takes shape.
@@ -177,7 +181,10 @@ impl Purpose {
     /// Whether it leaves the disk as it is. Whoever reads begins anew after each answer, for as long as a
     /// consumer is behind: an orderly end does not wait for it.
     const fn is_read(&self) -> bool {
-        matches!(self, Self::Read { .. } | Self::Leaves { .. } | Self::Walk { .. })
+        matches!(
+            self,
+            Self::Read { .. } | Self::Leaves { .. } | Self::Walk { .. } | Self::Times { .. }
+        )
     }
 }
 
@@ -302,6 +309,9 @@ impl Log {
             (Purpose::Mend { id, op: MendOp::Write }, Ok(_)) => self.handle_rewritten(cx, id),
             (Purpose::Leaves { id, leaves }, result) => {
                 self.handle_leaves(cx, id, leaves, result.map(data));
+            }
+            (Purpose::Times { id, bytes }, result) => {
+                self.handle_times(cx, id, bytes, result.map(data));
             }
             (Purpose::Walk { id, bytes }, result) => {
                 self.handle_walked(cx, id, bytes, result.map(data));

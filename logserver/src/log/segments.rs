@@ -27,12 +27,15 @@ use common::{
     Version,
 };
 
+use super::times::Times;
 use super::{Edition, Log, LogEvent, Phase, Purpose, SPARES, Tip};
 use crate::format::contents::{Contents, encode_leaves};
 use crate::format::frame::head_bytes;
 use crate::format::segment::{
     EpochStart, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max, trailer_offset,
 };
+use crate::format::time_index::TimeIndex;
+use crate::format::zones::Zones;
 
 /// How long a full disk is left alone, unless something is recycled.
 const FULL_RETRY: Duration = Duration::from_millis(500);
@@ -100,6 +103,7 @@ pub(super) struct Segment {
     pub(super) epoch_starts: Vec<EpochStart>,
     /// What a sealed segment lists.
     pub(super) shelf: Option<Shelf>,
+    pub(super) times: Times,
 }
 
 /// The contents of a sealed segment, and where its leaves are.
@@ -245,6 +249,7 @@ impl Segment {
             streams: BTreeSet::new(),
             epoch_starts: Vec::new(),
             shelf: None,
+            times: Times::Unknown,
         }
     }
 
@@ -299,7 +304,9 @@ impl Segment {
         let starts = self.epoch_starts.len() + EPOCH_STARTS_SPARE;
         let streams = self.streams.len() + blocks;
         let footer = footer_bytes_max(self.block_count + blocks, streams, starts);
-        self.at + group_bytes + footer <= trailer_offset(self.file_bytes)
+        // The time index is optional, and must not keep the largest frame out of an empty segment.
+        let times = if self.frame_count > 0 { self.times.bytes_max(blocks) } else { 0 };
+        self.at + group_bytes + footer + times <= trailer_offset(self.file_bytes)
     }
 }
 
@@ -338,6 +345,7 @@ impl Log {
         self.files.next = Next::Missing;
         self.files.is_late = false;
         let mut segment = Segment::new(cx.knobs.segment_bytes, &self.tip);
+        segment.times = Times::Building(Zones::new(cx.knobs.segment_bytes));
         segment.end = self.end_before();
         self.segments.insert(id, segment);
         self.active = Some(id);
@@ -412,6 +420,13 @@ impl Log {
             offset + data.len() as u64 <= trailer_at,
             "the footer of {id} at {offset} reaches {trailer_at}"
         );
+        let times = TimeIndex::new(segment.times.zones());
+        let pages = times.encode(footer.contents.leaf_owner(node, id), footer.last_hash);
+        segment.times = Times::Sealed(times);
+        // A segment that an older build has filled may lack the room.
+        if offset + (data.len() + pages.len()) as u64 <= trailer_at {
+            data.push(pages);
+        }
         let file = segment.file(id);
         let write = |offset, data, durable| DiskOp::Write { file, offset, data, durable };
         let footer_write = write(offset, data, false);

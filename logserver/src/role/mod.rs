@@ -370,6 +370,7 @@ impl LogServer {
         self.trim_sync.is_due = true;
         self.pulls.begin_life(self.log.last());
         self.begin_recall(cx);
+        self.log.load_times(cx, SegmentId::ZERO);
         self.begin_scrub(cx);
         if cx.knobs.condense_ms > 0 {
             cx.arm_after(CONDENSE, Duration::from_millis(cx.knobs.condense_ms));

@@ -67,7 +67,7 @@ impl Seeks {
     }
 
     /// Lets a pull take over what is looked for ahead of it; gives it back when there is nothing.
-    pub(super) fn take_over(&mut self, from: Endpoint, pull: Pull) -> Result<(), Pull> {
+    pub(super) fn take_over(&mut self, from: Endpoint, pull: Pull) -> Option<Pull> {
         let is_its = |then: &&mut Then| match then {
             Then::Ahead { from: of, pull: its, after } => {
                 *of == from && *after == pull.after && its.streams == pull.streams
@@ -77,9 +77,9 @@ impl Seeks {
         match self.waiting.values_mut().flatten().find(is_its) {
             Some(then) => {
                 *then = Then::Pull { from, pull };
-                Ok(())
+                None
             }
-            None => Err(pull),
+            None => Some(pull),
         }
     }
 

@@ -14,7 +14,9 @@ use crate::format::frame::{BlockEntry, FrameHeader, encode_head, frame_bytes, he
 use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, StreamTrim};
 use crate::format::segment::{EpochStart, Footer, SegmentHeader, footer_bytes_max};
+use crate::format::time_index::TimeIndex;
 use crate::format::witness::Witness;
+use crate::format::zones::Zones;
 
 const SEGMENT_BYTES_MIN: u64 = 256 << 10;
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -30,10 +32,11 @@ pub(super) struct Writer<'a> {
     target: &'a Target,
     epoch: Epoch,
     segment_bytes: u64,
-    /// Of the current segment, as are the next three.
+    /// Of the current segment, as are the next four.
     header: SegmentHeader,
     frames: Vec<u8>,
     entries: Vec<LeafEntry>,
+    zones: Zones,
     commit_time: WallTime,
     /// Of the last frame, as are the next two.
     sequence: Sequence,
@@ -71,6 +74,7 @@ impl<'a> Writer<'a> {
             },
             frames: Vec::new(),
             entries: Vec::new(),
+            zones: Zones::new(segment_bytes),
             commit_time: WallTime(0),
             sequence: Sequence::ZERO,
             hash: 0,
@@ -109,6 +113,7 @@ impl<'a> Writer<'a> {
         for block in blocks {
             let offset = PAGE_BYTES + self.frames.len() as u64;
             self.entries.push(LeafEntry::new(&header, &block.entry, offset));
+            self.zones.add(&header, block.entry.stream, core::slice::from_ref(&block.body));
             self.frames.extend_from_slice(&block.body);
         }
         (self.sequence, self.hash, self.version) = (header.sequence, header_hash(&head), version);
@@ -142,7 +147,8 @@ impl<'a> Writer<'a> {
     fn file_bytes(&self, frame_bytes: u64, block_count: usize) -> u64 {
         let blocks = self.entries.len() + block_count;
         let frames = padded(self.frames.len() as u64 + frame_bytes);
-        2 * PAGE_BYTES + frames + footer_bytes_max(blocks, blocks, 1)
+        let times = TimeIndex::bytes_max(self.zones.rows_max(block_count));
+        2 * PAGE_BYTES + frames + footer_bytes_max(blocks, blocks, 1) + times
     }
 
     fn seal(&mut self) -> io::Result<()> {
@@ -168,8 +174,10 @@ impl<'a> Writer<'a> {
         let encoded = footer.encode();
         bytes.resize(padded(bytes.len() as u64) as usize, 0);
         bytes.extend_from_slice(&encoded);
-        bytes
-            .extend_from_slice(&encode_leaves(footer.contents.leaf_owner(node, segment), &entries));
+        let owner = footer.contents.leaf_owner(node, segment);
+        bytes.extend_from_slice(&encode_leaves(owner, &entries));
+        let zones = mem::replace(&mut self.zones, Zones::new(self.segment_bytes));
+        bytes.extend_from_slice(&TimeIndex::new(&zones).encode(owner, self.hash));
         bytes.resize((segment_bytes - 2 * PAGE_BYTES) as usize, 0);
         let trailer = footer.trailer(padded(footer.frames_end), &encoded).encode();
         let trailer = self.witness().embed(&trailer);

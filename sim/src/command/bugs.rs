@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
-use common::{GatewayPlant, Plant, Plants};
+use common::{GatewayPlant, LogPlant, Plant, Plants};
 use serde::Serialize;
 use sim::oracle::Violation;
 use sim::run::Options;
@@ -60,7 +60,10 @@ fn all_bugs() -> impl Iterator<Item = Bug> {
     let gateway = GatewayPlant::ALL
         .iter()
         .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_gateway(*of)));
-    roles.chain(gateway)
+    let log = LogPlant::ALL
+        .iter()
+        .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_log(*of)));
+    roles.chain(gateway).chain(log)
 }
 
 /// The switch of a planted bug, if one is asked for.

@@ -105,7 +105,7 @@ impl Consumer {
 
     /// Lets the sifter catch up, then pulls again after a rest.
     fn go_on(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
-        if let Some(sifter) = &mut self.sifter {
+        if let Some(sifter) = self.sifter.as_mut().filter(|sifter| sifter.is_due()) {
             if let Some(want) = sifter.is_behind() {
                 (self.is_waiting, self.is_sifting) = (true, true);
                 return session.pull(cx, io.call(Caller::Consumer), sifter.puller, want);

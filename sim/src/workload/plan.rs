@@ -130,15 +130,21 @@ fn ranges(spans: &[Span]) -> Ranges {
     Ranges::from_ranges(all)
 }
 
-/// An event. Its key and its header follow from the name, too.
+/// An event. Its key, header and event time follow from the name, too.
 pub(super) fn event(txn: TxnId, value: Bytes) -> Record {
     let shade = txn.0 % SHADES;
     let header = (Bytes::from_static(SHADE), Bytes::from(vec![shade as u8]));
     Record {
         key: [EVENT_PREFIX, format!("{:04}", txn.0 % 11).as_bytes()].concat().into(),
         headers: if shade > 0 { vec![header] } else { Vec::new() },
+        event_time_us: (!txn.0.is_multiple_of(5)).then(|| event_time_us(txn.0)),
         ..Record::append(value)
     }
+}
+
+/// One of a few hours around 1970.
+pub(super) const fn event_time_us(number: u64) -> i64 {
+    ((number % 23) as i64 - 11) * 3_600_000_000
 }
 
 /// The value of an event: the name, then bytes that follow from it.

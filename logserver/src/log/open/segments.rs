@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::disk::{DiskError, PAGE_BYTES, padded};
-use common::{Cx, Epoch, Mark, Note, Plant, SegmentId, Sequence, StreamId};
+use common::{Cx, Epoch, LogPlant, Mark, Note, Plant, SegmentId, Sequence, StreamId};
 
 use super::{Damage, Found, Judged, Log, OpenOp, Scan, corrupt, unknown_format};
 use crate::format::Flaw;
@@ -19,9 +19,11 @@ use crate::format::segment::{
     Footer, SegmentError, SegmentHeader, Trailer, footer_bytes_max, trailer_offset,
 };
 use crate::format::witness::Witness;
+use crate::format::zones::Zones;
 use crate::log::discard::Prefix;
 use crate::log::index::{BlockRef, NotDense};
 use crate::log::segments::{Seal, Segment, Shelf};
+use crate::log::times::Times;
 use crate::log::{Tip, append};
 
 impl Log {
@@ -440,13 +442,13 @@ impl Log {
                 None => scan.scanner.hole(bytes),
             };
             for frame in frames {
-                self.restore_frame(id, &frame)?;
+                self.restore_frame(cx, id, &frame)?;
             }
         }
         self.read_chunks(cx, id)
     }
 
-    fn restore_frame(&mut self, id: SegmentId, frame: &ScannedFrame) -> Judged<()> {
+    fn restore_frame(&mut self, cx: &Cx<'_>, id: SegmentId, frame: &ScannedFrame) -> Judged<()> {
         let header = &frame.header;
         let before = self.tip;
         if !self.segments.contains_key(&id) {
@@ -460,6 +462,7 @@ impl Log {
             }
             segment.has_header = true;
             segment.edition = found.edition;
+            segment.times = Times::Building(Zones::new(cx.knobs.segment_bytes));
             // The first frames of a condensed one may be gone.
             let first = found.header.map_or(header.sequence, |header| header.first_sequence);
             segment.first_sequence = first;
@@ -473,6 +476,8 @@ impl Log {
         segment.enter_frame(header, epoch_before, frame.offset);
         if self.meta.is_dropped(header.epoch, header.version) {
             segment.end = end_before;
+        } else if !cx.knobs.plants.is_active_in_log(LogPlant::ScanUnindexed) {
+            segment.times.zones().add_frame(frame);
         }
         let tip = Tip {
             sequence: header.sequence,

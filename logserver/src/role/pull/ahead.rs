@@ -84,7 +84,7 @@ impl Ahead {
     /// The consumer has asked for what follows: that is looked for with its question.
     fn drop_plan(&mut self, from: Endpoint, pull: &Pull) {
         self.plans.retain(|(of, its, through)| {
-            *of != from || its.streams != pull.streams || *through != pull.after
+            *of != from || !selects_same(its, pull) || *through != pull.after
         });
     }
 
@@ -118,17 +118,22 @@ impl Ahead {
 fn is_expected(expected: &Pull, pull: &Pull) -> bool {
     expected.after == pull.after
         && expected.bytes_max == pull.bytes_max
-        && expected.streams == pull.streams
+        && selects_same(expected, pull)
+}
+
+/// Whether two pulls read the same blocks.
+fn selects_same(one: &Pull, other: &Pull) -> bool {
+    one.streams == other.streams && one.filter.time_range() == other.filter.time_range()
 }
 
 impl LogServer {
-    /// Answers a pull by what was read ahead, or lets it take over the read of it. `Err` gives it back.
+    /// Answers a pull by what was read ahead, or lets it take over the read of it. `Some` gives it back.
     pub(in crate::role) fn serve_ahead(
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
         pull: Pull,
-    ) -> Result<(), Pull> {
+    ) -> Option<Pull> {
         self.pulls.ahead.drop_plan(from, &pull);
         if let Some(Kept { read, .. }) = self.pulls.ahead.take(from, &pull) {
             assert!(
@@ -139,7 +144,7 @@ impl LogServer {
             );
             cx.mark(Mark::PullReadAhead);
             self.answer_read(cx, from, pull, read);
-            return Ok(());
+            return None;
         }
         let is_it = |reading: &&mut Reading| {
             reading.wanted == Wanted::Ahead
@@ -149,9 +154,9 @@ impl LogServer {
         match self.pulls.reading.values_mut().find(is_it) {
             Some(reading) => {
                 (reading.pull, reading.wanted) = (pull, Wanted::Now);
-                Ok(())
+                None
             }
-            None => Err(pull),
+            None => Some(pull),
         }
     }
 
@@ -210,9 +215,8 @@ impl LogServer {
         let reading = self.pulls.reading.values();
         let reading = reading.filter(|reading| reading.wanted == Wanted::Ahead);
         let all = kept.chain(reading.map(|reading| (reading.from, &reading.pull, &reading.answer)));
-        let its = all.filter(|(of, its, _)| {
-            *of == from && its.after >= after && its.streams == pull.streams
-        });
+        let its =
+            all.filter(|(of, its, _)| *of == from && its.after >= after && selects_same(its, pull));
         let mut its: Vec<(Version, Version)> =
             its.map(|(_, its, answer)| (its.after, answer.through)).collect();
         its.sort_unstable();

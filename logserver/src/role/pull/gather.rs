@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
 use common::message::PulledVersion;
-use common::{StreamId, Version};
+use common::{StreamId, TimeRange, Version};
 
 use crate::log::Log;
 use crate::log::filed::{Found, Part};
@@ -147,6 +147,23 @@ pub(in crate::role) fn gather(
         Some((*stream, blocks))
     });
     Ok(merge(blocks, after, limit, bytes_max))
+}
+
+/// Like [`gather`], without the blocks that the time index excludes from the range.
+pub(in crate::role) fn gather_within(
+    log: &Log,
+    streams: &[StreamId],
+    after: Version,
+    limit: Version,
+    bytes_max: u64,
+    range: TimeRange,
+) -> Found<Gathered> {
+    let next = log.candidates(streams, after, range);
+    let through = next.through.min(limit).max(after);
+    if next.streams.is_empty() || next.after >= through {
+        return Ok(Gathered { through, ..Gathered::default() });
+    }
+    gather(log, &next.streams, next.after, through, bytes_max)
 }
 
 /// The blocks of streams, which ascend by version, as [`gather`] wants them.

@@ -33,7 +33,7 @@ use common::{
 
 use self::ahead::{Ahead, Read};
 use self::entered::{Entered, PullId};
-use self::gather::{Gathered, Room, gather};
+use self::gather::{Gathered, Room, gather, gather_within};
 use self::pace::Pace;
 use self::sift::{Sifted, sift};
 use super::repair::mend::Finder;
@@ -401,7 +401,10 @@ impl LogServer {
         let bytes_max = bytes_max.min(u64::from(pull.bytes_max)).min(cx.knobs.pull_bytes_max);
         let limit = self.served_limit();
         let limit = if cx.planted(Plant::ServeUncommitted) { self.log.durable() } else { limit };
-        let mut answer = gather(&self.log, streams, pull.after, limit, bytes_max)?;
+        let mut answer = match pull.filter.time_range() {
+            Some(range) => gather_within(&self.log, streams, pull.after, limit, bytes_max, range)?,
+            None => gather(&self.log, streams, pull.after, limit, bytes_max)?,
+        };
         if cx.planted(Plant::ThroughTooFar) {
             answer.through = limit.max(pull.after);
         }
@@ -422,8 +425,8 @@ impl LogServer {
     /// Answers with what there is, or reads what the tail does not have.
     fn serve(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
         let Some(pull) = self.pace(cx, from, pull) else { return };
-        let Err(pull) = self.serve_ahead(cx, from, pull) else { return };
-        let Err(pull) = self.seeks.take_over(from, pull) else { return };
+        let Some(pull) = self.serve_ahead(cx, from, pull) else { return };
+        let Some(pull) = self.seeks.take_over(from, pull) else { return };
         let mut answer = match self.plan(cx, &pull) {
             Ok(answer) => answer,
             Err(_) if self.is_reading_full(READING_MAX) => return self.pulls.enqueue(from, pull),
@@ -462,7 +465,7 @@ impl LogServer {
         let looked_at = payload.len() as u64;
         let bytes_max = cx.knobs.pull_bytes_max.min(self.pulls.pace.answer_room(cx).bytes);
         let Sifted { payload, unpacked_bytes } =
-            sift(cx, &pull.filter, bytes_max, &mut blocks, payload);
+            sift(cx, &pull.filter, bytes_max, &answer, &mut blocks, payload);
         if !bodies.is_empty() {
             let taken = Room {
                 bytes: looked_at + unpacked_bytes,
@@ -610,6 +613,10 @@ impl LogServer {
     /// woken it, so only what does now has to be looked for.
     fn plan_news(&self, cx: &Cx<'_>, pull: &Pull, news: &News, limit: Version) -> Option<Gathered> {
         let News::In(streams) = news else { return None };
+        // Skipped blocks move the watermark too, or a trim would overtake the pull.
+        if pull.filter.time_range().is_some() {
+            return None;
+        }
         self.judge_trims(pull).ok()?;
         let bytes_max = self.pulls.pace.answer_room(cx).bytes;
         let answer = self.plan_of(cx, pull, streams, bytes_max).ok()?;

@@ -10,11 +10,13 @@
 //!
 //! Blocks are left out whole or not at all, since their bytes and checksums are the same everywhere. So an
 //! answer looks at no more than it could have held, goes on as far in the log as it would have without a
-//! filter, and what was read ahead is good for any.
+//! filter, and what was read ahead is good for any with the same time range.
 
 use common::message::PulledBlock;
 use common::packed::unpacked_bytes;
 use common::{Cx, Filter, Mark, Payload, Plant};
+
+use super::gather::Gathered;
 
 /// What one answer may unpack to judge it, for each byte that it may hold: as much as is usual for blocks
 /// that are packed. Whoever packs better sends few bytes anyway.
@@ -33,6 +35,7 @@ pub(in crate::role) fn sift(
     cx: &mut Cx<'_>,
     filter: &Filter,
     bytes_max: u64,
+    answer: &Gathered,
     blocks: &mut [PulledBlock],
     payload: Payload,
 ) -> Sifted {
@@ -42,7 +45,7 @@ pub(in crate::role) fn sift(
     let unpacked_max = bytes_max.saturating_mul(UNPACKED_PER_BYTE);
     let (mut kept, mut unpacked) = (Payload::new(), 0);
     let mut pieces = payload.pieces().iter();
-    for block in blocks {
+    for (block, (_, stored)) in blocks.iter_mut().zip(&answer.blocks) {
         let mut body = Payload::new();
         while body.len() < block.bytes as usize {
             body.push(pieces.next().expect("the payload has the body of each block").clone());
@@ -56,7 +59,7 @@ pub(in crate::role) fn sift(
         } else {
             unpacked += to_unpack;
             // Whoever asks hears what is wrong with it.
-            filter.matches_any(&whole).unwrap_or(true)
+            filter.matches_any_at(&whole, stored.commit_time).unwrap_or(true)
         };
         if is_wanted && !(cx.planted(Plant::SiftTooMuch) && cx.rng.chance(1, 20)) {
             body.pieces().iter().for_each(|piece| kept.push(piece.clone()));

@@ -14,4 +14,5 @@ mod rebuild;
 mod scrub;
 mod sift;
 mod space;
+mod times;
 mod trim;

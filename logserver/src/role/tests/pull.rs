@@ -277,6 +277,8 @@ fn many_pulls_read_in_turn() {
 
 /// Pulls stream 17 step by step, each answer as far as `between` lets the disk come before the next pull.
 fn step_by_step(rig: &mut Rig, between: impl Fn(&mut Rig)) -> Vec<Pulled> {
+    // Sealing must be over, because a response ends with a filed segment.
+    rig.settle();
     let (mut after, mut all) = (0, Vec::new());
     while after < 600 {
         rig.pull(&[17], after, 20_000, 100);
