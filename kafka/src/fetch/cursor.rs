@@ -9,7 +9,7 @@ use bytes::Buf;
 use client::{PullFrom, RecordRun};
 use common::message::Place;
 use common::record::RecordRef;
-use common::{Offset, StreamId, Time, Version, WallTime};
+use common::{Offset, StreamId, Time, Version};
 
 use super::ranges::Range;
 use crate::Gateway;
@@ -59,13 +59,6 @@ impl Cursor {
     }
 
     /// Passes records to `take` until it refuses one.
-    pub(super) fn drain(
-        &mut self,
-        mut take: impl FnMut(Offset, WallTime, &RecordRef<'_>) -> bool,
-    ) -> Result<()> {
-        self.drain_with_runs(|offset, run, record| take(offset, run.commit_time, record))
-    }
-
     pub(super) fn drain_with_runs(
         &mut self,
         mut take: impl FnMut(Offset, &RecordRun, &RecordRef<'_>) -> bool,

@@ -1,17 +1,17 @@
-//! ListOffsets.
-//!
-//! The log is indexed by commit time, and Kafka asks by record time. So a small partition is scanned whole,
-//! which is exact. In a large one the scan starts [`CLOCK_SKEW_MS`] before the timestamp's commit time, and
-//! after [`SCAN_BYTES_MAX`] it returns the offset reached, which may be early.
+//! ListOffsets. A lookup by timestamp is exact: it searches the snapshot of a compacted partition, and then
+//! the stream with a time-bounded pull.
 
-use common::WallTime;
-use common::message::Place;
+use core::cell::RefCell;
+use std::collections::BTreeMap;
+
+use client::snapshot::Snapshot;
+use client::{PullFrom, RecordRun};
+use common::{Filter, Offset, StreamId, TimeKind, TimeRange};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
-use super::cursor::Cursor;
 use super::{CHUNK_BYTES, Range};
 use crate::error::{Kafka, Result};
 use crate::records::Timestamps;
@@ -19,9 +19,29 @@ use crate::{Gateway, message};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
-const SCAN_BYTES_MAX: u64 = 16 << 20;
-/// In a large partition, a record dated further ahead of its commit may be missed.
-const CLOCK_SKEW_MS: u64 = 10_000;
+const CACHED_CHUNKS_MAX: usize = 1 << 18;
+
+/// The latest timestamps of snapshot chunks that were searched, by stream and first offset. They stay upper
+/// bounds in later snapshots, because compaction only removes records.
+#[derive(Default)]
+pub(crate) struct ChunkTimes(RefCell<BTreeMap<(StreamId, Offset), ChunkTime>>);
+
+/// The end offset, and the latest timestamp of that type.
+type ChunkTime = (Offset, Timestamps, i64);
+
+struct Lookup<'a> {
+    range: &'a Range,
+    timestamps: Timestamps,
+    ms: i64,
+}
+
+enum Searched {
+    /// The offset and timestamp.
+    Found((i64, i64)),
+    Earlier {
+        max_ms: i64,
+    },
+}
 
 impl Gateway {
     pub(crate) async fn list_offsets(&self, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -67,31 +87,94 @@ impl Gateway {
         timestamps: Timestamps,
         ms: i64,
     ) -> Result<(i64, i64)> {
-        let (stream, mut cursor) = (range.state.stream, Cursor::at(range.start));
-        let is_large =
-            range.state.bytes + range.snapshot.as_ref().map_or(0, |of| of.bytes) > SCAN_BYTES_MAX;
-        if is_large {
-            let time = WallTime((ms as u64).saturating_sub(CLOCK_SKEW_MS).saturating_mul(1000));
-            let (_, offset) = self.session.locate(stream, Place::Time(time)).await?;
-            if offset > range.state.first_offset {
-                cursor.offset = cursor.offset.max(offset);
+        let lookup = Lookup { range, timestamps, ms };
+        if let Some(snapshot) = &range.snapshot
+            && let Some(found) = self.search_snapshot(&lookup, snapshot).await?
+        {
+            return Ok(found);
+        }
+        Ok(self.search_stream(&lookup).await?.unwrap_or((-1, -1)))
+    }
+
+    async fn search_snapshot(
+        &self,
+        lookup: &Lookup<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<Option<(i64, i64)>> {
+        let (stream, end) = (lookup.range.state.stream, lookup.range.state.first_offset);
+        let mut offset = lookup.range.start;
+        while offset < end {
+            if let Some(next) = self.chunk_times.skip(lookup, offset) {
+                offset = next;
+                continue;
+            }
+            let runs = snapshot.read(&self.session, offset).await;
+            let runs = runs.inspect_err(|_| self.ranges.forget(stream))?;
+            let Some(next) = runs.last().map(|run| run.end_offset().min(end)) else { break };
+            match lookup.search(runs, end)? {
+                Searched::Found(found) => return Ok(Some(found)),
+                Searched::Earlier { max_ms } => {
+                    self.chunk_times.insert(lookup, offset, next, max_ms)
+                }
+            }
+            offset = next;
+        }
+        Ok(None)
+    }
+
+    async fn search_stream(&self, lookup: &Lookup<'_>) -> Result<Option<(i64, i64)>> {
+        let Range { state, end, .. } = lookup.range;
+        let kind = match lookup.timestamps {
+            Timestamps::CreateTime => TimeKind::Event,
+            Timestamps::LogAppendTime => TimeKind::Commit,
+        };
+        let times = TimeRange::new(kind, Some(lookup.ms.saturating_mul(1000)), None);
+        let mut position = state.trimmed_through;
+        let from = PullFrom::after(vec![state.stream], position).bytes_max(CHUNK_BYTES as u64);
+        let mut reader = self.session.reader(from.filter(Filter::new().within(times))).await?;
+        while position < state.last_version {
+            let pulled = reader.next(state.last_version).await?;
+            let runs = pulled.batches.iter().flat_map(|batch| batch.runs());
+            if let Searched::Found(found) = lookup.search(runs, *end)? {
+                return Ok(Some(found));
+            }
+            position = pulled.through;
+        }
+        Ok(None)
+    }
+}
+
+impl Lookup<'_> {
+    /// Searches the records from the partition's start to `end`.
+    fn search(&self, runs: impl IntoIterator<Item = RecordRun>, end: Offset) -> Result<Searched> {
+        let mut max_ms = i64::MIN;
+        for run in runs {
+            for record in run.records() {
+                let (offset, record) = record?;
+                let timestamp = self.timestamps.ms_of(&record, run.commit_time);
+                if timestamp >= self.ms && (self.range.start..end).contains(&offset) {
+                    return Ok(Searched::Found((offset.0 as i64, timestamp)));
+                }
+                max_ms = max_ms.max(timestamp);
             }
         }
-        let (mut found, mut bytes) = (None, 0);
-        while found.is_none() && cursor.offset < range.end {
-            cursor.orient(range);
-            match cursor.resume {
-                Some(_) => self.pull([(stream, &mut cursor)].into(), CHUNK_BYTES).await?,
-                None => self.seek(&mut cursor, range).await?,
-            }
-            cursor.drain(|offset, commit_time, record| {
-                let timestamp = timestamps.ms_of(record, commit_time);
-                bytes += record.encoded.len() as u64;
-                let is_found = timestamp >= ms || (is_large && bytes > SCAN_BYTES_MAX);
-                found = is_found.then_some((offset.0 as i64, timestamp.max(0)));
-                !is_found
-            })?;
+        Ok(Searched::Earlier { max_ms })
+    }
+}
+
+impl ChunkTimes {
+    /// The end of the chunk at `offset`, if all its records are known to be too early.
+    fn skip(&self, lookup: &Lookup<'_>, offset: Offset) -> Option<Offset> {
+        let (end, timestamps, max_ms) =
+            *self.0.borrow().get(&(lookup.range.state.stream, offset))?;
+        (timestamps == lookup.timestamps && max_ms < lookup.ms).then_some(end)
+    }
+
+    fn insert(&self, lookup: &Lookup<'_>, start: Offset, end: Offset, max_ms: i64) {
+        let mut chunks = self.0.borrow_mut();
+        if chunks.len() >= CACHED_CHUNKS_MAX {
+            chunks.clear();
         }
-        Ok(found.unwrap_or((-1, -1)))
+        chunks.insert((lookup.range.state.stream, start), (end, lookup.timestamps, max_ms));
     }
 }

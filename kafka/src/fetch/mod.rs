@@ -21,6 +21,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse};
 
 use self::cursor::Cursor;
 pub(crate) use self::cursor::Cursors;
+pub(crate) use self::list_offsets::ChunkTimes;
 pub(crate) use self::ranges::{Range, Ranges};
 use crate::error::{Failure, Kafka, Result};
 use crate::records::BatchWriter;

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod exactly_once;
+mod timestamps;
 mod wire;
 
 use client::{Client, Transaction};
