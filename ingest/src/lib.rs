@@ -17,6 +17,7 @@ mod encode;
 mod fingerprint;
 mod follow;
 mod identity;
+pub mod import;
 mod ingester;
 pub mod input;
 mod key;

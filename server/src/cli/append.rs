@@ -10,6 +10,7 @@ use clap::Args;
 use client::{Client, CommitFuture, Committed, Error, Lane, Transaction};
 use common::record::Record;
 use common::{Code, StreamId};
+use ingest::import::parse_time_us;
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -38,8 +39,11 @@ pub(crate) struct AppendArgs {
     /// Adds a header to each record; repeatable.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
+    /// Sets each record's event time, such as 2024-03-01T12:30:00Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_time_us)]
+    event_time: Option<i64>,
     /// Reads whole records from stdin, in the format of `pull -o json`.
-    #[arg(long, conflicts_with_all = ["values", "key", "headers"])]
+    #[arg(long, conflicts_with_all = ["values", "key", "headers", "event_time"])]
     from_json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -161,6 +165,7 @@ impl AppendArgs {
         };
         let headers = self.headers.iter().cloned();
         record.headers = headers.map(|(name, value)| (name.into(), value.into())).collect();
+        record.event_time_us = self.event_time;
         record
     }
 }

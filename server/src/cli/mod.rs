@@ -3,6 +3,7 @@
 mod append;
 mod cluster;
 mod generate;
+mod import;
 mod ingest;
 mod inspect;
 mod join;
@@ -92,6 +93,8 @@ enum Verb {
         after_help = "Example:\n  millrace ingest wal2json changes.jsonl.zst --dir ./data"
     )]
     Ingest(ingest::IngestVerb),
+    /// Loads a CSV or JSON Lines file into a stream, exactly once.
+    Import(import::ImportArgs),
     /// Runs benchmarks.
     #[command(subcommand, after_help = "Example:\n  millrace bench append --clients 1,64")]
     Bench(bench::BenchVerb),
@@ -144,6 +147,7 @@ fn dispatch(verb: &Verb, output: Output) -> anyhow::Result<Exit> {
         Verb::Status(args) => status::run(args, output),
         Verb::Inspect(verb) => inspect::run(verb, output),
         Verb::Ingest(verb) => ingest::run(verb, output),
+        Verb::Import(args) => import::run(args, output),
         Verb::Bench(verb) => bench::run(verb, cluster::local::create, output),
         Verb::Knobs => knobs(output),
         Verb::Generate(verb) => generate::run(verb, command()),

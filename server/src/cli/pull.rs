@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use cli_support::escape;
 use client::{Client, Delivered, PullFrom};
-use common::{Filter, StreamId, Version};
+use common::{Filter, StreamId, TimeKind, TimeRange, Version};
+use ingest::import::parse_time_us;
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -19,6 +20,7 @@ use super::retention::PullCursor;
 #[derive(Args, Debug)]
 #[command(
     after_help = "Examples:\n  millrace pull orders payments --from 0 --dir ./data -o json\n  \
+    millrace pull orders --since 2024-03-01 --until 2024-04-01 --dir ./data\n  \
     millrace pull orders --key-prefix eu/ --key-prefix us/ --header kind=refund --dir ./data\n\n\
     Without --follow it stops at the latest version committed when it started."
 )]
@@ -44,6 +46,15 @@ pub(crate) struct PullArgs {
     /// Only records with this header (any value if omitted); if repeated, all must match.
     #[arg(long = "header", value_name = "NAME[=VALUE]")]
     headers: Vec<String>,
+    /// Only records at or after this time: 2024-03-01 (UTC), 2024-03-01T12:30:00+01:00 or @SECONDS.
+    #[arg(long, value_name = "TIME", value_parser = parse_time_us)]
+    since: Option<i64>,
+    /// Only records before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_time_us)]
+    until: Option<i64>,
+    /// The time that --since and --until apply to.
+    #[arg(long, value_enum, default_value_t = By::Event)]
+    by: By,
     /// Also prints watermarks: versions through which the output is complete.
     #[arg(long)]
     marks: bool,
@@ -51,9 +62,26 @@ pub(crate) struct PullArgs {
     connect: ConnectArgs,
 }
 
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum By {
+    /// The event time, or the commit time of a record without one.
+    Event,
+    /// The commit time.
+    Commit,
+}
+
 impl PullArgs {
+    fn time_range(&self) -> Option<TimeRange> {
+        let kind = match self.by {
+            By::Event => TimeKind::Event,
+            By::Commit => TimeKind::Commit,
+        };
+        self.since.or(self.until).map(|_| TimeRange::new(kind, self.since, self.until))
+    }
+
     fn filter(&self) -> Filter {
         let filter = self.key_prefixes.iter().cloned().fold(Filter::new(), Filter::key_prefix);
+        let filter = self.time_range().into_iter().fold(filter, Filter::within);
         self.headers.iter().fold(filter, |filter, header| match header.split_once('=') {
             Some((name, value)) => filter.header(name, value),
             None => filter.has_header(header.as_str()),
@@ -66,6 +94,9 @@ impl PullArgs {
 /// # Errors
 /// When the streams can't be pulled.
 pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
+    if args.since.zip(args.until).is_some_and(|(since, until)| since >= until) {
+        return Err(Failure::usage("--since must be before --until, which is exclusive").into());
+    }
     block_on(async {
         let client = args.connect.open().await?;
         let mut names = BTreeMap::new();

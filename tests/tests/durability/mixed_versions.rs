@@ -73,6 +73,32 @@ fn deletion_needs_new_servers_and_keeps_old_clients_working() {
     nodes.verify();
 }
 
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn time_slices_are_exact_on_old_servers_and_on_their_segments() {
+    let nodes = &mut Deployment::new(1);
+    nodes.server = old_binary();
+    nodes.start_all().unwrap();
+    nodes.cli(&["stream", "create", "events"]).unwrap();
+    let value = "x".repeat(10_000);
+    for second in 0..60 {
+        nodes
+            .cli(&["append", "events", &value, "--event-time", &format!("@{}", second % 20)])
+            .unwrap();
+    }
+    for _ in 0..3 {
+        let slice = nodes.cli(&["pull", "events", "--since", "@18", "--until", "@19"]).unwrap();
+        assert_eq!(
+            Vec::from_iter(slice.iter().map(|record| record["offset"].clone())),
+            [18, 38, 58]
+        );
+        nodes.stop_all(Stop::Clean);
+        nodes.server = binary().to_owned();
+        nodes.start_all().unwrap();
+    }
+    nodes.stop_all(Stop::Clean);
+}
+
 /// Runs the client commands against a single node and against a cluster.
 fn exercise(client: &Path, server: &Path) {
     for replicas in [1, 2] {

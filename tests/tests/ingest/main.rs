@@ -4,6 +4,7 @@
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "mariadb"))]
 mod databases;
 mod harness;
+mod import;
 mod keys;
 mod live;
 #[cfg(feature = "postgres")]

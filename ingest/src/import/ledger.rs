@@ -1,0 +1,209 @@
+//! Import positions. The stream `__import/ID` has one key for each file that went into stream `ID`.
+//!
+//! Every batch commits together with its file's position, and reads and writes a conflict key that is
+//! derived from the file's first row. So of two processes that import the same rows, only one continues.
+
+use anyhow::{Context, Result, bail};
+use client::{Client, Error, Transaction, conflict_key};
+use common::{Code, Refusal, StreamId, Version};
+use serde::{Deserialize, Serialize};
+
+use super::Import;
+use super::plan::{Batch, Plan};
+use crate::ensure_stream;
+use crate::ingester::retry;
+
+const FORMAT: u32 = 1;
+/// Bounds the positions that the next run has to read.
+const COMMITS_PER_COMPACTION: u64 = 1024;
+
+/// How much of a file is in the stream. Stored as JSON.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Position {
+    format: u32,
+    pub(super) first_row: u128,
+    pub(super) first_event: Option<u128>,
+    /// Tells files with the same first row apart.
+    ordinal: usize,
+    pub(super) path: String,
+    mapping: Mapping,
+    pub(super) prefix: Prefix,
+}
+
+/// The options that change records but perhaps not their values.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Mapping {
+    key: Option<String>,
+    put: bool,
+    event_time: Option<String>,
+}
+
+/// The first rows of a file, by their fingerprints.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Prefix {
+    pub(super) rows: u64,
+    /// Does not depend on their order, so a file that was sorted after its import is recognized.
+    pub(super) sum: u128,
+    /// The lowest fingerprint, as a random sample.
+    pub(super) least_row: u128,
+    pub(super) last_row: u128,
+}
+
+/// Commits the batches of one file.
+pub(super) struct Ledger<'a> {
+    client: &'a Client,
+    target: StreamId,
+    stream: StreamId,
+    position: Position,
+    /// The other files with the same first row, which the plan has ruled out.
+    others: Vec<Position>,
+    /// Both were current at this version.
+    version: Option<Version>,
+    commit_count: u64,
+}
+
+/// The positions of a target stream, and the version at which they were read.
+pub(super) async fn read(client: &Client, target: StreamId) -> Result<(Vec<Position>, Version)> {
+    let name = stream_name(target);
+    let Some(stream) = client.find_stream(&name).await? else { return Ok(Default::default()) };
+    let mut live = client.live_view([stream]).await?;
+    live.reach(client.read_version().await?).await.with_context(|| name.clone())?;
+    let version = live.view().through();
+    let stored = live.view().scan(stream, b"", None, version)?;
+    let positions: Result<_, _> = stored.map(|(_, value)| Position::decode(&value)).collect();
+    Ok((positions.context(name)?, version))
+}
+
+/// By id, so that a stream that is deleted and created again starts without positions.
+fn stream_name(target: StreamId) -> String {
+    format!("__import/{}", target.0)
+}
+
+impl<'a> Ledger<'a> {
+    pub(super) async fn open(client: &'a Client, target: StreamId, plan: &Plan) -> Result<Self> {
+        let name = stream_name(target);
+        let stream = retry(|| ensure_stream(client, &name)).await?;
+        let position = plan.start.clone();
+        let (_, others) = position.find_in(plan.earlier.clone());
+        Ok(Self { client, target, stream, position, others, version: None, commit_count: 0 })
+    }
+
+    pub(super) async fn commit(&mut self, batch: &Batch) -> Result<()> {
+        let attempt = match self.version {
+            Some(version) => Some(self.commit_at(version, batch).await),
+            None => None,
+        };
+        self.version = Some(match attempt {
+            Some(Ok(version)) => version,
+            // The stored position shows what happened, and a permanent error occurs again.
+            failed => {
+                let is_unknown = matches!(failed, Some(Err(Error::Unknown(_))));
+                retry(|| self.verify_and_commit(batch, is_unknown)).await?
+            }
+        });
+        self.position.prefix = batch.prefix;
+        self.commit_count += 1;
+        if self.commit_count.is_multiple_of(COMMITS_PER_COMPACTION) {
+            self.compact().await;
+        }
+        Ok(())
+    }
+
+    /// A failure, such as a conflict with another importer's compaction, only leaves more to read.
+    pub(super) async fn compact(&self) {
+        if let Err(error) = self.client.compact_stream(self.stream).await {
+            tracing::debug!("the import positions were not compacted: {error}");
+        }
+    }
+
+    async fn verify_and_commit(&self, batch: &Batch, is_unknown: bool) -> Result<Version> {
+        let (positions, version) = read(self.client, self.target).await?;
+        let (stored, others) = self.position.find_in(positions);
+        if others == self.others && stored == self.position.prefix {
+            return Ok(self.commit_at(version, batch).await?);
+        }
+        if is_unknown && stored == batch.prefix {
+            return Ok(version);
+        }
+        let detail = "another process has imported rows of this file; run again when it has ended";
+        bail!(Refusal::new(Code::Conflict, detail))
+    }
+
+    async fn commit_at(&self, read_version: Version, batch: &Batch) -> Result<Version, Error> {
+        let position = Position { prefix: batch.prefix, ..self.position.clone() };
+        let lock = conflict_key(self.stream, &position.first_row.to_be_bytes());
+        let key = format!("{:032x}.{}", position.first_row, position.ordinal);
+        let mut transaction = Transaction::new();
+        transaction.read_version(read_version).read_point(&lock).write_point(&lock);
+        transaction.append_encoded(self.target, batch.records.clone());
+        transaction.put(
+            self.stream,
+            key,
+            serde_json::to_vec(&position).expect("plain data encodes"),
+        );
+        Ok(self.client.commit(transaction).await?.position.version)
+    }
+}
+
+impl Position {
+    /// The start of a file that continues none of `earlier`.
+    pub(super) fn new(
+        import: &Import,
+        path: String,
+        first_row: u128,
+        first_event: Option<u128>,
+        earlier: &[Self],
+    ) -> Self {
+        let ordinal = earlier.iter().filter(|old| old.first_row == first_row).count();
+        let mapping = Mapping {
+            key: import.key.clone(),
+            put: import.puts,
+            event_time: import.event_time.clone(),
+        };
+        Self {
+            format: FORMAT,
+            first_row,
+            first_event,
+            ordinal,
+            path,
+            mapping,
+            prefix: Prefix::default(),
+        }
+    }
+
+    pub(super) fn resuming(self, old: &Self) -> Result<Self> {
+        if self.mapping != old.mapping {
+            let (rows, options) = (old.prefix.rows, serde_json::to_string(&old.mapping)?);
+            let detail =
+                format!("{rows} of these rows were imported with other options: {options}");
+            bail!(Refusal::new(Code::InputChanged, detail));
+        }
+        Ok(Self { path: self.path, ..old.clone() })
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Result<Self, Refusal> {
+        let position = serde_json::from_slice(value).ok().filter(|of: &Self| of.format == FORMAT);
+        position.ok_or_else(|| {
+            Refusal::new(
+                Code::Unsupported,
+                format!("a record is not an import position of format {FORMAT}"),
+            )
+        })
+    }
+
+    /// This file's stored prefix, and the other positions with its first row.
+    fn find_in(&self, mut positions: Vec<Self>) -> (Prefix, Vec<Self>) {
+        positions.retain(|of| of.first_row == self.first_row);
+        let own = positions.extract_if(.., |of| of.ordinal == self.ordinal).next();
+        (own.map(|own| own.prefix).unwrap_or_default(), positions)
+    }
+}
+
+impl Prefix {
+    pub(super) fn push(&mut self, row: u128) {
+        self.least_row = if self.rows == 0 { row } else { self.least_row.min(row) };
+        self.rows += 1;
+        self.sum = self.sum.wrapping_add(row);
+        self.last_row = row;
+    }
+}

@@ -1,0 +1,186 @@
+//! The two passes over a file: the first validates it and finds where to resume, the second makes batches.
+
+use std::collections::HashMap;
+
+use anyhow::{Result, bail, ensure};
+use bytes::{Bytes, BytesMut};
+use common::{Code, Refusal};
+
+use super::file::{self, Format};
+use super::ledger::{Position, Prefix};
+use super::{Import, TimeFormat};
+
+/// Small, because a live commit may have to wait for one batch. A larger row commits alone.
+const BATCH_BYTES_MAX: usize = 48 << 10;
+const ROWS_PER_REPORT: u64 = 1 << 14;
+
+pub(super) struct Plan {
+    /// With the order of day and month settled.
+    import: Import,
+    /// The positions that the plan rests on.
+    pub(super) earlier: Vec<Position>,
+    pub(super) start: Position,
+    pub(super) whole: Prefix,
+}
+
+pub(super) struct Batch {
+    pub(super) records: Bytes,
+    /// The file through this batch.
+    pub(super) prefix: Prefix,
+}
+
+/// The result of a first pass.
+#[derive(Default)]
+struct Survey {
+    whole: Prefix,
+    first_row: u128,
+    first_event: Option<u128>,
+    /// The longest of the earlier positions that the file starts with.
+    resumed: Option<usize>,
+    /// Another one that has a row of the rest of the file, and that row's line.
+    overlap: Option<(usize, u64)>,
+    line_without_zone: Option<u64>,
+    format: Option<Format>,
+}
+
+impl Plan {
+    pub(super) fn new(
+        mut import: Import,
+        earlier: Vec<Position>,
+        report: &dyn Fn(u64),
+    ) -> Result<Self> {
+        let survey = Survey::with_date_order(&mut import, &earlier, report)?;
+        let path = import.path.canonicalize()?.to_string_lossy().into_owned();
+        if !import.allows_overlap {
+            survey.check_overlap(&earlier, &path)?;
+        }
+        let mut start =
+            Position::new(&import, path, survey.first_row, survey.first_event, &earlier);
+        if let Some(old) = survey.resumed.map(|at| &earlier[at]) {
+            start = start.resuming(old)?;
+        }
+        survey.warn(&import);
+        Ok(Self { import, earlier, start, whole: survey.whole })
+    }
+
+    /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
+    pub(super) fn read(&self, mut send: impl FnMut(Batch) -> Result<()>) -> Result<()> {
+        let changed = || Refusal::new(Code::InputChanged, "the file changed during the import");
+        let rate = self.import.rate.map_or(u64::MAX, u64::from);
+        let (start, mut sent_rows) = (self.start.prefix, self.start.prefix.rows);
+        let (mut prefix, mut records) = (Prefix::default(), BytesMut::new());
+        let read = file::read(&self.import, |row| {
+            ensure!(prefix.rows < self.whole.rows, changed());
+            ensure!(prefix.rows != start.rows || prefix.sum == start.sum, changed());
+            if prefix.rows >= start.rows {
+                let before = records.len();
+                row.encode(&self.import, &mut records);
+                if before > 0
+                    && (records.len() > BATCH_BYTES_MAX || prefix.rows - sent_rows >= rate)
+                {
+                    send(Batch { records: records.split_to(before).freeze(), prefix })?;
+                    sent_rows = prefix.rows;
+                }
+            }
+            prefix.push(row.fingerprint());
+            Ok(())
+        });
+        if prefix != self.whole {
+            read?;
+            bail!(changed());
+        }
+        send(Batch { records: records.freeze(), prefix })
+    }
+}
+
+impl Survey {
+    /// If the order of day and month matters, it is the only one in which all dates of the file are valid.
+    fn with_date_order(
+        import: &mut Import,
+        earlier: &[Position],
+        report: &dyn Fn(u64),
+    ) -> Result<Self> {
+        let read_as = |time_format| {
+            let (mut survey, import) = (Self::default(), Import { time_format, ..import.clone() });
+            let outcome = survey.read(&import, earlier, report);
+            (survey, import, outcome)
+        };
+        let (survey, _, outcome) = read_as(import.time_format.clone());
+        let Err(error) = outcome else { return Ok(survey) };
+        let is_ambiguous = error.downcast_ref().map(Refusal::code) == Some(Code::AmbiguousInput);
+        if !is_ambiguous || import.time_format != TimeFormat::Auto {
+            return Err(error);
+        }
+        let mut readings = [TimeFormat::DayFirst, TimeFormat::MonthFirst].map(read_as);
+        readings.sort_by_key(|(survey, _, outcome)| (outcome.is_ok(), survey.whole.rows));
+        let [(.., other_outcome), (survey, settled, outcome)] = readings;
+        if other_outcome.is_ok() {
+            return Err(error);
+        }
+        *import = settled;
+        outcome.map(|()| survey)
+    }
+
+    fn read(&mut self, import: &Import, earlier: &[Position], report: &dyn Fn(u64)) -> Result<()> {
+        let (mut sums, mut samples) = (HashMap::new(), HashMap::new());
+        for (at, Position { first_row, prefix, .. }) in earlier.iter().enumerate() {
+            sums.insert(prefix.sum, at);
+            samples.extend([*first_row, prefix.least_row, prefix.last_row].map(|row| (row, at)));
+        }
+        let format = file::read(import, |row| {
+            let fingerprint = row.fingerprint();
+            self.whole.push(fingerprint);
+            if self.whole.rows == 1 {
+                (self.first_row, self.first_event) = (fingerprint, row.event());
+                let is_same = |old: &Position| {
+                    old.first_event.is_some() && old.first_event == self.first_event
+                };
+                self.overlap = earlier.iter().position(is_same).map(|at| (at, row.line));
+            }
+            if let Some(at) = sums.get(&self.whole.sum) {
+                (self.resumed, self.overlap) = (Some(*at), None);
+            } else if let Some(at) =
+                samples.get(&fingerprint).filter(|at| Some(**at) != self.resumed)
+            {
+                self.overlap.get_or_insert((*at, row.line));
+            }
+            if row.time.is_some_and(|time| !time.has_zone) {
+                self.line_without_zone.get_or_insert(row.line);
+            }
+            if self.whole.rows.is_multiple_of(ROWS_PER_REPORT) {
+                report(self.whole.rows);
+            }
+            Ok(())
+        })?;
+        self.format = Some(format);
+        Ok(())
+    }
+
+    fn check_overlap(&self, earlier: &[Position], path: &str) -> Result<(), Refusal> {
+        let (old, sign) = match (self.overlap, earlier.iter().find(|old| old.path == path)) {
+            (Some((at, line)), _) => (&earlier[at], format!("repeats one of them in line {line}")),
+            (None, Some(old)) if self.resumed.is_none() => (old, "has the same path".to_owned()),
+            _ => return Ok(()),
+        };
+        let detail = format!(
+            "{} rows were imported from {}. This file {sign}, but does not start with those rows: it was \
+             edited, or is read with other options. Put the new or corrected rows in a separate file, or \
+             accept duplicates with --allow-overlap",
+            old.prefix.rows, old.path
+        );
+        Err(Refusal::new(Code::InputChanged, detail))
+    }
+
+    fn warn(&self, import: &Import) {
+        if let (Some(Format::Csv { header_line: line @ 2.. }), None) =
+            (self.format, import.header_line)
+        {
+            tracing::warn!("the header is in line {line}; the lines above it are not imported");
+        }
+        if let (Some(line), None) = (self.line_without_zone, import.utc_offset_seconds) {
+            tracing::warn!(
+                "times without a zone, as in line {line}, are read as UTC; see --utc-offset"
+            );
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Turns the cells of a row into a record: a JSON object with sorted keys, a key and an event time.
+
+use std::io::Write;
+
+use anyhow::{Result, bail};
+use bytes::BytesMut;
+use common::record::{Op, encode_fields};
+use common::{Code, Refusal};
+
+use super::time::{self, Timestamp};
+use super::{BACKFILL, Import, ambiguous, malformed, quoted};
+use crate::fingerprint::fingerprint;
+
+pub(super) const ROW_BYTES_MAX: usize = 16 << 20;
+/// Columns that a message lists.
+const LISTED_COLUMNS_MAX: usize = 30;
+
+#[derive(Clone, Copy)]
+pub(super) enum Cell<'a> {
+    Text(&'a str),
+    /// Any JSON value but a string.
+    Json(&'a str),
+}
+
+pub(super) struct Row<'a> {
+    pub(super) line: u64,
+    pub(super) key: &'a str,
+    pub(super) time: Option<Timestamp>,
+    pub(super) value: &'a [u8],
+}
+
+/// Builds rows that have the same columns.
+pub(super) struct RowBuilder<'a> {
+    import: &'a Import,
+    /// Each column's `"name":`.
+    labels: Vec<String>,
+    key_column: Option<usize>,
+    time_column: Option<usize>,
+    value: Vec<u8>,
+}
+
+impl<'a> RowBuilder<'a> {
+    /// `names` are sorted.
+    pub(super) fn new(import: &'a Import, names: &[&str]) -> Result<Self> {
+        if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+            bail!(ambiguous(format!("two columns are named {}; rename one", quoted(pair[0]))));
+        }
+        let find =
+            |name: &Option<String>| name.as_ref().map(|name| find_column(names, name)).transpose();
+        let labels =
+            names.iter().map(|name| format!("{}:", serde_json::Value::from(*name))).collect();
+        let (key_column, time_column) = (find(&import.key)?, find(&import.event_time)?);
+        Ok(Self { import, labels, key_column, time_column, value: Vec::new() })
+    }
+
+    /// `cells` are in the order of the names.
+    pub(super) fn build<'r>(
+        &'r mut self,
+        line: u64,
+        cells: impl Iterator<Item = Cell<'r>>,
+    ) -> Result<Row<'r>> {
+        let (mut key, mut time, value) = ("", None, &mut self.value);
+        value.clear();
+        value.push(b'{');
+        for (column, (label, cell)) in self.labels.iter().zip(cells).enumerate() {
+            value.extend((column > 0).then_some(b','));
+            value.extend_from_slice(label.as_bytes());
+            if self.key_column == Some(column) {
+                key = cell.required("key")?;
+            }
+            let is_time = self.time_column == Some(column);
+            if is_time {
+                let Import { time_format, utc_offset_seconds, .. } = self.import;
+                time = Some(time::parse(
+                    cell.required("event time")?,
+                    time_format,
+                    *utc_offset_seconds,
+                )?);
+            }
+            match (cell, time) {
+                (Cell::Text(_), Some(time)) if is_time => write!(value, "\"{:?}\"", time.utc)?,
+                (Cell::Text(text), _) => serde_json::to_writer(&mut *value, text)?,
+                (Cell::Json(json), _) => value.extend_from_slice(json.as_bytes()),
+            }
+        }
+        value.push(b'}');
+        if value.len() > ROW_BYTES_MAX {
+            let detail = format!("the row has {} bytes; the limit is {ROW_BYTES_MAX}", value.len());
+            bail!(Refusal::new(Code::LimitExceeded, detail));
+        }
+        Ok(Row { line, key, time, value })
+    }
+}
+
+impl<'a> Cell<'a> {
+    fn required(self, what: &str) -> Result<&'a str, Refusal> {
+        match self {
+            Self::Text("") | Self::Json("null") => Err(malformed(format!("the {what} is empty"))),
+            Self::Text(text) | Self::Json(text) => Ok(text),
+        }
+    }
+}
+
+impl Row<'_> {
+    /// Appends the encoded record.
+    pub(super) fn encode(&self, import: &Import, out: &mut BytesMut) {
+        let op = if import.puts { Op::Put } else { Op::Append };
+        encode_fields(out, op, self.time_us(), (self.key.as_bytes(), self.value), &[BACKFILL]);
+    }
+
+    /// Stored in positions, so neither it nor the spelling of values may change.
+    pub(super) fn fingerprint(&self) -> u128 {
+        fingerprint([self.value, &self.time_us().unwrap_or(0).to_le_bytes()])
+    }
+
+    /// A fingerprint of the key and the event time, which survives a change of the other columns.
+    pub(super) fn event(&self) -> Option<u128> {
+        let time_us = self.time_us().filter(|_| !self.key.is_empty())?;
+        Some(fingerprint([self.key.as_bytes(), &time_us.to_le_bytes()]))
+    }
+
+    fn time_us(&self) -> Option<i64> {
+        self.time.map(|time| time.utc.timestamp_micros())
+    }
+}
+
+/// Whether two names differ at most in case and word separators.
+pub(super) fn is_same_name(one: &str, other: &str) -> bool {
+    let plain = |name: &str| {
+        name.to_lowercase().replace(|c: char| c.is_whitespace() || "_-".contains(c), "")
+    };
+    plain(one) == plain(other)
+}
+
+fn find_column(names: &[&str], wanted: &str) -> Result<usize, Refusal> {
+    let mut similar = (0..names.len()).filter(|at| is_same_name(names[*at], wanted));
+    let exact = names.iter().position(|name| *name == wanted);
+    exact.or_else(|| similar.next().filter(|_| similar.next().is_none())).ok_or_else(|| {
+        let listed = Vec::from_iter(names.iter().copied().take(LISTED_COLUMNS_MAX).map(quoted));
+        malformed(format!(
+            "no column is named {}; the columns are {}",
+            quoted(wanted),
+            listed.join(", ")
+        ))
+    })
+}
+
+pub(super) fn not_utf8() -> Refusal {
+    malformed("the text is not UTF-8; convert it, for example with iconv -f WINDOWS-1252 -t UTF-8")
+}

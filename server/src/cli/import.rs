@@ -1,0 +1,121 @@
+//! `millrace import`: loads a CSV or JSON Lines file into a stream, exactly once.
+
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use ingest::import::{Import, Progress, Target, TimeFormat, parse_offset};
+use serde_json::json;
+
+use super::connect::{ConnectArgs, block_on, find_stream};
+use super::exit::Exit;
+use super::output::{Output, progress};
+
+/// Options of `import`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  \
+    millrace import orders.csv.gz --stream orders --key id --event-time created_at --dir ./data\n  \
+    millrace import clicks.jsonl --stream clicks --event-time ts --time-format epoch-ms --dir ./data\n\n\
+    The whole file is validated before the first commit. Running again adds only the missing rows.")]
+pub(crate) struct ImportArgs {
+    /// CSV with a header, or JSON Lines; plain, gzip or zstd.
+    file: PathBuf,
+    /// Stream name, or an id such as `s17`. A missing stream is created.
+    #[arg(long, value_name = "NAME")]
+    stream: String,
+    /// The column with the records' keys.
+    #[arg(long, value_name = "COLUMN")]
+    key: Option<String>,
+    /// Writes puts, which replace the current values of their keys, instead of appends.
+    #[arg(long, requires = "key")]
+    put: bool,
+    /// The column with the records' event times.
+    #[arg(long, value_name = "COLUMN")]
+    event_time: Option<String>,
+    /// dmy, mdy, epoch-s, epoch-ms, epoch-us, epoch-ns or a strftime pattern (default: detected).
+    #[arg(long, value_name = "FORMAT", requires = "event_time")]
+    time_format: Option<TimeFormat>,
+    /// The zone of times that name none, such as +01:00 (default: UTC).
+    #[arg(long, value_name = "OFFSET", requires = "event_time", allow_hyphen_values = true,
+        value_parser = |text: &str| parse_offset(text).ok_or("expected UTC or an offset such as +01:00"))]
+    utc_offset: Option<i32>,
+    /// The CSV delimiter: one character, or `tab` (default: detected).
+    #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
+    delimiter: Option<u8>,
+    /// The line of the CSV header, from 1 (default: detected).
+    #[arg(long, value_name = "LINE")]
+    header_line: Option<NonZeroU64>,
+    /// Imports a file that shares rows or its path with an earlier import that it does not continue.
+    #[arg(long)]
+    allow_overlap: bool,
+    /// Commits at most this many rows per second.
+    #[arg(long, value_name = "ROWS")]
+    rate: Option<NonZeroU64>,
+    /// Validates the file and counts its rows, without writing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Runs `import`.
+///
+/// # Errors
+/// When the file is refused or the cluster is unavailable.
+pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<Exit> {
+    block_on(async {
+        let client = args.connect.open().await?;
+        let is_id = args.stream.strip_prefix('s').is_some_and(|id| id.parse::<u64>().is_ok());
+        let target = match client.find_stream(&args.stream).await? {
+            Some(stream) => Target::Stream(stream),
+            None if is_id => Target::Stream(find_stream(&client, &args.stream).await?),
+            None => Target::New(&args.stream),
+        };
+        let bar = progress("validating", 0);
+        let shown = bar.clone();
+        let report = move |Progress { rows, skipped, imported, .. }| {
+            if imported == 0 {
+                return shown.set_position(rows);
+            }
+            let percent = 100 * (skipped + imported) / rows;
+            shown.set_message(format!("importing {rows} rows: {percent} %"));
+            shown.set_position(skipped + imported);
+        };
+        let outcome = args.import().run(&client, target, report).await;
+        bar.finish_and_clear();
+        let Progress { rows, skipped, imported, .. } =
+            outcome.with_context(|| args.file.display().to_string())?;
+        client.close().await;
+        output.print(&json!({"rows": rows, "imported": imported, "skipped": skipped}), || {
+            format!("{rows} rows: {imported} imported, {skipped} already in the log")
+        })?;
+        Ok(Exit::Done)
+    })
+}
+
+impl ImportArgs {
+    fn import(&self) -> Import {
+        let mut import = Import::default();
+        import.path = self.file.clone();
+        import.key = self.key.clone();
+        import.puts = self.put;
+        import.event_time = self.event_time.clone();
+        import.time_format = self.time_format.clone().unwrap_or_default();
+        import.utc_offset_seconds = self.utc_offset;
+        import.delimiter = self.delimiter;
+        import.header_line = self.header_line;
+        import.allows_overlap = self.allow_overlap;
+        import.rate = self.rate;
+        import.is_dry_run = self.dry_run;
+        import
+    }
+}
+
+fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected `tab` or one ASCII character other than a quote"),
+    }
+}
