@@ -36,6 +36,8 @@ fn every_stored_directory_opens_and_takes_appends() {
         for stop in [Stop::Kill, Stop::Clean] {
             nodes.start_all().unwrap();
             model.assert_exact(nodes);
+            let sliced = nodes.cli(&["pull", "events", "--since", "@1"]).unwrap();
+            assert!(!sliced.is_empty() && sliced == nodes.cli(&["pull", "events"]).unwrap());
             // More than a segment.
             model.write(nodes, ALL, 10).unwrap();
             model.advance_cursor(nodes, "rows", "fast");
@@ -47,7 +49,7 @@ fn every_stored_directory_opens_and_takes_appends() {
         nodes.stop_all(Stop::Clean);
         nodes.verify();
         // A repair from the other replicas would hide a log that the new binary cannot read.
-        for warning in ["log_rebuild", "corrupt_block"] {
+        for warning in ["log_rebuild", "corrupt_block", "damaged_time_index"] {
             assert!(!nodes.logs().contains(warning), "an intact log caused {warning}");
         }
     }
