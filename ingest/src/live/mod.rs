@@ -119,6 +119,8 @@ async fn run<D: Database>(
         let Err(error) = session.await else { return Ok(()) };
         metrics.update(|progress| progress.is_connected = false);
         if is_interruption(&error) {
+            // Keeps what was read, so that a step which outlasts each connection still makes progress.
+            sink.flush().await.or_else(|error| sink.adopt_commit_limit(error))?;
             if sink.commits() > commits_before {
                 delay = RECONNECT_DELAY_MIN;
             }
