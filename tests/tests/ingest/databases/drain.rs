@@ -14,7 +14,7 @@ const ROUNDS: u64 = 3;
 #[test]
 #[ignore = "a benchmark; scripts/ingest-live runs it"]
 fn backlog() {
-    let (mut rig, rows) = (super::postgres::rig(), setting("MILLRACE_ROWS", 400_000));
+    let (mut rig, rows) = (super::postgres::rig(), setting("MILLRACE_ROWS", 200_000));
     rig.harness = Harness::with_options(&[]);
     for (format, size) in [("rows", 1), ("rows", 1000), ("debezium", 1000)] {
         for round in 0..ROUNDS {
@@ -24,9 +24,9 @@ fn backlog() {
             rig.once(&[]);
             let end = rig.sql(&format!(
                 "DO $$ BEGIN PERFORM pg_create_logical_replication_slot('{}', 'pgoutput'); END $$;
-                DO $$ BEGIN FOR first IN 1..{rows} BY {size} LOOP
+                DO $$ BEGIN FOR low IN 1..{rows} BY {size} LOOP
                 INSERT INTO t SELECT id, id, repeat(md5(id::text), 3)
-                FROM generate_series(first, first + {size} - 1) id; COMMIT; END LOOP; END $$;
+                FROM generate_series(low, low + {size} - 1) id; COMMIT; END LOOP; END $$;
                 CHECKPOINT; SELECT pg_current_wal_flush_lsn() lsn",
                 rig.name
             ));

@@ -1,5 +1,26 @@
 //! `millrace ingest postgres` and `millrace ingest mysql` against real servers.
 
+/// The tests that every database runs, with the `rig` function of its module.
+macro_rules! shared_tests {
+    () => {
+        #[test]
+        fn shared_scenarios() {
+            scenarios::all(&mut rig());
+        }
+
+        #[test]
+        fn random_kills() {
+            kills::run(&mut rig());
+        }
+
+        #[test]
+        #[ignore = "writes gigabytes; scripts/ingest-live runs it"]
+        fn large_transaction() {
+            scenarios::large_transaction(&mut rig());
+        }
+    };
+}
+
 mod consumer;
 #[cfg(feature = "postgres")]
 mod drain;

@@ -42,35 +42,15 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("int AS (n + 7) VIRTUAL", "DEFAULT", "7"),
 ];
 
-macro_rules! shared_tests {
-    ($server:ident) => {
-        fn rig() -> Rig {
-            Rig::new(RegisterServer::$server(), "mysql")
-        }
-
-        #[test]
-        fn shared_scenarios() {
-            scenarios::all(&mut rig());
-        }
-
-        #[test]
-        fn random_kills() {
-            kills::run(&mut rig());
-        }
-
-        #[test]
-        #[ignore = "writes gigabytes; scripts/ingest-live runs it"]
-        fn large_transaction() {
-            scenarios::large_transaction(&mut rig());
-        }
-    };
-}
-
 #[cfg(feature = "mysql")]
 mod on_mysql {
     use super::*;
 
-    shared_tests!(mysql);
+    fn rig() -> Rig {
+        Rig::new(RegisterServer::mysql(), "mysql")
+    }
+
+    shared_tests!();
 
     const OWN_VALUES: &[(&str, &str, &str)] = &[
         ("vector(1)", "string_to_vector('[1]')", r#""0000803f""#),
@@ -118,7 +98,11 @@ mod on_mysql {
 mod on_mariadb {
     use super::*;
 
-    shared_tests!(mariadb);
+    fn rig() -> Rig {
+        Rig::new(RegisterServer::mariadb(), "mysql")
+    }
+
+    shared_tests!();
 
     const OWN_VALUES: &[(&str, &str, &str)] = &[
         ("uuid", "'01234567-89ab-1def-8123-456789abcd00'", r#""0123456789ab1def8123456789abcd00""#),

@@ -42,21 +42,7 @@ fn configure(rig: &mut Rig) {
     rig.start_server();
 }
 
-#[test]
-fn shared_scenarios() {
-    scenarios::all(&mut rig());
-}
-
-#[test]
-fn random_kills() {
-    kills::run(&mut rig());
-}
-
-#[test]
-#[ignore = "writes gigabytes; scripts/ingest-live runs it"]
-fn large_transaction() {
-    scenarios::large_transaction(&mut rig());
-}
+shared_tests!();
 
 #[test]
 fn values_and_table_kinds() {
