@@ -99,8 +99,13 @@ impl Decoder {
         }
     }
 
+    /// The position, unless a transaction is open.
+    pub(super) fn boundary(&self) -> Option<&Point> {
+        self.group.is_none().then_some(&self.position)
+    }
+
     pub(super) fn report_position(&self, events: &mut VecDeque<Event>) {
-        events.extend(self.group.is_none().then(|| Event::Reached(self.position.clone())));
+        events.extend(self.boundary().cloned().map(Event::Reached));
     }
 
     /// Decodes an event without its checksum.

@@ -1,13 +1,18 @@
 //! Requests the binlog, verifies its checksums and unpacks compressed transactions.
+//!
+//! After a crash, MariaDB leaves a torn, rolled-back transaction at the end of the file and sends it to
+//! replicas. So on reaching the position at which a later file begins, the feed requests that position anew.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Cursor};
+use std::pin::Pin;
 
 use anyhow::Result;
 use bytes::Bytes;
 use mysql_common::packets::{ComBinlogDump, ComBinlogDumpGtid, Sid};
 
+use super::MysqlSource;
 use super::binlog::{Decoder, HEADER_BYTES, kind};
 use super::connection::{Connection, OK, serialize};
 use crate::live::checkpoint::Point;
@@ -20,39 +25,42 @@ const REPLICA: &str = "SET @master_binlog_checksum = 'CRC32', @source_binlog_che
     @mariadb_slave_capability = 4";
 const FIRST_EVENT_OFFSET: u32 = 4;
 
-pub(in crate::live) struct BinlogFeed {
+/// A connection that sends the binlog, and for MariaDB the start of the next existing file.
+type Dump = (Connection, Option<Point>);
+
+pub(in crate::live) struct BinlogFeed<'a> {
+    source: &'a MysqlSource,
     connection: Connection,
     decoder: Decoder,
     has_checksums: bool,
     /// The remaining events of a compressed transaction, which are unpacked one at a time.
     payload: Option<Box<dyn BufRead + Send>>,
+    next_file: Option<Point>,
+    /// Kept here, so that `receive` is cancel safe.
+    reopening: Option<Pin<Box<dyn Future<Output = Result<Dump>> + 'a>>>,
 }
 
-impl BinlogFeed {
+impl<'a> BinlogFeed<'a> {
     pub(super) async fn open(
-        mut connection: Connection,
+        source: &'a MysqlSource,
+        connection: Connection,
         start: &Point,
         decoder: Decoder,
     ) -> Result<Self> {
-        // The server disconnects another replica with the same id. Configured ids are usually small.
-        let server_id = RandomState::new().hash_one(0) as u32 | 1 << 31;
-        connection.execute(REPLICA).await?;
-        let request = if connection.is_mariadb {
-            connection.execute(&format!("SET @slave_connect_state = '{start}'")).await?;
-            serialize(&ComBinlogDump::new(server_id).with_pos(FIRST_EVENT_OFFSET))
-        } else {
-            let sids: Result<Vec<Sid<'_>>, _> =
-                start.to_string().split_terminator(',').map(str::parse).collect();
-            serialize(
-                &ComBinlogDumpGtid::new(server_id)
-                    .with_pos(FIRST_EVENT_OFFSET.into())
-                    .with_sids(sids?),
-            )
-        };
-        connection.command(&request).await?;
-        // The response is an error, or an event with the first file's name.
-        connection.packet().await?;
-        Ok(Self { connection, decoder, has_checksums: false, payload: None })
+        let (connection, next_file) = request(connection, start).await?;
+        Ok(Self {
+            source,
+            connection,
+            decoder,
+            has_checksums: false,
+            payload: None,
+            next_file,
+            reopening: None,
+        })
+    }
+
+    fn is_at_next_file(&self) -> bool {
+        self.next_file.is_some() && self.decoder.boundary() == self.next_file.as_ref()
     }
 
     fn verified(&self, event: Bytes) -> Result<Bytes> {
@@ -70,8 +78,11 @@ impl BinlogFeed {
     }
 }
 
-impl Feed for BinlogFeed {
+impl Feed for BinlogFeed<'_> {
     fn decode(&mut self, events: &mut VecDeque<Event>) -> Result<bool> {
+        if self.is_at_next_file() {
+            return Ok(false);
+        }
         if let Some(payload) = &mut self.payload {
             match next_event(payload)
                 .map_err(|error| unexpected(format!("a bad payload: {error}")))?
@@ -101,10 +112,55 @@ impl Feed for BinlogFeed {
     }
 
     async fn receive(&mut self) -> Result<()> {
-        self.connection.socket.receive_many().await
+        let Some(start) = self.next_file.clone().filter(|_| self.is_at_next_file()) else {
+            return self.connection.socket.receive_many().await;
+        };
+        let source = self.source;
+        let reopen = async move { request(Connection::open(source).await?, &start).await };
+        let dump = self.reopening.get_or_insert_with(|| Box::pin(reopen)).await;
+        self.reopening = None;
+        (self.connection, self.next_file) = dump?;
+        Ok(())
     }
 
     async fn close(self) {}
+}
+
+async fn request(mut connection: Connection, start: &Point) -> Result<Dump> {
+    let next_file =
+        if connection.is_mariadb { next_file(&mut connection, start).await? } else { None };
+    // The server disconnects another replica with the same id. Configured ids are usually small.
+    let server_id = RandomState::new().hash_one(0) as u32 | 1 << 31;
+    connection.execute(REPLICA).await?;
+    let request = if connection.is_mariadb {
+        connection.execute(&format!("SET @slave_connect_state = '{start}'")).await?;
+        serialize(&ComBinlogDump::new(server_id).with_pos(FIRST_EVENT_OFFSET))
+    } else {
+        let sids: Result<Vec<Sid<'_>>, _> =
+            start.to_string().split_terminator(',').map(str::parse).collect();
+        serialize(
+            &ComBinlogDumpGtid::new(server_id).with_pos(FIRST_EVENT_OFFSET.into()).with_sids(sids?),
+        )
+    };
+    connection.command(&request).await?;
+    // The response is an error, or an event with the first file's name.
+    connection.packet().await?;
+    Ok((connection, next_file))
+}
+
+async fn next_file(connection: &mut Connection, after: &Point) -> Result<Option<Point>> {
+    let mut next = None;
+    for [file] in connection.query("SHOW BINARY LOGS").await?.into_iter().rev() {
+        let name: String = file.bytes().map(|byte| format!("{byte:02x}")).collect();
+        let sql = format!("SELECT BINLOG_GTID_POS(x'{name}', {FIRST_EVENT_OFFSET})");
+        let [text] = connection.query(&sql).await?.pop().unwrap_or_default();
+        let start = Point::Mariadb(text.try_into().map_err(unexpected)?);
+        if after.covers(&start) {
+            break;
+        }
+        next = Some(start);
+    }
+    Ok(next)
 }
 
 fn open_payload(event: &Bytes) -> Result<Box<dyn BufRead + Send>> {

@@ -103,8 +103,8 @@ impl MysqlSource {
     }
 }
 
-impl Database for Mysql<'_> {
-    type Feed = BinlogFeed;
+impl<'a> Database for Mysql<'a> {
+    type Feed = BinlogFeed<'a>;
 
     fn origin(&self) -> &Origin {
         &self.origin
@@ -186,7 +186,7 @@ impl Database for Mysql<'_> {
         &mut self,
         checkpoint: &Checkpoint,
         tables: Synced,
-    ) -> Result<(BinlogFeed, Point)> {
+    ) -> Result<(Self::Feed, Point)> {
         let stored = &checkpoint.at;
         if matches!(stored, Point::Gtids(_)) && !self.head().await?.covers(stored) {
             self.connection
@@ -202,7 +202,7 @@ impl Database for Mysql<'_> {
             // A setting may have changed, which would otherwise cause one snapshot after another.
             let server = Server::check(&mut connection, &self.origin.database).await?;
             let decoder = Decoder::new(start.clone(), tables.clone(), server, self.format);
-            Ok((BinlogFeed::open(connection, start, decoder).await?, start.clone()))
+            Ok((BinlogFeed::open(self.source, connection, start, decoder).await?, start.clone()))
         };
         match open(checkpoint.last.as_ref().map_or(stored, |last| &last.from)).await {
             Err(error) if has_code(&error, Code::SourceHistoryLost) => open(stored).await,

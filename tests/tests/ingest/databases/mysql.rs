@@ -125,6 +125,27 @@ mod on_mariadb {
         rig.assert_fails(&[], 3, &["source_table", "--ignore-cascades"]);
         rig.once(&["--ignore-cascades"]);
         rig.assert_equal(&["t", "child"]);
+        torn_transaction(&mut rig);
+    }
+
+    /// Appends most of a large transaction to the binlog, as a crash during its commit does.
+    fn torn_transaction(rig: &mut Rig) {
+        rig.begin("torn", "rows");
+        rig.user = "millrace";
+        rig.create("keyless", 0);
+        rig.once(&[]);
+        let status = rig.sql("SHOW MASTER STATUS").remove(0);
+        rig.sql(&insert("keyless", 0..600, 1000));
+        rig.server.kill();
+        let path = rig.server.directory().join("data").join(&status["File"]);
+        let mut binlog = std::fs::read(&path).unwrap();
+        binlog.extend_from_within(status["Position"].parse().unwrap()..binlog.len() - 40);
+        std::fs::write(path, binlog).unwrap();
+        rig.start_server();
+        assert_eq!(rig.once(&[]), [0, 600]);
+        rig.sql(&insert("keyless", 600..601, 1));
+        assert_eq!(rig.once(&[]), [0, 1]);
+        rig.assert_equal(&["keyless"]);
     }
 }
 
