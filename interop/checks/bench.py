@@ -54,6 +54,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     option("--record-bytes", type=int, default=1000, metavar="N", help="default: 1000")
     option("--partitions", type=int, nargs="*", default=[1, 64], metavar="N", help="default: 1 64")
     option("--producer", action="append", default=[], metavar="NAME=VALUE", help="a producer setting")
+    option("--knob", action="append", default=[], metavar="NAME=VALUE", help="a knob of Millrace")
     option("--memory-seconds", type=int, metavar="N", help="default: 48, or 8 with --short; 0 skips it")
 
 
@@ -75,7 +76,7 @@ def check(context: Context) -> str:
 
 def measure(parent: Context, name: str, partitions: int, records: int) -> Result:
     with Context(parent.subdirectory("measurement"), parent.options) as context:
-        broker = Kafka(context, BROKER_JVM) if name in KAFKA_CONFIGS else Millrace(context, profile="dist")
+        broker = Kafka(context, BROKER_JVM) if name in KAFKA_CONFIGS else start_millrace(context)
         server = broker.server if isinstance(broker, Kafka) else broker.servers[1]
         connection = context.enter_context(Connection(broker.bootstrap))
         for topic, count in (("warm-up", records // 4), ("measured", records)):
@@ -95,6 +96,10 @@ def measure(parent: Context, name: str, partitions: int, records: int) -> Result
     shutil.rmtree(context.directory)
     row(f"{partitions:4} {name}", *map(format, result, (",.0f", ",.0f", ".2f", ".2f", ".0f")))
     return result
+
+
+def start_millrace(context: Context) -> Millrace:
+    return Millrace(context, options=[f"--knob={knob}" for knob in context.options.knob], profile="dist")
 
 
 def produce(context: Context, bootstrap: str, topic: str, count: int) -> float:
@@ -124,7 +129,7 @@ def memory_at_scale(context: Context, seconds: int) -> str:
     """Each connection waits at the end of its own partition, and each round writes to all partitions."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    node, topic = Millrace(context, profile="dist"), "wide"
+    node, topic = start_millrace(context), "wide"
     idle = mib(node.servers[1], "VmRSS")
     writer, *readers = (context.enter_context(Connection(node.bootstrap)) for _ in range(SCALE + 1))
     succeeded(writer.create_topic(topic, SCALE))

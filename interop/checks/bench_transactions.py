@@ -8,9 +8,8 @@ so Kafka also runs with that backoff at 1 ms.
 from pathlib import Path
 
 from interop.apache import Kafka, java
-from interop.checks.bench import BROKER_JVM, CLIENT_JVM, cpu_seconds, row
+from interop.checks.bench import BROKER_JVM, CLIENT_JVM, cpu_seconds, row, start_millrace
 from interop.harness import Context, run
-from interop.millrace import Millrace
 from interop.wire import Connection, succeeded
 
 SUITES: set[str] = set()
@@ -36,7 +35,7 @@ def measure(parent: Context, name: str) -> list[float]:
     rates = []
     with Context(parent.subdirectory("measurement"), parent.options) as context:
         settings = KAFKA_SETTINGS.get(name)
-        broker = Kafka(context, BROKER_JVM, settings) if settings else Millrace(context, profile="dist")
+        broker = Kafka(context, BROKER_JVM, settings) if settings else start_millrace(context)
         server = broker.server if isinstance(broker, Kafka) else broker.servers[1]
         for count in PRODUCERS:
             topic, before = f"producers-{count}", cpu_seconds(server)

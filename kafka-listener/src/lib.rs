@@ -31,6 +31,7 @@ pub use users::Users;
 pub const CONNECTIONS_MAX: usize = 4096;
 /// Groups in the status and in metrics: those with the highest lag.
 const GROUPS_REPORTED_MAX: usize = 1000;
+const FREED_BYTES_KEPT: usize = 16 << 20;
 const STATUS_PERIOD: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(100);
 const KEEPALIVE: Duration = Duration::from_mins(1);
@@ -104,6 +105,7 @@ impl Bound {
 impl Listener {
     /// Clients can connect as soon as this returns.
     pub fn start(Bound(socket): Bound, options: Options) -> io::Result<Self> {
+        keep_freed_memory();
         socket.listen(CONNECTIONS_MAX as i32)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listener = {
@@ -197,6 +199,12 @@ async fn publish_status(server: &Server, report: &watch::Sender<Status>) {
         });
         sleep(STATUS_PERIOD).await;
     }
+}
+
+/// glibc returns free heap to the kernel above twice the largest mapped block that was freed so far. Without
+/// this, each fetch would fault its buffers in again.
+fn keep_freed_memory() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(FREED_BYTES_KEPT / 2)));
 }
 
 /// Closes a connection for a reason that is logged as a warning.

@@ -8,12 +8,12 @@ use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeRe
 use crate::budget::Reservation;
 use crate::error::{Close, Kafka};
 use crate::wire::{ELEMENTS_MAX, Request};
-use crate::{Gateway, message, produce};
+use crate::{Gateway, fetch, message, produce};
 
 /// An authenticated client.
 pub struct Connection {
     gateway: Rc<Gateway>,
-    id: u64,
+    fetcher: fetch::Fetcher,
     client_host: String,
     producer: produce::Progress,
 }
@@ -33,7 +33,7 @@ impl Connection {
     #[must_use]
     pub fn new(gateway: Rc<Gateway>, client_host: String) -> Self {
         Self {
-            id: gateway.runtime.random(),
+            fetcher: fetch::Fetcher::new(gateway.runtime.random()),
             gateway,
             client_host,
             producer: produce::Progress::default(),
@@ -94,7 +94,7 @@ impl Connection {
             ApiKey::ListTransactions => answer!(list_transactions),
             ApiKey::DescribeTransactions => answer!(describe_transactions),
             ApiKey::DescribeProducers => answer!(describe_producers),
-            ApiKey::Fetch => answer!(fetch, self.id),
+            ApiKey::Fetch => answer!(fetch, &self.fetcher),
             ApiKey::ListOffsets => answer!(list_offsets),
             ApiKey::DeleteRecords => answer!(delete_records),
             ApiKey::CreateTopics => answer!(create_topics),

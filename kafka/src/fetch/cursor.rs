@@ -175,6 +175,10 @@ impl Cursors {
         }
     }
 
+    pub(super) fn is_half_empty(&self) -> bool {
+        self.budget.free_bytes() > CACHE_BYTES_MAX / 2
+    }
+
     pub(crate) fn expire(&self, now: Time) {
         self.cached.borrow_mut().retain(|_, cached| now.since(cached.used_at) < CACHE_LIFETIME);
     }

@@ -11,10 +11,13 @@ mod delete_records;
 mod list_offsets;
 mod ranges;
 
+use core::cell::Cell;
 use core::time::Duration;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use common::{Offset, Time};
+use futures_channel::oneshot;
 use futures_util::future::join_all;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
@@ -41,6 +44,13 @@ const PULLS_MAX: usize = 4;
 /// The size of a snapshot chunk, which is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// What a connection remembers between fetches.
+pub(crate) struct Fetcher {
+    id: u64,
+    /// Completes when the read-ahead has returned its cursors to the cache.
+    reading_ahead: Cell<Option<oneshot::Receiver<()>>>,
+}
+
 /// One partition of a fetch.
 struct Part {
     range: Range,
@@ -52,13 +62,17 @@ struct Part {
 }
 
 impl Gateway {
-    pub(crate) async fn fetch(&self, request: FetchRequest, connection: u64) -> FetchResponse {
+    pub(crate) async fn fetch(
+        self: &Rc<Self>,
+        request: FetchRequest,
+        fetcher: &Fetcher,
+    ) -> FetchResponse {
         if request.session_epoch > 0 {
             return message!(FetchResponse { error_code: Kafka::FetchSessionIdNotFound.code() });
         }
         let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
         let deadline = self.runtime.now().plus(wait);
-        let mut parts = self.open_parts(&request, connection).await;
+        let mut parts = self.open_parts(&request, fetcher).await;
         let bytes_min =
             if parts.iter().any(Result::is_err) { 0 } else { request.min_bytes.max(0) as usize };
         let bytes_max = self.fetch_budget.free_bytes().clamp(BYTES_MIN, BYTES_MAX);
@@ -66,8 +80,9 @@ impl Gateway {
         self.fill(&mut Vec::from_iter(parts.iter_mut().flatten()), bytes_min, bytes_max, deadline)
             .await;
 
-        let mut results =
-            parts.into_iter().map(|part| part.and_then(|part| self.close_part(part, connection)));
+        let mut results = parts
+            .iter_mut()
+            .map(|part| part.as_mut().map_err(|failure| failure.clone())?.respond());
         let responses = request.topics.into_iter().map(|topic| {
             let partitions =
                 topic.partitions.iter().zip(&mut results).map(|(partition, result)| {
@@ -81,10 +96,29 @@ impl Gateway {
                 topic: topic.topic
             })
         });
-        message!(FetchResponse { responses: responses.collect() })
+        let response = message!(FetchResponse { responses: responses.collect() });
+        self.read_ahead(parts.into_iter().flatten().collect(), fetcher, bytes_max);
+        response
     }
 
-    async fn open_parts(&self, request: &FetchRequest, connection: u64) -> Vec<Result<Part>> {
+    /// A consumer has one fetch in flight, so a lagging one's next records are pulled while it handles these.
+    fn read_ahead(self: &Rc<Self>, mut parts: Vec<Part>, fetcher: &Fetcher, bytes_max: usize) {
+        parts.retain(|part| part.failure.is_none());
+        let has_room = self.fetch_budget.free_bytes() > IN_FLIGHT_BYTES_MAX / 2
+            && self.cursors.is_half_empty();
+        if !has_room || !parts.iter().any(Part::is_behind) {
+            return self.keep_cursors(parts, fetcher.id);
+        }
+        let ((done, reading), gateway, id) = (oneshot::channel(), self.clone(), fetcher.id);
+        fetcher.reading_ahead.set(Some(reading));
+        self.runtime.spawn(Box::pin(async move {
+            gateway.read_behind(&mut Vec::from_iter(&mut parts), bytes_max.max(BYTES_MIN)).await;
+            gateway.keep_cursors(parts, id);
+            drop(done);
+        }));
+    }
+
+    async fn open_parts(&self, request: &FetchRequest, fetcher: &Fetcher) -> Vec<Result<Part>> {
         let all = || {
             request
                 .topics
@@ -94,6 +128,9 @@ impl Gateway {
         let names: Vec<_> =
             all().map(|(topic, partition)| (topic.topic.as_str(), partition.partition)).collect();
         let (ranges, mut seen) = (self.ranges.of_partitions(&names).await, BTreeSet::new());
+        if let Some(reading) = fetcher.reading_ahead.take() {
+            let _done = reading.await;
+        }
         let parts = all().zip(ranges).map(|((topic, partition), range)| {
             let (range, timestamps) = range?;
             let (stream, offset) = (range.state.stream, Offset(partition.fetch_offset as u64));
@@ -104,7 +141,7 @@ impl Gateway {
                 return Err(Kafka::InvalidRequest.into());
             }
             let (cursor, writer) =
-                (self.cursors.take((connection, stream), offset), BatchWriter::new(timestamps));
+                (self.cursors.take((fetcher.id, stream), offset), BatchWriter::new(timestamps));
             let bytes_max = partition.partition_max_bytes.max(0) as usize;
             let shows_versions =
                 self.store.state().topic(&topic.topic)?.settings().shows_versions();
@@ -228,27 +265,37 @@ impl Gateway {
         }
     }
 
-    fn close_part(&self, part: Part, connection: u64) -> Result<PartitionData> {
-        let end = part.range.end.max(part.cursor.end()).0 as i64;
-        match part.failure {
-            Some(failure) if part.writer.bytes() == 0 => return Err(failure),
-            Some(_) => {}
-            None => self.cursors.keep(
-                (connection, part.range.state.stream),
+    fn keep_cursors(&self, parts: Vec<Part>, fetcher_id: u64) {
+        for part in parts.into_iter().filter(|part| part.failure.is_none()) {
+            self.cursors.keep(
+                (fetcher_id, part.range.state.stream),
                 part.cursor,
                 self.runtime.now(),
-            ),
+            );
         }
-        Ok(message!(PartitionData {
-            high_watermark: end,
-            last_stable_offset: end,
-            log_start_offset: part.range.start.0 as i64,
-            records: Some(part.writer.finish()),
-        }))
+    }
+}
+
+impl Fetcher {
+    pub(crate) const fn new(id: u64) -> Self {
+        Self { id, reading_ahead: Cell::new(None) }
     }
 }
 
 impl Part {
+    fn respond(&mut self) -> Result<PartitionData> {
+        if let Some(failure) = self.failure.clone().filter(|_| self.writer.bytes() == 0) {
+            return Err(failure);
+        }
+        let end = self.range.end.max(self.cursor.end()).0 as i64;
+        Ok(message!(PartitionData {
+            high_watermark: end,
+            last_stable_offset: end,
+            log_start_offset: self.range.start.0 as i64,
+            records: Some(core::mem::take(&mut self.writer).finish())
+        }))
+    }
+
     fn is_behind(&self) -> bool {
         !self.cursor.has_records() && self.cursor.offset < self.range.end
     }
@@ -257,6 +304,7 @@ impl Part {
     fn encode(&mut self, response_bytes: usize, response_bytes_max: usize) -> usize {
         let before = self.writer.bytes();
         let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
+        self.writer.reserve(self.cursor.held_bytes.min(limit.saturating_sub(before)));
         let drained = self.cursor.drain_with_runs(|offset, run, record| {
             if self.shows_versions {
                 self.writer.set_commit_version(run.position.version);

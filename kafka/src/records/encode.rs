@@ -58,6 +58,10 @@ impl BatchWriter {
         self.out.len()
     }
 
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.out.reserve(bytes);
+    }
+
     /// The following records get this version as a header.
     pub fn set_commit_version(&mut self, version: Version) {
         self.version = version.0.to_string();
