@@ -20,6 +20,9 @@ class SmallTransactions {
             String id = arguments[1] + "-" + index;
             new Thread(() -> produce(arguments[0], arguments[1], id)).start();
         }
+        while (COMMITS.get() == 0) {
+            Thread.sleep(10);
+        }
         long millis = 1000 * Long.parseLong(arguments[3]);
         Thread.sleep(millis);
         long before = COMMITS.get(), started = System.nanoTime();
