@@ -182,8 +182,9 @@ const ONE_BY_ONE: [&str; 2] = ["--knob", "batch_transactions_max=1"];
 impl Killed {
     /// Until the last flush before the kill was a large one.
     fn new() -> Self {
-        for _ in 0..20 {
-            let killed = Self::once();
+        for attempt in 0..500 {
+            // On a fast disk, the same kill point tends to give the same small flush.
+            let killed = Self::once(60 + attempt % 32);
             if killed.last_flush.len() >= 3 {
                 return killed;
             }
@@ -191,7 +192,7 @@ impl Killed {
         panic!("no flush before a kill was large");
     }
 
-    fn once() -> Self {
+    fn once(acknowledged: usize) -> Self {
         let place = tempfile::tempdir().unwrap();
         let directory = place.path().join("node");
         let mut node = Node::start(&directory, &[TINY_FILES, &ONE_BY_ONE].concat());
@@ -204,7 +205,7 @@ impl Killed {
                 transaction.append(stream, format!("{number} {}", "x".repeat(number % 90)));
                 verdicts.push(client.submit(transaction).await);
             }
-            for verdict in verdicts.drain(..60) {
+            for verdict in verdicts.drain(..acknowledged) {
                 verdict.await.unwrap();
             }
             node.kill();
