@@ -1,24 +1,19 @@
 //! Reaching a cluster from the command line.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Args;
-use client::face::{Client, ConnectOptions};
+pub use client::discovery::is_development;
+use client::discovery::{Location, LocationError};
+use client::face::Client;
 use common::StreamId;
-use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, Identity};
-use serde::Deserialize;
+use common::quic::tls::Identity;
 use serde_json::Value;
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::time::sleep;
 
-use crate::exit::{Exit, Failure};
-use crate::layout::{ADDRESS_FILE, DEFINITION_FILE, development_tls};
-use crate::toml_file;
-
-/// How often the files of a starting node are checked.
-const START_POLL: Duration = Duration::from_millis(20);
+use crate::exit::Failure;
 
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
@@ -53,67 +48,6 @@ impl ConnectArgs {
         Self { dir: Some(directory.to_owned()), connect_seconds: 10, ..Self::default() }
     }
 
-    fn addresses(&self) -> Result<Vec<String>> {
-        if !self.connect.is_empty() {
-            return Ok(self.connect.clone());
-        }
-        let Some(directory) = &self.dir else {
-            let what = "no cluster given: use --connect HOST:PORT or --dir DIR";
-            return Err(Failure::usage(what).into());
-        };
-        if let Some(definition) = local_definition(directory)? {
-            return Ok(definition.nodes.into_iter().map(|node| node.address).collect());
-        }
-        let file = directory.join(ADDRESS_FILE);
-        let cause = match std::fs::read_to_string(&file) {
-            Ok(address) if !address.is_empty() => return Ok(vec![address.trim().to_owned()]),
-            Ok(_) => "the file is empty".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let what = format!(
-            "no node serves on {} after --connect-seconds ({}): {}: {cause}",
-            directory.display(),
-            self.connect_seconds,
-            file.display()
-        );
-        Err(Failure::unavailable(what).into())
-    }
-
-    fn tls(&self) -> Result<ClientTls> {
-        let development = |directory: &PathBuf| {
-            let directory = development_tls(directory);
-            // Looking must not make one.
-            directory.exists().then(|| Development::open(&directory, &[])).transpose()
-        };
-        let mut tls = match (&self.tls_ca, &self.dir) {
-            (Some(ca), _) => ClientTls {
-                ca: ca.clone(),
-                identity: None,
-                server_name: is_development(ca).then(|| DEVELOPMENT_NAME.to_owned()),
-                is_pinned: false,
-            },
-            (None, Some(directory)) if local_definition(directory)?.is_some() => {
-                development_of_cluster(directory)
-            }
-            (None, Some(directory)) => development(directory)?
-                .with_context(|| format!("no certificate in {}", directory.display()))?
-                .client(),
-            (None, None) => {
-                return Err(Failure::usage(
-                    "no CA certificate given: use --tls-ca FILE or --dir DIR",
-                )
-                .into());
-            }
-        };
-        if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
-            tls.identity = Some(Identity { certificate: certificate.clone(), key: key.clone() });
-        }
-        if self.tls_name.is_some() {
-            tls.server_name.clone_from(&self.tls_name);
-        }
-        Ok(tls)
-    }
-
     /// Connects.
     ///
     /// # Errors
@@ -131,40 +65,10 @@ impl ConnectArgs {
     }
 
     async fn open_when_started(&self, discover: bool) -> Result<Client> {
-        let began = Instant::now();
-        let left = || Duration::from_secs(self.connect_seconds).saturating_sub(began.elapsed());
-        loop {
-            while self.lacks_files() && !left().is_zero() {
-                sleep(START_POLL).await;
-            }
-            let addresses = self.addresses()?;
-            let mut options = self.options(left())?;
-            options.discover = discover;
-            // A killed node leaves its address behind, and may restart on another port.
-            let moved = async {
-                while self.addresses().is_ok_and(|current| current == addresses) {
-                    sleep(START_POLL).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                client = Client::connect(addresses.clone(), options) => return Ok(client?),
-                () = moved => {}
-            }
-        }
-    }
-
-    /// Whether a file is missing that a starting node would create.
-    fn lacks_files(&self) -> bool {
-        let is_pending = |error: anyhow::Error| {
-            error.downcast_ref::<Failure>().is_some_and(|failure| failure.exit == Exit::Unavailable)
-        };
-        match (self.addresses(), &self.tls_ca, &self.dir) {
-            (Err(error), ..) => is_pending(error),
-            (Ok(_), Some(ca), _) => !ca.exists(),
-            (Ok(_), None, Some(directory)) => !development_tls(directory).exists(),
-            (Ok(_), None, None) => false,
-        }
+        let timeout = Duration::from_secs(self.connect_seconds);
+        let connected =
+            self.location().connect(timeout, |options| options.discover = discover).await;
+        connected.map_err(|error| self.explain(error))
     }
 
     /// Connects to the node at this address and to no other.
@@ -172,7 +76,7 @@ impl ConnectArgs {
     /// # Errors
     /// When it does not answer in time.
     pub async fn open_only(&self, address: &str, patience: Duration) -> Result<Client> {
-        let mut options = self.options(patience)?;
+        let mut options = self.location().options(patience).map_err(|error| self.explain(error))?;
         options.discover = false;
         Ok(Client::connect([address], options).await?)
     }
@@ -185,51 +89,37 @@ impl ConnectArgs {
         Ok(status)
     }
 
-    fn options(&self, patience: Duration) -> Result<ConnectOptions> {
-        let mut options = ConnectOptions::new(PathBuf::new());
-        options.tls = self.tls()?;
-        options.connect_timeout = patience;
-        Ok(options)
+    fn location(&self) -> Location {
+        let identity = self.tls_cert.clone().zip(self.tls_key.clone());
+        Location {
+            addresses: self.connect.clone(),
+            directory: self.dir.clone(),
+            ca: self.tls_ca.clone(),
+            identity: identity.map(|(certificate, key)| Identity { certificate, key }),
+            server_name: self.tls_name.clone(),
+        }
     }
-}
 
-/// The part of a cluster's configuration that clients need. The nodes validate the rest.
-#[derive(Deserialize)]
-struct LocalCluster {
-    nodes: Vec<LocalNode>,
-}
-
-#[derive(Deserialize)]
-struct LocalNode {
-    address: String,
-}
-
-fn local_definition(directory: &Path) -> Result<Option<LocalCluster>> {
-    let file = directory.join(DEFINITION_FILE);
-    if !file.exists() {
-        return Ok(None);
+    /// Adds the exit code and the option to change.
+    fn explain(&self, error: LocationError) -> anyhow::Error {
+        let failure = match error {
+            LocationError::NoAddress => {
+                Failure::usage(format!("{error}: use --connect HOST:PORT or --dir DIR"))
+            }
+            LocationError::NoCa => {
+                Failure::usage(format!("{error}: use --tls-ca FILE or --dir DIR"))
+            }
+            LocationError::Definition(what) => Failure::usage(what),
+            LocationError::NotServing(directory, cause) => Failure::unavailable(format!(
+                "no node serves on {} after --connect-seconds ({}): {cause}",
+                directory.display(),
+                self.connect_seconds
+            )),
+            LocationError::Connect(error) => return error.into(),
+            error => return error.into(),
+        };
+        failure.into()
     }
-    let path = file.display();
-    let text = toml_file::read(&file)
-        .map_err(|error| Failure::usage(format!("cluster_file: {path}: {error}")))?;
-    let cluster = toml_file::parse(&text)
-        .map_err(|error| Failure::usage(format!("cluster_syntax: {path}: {error}")))?;
-    Ok(Some(cluster))
-}
-
-/// Whom the clients of a local cluster trust.
-fn development_of_cluster(directory: &Path) -> ClientTls {
-    let ca = development_tls(directory).join("ca.pem");
-    let server_name = Some(DEVELOPMENT_NAME.to_owned());
-    ClientTls { ca, identity: None, server_name, is_pinned: false }
-}
-
-/// Whether a CA file lies in a directory of a development certificate, whose names are not real ones.
-pub fn is_development(ca: &Path) -> bool {
-    ca.file_name().is_some_and(|name| name == "ca.pem")
-        && ca.parent().is_some_and(|parent| {
-            parent.join("server.key").exists() || parent.join("node-1.key").exists()
-        })
 }
 
 /// The stream of a name, or of an id written `s17`.

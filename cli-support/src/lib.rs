@@ -6,12 +6,10 @@ pub mod cluster_node;
 pub mod connect;
 pub mod escape;
 pub mod exit;
-pub mod layout;
 pub mod output;
 pub mod process;
 mod secret;
-pub mod toml_file;
-
+pub use client::discovery::{layout, toml_file};
 pub use secret::Secret;
 
 /// The environment variable that sets `serve --register`.

@@ -21,6 +21,8 @@
 #![forbid(unsafe_code)]
 
 mod batch;
+#[cfg(feature = "face")]
+pub mod discovery;
 mod error;
 #[cfg(feature = "face")]
 pub mod face;
