@@ -8,6 +8,7 @@
 //! caller and each dropped [`Reader`]; the session applies its own limits. Dropping a future does not undo
 //! its call. Every method can fail as the [`Session`] call of the same name does.
 
+use common::catalog::{Catalog, Kind};
 use common::message::{Place, StreamState};
 use common::retention::{Policy, Retention};
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
@@ -48,6 +49,8 @@ pub struct Responder(oneshot::Sender<Result<Answer, Error>>);
 pub struct Reader {
     handle: SessionHandle,
     puller: PullerId,
+    /// The pull that a dropped future has left waiting.
+    pending: Option<oneshot::Receiver<Result<Answer, Error>>>,
 }
 
 impl SessionHandle {
@@ -63,14 +66,7 @@ impl SessionHandle {
         &self,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> Result<Answer, Error> {
-        let (sender, answer) = oneshot::channel();
-        self.send(move |session, cx, call| {
-            start(session, cx, call);
-            Some(Responder(sender))
-        });
-        answer
-            .await
-            .map_err(|_| Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed")))?
+        self.start(start).await.map_err(|_| closed_while_waiting())?
     }
 
     /// Runs `access` on the session.
@@ -125,15 +121,50 @@ impl SessionHandle {
         expect_answer!(answer.await?, Answer::Resolved)
     }
 
-    /// The stream of this name, created if there is none.
-    pub async fn ensure_stream(&self, name: String) -> Result<StreamId, Error> {
-        let new = name.clone();
-        match self.call(move |session, cx, call| session.create_stream(cx, call, &new)).await {
-            Err(error) if error.code() == Code::StreamExists => {
-                self.find_stream(name).await?.ok_or(error)
+    /// Reads the catalog, with every change that was acknowledged before this call.
+    pub async fn catalog<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Catalog) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        // Any lookup brings the session's catalog up to date.
+        self.find_stream(String::new()).await?;
+        self.with(|session, _| read(session.known_catalog())).await
+    }
+
+    /// The stream of this name, if there is one; [`Code::WrongKind`] if it has another kind.
+    pub async fn find_of_kind(&self, name: String, kind: Kind) -> Result<Option<StreamId>, Error> {
+        let find = move |catalog: &Catalog| {
+            let stream = catalog.find(&name);
+            match stream.and_then(|stream| catalog.kind(stream)) {
+                Some(found) if found != kind => {
+                    Err(Error::new(Code::WrongKind, format!("{name:?} is {found}, not {kind}")))
+                }
+                _ => Ok(stream),
             }
-            answer => expect_answer!(answer?, Answer::Created),
+        };
+        self.catalog(find).await?
+    }
+
+    /// See [`Session::create_stream_of_kind`].
+    pub async fn create_of_kind(&self, name: String, kind: Kind) -> Result<StreamId, Error> {
+        let answer = self
+            .call(move |session, cx, call| session.create_stream_of_kind(cx, call, &name, kind));
+        expect_answer!(answer.await?, Answer::Created)
+    }
+
+    /// The stream of this name and kind, created if there is none.
+    pub async fn ensure_of_kind(&self, name: String, kind: Kind) -> Result<StreamId, Error> {
+        match self.create_of_kind(name.clone(), kind).await {
+            Err(error) if error.code() == Code::StreamExists => {
+                self.find_of_kind(name, kind).await?.ok_or(error)
+            }
+            created => created,
         }
+    }
+
+    /// The [internal](Kind::Internal) stream of this name, created if there is none.
+    pub async fn ensure_internal(&self, name: String) -> Result<StreamId, Error> {
+        self.ensure_of_kind(name, Kind::Internal).await
     }
 
     /// See [`Session::list_retention`].
@@ -147,17 +178,19 @@ impl SessionHandle {
         Ok(found.map(|(_, retention)| retention).unwrap_or_default())
     }
 
-    /// See [`Session::set_policy`].
+    /// Like [`Session::set_policy`], but also for internal streams.
     pub async fn set_policy(&self, stream: StreamId, policy: Policy) -> Result<(), Error> {
-        self.call(move |session, cx, call| session.set_policy(cx, call, stream, policy))
+        self.call(move |session, cx, call| session.set_policy_managed(cx, call, stream, policy))
             .await
             .map(drop)
     }
 
-    /// Trims through `version`, or through the lowest cursor if that is earlier.
+    /// Trims through `version`, or through the lowest cursor if that is earlier. This also trims tables
+    /// and internal streams: the caller must know that their records are no longer needed.
     pub async fn trim_up_to(&self, stream: StreamId, version: Version) -> Result<(), Error> {
-        let trim =
-            |through| self.call(move |session, cx, call| session.trim(cx, call, stream, through));
+        let trim = |through| {
+            self.call(move |session, cx, call| session.trim_managed(cx, call, stream, through))
+        };
         match trim(version).await {
             Err(error) if error.code() == Code::CursorHolds => {
                 trim(self.retention(stream).await?.allowed(Some(version))).await.map(drop)
@@ -169,8 +202,10 @@ impl SessionHandle {
     /// See [`Session::open_puller`].
     pub async fn reader(&self, from: PullFrom) -> Result<Reader, Error> {
         let handle = self.clone();
-        self.with(|session, cx| Ok(Reader { handle, puller: session.open_puller(cx, from)? }))
-            .await?
+        self.with(|session, cx| {
+            Ok(Reader { handle, puller: session.open_puller(cx, from)?, pending: None })
+        })
+        .await?
     }
 
     /// The stream's records in one committed version.
@@ -185,6 +220,18 @@ impl SessionHandle {
         Ok(batch.map(|batch| batch.runs().collect()).unwrap_or_default())
     }
 
+    fn start(
+        &self,
+        start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
+    ) -> oneshot::Receiver<Result<Answer, Error>> {
+        let (sender, answer) = oneshot::channel();
+        self.send(move |session, cx, call| {
+            start(session, cx, call);
+            Some(Responder(sender))
+        });
+        answer
+    }
+
     fn send(
         &self,
         work: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> + Send + 'static,
@@ -196,13 +243,22 @@ impl SessionHandle {
 
 impl Reader {
     /// Waits for records, or until the log is known through `want`; zero waits for records only.
-    /// After dropping this future, drop the reader.
+    /// Dropping this future loses nothing, but its `want` still applies to the next call.
     pub async fn next(&mut self, want: Version) -> Result<Pulled, Error> {
         let puller = self.puller;
+        if self.pending.is_some() {
+            self.handle.send(move |session, cx, _| {
+                session.raise_pull(cx, puller, want);
+                None
+            });
+        }
         loop {
-            let answer =
-                self.handle.call(move |session, cx, call| session.pull(cx, call, puller, want));
-            let pulled = expect_answer!(answer.await?, Answer::Pulled)?;
+            let pull =
+                || self.handle.start(move |session, cx, call| session.pull(cx, call, puller, want));
+            let answer = self.pending.get_or_insert_with(pull).await;
+            self.pending = None;
+            let pulled =
+                expect_answer!(answer.map_err(|_| closed_while_waiting())??, Answer::Pulled)?;
             if !pulled.batches.is_empty() || (want > Version::ZERO && pulled.through >= want) {
                 return Ok(pulled);
             }
@@ -236,6 +292,10 @@ impl Responder {
 
 pub(crate) fn closed() -> Error {
     Error::new(Code::TimedOut, "the client is closed")
+}
+
+fn closed_while_waiting() -> Error {
+    Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed"))
 }
 
 pub(crate) fn misfit(answer: &Answer) -> Error {

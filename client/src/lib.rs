@@ -36,6 +36,7 @@ mod transaction;
 mod view;
 
 pub use batch::{Batch, Block, Delivered, RecordRun};
+pub use common::table::{conflict_key, conflict_key_end};
 pub use error::Error;
 #[cfg(feature = "face")]
 pub use face::{
@@ -44,5 +45,5 @@ pub use face::{
 pub use interactive::ReadTransaction;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
 pub use slice::Slice;
-pub use transaction::{Transaction, conflict_key, conflict_key_end};
+pub use transaction::Transaction;
 pub use view::{View, ViewLoader};

@@ -26,7 +26,7 @@ impl SessionHandle {
 
 impl Slice {
     /// The next versions, or `None` at the end. [`Batch::records`] returns their matching records, which
-    /// may be none. After dropping this future, drop the slice.
+    /// may be none. Dropping this future loses nothing.
     ///
     /// # Errors
     /// As [`Reader::next`]; `trimmed` if a trim overtakes the slice.

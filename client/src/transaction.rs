@@ -18,25 +18,9 @@ use common::{
     Version, transaction,
 };
 
-use crate::Error;
+use crate::{Error, conflict_key};
 
-const KEYED: u8 = b's';
 const END: &[u8] = b"e\0";
-
-/// The conflict key of a keyed record.
-#[must_use]
-pub fn conflict_key(stream: StreamId, key: &[u8]) -> Vec<u8> {
-    [&[KEYED][..], &stream.0.to_be_bytes(), key].concat()
-}
-
-/// The end (exclusive) of all conflict keys of a stream's records.
-#[must_use]
-pub fn conflict_key_end(stream: StreamId) -> Vec<u8> {
-    match stream.0.checked_add(1) {
-        Some(next) => conflict_key(StreamId(next), b""),
-        None => vec![KEYED + 1],
-    }
-}
 
 fn end_key(stream: StreamId) -> Vec<u8> {
     [END, &stream.0.to_be_bytes()].concat()
@@ -324,6 +308,7 @@ impl KeyList {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::conflict_key_end;
 
     fn code(build: impl FnOnce(&mut Transaction)) -> Code {
         let mut transaction = Transaction::new();

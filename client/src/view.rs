@@ -11,6 +11,7 @@
 //! appends. [`View::prune`] drops old values; each change has one queue entry, so the cost of pruning depends
 //! on the number of changes, not on the size of the view.
 
+use core::ops::Bound;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -21,6 +22,10 @@ use crate::{Batch, Delivered, Error, RecordRun, row};
 
 type Key = (StreamId, Bytes);
 
+/// Memory beside the bytes themselves: tree nodes, handles and allocator overhead.
+const KEY_OVERHEAD_BYTES: usize = 176;
+const VALUE_OVERHEAD_BYTES: usize = 96;
+
 /// A multi-version key-value state that follows streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
@@ -30,6 +35,7 @@ pub struct View {
     changes: VecDeque<(Version, Key)>,
     through: Version,
     pruned_below: Version,
+    bytes: usize,
 }
 
 /// Builds a [`View`] from snapshots, without history.
@@ -48,8 +54,15 @@ impl ViewLoader {
         run.records().try_for_each(|record| {
             let record = record?.1.share(&run.encoded);
             self.view.apply_record(Version::ZERO, run.stream, &record, &mut self.deleted);
+            self.view.prune(Version::ZERO);
             Ok(())
         })
+    }
+
+    /// See [`View::bytes`].
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.view.bytes
     }
 
     /// The view, readable from `through` on.
@@ -84,6 +97,12 @@ impl View {
     #[must_use]
     pub fn key_count(&self) -> usize {
         self.values.len()
+    }
+
+    /// An estimate of the memory that keys and unpruned values take.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Takes in what a pull yielded: its batches, then its progress mark.
@@ -164,10 +183,20 @@ impl View {
     }
 
     fn change(&mut self, version: Version, key: Key, value: Option<Bytes>) {
-        let history = self.values.entry(key.clone()).or_default();
+        self.bytes += value_bytes(&key, value.as_ref());
+        let history = self.values.entry(key.clone()).or_insert_with(|| {
+            self.bytes += KEY_OVERHEAD_BYTES;
+            Vec::with_capacity(1)
+        });
         match history.last_mut() {
             // A later record of the same version: only the last one of a version can be read.
-            Some((last, slot)) if *last == version => *slot = value,
+            Some((last, slot)) if *last == version => {
+                self.bytes -= value_bytes(&key, core::mem::replace(slot, value).as_ref());
+                // A loader has pruned the version already.
+                if slot.is_none() && version <= self.pruned_below {
+                    self.changes.push_back((version, key));
+                }
+            }
             last => {
                 assert!(
                     last.is_none_or(|(last, _)| *last < version),
@@ -205,16 +234,17 @@ impl View {
         begin: &[u8],
         end: Option<&[u8]>,
         at: Version,
-    ) -> Result<impl Iterator<Item = (Bytes, Bytes)> + '_, Error> {
+    ) -> Result<impl DoubleEndedIterator<Item = (Bytes, Bytes)> + '_, Error> {
         self.check_version(at)?;
-        let first = (stream, Bytes::copy_from_slice(begin));
-        let end = end.map(Bytes::copy_from_slice);
+        let first = Bound::Included((stream, Bytes::copy_from_slice(begin)));
+        let end = match (end, stream.0.checked_add(1)) {
+            (Some(end), _) => Bound::Excluded((stream, Bytes::copy_from_slice(end.max(begin)))),
+            (None, Some(next)) => Bound::Excluded((StreamId(next), Bytes::new())),
+            (None, None) => Bound::Unbounded,
+        };
         Ok(self
             .values
-            .range(first..)
-            .take_while(move |((found, key), _)| {
-                *found == stream && end.as_ref().is_none_or(|end| key < end)
-            })
+            .range((first, end))
             .filter_map(move |((_, key), history)| Some((key.clone(), value_at(history, at)?))))
     }
 
@@ -237,12 +267,23 @@ impl View {
         while let Some((_, key)) = self.changes.pop_front_if(|(version, _)| *version <= below) {
             let Some(history) = self.values.get_mut(&key) else { continue };
             let superseded = history.partition_point(|(version, _)| *version <= below);
-            history.drain(..superseded.saturating_sub(1));
+            for (_, value) in history.drain(..superseded.saturating_sub(1)) {
+                self.bytes -= value_bytes(&key, value.as_ref());
+            }
+            if history.capacity() > 2 * history.len() {
+                history.shrink_to_fit();
+            }
             if matches!(history[..], [(version, None)] if version <= below) {
                 self.values.remove(&key);
+                self.bytes -= KEY_OVERHEAD_BYTES + value_bytes(&key, None);
             }
         }
     }
+}
+
+/// Includes the key, of which each change keeps a copy.
+fn value_bytes(key: &Key, value: Option<&Bytes>) -> usize {
+    VALUE_OVERHEAD_BYTES + key.1.len() + value.map_or(0, Bytes::len)
 }
 
 fn value_at(history: &[(Version, Option<Bytes>)], at: Version) -> Option<Bytes> {

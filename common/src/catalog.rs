@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | creation | the name | |
 //! | creation with a name that was used before | a unique alias | `millrace.name`: the name |
+//! | creation of a kind that the name does not imply | as above | `millrace.kind`: see [`Kind::name`] |
 //! | deletion | the key of the creation | `millrace.deleted`, empty |
 //!
 //! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
@@ -25,6 +26,55 @@ pub const DELETIONS_MAX: usize = 4096;
 
 const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
+const KIND_HEADER: &str = "millrace.kind";
+
+/// What a stream is for. It is fixed at creation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
+#[non_exhaustive]
+pub enum Kind {
+    /// A sequence of records.
+    #[default]
+    Plain,
+    /// Keyed rows. Every write conflicts with the readers of its key, and only compaction trims it.
+    Table,
+    /// Millrace's own, such as a snapshot stream. Applications cannot trim or delete it.
+    Internal,
+}
+
+impl Kind {
+    /// The name in the catalog and in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "plain",
+            Self::Table => "table",
+            Self::Internal => "internal",
+        }
+    }
+
+    /// The kind of a stream that was created without the header. Some internal streams predate it.
+    fn implied_by(name: Option<&str>) -> Self {
+        match name.and_then(|name| name.rsplit_once('/')) {
+            Some(("__kafka", "state")) => Self::Internal,
+            Some(("__snapshot" | "__import" | "__kafka/staged", number))
+                if number.parse::<u64>().is_ok() =>
+            {
+                Self::Internal
+            }
+            _ => Self::Plain,
+        }
+    }
+}
+
+impl core::fmt::Display for Kind {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::Plain => "a plain stream",
+            Self::Table => "a table",
+            Self::Internal => "an internal stream",
+        })
+    }
+}
 
 /// A stream's name and id.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
@@ -73,6 +123,8 @@ pub struct Entry {
     pub key: String,
     /// The name of the new stream; `None` for a deletion.
     pub name: Option<String>,
+    /// The kind of the new stream.
+    pub kind: Kind,
     /// The id.
     pub stream: StreamId,
 }
@@ -90,7 +142,11 @@ impl Entry {
             (None, Some((_, name))) => Some(parse_name(name)?.to_owned()),
             (None, None) => Some(key.clone()),
         };
-        Ok(Self { key, name, stream })
+        let is_named =
+            |kind: &Kind| header(KIND_HEADER).is_some_and(|(_, name)| name == kind.name());
+        let kind = [Kind::Plain, Kind::Table, Kind::Internal].into_iter().find(is_named);
+        let kind = kind.unwrap_or_else(|| Kind::implied_by(name.as_deref()));
+        Ok(Self { key, name, kind, stream })
     }
 
     /// The inverse of [`Entry::from_record`].
@@ -102,6 +158,9 @@ impl Entry {
             record.headers.push((DELETED_HEADER.into(), Bytes::new()));
         } else if let Some(name) = self.reused_name() {
             record.headers.push((NAME_HEADER.into(), name.to_owned().into()));
+        }
+        if self.kind != Kind::implied_by(self.name.as_deref()) {
+            record.headers.push((KIND_HEADER.into(), self.kind.name().into()));
         }
         record
     }
@@ -123,6 +182,12 @@ impl Entry {
 #[must_use]
 pub fn snapshot_name(stream: StreamId) -> String {
     format!("__snapshot/{}", stream.0)
+}
+
+/// The name of the stream that holds the positions of imports into `stream`, and is deleted with it.
+#[must_use]
+pub fn import_name(stream: StreamId) -> String {
+    format!("__import/{}", stream.0)
 }
 
 fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
@@ -169,7 +234,8 @@ impl Catalog {
     /// Takes a definition in. Names and ids are unique by the conflict keys.
     pub fn define(&mut self, definition: StreamDefinition) {
         let StreamDefinition { name, stream } = definition;
-        let entry = Entry { key: name.clone(), name: Some(name), stream };
+        let kind = Kind::implied_by(Some(&name));
+        let entry = Entry { key: name.clone(), name: Some(name), kind, stream };
         self.insert(entry).expect("names and ids are unique");
     }
 
@@ -204,18 +270,29 @@ impl Catalog {
     /// The record that creates `stream` as `name`, whether or not the name was used before.
     #[must_use]
     pub fn creation(&self, name: &str, stream: StreamId) -> Record {
+        self.creation_of_kind(name, stream, Kind::Plain)
+    }
+
+    /// Like [`Catalog::creation`], for any kind.
+    #[must_use]
+    pub fn creation_of_kind(&self, name: &str, stream: StreamId, kind: Kind) -> Record {
         let (mut key, mut attempt) = (name.to_owned(), 0);
         while self.by_key.contains_key(&key) {
             key = format!("__reused/{}.{attempt}", stream.0);
             attempt += 1;
         }
-        Entry { key, name: Some(name.to_owned()), stream }.to_record()
+        Entry { key, name: Some(name.to_owned()), kind, stream }.to_record()
     }
 
     /// The entry that deletes `stream`, if it is live.
     #[must_use]
     pub fn deletion(&self, stream: StreamId) -> Option<Entry> {
-        Some(Entry { key: self.by_id.get(&stream)?.key.clone(), name: None, stream })
+        Some(Entry {
+            key: self.by_id.get(&stream)?.key.clone(),
+            name: None,
+            kind: Kind::Plain,
+            stream,
+        })
     }
 
     /// Checks that `entry` may be committed next.
@@ -223,7 +300,7 @@ impl Catalog {
     /// # Errors
     /// [`Code::StreamExists`], [`Code::UnknownStream`], or [`Code::Malformed`] for a needless alias.
     pub fn check(&self, entry: &Entry) -> Result<(), Refusal> {
-        let Entry { key, name, stream } = entry;
+        let Entry { key, name, stream, .. } = entry;
         let Some(name) = name else {
             if self.deletion(*stream).as_ref() == Some(entry) {
                 return Ok(());
@@ -292,17 +369,52 @@ impl Catalog {
         self.by_id.get(&stream)?.name.as_deref()
     }
 
+    /// The kind of a stream.
+    #[must_use]
+    pub fn kind(&self, stream: StreamId) -> Option<Kind> {
+        Some(self.by_id.get(&stream)?.kind)
+    }
+
+    /// The tables, in the order of their ids.
+    pub fn tables(&self) -> impl Iterator<Item = StreamId> {
+        self.by_id.values().filter(|entry| entry.kind == Kind::Table).map(|entry| entry.stream)
+    }
+
+    /// The stream that holds the snapshots of `stream`.
+    #[must_use]
+    pub fn snapshot_stream(&self, stream: StreamId) -> Option<StreamId> {
+        self.find_internal(&snapshot_name(stream))
+    }
+
+    /// The internal streams that belong to `stream`, and are deleted with it.
+    pub fn companions(&self, stream: StreamId) -> impl Iterator<Item = StreamId> + Clone {
+        [snapshot_name(stream), import_name(stream)]
+            .into_iter()
+            .filter_map(|name| self.find_internal(&name))
+    }
+
+    fn find_internal(&self, name: &str) -> Option<StreamId> {
+        self.find(name).filter(|stream| self.kind(*stream) == Some(Kind::Internal))
+    }
+
+    /// The companions of deleted streams. A compaction that races with the deletion leaves one.
+    pub fn orphans(&self) -> impl Iterator<Item = StreamId> {
+        self.deleted.keys().flat_map(|stream| self.companions(*stream))
+    }
+
     /// Whether a user's stream exists, or it is the system's.
     #[must_use]
     pub fn contains(&self, stream: StreamId) -> bool {
         stream.is_system() || self.by_id.contains_key(&stream)
     }
 
-    /// The smallest id above those of all streams, live or deleted.
+    /// The smallest id above those of all streams, live or deleted; if there is none, the smallest unused id.
     #[must_use]
     pub fn next_id(&self) -> StreamId {
         let last = self.by_id.keys().next_back().max(self.deleted.keys().next_back());
-        last.map_or(StreamId::FIRST_USER, |last| last.plus(1))
+        let first = last.and_then(|last| last.0.checked_add(1)).unwrap_or(StreamId::FIRST_USER.0);
+        let is_unused = |id: &StreamId| !self.contains(*id) && !self.is_deleted(*id);
+        (first..=u64::MAX).map(StreamId).find(is_unused).expect("there are more ids than streams")
     }
 
     /// All definitions in the order of their names.

@@ -108,7 +108,7 @@ codes! {
     210 BadName "bad_name" FixRequest,
     /// Some records after this version have been trimmed. Start at the trim position, or load a checkpoint.
     211 Trimmed "trimmed" FixRequest,
-    /// The request writes or trims a system stream. User streams have ids from 16.
+    /// The request changes a system stream (ids below 16) or an internal stream, or trims a table.
     212 SystemStream "system_stream" FixRequest,
     /// There are too many streams, ranges, lanes, headers or filter terms. Stay within the limit in the
     /// detail.
@@ -138,6 +138,15 @@ codes! {
     222 UnknownCursor "unknown_cursor" FixRequest,
     /// The trim would pass a cursor; the detail names the lowest. Advance or drop it first.
     223 CursorHolds "cursor_holds" FixRequest,
+    /// The name belongs to a plain stream where a table is needed, or the reverse. Use another name: a
+    /// stream's kind never changes.
+    224 WrongKind "wrong_kind" FixRequest,
+    /// A table's rows exceed the client's `table_bytes_max`. Raise it, or delete rows and compact the table.
+    225 TableTooLarge "table_too_large" FixRequest,
+    /// The application ended the transaction with an error of its own. Nothing was committed.
+    226 Aborted "aborted" FixRequest,
+    /// The client's addresses, certificates or cluster file are missing or unusable. Correct them.
+    227 BadConfig "bad_config" FixRequest,
     /// A setting of the source database prevents change capture. Change the setting named in the detail.
     230 SourceSetting "source_setting" FixRequest,
     /// The source database refused a login or a statement. Check the URL, password, TLS and privileges.

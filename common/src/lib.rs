@@ -51,6 +51,7 @@ pub mod record;
 pub mod register;
 pub mod retention;
 mod shares;
+pub mod table;
 mod time;
 mod time_range;
 pub mod transaction;

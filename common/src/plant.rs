@@ -138,6 +138,7 @@ plants! {
     #[non_exhaustive]
     LogPlant:
     ScanUnindexed "F02" "A restarted log server leaves scanned frames out of the time index." ["workload"],
+    TableWritesUndeclared "A01" "A proxy adds no write ranges for the records of a table." ["I17"],
 }
 
 /// The planted bugs that are on.

@@ -46,6 +46,8 @@ use crate::{Code, Refusal, StreamId, Version, WallTime};
 
 /// The format byte of the values above.
 const VALUE_FORMAT: u8 = 1;
+/// Marks a change that Millrace makes itself; see [`Change::to_managed_record`].
+const MANAGED_HEADER: &str = "millrace.managed";
 /// The flags of a cursor's value.
 const DROPS: u8 = 1;
 const BEGINS: u8 = 2;
@@ -236,6 +238,12 @@ impl Change {
         Record::put(key.freeze(), out.freeze())
     }
 
+    /// The record, marked as Millrace's own. Proxies refuse other trims of tables and internal streams.
+    #[must_use]
+    pub fn to_managed_record(&self) -> Record {
+        Record { headers: vec![(MANAGED_HEADER.into(), Bytes::new())], ..self.to_record() }
+    }
+
     /// The inverse of [`Change::to_record`].
     ///
     /// # Errors
@@ -283,6 +291,12 @@ impl Change {
         };
         Ok(Self { stream, subject, value })
     }
+}
+
+/// Whether the record comes from [`Change::to_managed_record`].
+#[must_use]
+pub fn is_managed(record: &Record) -> bool {
+    record.headers.iter().any(|(name, _)| name == MANAGED_HEADER)
 }
 
 fn parse_value(subject: &Subject, mut value: Bytes) -> Option<Value> {

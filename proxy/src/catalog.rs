@@ -181,7 +181,10 @@ impl Proxy {
         Gate::Waits
     }
 
-    fn pass_gate(&mut self, cx: &mut Cx<'_>, transaction: Transaction) {
+    fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
+        if let Err(refusal) = crate::tables::enforce(cx, &self.catalog.catalog, &mut transaction) {
+            return self.refuse_at_gate(cx, transaction, refusal);
+        }
         if let Some(order) = transaction.request.lane {
             self.leave_gate(transaction.client, order);
         }

@@ -52,6 +52,7 @@ mod resolve;
 mod settle;
 mod stall;
 mod status;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod version;

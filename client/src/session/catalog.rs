@@ -6,15 +6,15 @@
 //!                         conflict, exists: somebody defined the name or the id; again with a new R
 //! ```
 
-use common::catalog::Catalog;
-use common::record::Record;
+use common::catalog::{Catalog, Kind, check_name};
+use common::retention::{Change, Policy};
 use common::{Code, Cx, StreamId, Version};
 
 use super::deletion::Deletion;
 use super::errand::{Errand, Work};
 use super::pull::{PullFrom, PullerId, Waiter};
 use super::question::Ask;
-use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
+use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
 use crate::{Error, Transaction};
 
 /// Conflicts with other definitions, at most; each means that somebody else's succeeded.
@@ -25,7 +25,7 @@ const DEFINE_ATTEMPTS_MAX: u32 = 32;
 pub(super) enum Want {
     List,
     Resolve(String),
-    Create(String),
+    Create(String, Kind),
     ListDeleted,
     Delete(Box<Deletion>),
 }
@@ -54,10 +54,6 @@ impl Errand {
         Self::new(call, Work::Catalog(work))
     }
 
-    pub(super) fn create(call: CallId, name: &str) -> Self {
-        Self::catalog(call, Want::Create(name.to_owned()))
-    }
-
     pub(super) fn list(call: CallId) -> Self {
         Self::catalog(call, Want::List)
     }
@@ -76,6 +72,23 @@ pub(super) struct Follower {
 }
 
 impl Session {
+    /// Like [`Session::create_stream`], for any kind.
+    pub fn create_stream_of_kind(&mut self, cx: &mut Cx<'_>, call: CallId, name: &str, kind: Kind) {
+        if let Err(refusal) = check_name(name) {
+            return self.complete(call, Err(refusal.into()));
+        }
+        self.submit(
+            cx,
+            call,
+            Task::Errand(Errand::catalog(call, Want::Create(name.to_owned(), kind))),
+        );
+    }
+
+    /// The catalog as of the last call that read it.
+    pub(crate) const fn known_catalog(&self) -> &Catalog {
+        &self.catalog.catalog
+    }
+
     pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
         let Some(Errand { work: Work::Catalog(work), deadline, is_asking, .. }) =
             self.errands.get_mut(&key)
@@ -109,12 +122,19 @@ impl Session {
                 let found = self.catalog.catalog.find(&name);
                 self.finish_errand(key, Ok(Answer::Resolved(found)));
             }
-            Want::Create(name) => self.define(cx, key, name, read_version),
+            Want::Create(name, kind) => self.define(cx, key, name, kind, read_version),
         }
         true
     }
 
-    fn define(&mut self, cx: &mut Cx<'_>, key: Key, name: String, read_version: Version) {
+    fn define(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        name: String,
+        kind: Kind,
+        read_version: Version,
+    ) {
         if let Some(stream) = self.catalog.catalog.find(&name) {
             let error = Error::new(
                 Code::StreamExists,
@@ -126,22 +146,27 @@ impl Session {
         if let Some(Errand { work: Work::Catalog(work), .. }) = self.errands.get_mut(&key) {
             work.defining = stream;
         }
-        let record = self.catalog.catalog.creation(&name, stream);
-        self.commit_catalog(cx, key, &[record], read_version);
+        let mut transaction = Transaction::new();
+        transaction
+            .record(StreamId::CATALOG, &self.catalog.catalog.creation_of_kind(&name, stream, kind));
+        if kind != Kind::Plain {
+            // Without a policy, the first cursor would trim it.
+            transaction.record(
+                StreamId::RETENTION,
+                &Change::policy(stream, Policy::UNLIMITED).to_record(),
+            );
+        }
+        self.commit_catalog(cx, key, transaction, read_version);
     }
 
     pub(super) fn commit_catalog(
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
-        records: &[Record],
+        mut transaction: Transaction,
         read_version: Version,
     ) {
-        let mut transaction = Transaction::new();
         transaction.read_version(read_version);
-        for record in records {
-            transaction.record(StreamId::CATALOG, record);
-        }
         let sealed = match transaction.seal(cx.knobs) {
             Ok(sealed) => sealed,
             Err(error) => return self.finish_errand(key, Err(error)),

@@ -5,16 +5,16 @@
 //! `stream_exists`. So the first round proves that all proxies support deletion, and the second that none
 //! still admits writes. The retention enforcer drops cursors and policies and trims the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, DELETIONS_MAX, Entry, snapshot_name};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, Kind};
 use common::record::Record;
 use common::{Code, Cx, Endpoint, Epoch, Refusal, StreamId, Version};
 
 use super::catalog::{CatalogWork, Want};
 use super::errand::{Errand, Work};
 use super::{Answer, CallId, Item, Key, Owner, Session, Task};
-use crate::Error;
+use crate::{Error, Transaction};
 
 /// The progress of one call.
 #[derive(Clone, Debug, Default)]
@@ -72,7 +72,11 @@ impl Session {
             (false, false) => deletion.entries.iter().map(Entry::to_record).collect(),
             (false, true) => return self.finish_errand(key, Ok(Answer::Retained)),
         };
-        self.commit_catalog(cx, key, &records, read_version);
+        let mut transaction = Transaction::new();
+        for record in &records {
+            transaction.record(StreamId::CATALOG, record);
+        }
+        self.commit_catalog(cx, key, transaction, read_version);
     }
 
     /// The proxy for a commit outside a lane: the usual one, unless the commit is a probe.
@@ -144,12 +148,14 @@ fn deletion_of(errands: &mut BTreeMap<Key, Errand>, key: Key) -> Option<&mut Del
     }
 }
 
-/// The deletions of `streams` and their snapshot streams, each once.
+/// The deletions of `streams` and their companions, each once.
 fn entries(catalog: &Catalog, streams: &[StreamId]) -> Result<Vec<Entry>, Error> {
-    let snapshots = streams.iter().filter_map(|stream| catalog.find(&snapshot_name(*stream)));
+    let companions = streams.iter().flat_map(|stream| catalog.companions(*stream));
+    let deletable: BTreeSet<StreamId> = companions.clone().chain(catalog.orphans()).collect();
     let mut entries = BTreeMap::new();
-    for stream in streams.iter().copied().chain(snapshots) {
-        if stream.is_system() {
+    for stream in streams.iter().copied().chain(companions) {
+        let is_internal = catalog.kind(stream) == Some(Kind::Internal);
+        if stream.is_system() || (is_internal && !deletable.contains(&stream)) {
             return Err(Error::new(
                 Code::SystemStream,
                 format!("{stream} is reserved for the system"),

@@ -444,10 +444,7 @@ impl Session {
 
     /// Creates a stream; [`Code::StreamExists`] when the name is taken.
     pub fn create_stream(&mut self, cx: &mut Cx<'_>, call: CallId, name: &str) {
-        match common::catalog::check_name(name) {
-            Err(refusal) => self.complete(call, Err(refusal.into())),
-            Ok(()) => self.submit(cx, call, Task::Errand(Errand::create(call, name))),
-        }
+        self.create_stream_of_kind(cx, call, name, common::catalog::Kind::Plain);
     }
 
     /// All streams, by name.

@@ -79,10 +79,22 @@ pub struct Enforced {
 pub(super) enum Want {
     List,
     Create(NewCursor),
-    Advance { name: String, through: Version },
-    Drop { name: String },
+    Advance {
+        name: String,
+        through: Version,
+    },
+    Drop {
+        name: String,
+    },
     Policy(Policy),
-    Trim { through: Version },
+    Trim {
+        through: Version,
+    },
+    /// Like `Policy` and `Trim`, but also allowed on internal streams and tables.
+    ManagedPolicy(Policy),
+    ManagedTrim {
+        through: Version,
+    },
     Enforce(Clock),
     Tidy,
 }
@@ -227,6 +239,26 @@ impl Session {
     /// Lets the records go that the ledger does not need any more.
     pub fn tidy_retention(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.retain(cx, call, StreamId::RETENTION, Want::Tidy);
+    }
+
+    pub(crate) fn set_policy_managed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        stream: StreamId,
+        policy: Policy,
+    ) {
+        self.retain(cx, call, stream, Want::ManagedPolicy(policy));
+    }
+
+    pub(crate) fn trim_managed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        stream: StreamId,
+        through: Version,
+    ) {
+        self.retain(cx, call, stream, Want::ManagedTrim { through });
     }
 
     fn retain(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, want: Want) {
@@ -388,13 +420,15 @@ impl Session {
             Want::Drop { name } => {
                 Decision::Commit(vec![Change::drop_cursor(stream, &name)], Outcome::Done)
             }
-            Want::Policy(policy) if policy == entry.policy => {
+            Want::Policy(policy) | Want::ManagedPolicy(policy) if policy == entry.policy => {
                 Decision::Answer(Ok(Answer::Retained))
             }
-            Want::Policy(policy) => {
+            Want::Policy(policy) | Want::ManagedPolicy(policy) => {
                 Decision::Commit(vec![Change::policy(stream, policy)], Outcome::Done)
             }
-            Want::Trim { through } => decide_trim(cx, stream, &entry, through.min(read_version)),
+            Want::Trim { through } | Want::ManagedTrim { through } => {
+                decide_trim(cx, stream, &entry, through.min(read_version))
+            }
             Want::Enforce(clock) => {
                 let entry = (entry, &clock);
                 self.decide_enforce(cx, stream, entry, &located, read_version)
@@ -509,8 +543,14 @@ impl Session {
         let errand = self.errands.get_mut(&key).expect("the caller has looked it up");
         let Work::Retention(work) = &mut errand.work else { panic!("{key:?} retains") };
         transaction.read_version(work.read_version.expect("the ledger is known through it"));
+        let to_record = match work.want {
+            Want::ManagedPolicy(_) | Want::ManagedTrim { .. } | Want::Enforce(_) | Want::Tidy => {
+                Change::to_managed_record
+            }
+            _ => Change::to_record,
+        };
         for change in changes {
-            transaction.record(StreamId::RETENTION, &change.to_record());
+            transaction.record(StreamId::RETENTION, &to_record(change));
         }
         let sealed = match transaction.seal(cx.knobs) {
             Ok(sealed) => sealed,

@@ -3,12 +3,9 @@
 //! Every commit to a snapshot stream requires that the stream is as this writer left it. So of two concurrent
 //! compactions at most one commits a manifest, and a crash at any step leaves the previous snapshot in force.
 
-use core::time::Duration;
-
-use common::ages::elapsed;
-use common::catalog::snapshot_name;
+use common::catalog::{Kind, snapshot_name};
 use common::retention::Policy;
-use common::{Code, Offset, StreamId, Version, WallTime};
+use common::{Code, Knobs, Offset, StreamId, Version, WallTime};
 
 use super::keys::{KeyMap, Status};
 use super::{Head, Scan, Snapshot, describe, format};
@@ -23,8 +20,11 @@ pub struct Compaction {
     pub through: Version,
     /// Records below this offset are deleted. Views then fail with `trimmed`.
     pub start_offset: Offset,
-    /// A delete is kept for at least this long after it first entered a snapshot. Default: a day.
-    pub tombstone_retention: Duration,
+    /// Deletes that entered a snapshot through this version are dropped. Take it from measured ages, because
+    /// clocks and versions can both jump. Default: none.
+    pub tombstones_through: Version,
+    /// The stream and its older snapshots are trimmed no further than this. Default: no limit.
+    pub trim_through: Version,
     /// Records through this version are dropped even if they are their key's last. Default: none.
     pub expired_through: Version,
     /// Memory for keys; further keys keep all their records. Default: 128 MiB.
@@ -38,10 +38,23 @@ impl Default for Compaction {
         Self {
             through: Version::MAX,
             start_offset: Offset::ZERO,
-            tombstone_retention: Duration::from_hours(24),
+            tombstones_through: Version::ZERO,
+            trim_through: Version::MAX,
             expired_through: Version::ZERO,
             key_bytes_max: 128 << 20,
             chunk_bytes: 1 << 20,
+        }
+    }
+}
+
+impl Compaction {
+    /// The defaults, with chunks that are small beside the largest transaction.
+    #[must_use]
+    pub fn within(knobs: &Knobs) -> Self {
+        let defaults = Self::default();
+        Self {
+            chunk_bytes: defaults.chunk_bytes.min(knobs.transaction_bytes_max as usize / 16),
+            ..defaults
         }
     }
 }
@@ -57,7 +70,16 @@ pub async fn compact(
     stream: StreamId,
     settings: &Compaction,
 ) -> Result<Option<Snapshot>, Error> {
-    let store = handle.ensure_stream(snapshot_name(stream)).await?;
+    let drops_rows =
+        settings.start_offset > Offset::ZERO || settings.expired_through > Version::ZERO;
+    if drops_rows && handle.catalog(move |catalog| catalog.kind(stream)).await? == Some(Kind::Table)
+    {
+        return Err(Error::new(
+            Code::WrongKind,
+            format!("{stream} is a table, so its rows do not expire"),
+        ));
+    }
+    let store = handle.ensure_internal(snapshot_name(stream)).await?;
     for stream in [stream, store] {
         if handle.retention(stream).await?.policy.is_none() {
             handle.set_policy(stream, Policy::UNLIMITED).await?;
@@ -83,10 +105,8 @@ pub async fn compact(
         let writer = Writer { handle, settings, head, new, entries: Vec::new() };
         snapshot = writer.write(&snapshot, source.first_offset).await?;
     }
-    let Some((first_chunk, _)) = snapshot.chunks.first() else { return Ok(None) };
-    handle.trim_up_to(store, first_chunk.minus_saturating(1)).await?;
-    handle.trim_up_to(stream, snapshot.through).await?;
-    Ok(Some(snapshot))
+    snapshot.trim_replaced(handle, settings.trim_through).await?;
+    Ok(Some(snapshot).filter(|snapshot| !snapshot.chunks.is_empty()))
 }
 
 struct Writer<'a> {
@@ -98,22 +118,13 @@ struct Writer<'a> {
     entries: Vec<u8>,
 }
 
-/// The last record of the input.
-#[derive(Default)]
-struct End {
-    offset: Offset,
-    version: Version,
-    commit_time: WallTime,
-}
-
 impl Writer<'_> {
     /// `first_offset` is where the stream starts: records below it have been in a snapshot.
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
-        let (keys, end) = self.index_keys(previous).await?;
+        let (keys, last_offset) = self.index_keys(previous).await?;
         self.new.is_partial = keys.is_full();
         let (marked, since) = previous.compacted_since;
-        let is_mark_over =
-            elapsed(since, (end.version, end.commit_time)) >= self.settings.tombstone_retention;
+        let is_mark_over = since.0 <= self.settings.tombstones_through;
         let tombstones_from = if is_mark_over { marked.min(first_offset) } else { Offset::ZERO };
         let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
         while let Some(runs) = scan.next().await? {
@@ -126,7 +137,7 @@ impl Writer<'_> {
                         Status::Tombstone => offset >= tombstones_from,
                     };
                     // The last record always stays, so that a reader's position reaches the end.
-                    if (is_live && offset >= self.new.start_offset) || offset == end.offset {
+                    if (is_live && offset >= self.new.start_offset) || offset == last_offset {
                         self.push(run, offset, record.encoded).await?;
                     }
                 }
@@ -142,20 +153,19 @@ impl Writer<'_> {
         Ok(self.new)
     }
 
-    async fn index_keys(&self, previous: &Snapshot) -> Result<(KeyMap, End), Error> {
-        let (mut keys, mut end) = (KeyMap::new(self.settings.key_bytes_max), End::default());
+    async fn index_keys(&self, previous: &Snapshot) -> Result<(KeyMap, Offset), Error> {
+        let (mut keys, mut last_offset) = (KeyMap::new(self.settings.key_bytes_max), Offset::ZERO);
         let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
         while let Some(runs) = scan.next().await? {
             for run in &runs {
                 for record in run.records() {
                     let (offset, record) = record?;
                     keys.insert(offset, &record);
-                    end =
-                        End { offset, version: run.position.version, commit_time: run.commit_time };
+                    last_offset = offset;
                 }
             }
         }
-        Ok((keys, end))
+        Ok((keys, last_offset))
     }
 
     async fn push(&mut self, run: &RecordRun, offset: Offset, record: &[u8]) -> Result<(), Error> {

@@ -12,12 +12,13 @@
 mod compact;
 mod format;
 mod keys;
+mod tables;
 
-use common::catalog::snapshot_name;
 use common::message::StreamState;
 use common::{Code, Offset, StreamId, Version, WallTime};
 
 pub use compact::{Compaction, compact};
+pub use tables::TableCompactor;
 
 use self::format::Stored;
 use crate::handle::{Reader, SessionHandle};
@@ -59,7 +60,7 @@ pub struct Snapshot {
 pub async fn load<S: Default>(
     handle: &SessionHandle,
     streams: &[StreamId],
-    apply: fn(&mut S, &RecordRun) -> Result<(), Error>,
+    apply: impl Fn(&mut S, &RecordRun) -> Result<(), Error>,
 ) -> Result<(S, Version), Error> {
     restarting(|| async {
         let mut snapshots = Vec::new();
@@ -81,13 +82,22 @@ pub async fn load<S: Default>(
     .await
 }
 
+/// Estimates the size of a stream's records from `offset` on, by their mean size.
+#[must_use]
+pub fn bytes_from(state: &StreamState, offset: Offset) -> u64 {
+    let count_from = |offset: Offset| u128::from(state.next_offset.0.saturating_sub(offset.0));
+    let part = count_from(offset.max(state.first_offset));
+    (u128::from(state.bytes) * part / count_from(state.first_offset).max(1)) as u64
+}
+
 impl Snapshot {
     /// The newest snapshot of `stream` that was committed before this call.
     ///
     /// # Errors
     /// [`Code::TimedOut`], [`Code::Corrupt`], or [`Code::Unsupported`] for a newer format.
     pub async fn latest(handle: &SessionHandle, stream: StreamId) -> Result<Option<Self>, Error> {
-        let Some(store) = handle.find_stream(snapshot_name(stream)).await? else { return Ok(None) };
+        let store = handle.catalog(move |catalog| catalog.snapshot_stream(stream)).await?;
+        let Some(store) = store else { return Ok(None) };
         Ok(restarting(|| Head::read(handle, stream, store)).await?.snapshot)
     }
 
@@ -118,6 +128,12 @@ impl Snapshot {
             }
             _ => Err(format::corrupt(self.stream)),
         }
+    }
+    /// Trims the records and the older snapshots that this one replaces, at most through `limit`.
+    async fn trim_replaced(&self, handle: &SessionHandle, limit: Version) -> Result<(), Error> {
+        let Some((first_chunk, _)) = self.chunks.first() else { return Ok(()) };
+        handle.trim_up_to(self.store, first_chunk.minus_saturating(1).min(limit)).await?;
+        handle.trim_up_to(self.stream, self.through.min(limit)).await
     }
 }
 

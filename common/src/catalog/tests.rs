@@ -72,3 +72,44 @@ fn contradictions_are_refused() {
         assert_eq!(checked.unwrap_err().code(), code, "{record:?} after {applied:?}");
     }
 }
+
+#[test]
+fn the_kind_header_is_frozen() {
+    let stream = StreamId(16);
+    for (value, kind) in [("table", Kind::Table), ("internal", Kind::Internal)] {
+        let headers = vec![("millrace.kind".into(), value.into())];
+        let stored = Record { headers, ..Record::put("t", &b"\0\0\0\0\0\0\0\x10"[..]) };
+        let mut catalog = Catalog::default();
+        assert_eq!(catalog.creation_of_kind("t", stream, kind), stored);
+        catalog.apply(&stored).unwrap();
+        assert_eq!(catalog.kind(stream), Some(kind));
+        assert_eq!(catalog.check(&catalog.deletion(stream).unwrap()), Ok(()));
+    }
+}
+
+#[test]
+fn internal_streams_from_before_the_kind_header_are_recognised() {
+    let kind =
+        |name| Entry::from_record(&Record::put(name, &b"\0\0\0\0\0\0\0\x11"[..])).unwrap().kind;
+    assert_eq!(
+        ["__snapshot/16", "__kafka/state", "__kafka/staged/3"].map(kind),
+        [Kind::Internal; 3]
+    );
+    assert_eq!(["__snapshot/daily", "__kafka/3", "state"].map(kind), [Kind::Plain; 3]);
+}
+
+#[test]
+fn ids_are_found_after_the_highest_is_taken() {
+    let mut catalog = Catalog::default();
+    for (name, id) in [("first", 16), ("last", u64::MAX)] {
+        catalog.apply(&catalog.creation(name, StreamId(id))).unwrap();
+    }
+    assert_eq!(catalog.next_id(), StreamId(17));
+}
+
+#[test]
+fn a_users_stream_is_no_snapshot_stream_whatever_its_name() {
+    let (mut catalog, stream) = (Catalog::default(), StreamId(16));
+    catalog.apply(&catalog.creation(&snapshot_name(stream), StreamId(17))).unwrap();
+    assert_eq!(catalog.snapshot_stream(stream), None);
+}

@@ -38,6 +38,8 @@ struct Rule {
     delay: Duration,
     /// For `compact,delete`. Measured from this gateway's start, so that no clock jump drops records.
     retention: Option<Duration>,
+    /// Measured in the same way.
+    tombstone_retention: Duration,
     compaction: Compaction,
 }
 
@@ -69,6 +71,7 @@ impl Gateway {
                 let (Some(mut rule), Ok(range)) = (self.rule(stream), &round[&stream]) else {
                     continue;
                 };
+                rule.compaction.tombstones_through = ages.older_than(rule.tombstone_retention);
                 rule.compaction.expired_through =
                     rule.retention.map_or(Version::ZERO, |age| ages.older_than(age));
                 if let Err(error) =
@@ -129,7 +132,7 @@ impl Gateway {
         let state = self.store.state();
         if state.stream == Some(stream) {
             let mut rule = self.rule_of(Settings(&BTreeMap::new()));
-            (rule.delay, rule.compaction.tombstone_retention) =
+            (rule.delay, rule.tombstone_retention) =
                 (self.config.tick * STATE_DELAY_TICKS, Duration::ZERO);
             return Some(rule);
         }
@@ -138,11 +141,6 @@ impl Gateway {
     }
 
     fn rule_of(&self, settings: Settings<'_>) -> Rule {
-        let mut compaction = Compaction::default();
-        compaction.chunk_bytes =
-            compaction.chunk_bytes.min(self.config.knobs.transaction_bytes_max as usize / 16);
-        compaction.tombstone_retention = settings.duration("delete.retention.ms");
-
         let lag_max =
             settings.duration("max.compaction.lag.ms").min(settings.duration("segment.ms"));
         Rule {
@@ -153,7 +151,8 @@ impl Gateway {
                 .map(Duration::from_millis),
             lag_max,
             delay: TOPIC_DELAY.min(lag_max).max(settings.duration("min.compaction.lag.ms")),
-            compaction,
+            tombstone_retention: settings.duration("delete.retention.ms"),
+            compaction: Compaction::within(&self.config.knobs),
         }
     }
 }
@@ -164,13 +163,11 @@ impl Progress {
         let seen = range.snapshot.as_ref().map(|of| (of.end_offset, of.bytes, of.through));
         self.snapshot = self.snapshot.max(seen.unwrap_or_default());
         let (state, (compacted_end, clean_bytes, _)) = (&range.state, self.snapshot);
-        let dirty_count = range.end.0.saturating_sub(compacted_end.max(state.first_offset).0);
-        if dirty_count == 0 {
+        if range.end <= compacted_end.max(state.first_offset) {
             (self.due, self.dirty_since) = (None, None);
             return None;
         }
-        let dirty_bytes =
-            state.bytes as f64 * dirty_count as f64 / range.end.since(state.first_offset) as f64;
+        let dirty_bytes = snapshot::bytes_from(state, compacted_end) as f64;
         let is_large = dirty_bytes >= rule.bytes_min as f64
             && dirty_bytes >= rule.dirty_ratio * (dirty_bytes + clean_bytes as f64);
         if is_large || now.since(*self.dirty_since.get_or_insert(now)) >= rule.lag_max {

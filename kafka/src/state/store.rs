@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use client::handle::{Reader, SessionHandle};
 use client::{Committed, Error, PullFrom, snapshot};
-use common::retention::Policy;
 use common::{Code, StreamId, Time, Version};
 
 use super::{Changes, STREAM_NAME, State};
@@ -152,8 +151,7 @@ impl Store {
     }
 
     async fn create_stream(self: &Rc<Self>) -> Result<()> {
-        let stream = self.session.ensure_stream(STREAM_NAME.to_owned()).await?;
-        self.session.set_policy(stream, Policy::UNLIMITED).await?;
+        self.session.ensure_internal(STREAM_NAME.to_owned()).await?;
         self.refresh().await
     }
 

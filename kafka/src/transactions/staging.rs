@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use client::PullFrom;
+use common::catalog::Kind;
 use common::retention::{Change, Policy};
 use common::{Filter, StreamId, Version};
 
@@ -40,7 +41,10 @@ pub(super) fn stream_for(state: &State, changes: &mut Changes, producer: Produce
         let stream = state.catalog.next_id();
         changes
             .transaction
-            .record(StreamId::CATALOG, &state.catalog.creation(&name, stream))
+            .record(
+                StreamId::CATALOG,
+                &state.catalog.creation_of_kind(&name, stream, Kind::Internal),
+            )
             .record(StreamId::RETENTION, &Change::policy(stream, Policy::UNLIMITED).to_record());
         stream
     })

@@ -7,6 +7,7 @@ mod lanes;
 mod log;
 mod outcomes;
 mod random;
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

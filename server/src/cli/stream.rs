@@ -4,6 +4,7 @@ use anyhow::Result;
 use clap::Subcommand;
 use client::Error;
 use client::face::Client;
+use common::catalog::{Catalog, Kind};
 use common::{Code, Version};
 use serde_json::json;
 
@@ -90,8 +91,10 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
                 output.print(&json, || format!("{name} is {stream}"))?;
             }
             StreamVerb::List { connect } => {
-                for (name, stream) in connect.open().await?.list_streams().await? {
-                    let json = json!({"name": name, "stream": stream.0});
+                let catalog = connect.open().await?.handle().catalog(Catalog::clone).await?;
+                for (name, stream) in catalog.iter() {
+                    let kind = catalog.kind(stream).map(Kind::name);
+                    let json = json!({"name": name, "stream": stream.0, "kind": kind});
                     output.print(&json, || format!("{stream} {name}"))?;
                 }
             }
@@ -140,7 +143,7 @@ async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     })
 }
 
-/// For commands that remove records: refuses an ambiguous name, snapshots and the Kafka gateway's state.
+/// For commands that remove records: refuses an ambiguous name and internal streams.
 async fn find_removable(client: &Client, name: &str) -> Result<common::StreamId> {
     let stream = find_stream(client, name).await?;
     if let Some(named) = client.find_stream(name).await?.filter(|named| *named != stream) {
@@ -149,12 +152,7 @@ async fn find_removable(client: &Client, name: &str) -> Result<common::StreamId>
         );
         return Err(Error::new(Code::BadName, detail).into());
     }
-    let streams = client.list_streams().await?;
-    let is_internal = |name: &str| {
-        name == kafka::STATE_STREAM
-            || streams.iter().any(|(_, id)| common::catalog::snapshot_name(*id) == name)
-    };
-    if let Some((name, _)) = streams.iter().find(|(name, id)| *id == stream && is_internal(name)) {
+    if client.handle().catalog(move |catalog| catalog.kind(stream)).await? == Some(Kind::Internal) {
         return Err(Error::new(
             Code::SystemStream,
             format!("stream {name:?} is managed by Millrace"),

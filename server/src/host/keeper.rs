@@ -30,10 +30,11 @@ use common::quic::tls::ClientTls;
 use common::retention::{Expiry, Retention};
 use common::{NodeId, StreamId, Version};
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::ages::AgesFile;
 use super::purge::Purge;
+use super::tables;
 
 /// Streams that are enforced at once.
 pub(super) const IN_FLIGHT: usize = 16;
@@ -139,6 +140,7 @@ struct Done {
     /// The floors that were enforced, by stream.
     carried_out: BTreeMap<StreamId, Version>,
     purge: Purge,
+    duty: watch::Sender<tables::Duty>,
 }
 
 async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
@@ -149,12 +151,14 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
         ages: options.ages.clone(),
         carried_out: BTreeMap::new(),
         purge: Purge::new(options.pull_streams_max),
+        duty: watch::Sender::new(None),
     };
     loop {
         let passed = match &client {
             Some(client) => pass(client, options.node, report, &mut done).await,
             None => match connect(options).await {
                 Ok(connected) => {
+                    tokio::spawn(tables::compact(connected.clone(), done.duty.subscribe()));
                     client = Some(connected);
                     continue;
                 }
@@ -214,6 +218,7 @@ async fn pass(
         looked.inspect_err(|_: &anyhow::Error| done.served_since = Instant::now())?;
     done.ages.observe(committed);
     let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == node);
+    done.duty.send_replace(enforces.then(|| done.ages.ages()));
     let (cursors, overdue) = overdue(&all);
     with(report, |report| {
         report.enforces = enforces;

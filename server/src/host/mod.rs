@@ -26,6 +26,7 @@ mod purge;
 mod register;
 mod rejoin;
 mod report;
+mod tables;
 mod timers;
 
 use std::collections::VecDeque;
@@ -187,11 +188,14 @@ impl Host {
         }
         let (endpoint, events) =
             QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic)?;
-        let own_client = keeper::own_client(
+        let mut own_client = keeper::own_client(
             keeper_tls(options, dialing.as_ref())?,
             endpoint.local_addr().unwrap_or(options.listen),
             place.map(Place::addresses).unwrap_or_default(),
         );
+        // Snapshot chunks and lists of tables must fit the node's limits.
+        own_client.1.knobs.transaction_bytes_max = options.knobs.transaction_bytes_max;
+        own_client.1.knobs.pull_streams_max = options.knobs.pull_streams_max;
         let keeping = (!options.retention_pass.is_zero()).then(|| KeeperOptions {
             node: peer.node,
             cluster: own_client.clone(),

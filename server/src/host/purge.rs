@@ -1,12 +1,12 @@
 //! Finishes stream deletions for the retention enforcer: drops cursors and policies, trims the data and
 //! deletes orphaned snapshot streams. All work is derived from the log, so any node can resume it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
 use client::face::Client;
 use common::StreamId;
-use common::catalog::{DELETIONS_MAX, snapshot_name};
+use common::catalog::DELETIONS_MAX;
 use common::message::StreamState;
 use common::retention::{Policy, Retention};
 use tokio::task::JoinSet;
@@ -43,7 +43,7 @@ impl Purge {
         if due.is_empty() {
             return Ok(());
         }
-        let mut result = delete_orphans(client, &due).await;
+        let mut result = delete_orphans(client).await;
         let rechecked =
             self.purged.extract_if(self.recheck_from.., |_| true).take(self.described_max).last();
         let next = rechecked.and_then(|last| self.purged.range(last..).next());
@@ -71,10 +71,10 @@ impl Purge {
     }
 }
 
-async fn delete_orphans(client: &Client, deleted: &[StreamId]) -> Result<()> {
-    let live: BTreeMap<String, StreamId> = client.list_streams().await?.into_iter().collect();
-    let orphan = |stream: &StreamId| live.get(&snapshot_name(*stream)).copied();
-    for orphans in deleted.iter().filter_map(orphan).collect::<Vec<_>>().chunks(ORPHANS_MAX) {
+async fn delete_orphans(client: &Client) -> Result<()> {
+    let orphans: Vec<StreamId> =
+        client.handle().catalog(|catalog| catalog.orphans().collect()).await?;
+    for orphans in orphans.chunks(ORPHANS_MAX) {
         client.delete_streams(orphans.to_vec()).await?;
     }
     Ok(())

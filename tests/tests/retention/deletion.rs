@@ -1,6 +1,6 @@
 //! Stream deletion, through to the disk.
 
-use common::catalog::{Catalog, DELETIONS_MAX, snapshot_name};
+use common::catalog::{Catalog, DELETIONS_MAX, Kind, snapshot_name};
 use tests::{Records, TINY_FILES};
 
 use super::*;
@@ -112,7 +112,7 @@ fn the_largest_deletion_is_atomic_and_includes_snapshots() {
                 transaction.record(StreamId::CATALOG, &catalog.creation(&format!("t{id}"), *id));
                 transaction.record(
                     StreamId::CATALOG,
-                    &catalog.creation(&snapshot_name(*id), id.plus(count)),
+                    &catalog.creation_of_kind(&snapshot_name(*id), id.plus(count), Kind::Internal),
                 );
             }
             client.commit(transaction).await.unwrap();
@@ -121,6 +121,7 @@ fn the_largest_deletion_is_atomic_and_includes_snapshots() {
         for (refused, code) in [
             (vec![first, StreamId(99_999)], Code::UnknownStream),
             (vec![first, StreamId::CATALOG], Code::SystemStream),
+            (vec![first.plus(count)], Code::SystemStream),
             (vec![first; DELETIONS_MAX + 1], Code::LimitExceeded),
         ] {
             assert_eq!(client.delete_streams(refused).await.unwrap_err().code(), code);
@@ -128,7 +129,7 @@ fn the_largest_deletion_is_atomic_and_includes_snapshots() {
         client.delete_streams(streams).await.unwrap();
         assert_eq!(client.list_streams().await.unwrap(), []);
         assert_eq!(client.delete_stream(first).await.unwrap_err().code(), Code::UnknownStream);
-        client.create_stream(&snapshot_name(first)).await.unwrap();
+        client.handle().ensure_internal(snapshot_name(first)).await.unwrap();
         eventually("the orphan is deleted", async || {
             client.list_streams().await.unwrap().is_empty()
         })

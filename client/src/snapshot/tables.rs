@@ -1,0 +1,116 @@
+//! Keeps tables compacted. One node runs this; a second one at the same time only wastes work.
+//!
+//! A table gets a new snapshot once the records after the last one are as large as it is, so opening it reads
+//! at most about twice its live data. The trim follows later, so that readers near the end need not reload.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use common::ages::VersionAges;
+use common::catalog::Catalog;
+use common::message::StreamState;
+use common::{StreamId, Version};
+
+use super::{Compaction, Snapshot, bytes_from, compact};
+use crate::Error;
+use crate::handle::SessionHandle;
+
+/// A table that keeps failing is tried every 2^this passes: each attempt's chunks stay until one succeeds.
+const DOUBLINGS_MAX: u32 = 9;
+
+/// Settings, and what is known of each table.
+#[derive(Debug)]
+pub struct TableCompactor {
+    /// Fewer new bytes than this never cause a snapshot. Default: 256 KiB.
+    pub dirty_bytes_min: u64,
+    /// Every record stays in the stream for at least this long. Default: a minute.
+    pub trim_delay: Duration,
+    /// How long snapshots keep deletes, for Kafka consumers in the middle of one. Default: an hour.
+    pub tombstone_retention: Duration,
+    tables: BTreeMap<StreamId, Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// The newest snapshot known; another client may have written a later one.
+    snapshot: Snapshot,
+    failures: u32,
+    passes_to_skip: u32,
+}
+
+impl Default for TableCompactor {
+    fn default() -> Self {
+        Self {
+            dirty_bytes_min: 256 << 10,
+            trim_delay: Duration::from_mins(1),
+            tombstone_retention: Duration::from_hours(1),
+            tables: BTreeMap::new(),
+        }
+    }
+}
+
+impl TableCompactor {
+    /// Compacts and trims the tables that are due, and returns those that failed.
+    ///
+    /// # Errors
+    /// If the tables cannot be listed.
+    pub async fn pass(
+        &mut self,
+        handle: &SessionHandle,
+        ages: &VersionAges,
+    ) -> Result<Vec<(StreamId, Error)>, Error> {
+        let tables: Vec<StreamId> =
+            handle.catalog(|catalog: &Catalog| catalog.tables().collect()).await?;
+        self.tables.retain(|table, _| tables.binary_search(table).is_ok());
+        let knobs = handle.with(|_, cx| cx.knobs.clone()).await?;
+        let settings = Compaction {
+            trim_through: ages.older_than(self.trim_delay),
+            tombstones_through: ages.older_than(self.tombstone_retention),
+            // A table must fit its readers' memory, so its keys get as much as their default limit.
+            key_bytes_max: 1 << 30,
+            ..Compaction::within(&knobs)
+        };
+        let mut failed = Vec::new();
+        for some in tables.chunks(knobs.pull_streams_max as usize) {
+            for state in handle.describe_at(some.to_vec(), Version::ZERO).await? {
+                let progress = self.tables.entry(state.stream).or_default();
+                if progress.passes_to_skip > 0 {
+                    progress.passes_to_skip -= 1;
+                } else if let Err(error) =
+                    progress.advance(handle, &state, &settings, self.dirty_bytes_min).await
+                {
+                    progress.failures = DOUBLINGS_MAX.min(progress.failures + 1);
+                    progress.passes_to_skip = (1 << progress.failures) - 1;
+                    failed.push((state.stream, error));
+                }
+            }
+        }
+        Ok(failed)
+    }
+}
+
+impl Progress {
+    async fn advance(
+        &mut self,
+        handle: &SessionHandle,
+        state: &StreamState,
+        settings: &Compaction,
+        dirty_bytes_min: u64,
+    ) -> Result<(), Error> {
+        let table = state.stream;
+        let is_due = |snapshot: &Snapshot| {
+            bytes_from(state, snapshot.end_offset) > dirty_bytes_min.max(snapshot.bytes)
+        };
+        if is_due(&self.snapshot) {
+            self.snapshot = Snapshot::latest(handle, table).await?.unwrap_or_default();
+        }
+        let trim_through = self.snapshot.through.min(settings.trim_through);
+        if is_due(&self.snapshot) {
+            self.snapshot = compact(handle, table, settings).await?.unwrap_or_default();
+        } else if trim_through > state.trimmed_through {
+            self.snapshot.trim_replaced(handle, settings.trim_through).await?;
+        }
+        self.failures = 0;
+        Ok(())
+    }
+}
