@@ -14,14 +14,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("logserver", &["common"]),
     ("proxy", &["common"]),
     ("client", &["common"]),
+    ("millrace-client", &["common", "client"]),
     ("db-connect", &["common", "cli-support"]),
     ("ingest", &["common", "client", "db-connect"]),
     ("kafka", &["common", "client"]),
     ("kafka-listener", &["common", "client", "kafka"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
-    ("sim", &["common", "node", "client", "sequencer", "logserver", "kafka"]),
+    ("sim", &["common", "node", "client", "sequencer", "logserver", "kafka", "millrace-client"]),
     ("cli-support", &["common", "client"]),
-    ("bench", &["common", "client", "cli-support", "resolver"]),
+    ("bench", &["common", "client", "cli-support", "resolver", "millrace-client"]),
     (
         "millrace",
         &[
@@ -36,6 +37,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ingest",
             "kafka",
             "kafka-listener",
+            "millrace-client",
         ],
     ),
 ];

@@ -17,6 +17,7 @@ mod retention;
 mod serve;
 mod status;
 mod stream;
+mod table;
 mod txn;
 
 use std::process::ExitCode;
@@ -73,6 +74,9 @@ enum Verb {
     /// Manages streams and their retention.
     #[command(subcommand, after_help = "Example:\n  millrace stream create orders --dir ./data")]
     Stream(stream::StreamVerb),
+    /// Creates tables, and reads and writes their rows.
+    #[command(subcommand, after_help = "Example:\n  millrace table create seats --dir ./data")]
+    Table(table::TableVerb),
     /// Manages cursors, the stored positions of consumers.
     #[command(
         subcommand,
@@ -142,6 +146,7 @@ fn dispatch(verb: &Verb, output: Output) -> anyhow::Result<Exit> {
         Verb::Pull(args) => pull::run(args, output),
         Verb::Txn(args) => txn::run(args, output),
         Verb::Stream(verb) => stream::stream(verb, output),
+        Verb::Table(verb) => table::run(verb, output),
         Verb::Cursor(verb) => retention::cursor(verb, output),
         Verb::Kafka(verb) => kafka::run(verb, output),
         Verb::Status(args) => status::run(args, output),
@@ -181,6 +186,9 @@ fn exit_of(error: &anyhow::Error) -> Exit {
         return Exit::of(refusal.code());
     }
     if let Some(error) = error.downcast_ref::<client::Error>() {
+        return Exit::of(error.code());
+    }
+    if let Some(error) = error.downcast_ref::<millrace_client::Error>() {
         return Exit::of(error.code());
     }
     match error.downcast_ref() {

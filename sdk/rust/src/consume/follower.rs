@@ -1,0 +1,96 @@
+//! Reads several streams in commit order, each from a version of its own.
+//!
+//! A pull has one start, so a stream joins it when the others have reached that stream's start.
+
+use std::collections::BTreeMap;
+
+use client::PullFrom;
+use client::handle::Reader;
+use common::catalog::Kind;
+
+use super::{Batch, Start};
+use crate::{Code, Database, Error, Filter, Result, Stream, StreamId, Version};
+
+/// For each stream, the last version that is not read.
+pub(super) type Starts = BTreeMap<StreamId, Version>;
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    db: Database,
+    starts: Starts,
+    filter: Filter,
+    /// Everything through here has been returned.
+    pub(super) through: Version,
+    reader: Option<Reader>,
+}
+
+impl Follower {
+    pub(super) fn new(db: &Database, starts: Starts, filter: Filter) -> Self {
+        let through = starts.values().copied().min().unwrap_or_default();
+        Self { db: db.clone(), starts, filter, through, reader: None }
+    }
+
+    /// Waits for records, or until the log is known through `want`. Dropping the future loses nothing.
+    pub(super) async fn next(&mut self, want: Option<Version>) -> Result<Vec<Batch>> {
+        let next_start = self.starts.values().copied().filter(|start| *start > self.through).min();
+        let reader = match &mut self.reader {
+            Some(reader) => reader,
+            None => {
+                let reader = self.open().await?;
+                self.reader.insert(reader)
+            }
+        };
+        let pulled =
+            reader.next(want.into_iter().chain(next_start).min().unwrap_or_default()).await?;
+        let through = pulled.through.min(next_start.unwrap_or(Version::MAX));
+        let mut batches = Vec::new();
+        for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
+            let records = batch.records()?;
+            if !records.is_empty() {
+                batches.push(Batch {
+                    version: batch.version,
+                    commit_time: batch.commit_time,
+                    records,
+                });
+            }
+        }
+        self.through = through;
+        self.reader.take_if(|_| next_start == Some(through));
+        Ok(batches)
+    }
+
+    async fn open(&self) -> Result<Reader> {
+        let started = self.starts.iter().filter(|(_, start)| **start <= self.through);
+        let from = PullFrom::after(started.map(|(stream, _)| *stream).collect(), self.through);
+        Ok(self.db.0.session.reader(from.filter(self.filter.clone())).await?)
+    }
+}
+
+/// Resolves `start` for each stream. Also returns the latest version.
+pub(super) async fn starts(
+    db: &Database,
+    streams: &[&Stream],
+    start: Start,
+) -> Result<(Starts, Version)> {
+    if streams.is_empty() {
+        return Err(Error::new(Code::UnknownStream, "at least one stream is needed"));
+    }
+    let given = if let Start::After(version) = start { version } else { Version::ZERO };
+    let (latest, mut starts) = (db.latest_at_least(given).await?, Starts::new());
+    let ledger = match start {
+        Start::Oldest => super::cursors::ledger(db).await?,
+        _ => BTreeMap::new(),
+    };
+    for stream in streams {
+        let after = match start {
+            Start::Oldest if stream.kind == Kind::Table => Version::ZERO,
+            Start::Oldest => {
+                ledger.get(&stream.id).map_or(Version::ZERO, |retention| retention.floor)
+            }
+            Start::Newest => latest,
+            Start::After(version) => version,
+        };
+        starts.insert(stream.id_in(db)?, after);
+    }
+    Ok((starts, latest))
+}

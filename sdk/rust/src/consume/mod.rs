@@ -1,0 +1,42 @@
+//! Reading streams in commit order: once, under a durable cursor, or into a service's own database.
+
+mod cursors;
+mod feed;
+mod follower;
+mod pull;
+mod service;
+mod subscription;
+
+pub use feed::{Feed, Update};
+pub use pull::{Pull, PullOptions};
+pub use service::Service;
+pub use subscription::{Checkpointer, Subscription};
+
+use crate::{Delivered, Version, WallTime};
+
+/// The records of one version, over all streams that are read. A transaction is never split across batches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Batch {
+    /// The commit version.
+    pub version: Version,
+    /// Microseconds since 1970.
+    pub commit_time: WallTime,
+    /// In commit order; those of one transaction by stream.
+    pub records: Vec<Delivered>,
+}
+
+/// Where reading begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Start {
+    /// At each stream's oldest retained record, so the first transactions may lack their records in a stream
+    /// that is trimmed further than the others. A table that compaction has trimmed fails with
+    /// [`Trimmed`](crate::Code::Trimmed): scan it, and start after that transaction's version.
+    #[default]
+    Oldest,
+    /// After every commit acknowledged so far.
+    Newest,
+    /// After this version.
+    After(Version),
+}

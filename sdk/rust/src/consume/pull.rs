@@ -1,0 +1,135 @@
+//! Reading without a cursor.
+
+use core::fmt;
+use core::pin::Pin;
+use core::task::{Context, Poll};
+use std::sync::Mutex;
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::follower::{Follower, starts};
+use super::{Batch, Start};
+use crate::{Code, Database, Error, Filter, Offset, Result, Stream, Version, lock};
+
+/// What [`Database::pull`] reads. The default is every retained record, up to the time of the call.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct PullOptions {
+    start: Start,
+    offset: Option<Offset>,
+    filter: Filter,
+    follows: bool,
+}
+
+/// A `futures::Stream` of whole versions. It waits through failovers and outages, and ends after an error.
+// The mutex only makes it `Sync`.
+pub struct Pull(Mutex<BoxStream<'static, Result<Batch>>>);
+
+impl Database {
+    /// Reads streams in commit order. Fails with [`Code::Trimmed`] rather than skip a record.
+    ///
+    /// ```no_run
+    /// # use millrace_client::*;
+    /// # async fn example(db: Database, orders: Stream) -> Result<()> {
+    /// let mut pull = db.pull(&[&orders], PullOptions::new()).await?;
+    /// while let Some(batch) = pull.next_batch().await? {
+    ///     println!("{} has {} records", batch.version, batch.records.len());
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
+        let (mut starts, latest) = starts(self, streams, options.start).await?;
+        if let Some(offset) = options.offset {
+            let [stream] = streams else {
+                return Err(Error::new(Code::Malformed, "a pull from an offset reads one stream"));
+            };
+            starts.insert(stream.id, self.version_before(stream.id, offset).await?);
+            // Afterwards, because locating moves a trimmed offset forward.
+            let first = self.describe(stream.id, latest).await?.first_offset;
+            if offset < first {
+                return Err(Error::new(
+                    Code::Trimmed,
+                    format!("{:?} begins at {first}, after {offset}", stream.name),
+                ));
+            }
+        }
+        let follower = Follower::new(self, starts, options.filter);
+        Ok(Pull::new(
+            follower,
+            options.offset.unwrap_or_default(),
+            (!options.follows).then_some(latest),
+        ))
+    }
+}
+
+impl Pull {
+    /// The next version, or `None` at the end. Dropping the future loses nothing.
+    pub async fn next_batch(&mut self) -> Result<Option<Batch>> {
+        self.try_next().await
+    }
+
+    pub(super) fn new(follower: Follower, first: Offset, end: Option<Version>) -> Self {
+        let last = end.unwrap_or(Version::MAX);
+        let pulls = stream::try_unfold(follower, move |mut follower| async move {
+            if follower.through >= last {
+                return Result::<_>::Ok(None);
+            }
+            let mut batches = follower.next(end).await?;
+            batches.retain_mut(|batch| {
+                batch.records.retain(|record| record.offset >= first);
+                batch.version <= last && !batch.records.is_empty()
+            });
+            Ok(Some((stream::iter(batches).map(Ok), follower)))
+        });
+        Self(pulls.try_flatten().fuse().boxed().into())
+    }
+}
+
+impl futures_util::Stream for Pull {
+    type Item = Result<Batch>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        lock(&self.0).poll_next_unpin(cx)
+    }
+}
+
+impl fmt::Debug for Pull {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pull").finish_non_exhaustive()
+    }
+}
+
+impl PullOptions {
+    /// The defaults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Where to begin.
+    pub fn start(self, start: Start) -> Self {
+        Self { start, offset: None, ..self }
+    }
+
+    /// Begins at this offset of a single stream, even in the middle of a transaction.
+    pub fn offset(self, offset: Offset) -> Self {
+        Self { start: Start::Newest, offset: Some(offset), ..self }
+    }
+
+    /// Reads only the records that match. With a time range, log servers skip what their index excludes.
+    ///
+    /// ```
+    /// use millrace_client::{Filter, PullOptions, TimeKind, TimeRange};
+    ///
+    /// let since_2024 = TimeRange::new(TimeKind::Event, Some(1_704_067_200_000_000), None);
+    /// let options = PullOptions::new().filter(Filter::new().within(since_2024));
+    /// ```
+    pub fn filter(self, filter: Filter) -> Self {
+        Self { filter, ..self }
+    }
+
+    /// Waits for new records instead of ending.
+    pub fn follow(self) -> Self {
+        Self { follows: true, ..self }
+    }
+}

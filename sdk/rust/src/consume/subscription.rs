@@ -1,0 +1,183 @@
+//! Reading under a durable cursor, and waiting for another process's checkpoint.
+
+use core::pin::Pin;
+use core::task::{Context, Poll, ready};
+use std::sync::{Arc, Mutex};
+
+use client::PullFrom;
+use common::catalog::Kind;
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::cursors::Cursors;
+use super::follower::{Follower, starts};
+use super::{Batch, Pull, Start};
+use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
+
+/// A `futures::Stream` of whole versions that resumes after its last checkpoint. It ends only after an error.
+///
+/// Versions after the checkpoint are delivered again after a restart. To apply each exactly once, store the
+/// version with its effects, and subscribe with [`Start::After`] that version.
+#[derive(Debug)]
+pub struct Subscription {
+    pull: Pull,
+    checkpointer: Checkpointer,
+}
+
+/// Checkpoints a [`Subscription`] from another task, or after a stream combinator has taken it.
+#[derive(Clone, Debug)]
+pub struct Checkpointer {
+    cursors: Cursors,
+    delivered: Arc<Mutex<Version>>,
+}
+
+impl Database {
+    /// Resumes the consumer of this name on up to 256 streams. [`Start::After`] moves its cursors; the other
+    /// starts apply only where it has none. Run one process for each name: two would both get every record.
+    ///
+    /// By default, records are deleted once every consumer has checkpointed them; see [`Database::retain`].
+    ///
+    /// ```no_run
+    /// # use millrace_client::*;
+    /// # async fn example(db: Database, orders: Stream) -> Result<()> {
+    /// let mut billing = db.subscribe("billing", &[&orders], Start::Oldest).await?;
+    /// loop {
+    ///     let batch = billing.next_batch().await?;
+    ///     println!("{} orders", batch.records.len());
+    ///     billing.checkpoint(batch.version).await?;
+    /// }
+    /// # }
+    /// ```
+    pub async fn subscribe(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        start: Start,
+    ) -> Result<Subscription> {
+        let (starts, _) = starts(self, streams, start).await?;
+        let cursors = Cursors::new(self, consumer, starts.keys().copied())?;
+        let is_plain =
+            |id| streams.iter().any(|stream| stream.id == id && stream.kind == Kind::Plain);
+        let positions = cursors.open(|id, floor, position| match (start, position) {
+            (Start::After(version), _) | (_, Some(version)) => version,
+            // The oldest record may have been trimmed since.
+            (Start::Oldest, None) if is_plain(id) => floor,
+            (_, None) => starts[&id],
+        });
+        let follower = Follower::new(self, positions.await?, Filter::new());
+        let checkpointer = Checkpointer { cursors, delivered: Arc::new(follower.through.into()) };
+        Ok(Subscription { pull: Pull::new(follower, Offset::ZERO, None), checkpointer })
+    }
+
+    /// Creates or moves a consumer's cursors without reading. An engine that checkpoints rarely can report
+    /// under a second name what it has applied in memory, for [`Database::wait_applied`].
+    pub async fn mark_applied(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        version: Version,
+    ) -> Result<()> {
+        self.latest_at_least(version).await?;
+        self.cursors(consumer, streams)?.open(|_, _, _| version).await.map(drop)
+    }
+
+    /// Removes a consumer's or a service's cursors, so that they no longer retain records.
+    pub async fn unsubscribe(&self, consumer: &str, streams: &[&Stream]) -> Result<()> {
+        self.cursors(consumer, streams)?.remove().await
+    }
+
+    /// Waits until a consumer has checkpointed every record of these streams through `version`, for up to
+    /// [`Limits::timeout`](crate::Limits::timeout). A frontend then reads its own writes from that consumer.
+    pub async fn wait_applied(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        version: Version,
+    ) -> Result<()> {
+        let cursors = self.cursors(consumer, streams)?;
+        let applied = async {
+            loop {
+                match self.wait_for_checkpoint(&cursors, version).await {
+                    // The cursor has moved on since it was read.
+                    Err(error) if error.code() == Code::Trimmed => {}
+                    result => return result,
+                }
+            }
+        };
+        let awaited = format!("consumer {consumer:?} to apply {version}");
+        self.until(self.deadline(self.0.limits.timeout), &awaited, applied).await?
+    }
+
+    async fn wait_for_checkpoint(&self, cursors: &Cursors, version: Version) -> Result<()> {
+        let from = PullFrom::after(vec![StreamId::RETENTION], self.latest_version().await?);
+        let mut changes = self.0.session.reader(from).await?;
+        while self.lags(cursors, version).await? {
+            changes.next(Version::ZERO).await?;
+        }
+        Ok(())
+    }
+
+    /// A cursor below `version` does not lag if its stream has no record in between.
+    async fn lags(&self, cursors: &Cursors, version: Version) -> Result<bool> {
+        for (stream, through) in cursors.positions().await? {
+            if through < version {
+                let from = PullFrom::after(vec![stream], through).bytes_max(1);
+                let pulled = self.0.session.reader(from).await?.next(version).await?;
+                if pulled.batches.first().is_some_and(|batch| batch.version <= version) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn cursors(&self, consumer: &str, streams: &[&Stream]) -> Result<Cursors> {
+        let ids = streams.iter().map(|stream| stream.id_in(self)).collect::<Result<Vec<_>>>()?;
+        Cursors::new(self, consumer, ids.into_iter())
+    }
+}
+
+impl Subscription {
+    /// Waits for the next version. Dropping the future loses nothing.
+    pub async fn next_batch(&mut self) -> Result<Batch> {
+        let ended = || Error::new(Code::Malformed, "the subscription has failed; subscribe again");
+        self.try_next().await?.ok_or_else(ended)
+    }
+
+    /// Records durably that everything through `version` is applied and may be deleted. Fails with
+    /// [`Code::FutureVersion`] if that version has not been delivered.
+    pub async fn checkpoint(&self, version: Version) -> Result<()> {
+        self.checkpointer.checkpoint(version).await
+    }
+
+    /// A handle that checkpoints without borrowing the subscription.
+    #[must_use]
+    pub fn checkpointer(&self) -> Checkpointer {
+        self.checkpointer.clone()
+    }
+}
+
+impl Checkpointer {
+    /// See [`Subscription::checkpoint`].
+    pub async fn checkpoint(&self, version: Version) -> Result<()> {
+        let delivered = *lock(&self.delivered);
+        if version > delivered {
+            let detail = format!(
+                "cannot checkpoint {version}: the subscription has read through {delivered}"
+            );
+            return Err(Error::new(Code::FutureVersion, detail));
+        }
+        self.cursors.advance(version).await
+    }
+}
+
+impl futures_util::Stream for Subscription {
+    type Item = Result<Batch>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = ready!(self.pull.poll_next_unpin(cx));
+        if let Some(Ok(batch)) = &next {
+            *lock(&self.checkpointer.delivered) = batch.version;
+        }
+        Poll::Ready(next)
+    }
+}

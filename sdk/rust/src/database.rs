@@ -1,0 +1,163 @@
+//! The handle on a cluster, and the deadlines and retries that all calls share.
+//!
+//! The crate spawns no task and takes time only from a [`Clock`], so all of it runs in the simulator.
+
+use core::fmt;
+use core::pin::pin;
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use client::handle::SessionHandle;
+use common::{Backoff, Code, Knobs, Prng, StreamId, Version};
+use futures_util::future::{BoxFuture, Either, select};
+
+use crate::retry::Queues;
+use crate::table::{ReadVersions, Table};
+use crate::{Error, Result, lock};
+
+/// Open pulls: one for each loaded table, pull, subscription and feed, and up to two for a waiting call.
+const PULLS_MAX: usize = 1 << 16;
+/// How long one proxy's read version may lag another's before it counts as a future version.
+const VERSION_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// A connection to a cluster. Clones are cheap and share the connection and the tables' rows.
+#[derive(Clone)]
+pub struct Database(pub(crate) Arc<Shared>);
+
+/// Limits of one [`Database`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// How long a call retries. Default: 30 s.
+    pub timeout: Duration,
+    /// Memory for each table's rows; beyond it, reads fail with [`Code::TableTooLarge`]. A row counts as its
+    /// key, its value and 272 bytes. Default: 1 GiB.
+    pub table_bytes_max: usize,
+}
+
+/// Monotonic time, real or simulated.
+pub trait Clock: Send + Sync + 'static {
+    /// The time since any fixed moment.
+    fn now(&self) -> Duration;
+    /// Completes after `duration`, which may be [`Duration::MAX`].
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+}
+
+pub(crate) struct Shared {
+    pub(crate) session: SessionHandle,
+    pub(crate) clock: Box<dyn Clock>,
+    pub(crate) limits: Limits,
+    pub(crate) knobs: Knobs,
+    pub(crate) rng: Mutex<Prng>,
+    pub(crate) tables: Mutex<BTreeMap<StreamId, Table>>,
+    pub(crate) read_versions: ReadVersions,
+    pub(crate) queues: Queues,
+    pub(crate) priority_stream: Mutex<Option<StreamId>>,
+}
+
+impl Database {
+    /// A database on any session.
+    #[doc(hidden)]
+    pub async fn on_session(
+        session: SessionHandle,
+        clock: impl Clock,
+        limits: Limits,
+    ) -> Result<Self> {
+        session.with(|session, _| session.set_pullers_max(PULLS_MAX)).await?;
+        let (knobs, seed) = session.with(|_, cx| (cx.knobs.clone(), cx.rng.next())).await?;
+        Ok(Self(Arc::new(Shared {
+            session,
+            clock: Box::new(clock),
+            limits,
+            knobs,
+            rng: Prng::new(seed).into(),
+            tables: Mutex::default(),
+            read_versions: ReadVersions::default(),
+            queues: Queues::default(),
+            priority_stream: Mutex::default(),
+        })))
+    }
+
+    /// A version that includes every commit acknowledged before this call.
+    pub async fn latest_version(&self) -> Result<Version> {
+        self.retrying(|| self.0.session.read_version()).await
+    }
+
+    /// The latest version. Fails if that is below `version`: a reader would skip everything up to it.
+    pub(crate) async fn latest_at_least(&self, version: Version) -> Result<Version> {
+        let (deadline, mut backoff) = (self.deadline(VERSION_LAG_MAX), Backoff::default());
+        loop {
+            let is_last = self.0.clock.now() >= deadline;
+            let latest = self.latest_version().await?;
+            if latest >= version {
+                return Ok(latest);
+            }
+            if is_last {
+                let detail = format!("{version} is ahead of the latest committed version {latest}");
+                return Err(Error::new(Code::FutureVersion, detail));
+            }
+            self.back_off(&mut backoff, self.0.knobs.client_backoff_ms_max).await;
+        }
+    }
+
+    /// Repeats an idempotent call while its error may pass, for up to [`Limits::timeout`].
+    pub(crate) async fn retrying<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, client::Error>>,
+    {
+        let (deadline, mut backoff) = (self.deadline(self.0.limits.timeout), Backoff::default());
+        loop {
+            let error = match self.until(deadline, "the cluster", call()).await? {
+                Err(error)
+                    if error.is_retryable() || matches!(error, client::Error::Unknown(_)) =>
+                {
+                    error
+                }
+                result => return Ok(result?),
+            };
+            self.back_off(&mut backoff, self.0.knobs.client_backoff_ms_max).await;
+            if self.0.clock.now() >= deadline {
+                return Err(error.into());
+            }
+        }
+    }
+
+    pub(crate) fn deadline(&self, timeout: Duration) -> Duration {
+        self.0.clock.now().saturating_add(timeout)
+    }
+
+    /// Drops `future` at `deadline`; the error then names what was `awaited`.
+    pub(crate) async fn until<T>(
+        &self,
+        deadline: Duration,
+        awaited: &str,
+        future: impl Future<Output = T>,
+    ) -> Result<T> {
+        let timer = async { self.0.clock.sleep(deadline.saturating_sub(self.0.clock.now())).await };
+        match select(pin!(future), pin!(timer)).await {
+            Either::Left((output, _)) => Ok(output),
+            Either::Right(_) => Err(Error::new(
+                Code::TimedOut,
+                format!("the timeout passed while waiting for {awaited}"),
+            )),
+        }
+    }
+
+    pub(crate) async fn back_off(&self, backoff: &mut Backoff, ms_max: u64) {
+        let wait = backoff.next(ms_max, &mut lock(&self.0.rng));
+        self.0.clock.sleep(wait).await;
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { timeout: Duration::from_secs(30), table_bytes_max: 1 << 30 }
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Database").field("limits", &self.0.limits).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,103 @@
+//! Ranges of keys: as applications give them, and as resolvers see them.
+
+use bytes::Bytes;
+use common::{KeyRange, RangeEnd};
+
+/// Which rows of a table to scan or delete. Keys are ordered as unsigned bytes.
+///
+/// ```
+/// use millrace_client::Range;
+///
+/// assert_eq!(Range::prefix("order/"), Range::between("order/", "order0"));
+/// assert_eq!(Range::prefix(b"a\xff"), Range::between(b"a\xff", "b"));
+/// assert_eq!(Range::prefix(""), Range::all());
+/// let newest_ten = Range::prefix("order/").reverse().limit(10);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct Range {
+    pub(crate) begin: Bytes,
+    pub(crate) end: Option<Bytes>,
+    pub(crate) limit: Option<usize>,
+    pub(crate) is_reverse: bool,
+}
+
+impl Range {
+    /// Every row.
+    pub fn all() -> Self {
+        Self::default()
+    }
+
+    /// From `begin` (inclusive) to the end of the table.
+    pub fn starting_at(begin: impl AsRef<[u8]>) -> Self {
+        Self { begin: owned(begin), ..Self::all() }
+    }
+
+    /// From `begin` (inclusive) to `end` (exclusive).
+    pub fn between(begin: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        Self { end: Some(owned(end)), ..Self::starting_at(begin) }
+    }
+
+    /// The keys that start with `prefix`.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        let prefix = prefix.as_ref();
+        match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+            Some(last) => Self::between(prefix, [&prefix[..last], &[prefix[last] + 1]].concat()),
+            None => Self::starting_at(prefix),
+        }
+    }
+
+    /// At most so many rows. Writes beyond the last of them cause no conflict.
+    pub fn limit(self, rows: usize) -> Self {
+        Self { limit: Some(rows), ..self }
+    }
+
+    /// The highest key first.
+    pub fn reverse(self) -> Self {
+        Self { is_reverse: true, ..self }
+    }
+
+    /// Takes up to `count` of the ascending `rows`, in this range's direction.
+    pub(crate) fn take<T>(&self, rows: impl DoubleEndedIterator<Item = T>, count: usize) -> Vec<T> {
+        if self.is_reverse { rows.rev().take(count).collect() } else { rows.take(count).collect() }
+    }
+}
+
+/// A range of conflict keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConflictRange {
+    pub(crate) begin: Vec<u8>,
+    /// Exclusive; `None` for a single key.
+    pub(crate) end: Option<Vec<u8>>,
+}
+
+impl ConflictRange {
+    pub(crate) const fn point(begin: Vec<u8>) -> Self {
+        Self { begin, end: None }
+    }
+
+    pub(crate) fn borrowed(&self) -> KeyRange<'_> {
+        KeyRange {
+            begin: &self.begin,
+            end: self.end.as_deref().map_or(RangeEnd::Point, RangeEnd::Before),
+        }
+    }
+
+    pub(crate) fn declare_read(&self, transaction: &mut client::Transaction) {
+        match &self.end {
+            Some(end) => transaction.read(&self.begin, end),
+            None => transaction.read_point(&self.begin),
+        };
+    }
+
+    pub(crate) fn declare_write(&self, transaction: &mut client::Transaction) {
+        match &self.end {
+            Some(end) => transaction.write(&self.begin, end),
+            None => transaction.write_point(&self.begin),
+        };
+    }
+}
+
+pub(crate) fn owned(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}

@@ -1,0 +1,374 @@
+//! The retry loop.
+//!
+//! An attempt is repeated only once it is known not to have committed; the session resolves lost replies
+//! (I16). Callers on a hot key take turns within a process (`queue`), and give way to the oldest across
+//! processes (`priority`). Both affect only who wins, never correctness.
+
+mod priority;
+mod queue;
+
+use core::time::Duration;
+
+use common::{Backoff, IdempotencyId, Refusal};
+
+use self::priority::Priority;
+pub(crate) use self::queue::Queues;
+use self::queue::Turn;
+use crate::range::ConflictRange;
+use crate::transaction::Buffer;
+use crate::{
+    Code, Conflict, Database, Error, Offset, Result, Service, Stream, StreamId, Transaction,
+    Version,
+};
+
+/// Options of one transaction.
+#[derive(Clone, Copy, Debug, Default)]
+#[must_use]
+pub struct RunOptions {
+    timeout: Option<Duration>,
+    id: Option<IdempotencyId>,
+}
+
+/// A transaction that has committed.
+#[derive(Clone, Debug)]
+pub struct Committed<T = ()> {
+    /// What the closure returned.
+    pub value: T,
+    /// The commit version; the read version if nothing was written.
+    pub version: Version,
+    /// How often the closure ran.
+    pub attempts: u32,
+    offsets: Vec<(StreamId, Option<Offset>)>,
+}
+
+/// The steps of [`Database::run`], for a body that does not fit a closure.
+///
+/// ```no_run
+/// # use millrace_client::*;
+/// # async fn example(db: Database, table: Table) -> Result<()> {
+/// let mut attempts = db.attempts(RunOptions::new());
+/// let committed = loop {
+///     let tx = attempts.begin().await?;
+///     let result = tx.delete_range(&table, Range::all()).await;
+///     if let Some(committed) = attempts.finish(result).await? {
+///         break committed;
+///     }
+/// };
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Attempts {
+    db: Database,
+    service: Option<Service>,
+    id: Option<IdempotencyId>,
+    timeout: Duration,
+    deadline: Duration,
+    count: u32,
+    /// The open attempt, and when it began.
+    current: Option<(Transaction, Duration)>,
+    failure: Option<Failure>,
+    backoff: Backoff,
+    /// Set once the transaction has queued; it does so only once, so it waits for nobody while others wait.
+    turn: Option<Option<Turn>>,
+    priority: Priority,
+}
+
+#[derive(Debug)]
+struct Failure {
+    error: Error,
+    /// A conflicting range that the transaction also writes.
+    hot: Option<ConflictRange>,
+}
+
+impl Database {
+    /// Runs `body` as a strictly serializable transaction, and commits it exactly once.
+    ///
+    /// After a conflict or a failover, `body` runs again until [`Limits::timeout`](crate::Limits::timeout), so
+    /// it should have no other effects. An attempt that writes must end within 5 s of its first read.
+    /// If this future is dropped, a commit that was already sent may still succeed.
+    pub async fn run<T, F>(&self, body: impl FnMut(Transaction) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        Ok(self.run_with(RunOptions::new(), body).await?.value)
+    }
+
+    /// Like [`Database::run`], with options, and returns the version and offsets too.
+    pub async fn run_with<T, F>(
+        &self,
+        options: RunOptions,
+        body: impl FnMut(Transaction) -> F,
+    ) -> Result<Committed<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.attempts(options).run(body).await
+    }
+
+    /// Starts a retry loop that the caller drives.
+    #[must_use]
+    pub fn attempts(&self, options: RunOptions) -> Attempts {
+        Attempts::new(self, None, options)
+    }
+}
+
+impl Attempts {
+    /// Begins the next attempt, after a wait if the last one failed. Fails once the timeout has passed.
+    pub async fn begin(&mut self) -> Result<Transaction> {
+        self.abandon();
+        let db = self.db.clone();
+        loop {
+            if self.failure.is_some() {
+                let _timed_out = db.until(self.deadline, "a retry", self.wait()).await;
+            }
+            if let Some(failure) = self.failure.as_ref().filter(|_| self.is_overdue()) {
+                return Err(self.give_up(&failure.error));
+            }
+            let (transaction, began) = (Transaction::begin(&db, self.deadline), db.0.clock.now());
+            // Tables must stay readable at the feed's position.
+            let _guard = self.service.as_ref().map(|_| db.0.read_versions.hold_latest());
+            if let Some(service) = &self.service
+                && let Err(error) = transaction.read_at(service.catch_up(self.deadline).await)
+            {
+                self.retry_after(error.into())?;
+                continue;
+            }
+            self.count += 1;
+            self.current = Some((transaction.clone(), began));
+            return Ok(transaction);
+        }
+    }
+
+    /// Ends the attempt, and commits it if its body's `result` is `Ok`. `None` means: begin again.
+    pub async fn finish<T>(&mut self, result: Result<T>) -> Result<Option<Committed<T>>> {
+        let (transaction, began) = self
+            .current
+            .take()
+            .ok_or_else(|| Error::new(Code::Malformed, "no attempt has begun"))?;
+        let outcome = match (transaction.end(), result) {
+            (Ok(buffer), _) if self.id.is_some() && buffer.read_version.is_some() => {
+                let detail = "a transaction with an idempotency id cannot read: store the id in a row instead";
+                Err(Error::new(Code::Malformed, detail))
+            }
+            (Ok(buffer), Ok(value)) => self.commit_or_retry(buffer, began, value).await,
+            // The feed may have changed the database under the body, so its refusal is checked too.
+            (Ok(buffer), Err(error)) if self.service.is_some() => {
+                match self.commit_or_retry(buffer.without_writes(), began, ()).await {
+                    Ok(None) => Ok(None),
+                    _ => Err(error),
+                }
+            }
+            // Whatever the body made of it.
+            (Err(error), _) if error.is_retryable() => {
+                self.retry_after(error.into()).map(|()| None)
+            }
+            (_, Err(error)) | (Err(error), _) => Err(error),
+        };
+        if !matches!(outcome, Ok(None)) {
+            (self.turn, self.failure) = (None, None);
+        }
+        outcome
+    }
+
+    pub(crate) fn new(db: &Database, service: Option<Service>, options: RunOptions) -> Self {
+        let timeout = options.timeout.unwrap_or(db.0.limits.timeout);
+        Self {
+            db: db.clone(),
+            service,
+            id: options.id,
+            timeout,
+            deadline: db.deadline(timeout),
+            count: 0,
+            current: None,
+            failure: None,
+            backoff: Backoff::default(),
+            turn: None,
+            priority: Priority::default(),
+        }
+    }
+
+    pub(crate) async fn run<T, F>(
+        mut self,
+        mut body: impl FnMut(Transaction) -> F,
+    ) -> Result<Committed<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        loop {
+            let result = body(self.begin().await?).await;
+            if let Some(committed) = self.finish(result).await? {
+                return Ok(committed);
+            }
+        }
+    }
+
+    async fn commit_or_retry<T>(
+        &mut self,
+        buffer: Buffer,
+        began: Duration,
+        value: T,
+    ) -> Result<Option<Committed<T>>> {
+        let committed = self.commit(buffer, began, value).await;
+        committed.map(Some).or_else(|failure| self.retry_after(failure).map(|()| None))
+    }
+
+    async fn commit<T>(
+        &mut self,
+        mut buffer: Buffer,
+        began: Duration,
+        value: T,
+    ) -> Result<Committed<T>, Failure> {
+        let (attempts, read_version) = (self.count, buffer.read_version.unwrap_or_default());
+        if buffer.is_read_only() {
+            let version = match buffer.read_version {
+                Some(version) => version,
+                None => self.db.latest_version().await?,
+            };
+            return Ok(Committed { value, version, attempts, offsets: Vec::new() });
+        }
+        let is_queued_for = |range| buffer.writes_within(range) && self.db.0.queues.exists(range);
+        if self.turn.is_none()
+            && let Some(read) = buffer.reads.iter().find(|(range, _)| is_queued_for(range))
+        {
+            let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
+            return Err(Failure::conflict(error, &buffer, &[read]));
+        }
+        let error =
+            match self.send(buffer.take_request(self.db.0.knobs.transaction_ranges_max)).await {
+                Ok(client::Committed { position, offsets, .. }) => {
+                    return Ok(Committed { value, version: position.version, attempts, offsets });
+                }
+                Err(error) => error,
+            };
+        let client::Error::Retry { conflicts, .. } = &error else {
+            return Err(Error::from(error).into());
+        };
+        let reads = Vec::from_iter(&buffer.reads);
+        let lost: Vec<_> =
+            conflicts.iter().filter_map(|index| reads.get(*index as usize).copied()).collect();
+        let took = self.db.0.clock.now().saturating_sub(began);
+        self.priority.record(read_version, took, lost.iter().map(|(range, _)| *range));
+        Err(Failure::conflict(error.into(), &buffer, &lost))
+    }
+
+    async fn send(
+        &self,
+        mut request: client::Transaction,
+    ) -> Result<client::Committed, client::Error> {
+        if let Some(id) = self.id {
+            request.idempotency_id(id);
+        }
+        // A definite answer is worth waiting past the deadline: long enough for the session's own timeout.
+        let grace = Duration::from_millis(2 * self.db.0.knobs.client_timeout_ms);
+        let deadline = self.deadline.max(self.db.deadline(grace));
+        let sent = self
+            .db
+            .until(deadline, "the commit's outcome", self.db.0.session.commit(request))
+            .await;
+        sent.map_err(|error| client::Error::Unknown(Refusal::new(Code::TimedOut, error.detail())))?
+    }
+
+    fn retry_after(&mut self, failure: Failure) -> Result<()> {
+        if !failure.error.is_retryable() {
+            return Err(failure.error);
+        }
+        // If the deadline cut the attempt short, the earlier failure says more.
+        let is_cut_short = self.is_overdue() && failure.error.code() == Code::TimedOut;
+        if !is_cut_short || self.failure.is_none() {
+            self.failure = Some(failure);
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        let Some(Failure { error, hot }) = &self.failure else { return };
+        let db = &self.db;
+        if error.conflicts.is_empty() {
+            return db.back_off(&mut self.backoff, db.0.knobs.client_backoff_ms_max).await;
+        }
+        if let (None, Some(hot)) = (&self.turn, hot) {
+            let is_first = !db.0.queues.exists(hot);
+            // A stuck closure ahead in the queue must not use up the whole timeout.
+            let patience = self.deadline.saturating_sub(self.timeout / 4);
+            self.turn =
+                Some(db.until(patience, "a turn", db.0.queues.join(hot.clone())).await.ok());
+            if !is_first {
+                return;
+            }
+        }
+        self.priority.wait(db).await;
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.db.0.clock.now() >= self.deadline
+    }
+
+    fn give_up(&self, last: &Error) -> Error {
+        let detail = format!(
+            "gave up after {} attempts in {:?}: {}",
+            self.count,
+            self.timeout,
+            last.detail()
+        );
+        let mut error = Error::new(last.code(), detail);
+        error.conflicts.clone_from(&last.conflicts);
+        error
+    }
+
+    fn abandon(&mut self) {
+        if let Some((transaction, _)) = self.current.take() {
+            drop(transaction.end());
+        }
+    }
+}
+
+impl Drop for Attempts {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}
+
+impl Failure {
+    fn conflict(mut error: Error, buffer: &Buffer, lost: &[(&ConflictRange, &Conflict)]) -> Self {
+        error.conflicts = lost.iter().map(|(_, name)| (*name).clone()).collect();
+        let hot = lost.iter().map(|(range, _)| *range).find(|range| buffer.writes_within(range));
+        Self { error, hot: hot.cloned() }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, hot: None }
+    }
+}
+
+impl RunOptions {
+    /// The defaults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Replaces [`Limits::timeout`](crate::Limits::timeout). The closure is never interrupted, and a commit
+    /// that was sent gets at least 10 s for its answer.
+    pub const fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+
+    /// Commits at most once under this id, across calls and processes, while the cluster remembers it (ten
+    /// minutes, or four million commits). A repeated call gets the first commit's version and offsets.
+    ///
+    /// The transaction cannot read, because a repeated call would see the first one's writes and decide
+    /// otherwise. Let such a transaction check for its id in a row, and write that row.
+    pub const fn idempotency_id(self, id: [u8; 16]) -> Self {
+        Self { id: Some(IdempotencyId(id)), ..self }
+    }
+}
+
+impl<T> Committed<T> {
+    /// The offset of the transaction's first record in a stream. `None` if it wrote none, or if the reply was
+    /// lost and the record could not be located afterwards.
+    #[must_use]
+    pub fn offset(&self, stream: &Stream) -> Option<Offset> {
+        self.offsets.iter().find(|(id, _)| *id == stream.id)?.1
+    }
+}

@@ -1,0 +1,146 @@
+//! Streams of events: opening, appending, retention and deletion.
+
+use core::ops::Range;
+use core::time::Duration;
+use std::sync::{Arc, Weak};
+
+use common::catalog::{Catalog, Kind};
+use common::message::{Place, StreamState};
+use common::retention::Policy;
+
+use crate::database::Shared;
+use crate::{
+    Code, Committed, Database, Error, Offset, Result, RunOptions, StreamId, Version, lock,
+};
+
+/// A named sequence of records, valid with the [`Database`] that opened it.
+#[derive(Clone, Debug)]
+pub struct Stream {
+    pub(crate) id: StreamId,
+    pub(crate) name: Arc<str>,
+    pub(crate) kind: Kind,
+    database: Weak<Shared>,
+}
+
+/// When a stream's records are deleted. Records that a consumer has not checkpointed always stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retention {
+    /// Once every consumer has checkpointed them; never, if there is no consumer. The default.
+    UntilConsumed,
+    /// Only by [`Database::trim`].
+    Forever,
+    /// Once they are this old.
+    Age(Duration),
+    /// Once newer records take so many bytes.
+    Bytes(u64),
+}
+
+impl Stream {
+    /// The id that [`Delivered`](crate::Delivered) records carry.
+    #[must_use]
+    pub const fn id(&self) -> StreamId {
+        self.id
+    }
+
+    /// The name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn new(db: &Database, id: StreamId, name: &str, kind: Kind) -> Self {
+        Self { id, name: name.into(), kind, database: Arc::downgrade(&db.0) }
+    }
+
+    /// In another cluster, the same id is another stream.
+    pub(crate) fn id_in(&self, db: &Database) -> Result<StreamId> {
+        if self.database.as_ptr() != Arc::as_ptr(&db.0) {
+            return Err(Error::new(
+                Code::UnknownStream,
+                format!("{:?} was opened on another connection", self.name),
+            ));
+        }
+        Ok(self.id)
+    }
+}
+
+impl Database {
+    /// Opens a stream, or creates it. Fails with [`Code::WrongKind`] for a table.
+    pub async fn stream(&self, name: &str) -> Result<Stream> {
+        self.open(name, Kind::Plain).await
+    }
+
+    /// All streams, without tables, in the order of their names.
+    pub async fn streams(&self) -> Result<Vec<Stream>> {
+        let catalog = self.retrying(|| self.0.session.catalog(Catalog::clone)).await?;
+        let plain = catalog.iter().filter(|(_, id)| catalog.kind(*id) == Some(Kind::Plain));
+        Ok(plain.map(|(name, id)| Stream::new(self, id, name, Kind::Plain)).collect())
+    }
+
+    /// Appends one event, exactly once. For several, use [`Transaction::append`](crate::Transaction::append).
+    pub async fn append(&self, stream: &Stream, value: impl AsRef<[u8]>) -> Result<Committed> {
+        let value = value.as_ref();
+        self.run_with(RunOptions::new(), |tx| core::future::ready(tx.append(stream, value))).await
+    }
+
+    /// The offsets of the retained records. The end is the next record's offset.
+    pub async fn offsets(&self, stream: &Stream) -> Result<Range<Offset>> {
+        let state = self.describe(stream.id_in(self)?, self.latest_version().await?).await?;
+        Ok(state.first_offset..state.next_offset)
+    }
+
+    /// Sets when records are deleted.
+    pub async fn retain(&self, stream: &Stream, retention: Retention) -> Result<()> {
+        let id = stream.id_in(self)?;
+        // In a policy, zero means no bound.
+        let policy = match retention {
+            Retention::UntilConsumed => Policy::default(),
+            Retention::Forever => Policy::UNLIMITED,
+            Retention::Age(age) => {
+                Policy { age_ms: age.as_millis().max(1).try_into().unwrap_or(u64::MAX), bytes: 0 }
+            }
+            Retention::Bytes(bytes) => Policy { age_ms: 0, bytes: bytes.max(1) },
+        };
+        self.retrying(|| self.0.session.set_policy(id, policy)).await
+    }
+
+    /// Deletes the records before an offset, except those that share its version. Fails with
+    /// [`Code::CursorHolds`] if a consumer has not checkpointed them.
+    pub async fn trim(&self, stream: &Stream, before: Offset) -> Result<()> {
+        let id = stream.id_in(self)?;
+        let through = self.version_before(id, before).await?;
+        let trim =
+            || self.0.session.call(move |session, cx, call| session.trim(cx, call, id, through));
+        self.retrying(trim).await.map(drop)
+    }
+
+    /// Deletes a stream or a table with its records and cursors, and frees the name.
+    pub async fn delete(&self, stream: &Stream) -> Result<()> {
+        let id = stream.id_in(self)?;
+        let delete = || {
+            self.0.session.call(move |session, cx, call| session.delete_streams(cx, call, vec![id]))
+        };
+        match self.retrying(delete).await {
+            Err(error) if error.code() != Code::UnknownStream => return Err(error),
+            _ => lock(&self.0.tables).remove(&id),
+        };
+        Ok(())
+    }
+
+    pub(crate) async fn open(&self, name: &str, kind: Kind) -> Result<Stream> {
+        let id = self.retrying(|| self.0.session.ensure_of_kind(name.to_owned(), kind)).await?;
+        Ok(Stream::new(self, id, name, kind))
+    }
+
+    pub(crate) async fn describe(&self, stream: StreamId, at: Version) -> Result<StreamState> {
+        Ok(self.retrying(|| self.0.session.describe_at(vec![stream], at)).await?[0])
+    }
+
+    /// A version whose records, and all earlier ones, come before `offset`.
+    pub(crate) async fn version_before(&self, stream: StreamId, offset: Offset) -> Result<Version> {
+        // Waits until the log server knows of every acknowledged record.
+        self.describe(stream, self.latest_version().await?).await?;
+        Ok(self.retrying(|| self.0.session.locate(stream, Place::Offset(offset))).await?.0)
+    }
+}

@@ -1,0 +1,75 @@
+//! Tables: keyed streams whose rows a client holds in memory.
+
+mod read_versions;
+mod replica;
+
+use core::fmt;
+use std::sync::Arc;
+
+use common::catalog::Kind;
+
+pub(crate) use self::read_versions::{ReadVersionGuard, ReadVersions};
+use self::replica::Replica;
+use crate::{Code, Database, Error, Result, Stream, lock};
+
+/// Ordered keys with values, read and written in a [`Transaction`](crate::Transaction). Cheap to clone.
+///
+/// The first read loads the rows from the latest snapshot. They stay in memory while the [`Database`] lives.
+#[derive(Clone)]
+pub struct Table {
+    pub(crate) stream: Stream,
+    pub(crate) replica: Arc<Replica>,
+}
+
+impl Database {
+    /// Opens a table, or creates it. Fails with [`Code::WrongKind`] for a plain stream.
+    pub async fn table(&self, name: &str) -> Result<Table> {
+        Ok(self.shared_table(self.open(name, Kind::Table).await?))
+    }
+
+    /// Like [`Database::table`], but fails with [`Code::UnknownStream`] instead of creating it.
+    pub async fn existing_table(&self, name: &str) -> Result<Table> {
+        let id =
+            self.retrying(|| self.0.session.find_of_kind(name.to_owned(), Kind::Table)).await?;
+        let id = id.ok_or_else(|| {
+            Error::new(Code::UnknownStream, format!("no table is named {name:?}"))
+        })?;
+        Ok(self.shared_table(Stream::new(self, id, name, Kind::Table)))
+    }
+
+    fn shared_table(&self, stream: Stream) -> Table {
+        let mut tables = lock(&self.0.tables);
+        // A deleted table of the same name has another id.
+        tables.retain(|id, table| *id >= stream.id || table.name() != stream.name());
+        let table = tables
+            .entry(stream.id)
+            .or_insert_with(|| Table { replica: Replica::new(self, &stream), stream });
+        table.clone()
+    }
+}
+
+impl Table {
+    /// The name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.stream.name()
+    }
+
+    /// The table's puts and deletes, to pull or subscribe to.
+    #[must_use]
+    pub const fn stream(&self) -> &Stream {
+        &self.stream
+    }
+
+    /// The memory that counts against [`Limits::table_bytes_max`](crate::Limits::table_bytes_max).
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.replica.bytes()
+    }
+}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Table").field(&self.name()).finish()
+    }
+}

@@ -1,0 +1,200 @@
+//! A table's rows in memory, brought up to a read version when a transaction needs it.
+//!
+//! ```text
+//! not loaded --snapshot--> view --pull--> view --pull--> ...     trimmed or failed: not loaded
+//! ```
+//!
+//! One fetch runs at a time. Every waiting reader polls it, so a cancelled reader loses no progress.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use client::handle::{Reader, SessionHandle};
+use client::{Batch, Error, PullFrom, Pulled, View, ViewLoader, snapshot};
+use common::catalog::Entry;
+use common::{Code, StreamId, Version};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+
+use super::ReadVersions;
+use crate::{Database, Stream, lock};
+
+/// A view that is this many records behind, plus four for each row, loads the snapshot instead.
+const CATCH_UP_RECORDS: usize = 50_000;
+
+pub(crate) struct Replica {
+    source: Arc<Source>,
+    state: Mutex<State>,
+}
+
+struct Source {
+    session: SessionHandle,
+    table: Stream,
+    read_versions: ReadVersions,
+    bytes_max: usize,
+    pull_bytes_max: u64,
+}
+
+#[derive(Default)]
+struct State {
+    view: View,
+    /// Continues after the view. `None` during a fetch, and if the table is not loaded.
+    reader: Option<Reader>,
+    /// Records applied since the view was last up to date. `None` if it never was.
+    records_behind: Option<usize>,
+    fetch: Option<Shared<BoxFuture<'static, Result<(), Error>>>>,
+}
+
+enum Fetched {
+    Snapshot(View),
+    Changes(Pulled),
+}
+
+impl Replica {
+    pub(super) fn new(db: &Database, table: &Stream) -> Arc<Self> {
+        let source = Source {
+            session: db.0.session.clone(),
+            table: table.clone(),
+            read_versions: db.0.read_versions.clone(),
+            bytes_max: db.0.limits.table_bytes_max,
+            pull_bytes_max: db.0.knobs.pull_bytes_max,
+        };
+        Arc::new(Self { source: source.into(), state: Mutex::default() })
+    }
+
+    /// Calls `read` once the view includes `version`.
+    pub(crate) async fn read<T>(
+        self: &Arc<Self>,
+        version: Version,
+        read: impl FnOnce(&View) -> T,
+    ) -> Result<T, Error> {
+        loop {
+            let fetch = {
+                let State { view, reader, records_behind, fetch } = &mut *lock(&self.state);
+                if view.through() >= version {
+                    *records_behind = Some(0);
+                    return Ok(read(view));
+                }
+                let start = || {
+                    self.source
+                        .clone()
+                        .fetch(Arc::downgrade(self), reader.take(), version)
+                        .boxed()
+                        .shared()
+                };
+                fetch.get_or_insert_with(start).clone()
+            };
+            fetch.await?;
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        lock(&self.state).view.bytes()
+    }
+}
+
+impl Source {
+    /// The replica owns this future, hence the weak reference.
+    async fn fetch(
+        self: Arc<Self>,
+        replica: Weak<Replica>,
+        reader: Option<Reader>,
+        want: Version,
+    ) -> Result<(), Error> {
+        let is_loaded = reader.is_some();
+        let fetched = match reader {
+            Some(mut reader) => {
+                reader.next(want).await.map(|pulled| (Fetched::Changes(pulled), reader))
+            }
+            None => self.load().await,
+        };
+        let replica = replica.upgrade().expect("only the replica's readers poll this");
+        let mut state = lock(&replica.state);
+        let State { view, records_behind, .. } = core::mem::take(&mut *state);
+        let (view, reader) = match fetched {
+            Ok((Fetched::Snapshot(view), reader)) => (view, reader),
+            Ok((Fetched::Changes(pulled), reader)) => {
+                let blocks = pulled.batches.iter().flat_map(|batch| &batch.blocks);
+                let count: usize = blocks.map(|block| block.record_count as usize).sum();
+                if records_behind > Some(CATCH_UP_RECORDS + 4 * view.key_count())
+                    && pulled.through < want
+                {
+                    return Ok(());
+                }
+                state.records_behind = records_behind.map(|behind| behind + count);
+                (self.apply(view, pulled)?, reader)
+            }
+            // Compaction has overtaken the view. The next fetch loads the snapshot.
+            Err(error) if is_loaded && error.code() == Code::Trimmed => return Ok(()),
+            Err(error) if error.code() == Code::Trimmed => {
+                return Err(Error::new(
+                    Code::TooOld,
+                    format!("loading table {:?}: {error}", self.table.name),
+                ));
+            }
+            Err(error) => return Err(error),
+        };
+        (state.view, state.reader) = (view, Some(reader));
+        Ok(())
+    }
+
+    async fn load(&self) -> Result<(Fetched, Reader), Error> {
+        let table = self.table.id;
+        let loaded = snapshot::load(&self.session, &[table], |loader: &mut ViewLoader, run| {
+            loader.apply(run)?;
+            self.check_size(loader.bytes())
+        })
+        .await;
+        if self.session.catalog(move |catalog| catalog.is_deleted(table)).await? {
+            return Err(self.deleted());
+        }
+        let (loader, through) = loaded?;
+        // Without the catalog, a deleted table would stay readable here.
+        let from =
+            PullFrom::after(vec![table, StreamId::CATALOG], through).bytes_max(self.pull_bytes_max);
+        Ok((Fetched::Snapshot(loader.finish(through)), self.session.reader(from).await?))
+    }
+
+    fn apply(&self, mut view: View, pulled: Pulled) -> Result<View, Error> {
+        let needed_from = self.read_versions.lowest();
+        for mut batch in pulled.batches {
+            self.take_catalog(&mut batch)?;
+            view.apply(&batch)?;
+            view.prune(needed_from);
+            if view.bytes() > self.bytes_max {
+                // Old values go first. Their readers fail as too old, and run again.
+                view.prune(Version::MAX);
+                self.check_size(view.bytes())?;
+            }
+        }
+        view.advance(pulled.through);
+        view.prune(needed_from);
+        Ok(view)
+    }
+
+    /// Removes the catalog's block, and fails if it deletes the table.
+    fn take_catalog(&self, batch: &mut Batch) -> Result<(), Error> {
+        for block in batch.blocks.extract_if(.., |block| block.stream == StreamId::CATALOG) {
+            for delivered in block.records()? {
+                let entry = Entry::from_record(&delivered.record)?;
+                if entry.is_deletion() && entry.stream == self.table.id {
+                    return Err(self.deleted());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_size(&self, bytes: usize) -> Result<(), Error> {
+        let (name, max) = (&self.table.name, self.bytes_max);
+        if bytes > max {
+            let detail =
+                format!("table {name:?} needs at least {bytes} bytes; table_bytes_max is {max}");
+            return Err(Error::new(Code::TableTooLarge, detail));
+        }
+        Ok(())
+    }
+
+    fn deleted(&self) -> Error {
+        Error::new(Code::UnknownStream, format!("table {:?} was deleted", self.table.name))
+    }
+}

@@ -1,0 +1,176 @@
+//! What an attempt has read and written. No I/O.
+//!
+//! A lock's conflict key is `'l'` and its name; a row's is [`conflict_key`].
+
+use core::ops::Bound;
+use std::collections::BTreeMap;
+
+use client::{View, conflict_key, conflict_key_end};
+
+use crate::range::{ConflictRange, owned};
+use crate::{Bytes, Code, Conflict, Error, Range, Record, Result, Stream, StreamId, Version};
+
+const LOCK_PREFIX: &[u8] = b"l";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Isolation {
+    Serializable,
+    Snapshot,
+}
+
+#[derive(Default)]
+pub(crate) struct Buffer {
+    pub(crate) read_version: Option<Version>,
+    /// In the order in which they are declared, which is how a conflict report counts them.
+    pub(crate) reads: BTreeMap<ConflictRange, Conflict>,
+    /// By conflict key: the row's key and new value. Locks have neither.
+    writes: BTreeMap<Vec<u8>, (Bytes, Option<Bytes>)>,
+    /// The records so far.
+    request: client::Transaction,
+    /// Their keys and values.
+    pub(super) bytes: usize,
+}
+
+impl Buffer {
+    pub(super) fn get(
+        &mut self,
+        view: &View,
+        table: &Stream,
+        key: &[u8],
+        isolation: Isolation,
+    ) -> Result<Option<Bytes>> {
+        if let Some((_, value)) = self.writes.get(&conflict_key(table.id, key)) {
+            return Ok(value.clone());
+        }
+        if isolation == Isolation::Serializable {
+            self.read_key(table, owned(key));
+        }
+        Ok(view.value(table.id, key, self.version())?)
+    }
+
+    pub(super) fn scan(
+        &mut self,
+        view: &View,
+        table: &Stream,
+        range: &Range,
+        isolation: Isolation,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let (begin, end, limit) = (&range.begin, &range.end, range.limit.unwrap_or(usize::MAX));
+        if end.as_ref().is_some_and(|end| end < begin) {
+            return Err(Error::new(Code::RangeInverted, "the range begins after its end"));
+        }
+        let keys = conflict_range(table.id, begin, end.as_deref());
+        // Each own delete may hide one stored row.
+        let deletes = self.writes_in(&keys).filter(|(_, value)| value.is_none()).count();
+        let stored = view.scan(table.id, begin, end.as_deref(), self.version())?;
+        let mut rows = BTreeMap::from_iter(range.take(stored, limit.saturating_add(deletes)));
+        for (key, value) in self.writes_in(&keys) {
+            match value {
+                Some(value) => rows.insert(key.clone(), value.clone()),
+                None => rows.remove(key),
+            };
+        }
+        let rows = range.take(rows.into_iter(), limit);
+        if isolation == Isolation::Serializable && limit > 0 {
+            match rows.get(limit - 1) {
+                None => self.read_range(table, begin.clone(), end.clone()),
+                Some((last, _)) if range.is_reverse => {
+                    self.read_range(table, last.clone(), end.clone())
+                }
+                Some((last, _)) => {
+                    self.read_range(table, begin.clone(), Some(last.clone()));
+                    self.read_key(table, last.clone());
+                }
+            }
+        }
+        Ok(rows)
+    }
+
+    pub(super) fn write(&mut self, table: StreamId, key: Bytes, value: Option<Bytes>) {
+        let record = match &value {
+            Some(value) => Record::put(key.clone(), value.clone()),
+            None => Record::delete(key.clone()),
+        };
+        self.record(table, &record);
+        self.writes.insert(conflict_key(table, &key), (key, value));
+    }
+
+    pub(super) fn record(&mut self, stream: StreamId, record: &Record) {
+        self.bytes += record.key.len() + record.value.len();
+        self.request.record(stream, record);
+    }
+
+    pub(super) fn read_lock(&mut self, name: Bytes) -> Result<()> {
+        if self.read_version.is_none() {
+            let detail =
+                "a read or write lock needs a read version: run the transaction on a service";
+            return Err(Error::new(Code::Malformed, detail));
+        }
+        self.reads.insert(ConflictRange::point(lock_key(&name)), Conflict::Lock(name));
+        Ok(())
+    }
+
+    pub(super) fn append_lock(&mut self, name: &[u8]) {
+        self.writes.insert(lock_key(name), Default::default());
+    }
+
+    /// Whether there is nothing to commit or check. Reads of tables are consistent by themselves, but a
+    /// service's database changes while the closure reads it.
+    pub(crate) fn is_read_only(&self) -> bool {
+        let has_locks = || self.reads.values().any(|read| matches!(read, Conflict::Lock(_)));
+        self.request.is_empty() && self.writes.is_empty() && !has_locks()
+    }
+
+    pub(crate) fn without_writes(self) -> Self {
+        Self { read_version: self.read_version, reads: self.reads, ..Self::default() }
+    }
+
+    pub(crate) fn writes_within(&self, range: &ConflictRange) -> bool {
+        self.writes_in(range).next().is_some()
+    }
+
+    /// Takes out the records, with all ranges declared.
+    pub(crate) fn take_request(&mut self, ranges_max: u64) -> client::Transaction {
+        let mut request = core::mem::take(&mut self.request);
+        request.read_version(self.read_version.unwrap_or_default()).report_conflicts();
+        self.reads.keys().for_each(|range| range.declare_read(&mut request));
+        // Rows too, because a proxy that predates tables does not add them. For a bulk write,
+        // the proxy declares the whole table.
+        let is_bulk = self.writes.len() as u64 > ranges_max;
+        for key in self.writes.keys().filter(|key| !is_bulk || key.starts_with(LOCK_PREFIX)) {
+            request.write_point(key);
+        }
+        request
+    }
+
+    fn writes_in(&self, range: &ConflictRange) -> impl Iterator<Item = &(Bytes, Option<Bytes>)> {
+        let begin = Bound::Included(&range.begin);
+        let end = range.end.as_ref().map_or(begin, Bound::Excluded);
+        self.writes.range::<Vec<u8>, _>((begin, end)).map(|(_, row)| row)
+    }
+
+    fn read_key(&mut self, table: &Stream, key: Bytes) {
+        let range = ConflictRange::point(conflict_key(table.id, &key));
+        self.reads.insert(range, Conflict::Key { table: table.name.clone(), key });
+    }
+
+    fn read_range(&mut self, table: &Stream, begin: Bytes, end: Option<Bytes>) {
+        if end.as_ref() != Some(&begin) {
+            let range = conflict_range(table.id, &begin, end.as_deref());
+            self.reads.insert(range, Conflict::Range { table: table.name.clone(), begin, end });
+        }
+    }
+
+    fn version(&self) -> Version {
+        self.read_version.expect("the view was brought up to the read version")
+    }
+}
+
+fn conflict_range(table: StreamId, begin: &[u8], end: Option<&[u8]>) -> ConflictRange {
+    let end = end.map_or_else(|| conflict_key_end(table), |end| conflict_key(table, end));
+    ConflictRange { begin: conflict_key(table, begin), end: Some(end) }
+}
+
+fn lock_key(name: &[u8]) -> Vec<u8> {
+    [LOCK_PREFIX, name].concat()
+}

@@ -1,0 +1,199 @@
+//! One attempt of a transaction, as the application's closure sees it.
+
+mod buffer;
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::{Arc, Mutex};
+
+use client::View;
+use common::catalog::Kind;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+
+pub(crate) use self::buffer::Buffer;
+use self::buffer::Isolation;
+use crate::range::owned;
+use crate::table::ReadVersionGuard;
+use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
+
+/// Reads at one version, with the transaction's own writes on top. Writes are sent when the closure returns.
+///
+/// If any call fails, the attempt does not commit, even if the closure ignores the error.
+#[derive(Clone)]
+pub struct Transaction {
+    attempt: Arc<Attempt>,
+    isolation: Isolation,
+}
+
+struct Attempt {
+    db: Database,
+    deadline: Duration,
+    /// Starts with the first read, so a transaction that only writes saves the round trip.
+    read_version: Shared<BoxFuture<'static, Result<Version>>>,
+    /// Holds the first error, or says that the attempt has ended.
+    state: Mutex<Result<Open>>,
+}
+
+struct Open {
+    buffer: Buffer,
+    guard: Option<ReadVersionGuard>,
+}
+
+impl Transaction {
+    /// The value of a key.
+    pub async fn get(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        let key = key.as_ref();
+        self.read(table, |buffer, view| buffer.get(view, &table.stream, key, self.isolation)).await
+    }
+
+    /// The keys and values of a range. A concurrent insert into it is a conflict too.
+    pub async fn scan(&self, table: &Table, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
+        self.read(table, |buffer, view| buffer.scan(view, &table.stream, &range, self.isolation))
+            .await
+    }
+
+    /// Sets the value of a key.
+    pub fn put(&self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        self.write(table, owned(key), Some(owned(value)))
+    }
+
+    /// Deletes a key, if it exists.
+    pub fn delete(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<()> {
+        self.write(table, owned(key), None)
+    }
+
+    /// Scans a range and deletes its rows, so consumers see each key. Returns their number.
+    pub async fn delete_range(&self, table: &Table, range: Range) -> Result<usize> {
+        self.read(table, |buffer, view| {
+            let rows = buffer.scan(view, &table.stream, &range, Isolation::Serializable)?;
+            let count = rows.len();
+            rows.into_iter().for_each(|(key, _)| buffer.write(table.stream.id, key, None));
+            Ok(count)
+        })
+        .await
+    }
+
+    /// Appends an event to a stream.
+    pub fn append(&self, stream: &Stream, value: impl AsRef<[u8]>) -> Result<()> {
+        self.append_record(stream, &Record::append(owned(value)))
+    }
+
+    /// Appends a record with a key, an event time or headers.
+    pub fn append_record(&self, stream: &Stream, record: &Record) -> Result<()> {
+        self.update(|open| {
+            if stream.kind == Kind::Table {
+                return Err(Error::new(
+                    Code::WrongKind,
+                    format!("{:?} is a table: use put or delete", stream.name),
+                ));
+            }
+            open.buffer.record(stream.id_in(&self.attempt.db)?, record);
+            Ok(())
+        })
+    }
+
+    /// The same transaction, but its gets and scans cause no conflict. What they return may be out of date
+    /// when it commits.
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        Self { attempt: self.attempt.clone(), isolation: Isolation::Snapshot }
+    }
+
+    /// Conflicts if another transaction has committed with a write or append lock of this name since the read
+    /// version. Needs [`Service::run`](crate::Service::run), or an earlier read. Nobody waits for a lock.
+    pub fn read_lock(&self, name: impl AsRef<[u8]>) -> Result<()> {
+        let name = owned(name);
+        self.update(|open| open.buffer.read_lock(name))
+    }
+
+    /// Makes concurrent transactions with a read or write lock of this name conflict, but never this one.
+    pub fn append_lock(&self, name: impl AsRef<[u8]>) -> Result<()> {
+        let name = name.as_ref();
+        self.update(|open| {
+            open.buffer.append_lock(name);
+            Ok(())
+        })
+    }
+
+    /// Both a [read lock](Self::read_lock) and an [append lock](Self::append_lock).
+    pub fn write_lock(&self, name: impl AsRef<[u8]>) -> Result<()> {
+        self.read_lock(&name)?;
+        self.append_lock(name)
+    }
+
+    /// The version that all reads see. It includes every commit acknowledged before the attempt began.
+    pub async fn read_version(&self) -> Result<Version> {
+        if let Some(version) = self.update(|open| Ok(open.buffer.read_version))? {
+            return Ok(version);
+        }
+        let Attempt { db, deadline, read_version, .. } = &*self.attempt;
+        let _guard = db.0.read_versions.hold_latest();
+        let version = db.until(*deadline, "a read version", read_version.clone()).await;
+        self.read_at(version.flatten())
+    }
+
+    pub(crate) fn begin(db: &Database, deadline: Duration) -> Self {
+        let session = db.0.session.clone();
+        let read_version = async move { Ok(session.read_version().await?) }.boxed().shared();
+        let state = Mutex::new(Ok(Open { buffer: Buffer::default(), guard: None }));
+        let attempt = Attempt { db: db.clone(), deadline, read_version, state };
+        Self { attempt: attempt.into(), isolation: Isolation::Serializable }
+    }
+
+    pub(crate) fn read_at(&self, version: Result<Version>) -> Result<Version> {
+        self.update(|open| {
+            let version = *open.buffer.read_version.get_or_insert(version?);
+            open.guard = Some(self.attempt.db.0.read_versions.hold(version));
+            Ok(version)
+        })
+    }
+
+    /// Makes later calls on any clone fail, so that no write is dropped silently.
+    pub(crate) fn end(&self) -> Result<Buffer> {
+        let ended = Err(Error::new(Code::Malformed, "the transaction has ended"));
+        core::mem::replace(&mut *lock(&self.attempt.state), ended).map(|open| open.buffer)
+    }
+
+    async fn read<T>(
+        &self,
+        table: &Table,
+        read: impl FnOnce(&mut Buffer, &View) -> Result<T>,
+    ) -> Result<T> {
+        let Attempt { db, deadline, .. } = &*self.attempt;
+        let result = async {
+            table.stream.id_in(db)?;
+            let read = |view: &View| self.update(|open| read(&mut open.buffer, view));
+            let reading = table.replica.read(self.read_version().await?, read);
+            db.until(*deadline, "a table's rows", reading).await??
+        };
+        result.await.or_else(|error| self.update(|_| Err(error)))
+    }
+
+    fn write(&self, table: &Table, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        self.update(|open| {
+            open.buffer.write(table.stream.id_in(&self.attempt.db)?, key, value);
+            Ok(())
+        })
+    }
+
+    fn update<T>(&self, update: impl FnOnce(&mut Open) -> Result<T>) -> Result<T> {
+        let mut state = lock(&self.attempt.state);
+        let open = state.as_mut().map_err(|error| error.clone())?;
+        let mut result = update(open);
+        let (bytes, max) =
+            (open.buffer.bytes as u64, self.attempt.db.0.knobs.transaction_bytes_max);
+        if bytes > max {
+            let detail =
+                format!("the transaction has over {bytes} bytes; transaction_bytes_max is {max}");
+            result = Err(Error::new(Code::TransactionTooLarge, detail));
+        }
+        result.inspect_err(|error| *state = Err(error.clone()))
+    }
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
+    }
+}

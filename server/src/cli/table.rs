@@ -1,0 +1,178 @@
+//! `millrace table`: creates tables, and reads and writes their rows.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use cli_support::escape;
+use common::catalog::Kind;
+use millrace_client::{Bytes, Database, Limits, Range, Record, RunOptions, Table};
+use serde_json::{Value, json};
+
+use super::connect::{ConnectArgs, block_on};
+use super::exit::Exit;
+use super::output::Output;
+use super::record_json::add_base64;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TableVerb {
+    /// Creates a table. `stream delete` deletes it.
+    #[command(after_help = "Example:\n  millrace table create seats --dir ./data")]
+    Create(Target),
+    /// Prints the value of a key. Exits with 1 if there is none.
+    #[command(after_help = "Example:\n  millrace table get seats 12A --dir ./data")]
+    Get {
+        #[command(flatten)]
+        source: Source,
+        /// The key.
+        key: OsString,
+    },
+    /// Prints rows in key order, all as of one version.
+    #[command(after_help = "Example:\n  millrace table scan seats --prefix 12 --dir ./data")]
+    Scan(ScanArgs),
+    /// Sets the value of a key.
+    #[command(after_help = "Example:\n  millrace table put seats 12A booked --dir ./data")]
+    Put {
+        #[command(flatten)]
+        target: Target,
+        /// The key.
+        key: OsString,
+        /// The value.
+        #[arg(allow_negative_numbers = true)]
+        value: OsString,
+    },
+    /// Deletes a key.
+    #[command(after_help = "Example:\n  millrace table delete seats 12A --dir ./data")]
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        /// The key.
+        key: OsString,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Target {
+    /// Table name, from the characters A-Za-z0-9._/-
+    name: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Source {
+    #[command(flatten)]
+    target: Target,
+    /// Memory for the table's rows, which are all loaded.
+    #[arg(long, value_name = "BYTES", default_value_t = Limits::default().table_bytes_max)]
+    table_bytes_max: usize,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ScanArgs {
+    #[command(flatten)]
+    source: Source,
+    /// Only keys that start with this.
+    #[arg(long, conflicts_with_all = ["from", "to"])]
+    prefix: Option<OsString>,
+    /// First key, inclusive.
+    #[arg(long, value_name = "KEY")]
+    from: Option<OsString>,
+    /// End key, exclusive.
+    #[arg(long, value_name = "KEY")]
+    to: Option<OsString>,
+    /// Maximum number of rows.
+    #[arg(long, value_name = "ROWS")]
+    limit: Option<usize>,
+    /// Prints the highest key first.
+    #[arg(long)]
+    reverse: bool,
+}
+
+pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
+    block_on(async {
+        match verb {
+            TableVerb::Create(target) => create(target, output).await?,
+            TableVerb::Get { source, key } => return get(source, key.as_bytes(), output).await,
+            TableVerb::Scan(args) => scan(args, output).await?,
+            TableVerb::Put { target, key, value } => {
+                write(target, key.as_bytes(), Some(value.as_bytes()), output).await?
+            }
+            TableVerb::Delete { target, key } => {
+                write(target, key.as_bytes(), None, output).await?
+            }
+        }
+        Ok(Exit::Done)
+    })
+}
+
+async fn create(Target { name, connect }: &Target, output: Output) -> Result<()> {
+    let stream = connect.open().await?.handle().create_of_kind(name.clone(), Kind::Table).await?;
+    output.print(&json!({"name": name, "stream": stream.0}), || format!("{name} is {stream}"))
+}
+
+async fn get(source: &Source, key: &[u8], output: Output) -> Result<Exit> {
+    let (db, table) = source.open().await?;
+    let Some(value) = db.run(async |tx| tx.get(&table, key).await).await? else {
+        output.say(&format!("{} has no key {}", table.name(), escape::bytes(key)));
+        return Ok(Exit::No);
+    };
+    output.print(&row_json(&Bytes::copy_from_slice(key), &value), || escape::bytes(&value))?;
+    Ok(Exit::Done)
+}
+
+async fn scan(args: &ScanArgs, output: Output) -> Result<()> {
+    let (db, table) = args.source.open().await?;
+    for (key, value) in db.run(async |tx| tx.scan(&table, args.range()).await).await? {
+        output.print(&row_json(&key, &value), || {
+            format!("{} = {}", escape::bytes(&key), escape::bytes(&value))
+        })?;
+    }
+    Ok(())
+}
+
+async fn write(target: &Target, key: &[u8], value: Option<&[u8]>, output: Output) -> Result<()> {
+    let (db, table) = target.open(Limits::default()).await?;
+    let committed = db.run_with(RunOptions::new(), async |tx| match value {
+        Some(value) => tx.put(&table, key, value),
+        None => tx.delete(&table, key),
+    });
+    let version = committed.await?.version;
+    output.print(&json!({"version": version.0}), || format!("committed at {version}"))
+}
+
+impl Target {
+    async fn open(&self, limits: Limits) -> Result<(Database, Table)> {
+        let db = Database::on_client(self.connect.open().await?, limits).await?;
+        let table = db.existing_table(&self.name).await?;
+        Ok((db, table))
+    }
+}
+
+impl Source {
+    async fn open(&self) -> Result<(Database, Table)> {
+        let mut limits = Limits::default();
+        limits.table_bytes_max = self.table_bytes_max;
+        self.target.open(limits).await
+    }
+}
+
+impl ScanArgs {
+    fn range(&self) -> Range {
+        let from = self.from.as_deref().unwrap_or_default().as_bytes();
+        let range = match (&self.prefix, &self.to) {
+            (Some(prefix), _) => Range::prefix(prefix.as_bytes()),
+            (None, Some(to)) => Range::between(from, to.as_bytes()),
+            (None, None) => Range::starting_at(from),
+        };
+        if self.reverse { range.reverse() } else { range }.limit(self.limit.unwrap_or(usize::MAX))
+    }
+}
+
+fn row_json(key: &Bytes, value: &Bytes) -> Value {
+    let mut json =
+        json!({"key": String::from_utf8_lossy(key), "value": String::from_utf8_lossy(value)});
+    add_base64(&mut json, &Record::put(key.clone(), value.clone()));
+    json
+}

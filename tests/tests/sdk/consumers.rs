@@ -1,0 +1,90 @@
+//! Pulls and subscriptions.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use millrace_client::{
+    Batch, Filter, Offset, PullOptions, Record, Retention, Start, TimeKind, TimeRange, Version,
+};
+use tokio::time::timeout;
+
+use super::*;
+
+fn values(batch: Batch) -> String {
+    batch.records.iter().map(|found| found.record.value.escape_ascii().to_string()).collect()
+}
+
+#[test]
+fn a_pull_reads_by_offset_and_time_and_never_skips() {
+    with_node(async |_, db| {
+        let stream = db.stream("s").await.unwrap();
+        for times in [[5, 1], [3, 2]] {
+            let records = times.map(|time| Record {
+                event_time_us: Some(time),
+                ..Record::append(time.to_string())
+            });
+            db.run(async |tx| {
+                records.iter().try_for_each(|record| tx.append_record(&stream, record))
+            })
+            .await
+            .unwrap();
+        }
+        let read = async |options| {
+            db.pull(&[&stream], options).await?.map_ok(values).try_collect::<String>().await
+        };
+        let slice = Filter::new().within(TimeRange::new(TimeKind::Event, Some(1), Some(3)));
+        assert_eq!(read(PullOptions::new().filter(slice)).await.unwrap(), "12");
+        assert_eq!(read(PullOptions::new().offset(Offset(1))).await.unwrap(), "132");
+        db.trim(&stream, Offset(3)).await.unwrap();
+        assert_eq!(read(PullOptions::new()).await.unwrap(), "32");
+        assert_eq!(code(read(PullOptions::new().offset(Offset(1))).await), Code::Trimmed);
+        assert_eq!(
+            code(read(PullOptions::new().start(Start::After(Version::MAX))).await),
+            Code::FutureVersion
+        );
+    });
+}
+
+#[test]
+fn a_subscription_resumes_at_its_checkpoint_or_where_it_is_told() {
+    with_node(async |node, db| {
+        let stream = db.stream("s").await.unwrap();
+        db.retain(&stream, Retention::Forever).await.unwrap();
+        let first = db.append(&stream, "a").await.unwrap().version;
+        let second = db.append(&stream, "b").await.unwrap().version;
+        let subscribe = async |start| db.subscribe("c", &[&stream], start).await;
+        let mut subscription = subscribe(Start::Oldest).await.unwrap();
+        assert_eq!(values(subscription.next_batch().await.unwrap()), "a");
+        assert_eq!(code(subscription.checkpoint(second).await), Code::FutureVersion);
+        subscription.checkpoint(first).await.unwrap();
+        node.kill();
+        node.start_again();
+        for (start, next) in [(Start::Newest, "b"), (Start::After(Version::ZERO), "a")] {
+            assert_eq!(values(subscribe(start).await.unwrap().next_batch().await.unwrap()), next);
+        }
+        assert_eq!(code(db.trim(&stream, Offset(1)).await), Code::CursorHolds);
+        db.unsubscribe("c", &[&stream]).await.unwrap();
+        db.trim(&stream, Offset(1)).await.unwrap();
+        assert_eq!(code(subscribe(Start::After(Version::ZERO)).await), Code::Trimmed);
+    });
+}
+
+#[test]
+fn a_frontend_waits_until_the_consumer_has_applied_its_write() {
+    with_node(async |_, db| {
+        let streams = [&db.stream("busy").await.unwrap(), &db.stream("idle").await.unwrap()];
+        let mut subscription = db.subscribe("c", &streams, Start::Oldest).await.unwrap();
+        assert!(timeout(Duration::from_millis(50), subscription.next_batch()).await.is_err());
+        let version = db.append(streams[0], "a").await.unwrap().version;
+        let mut applied = pin!(db.wait_applied("c", &streams, version));
+        assert_eq!(subscription.next_batch().await.unwrap().version, version);
+        assert!(timeout(Duration::from_millis(200), &mut applied).await.is_err());
+        subscription.checkpoint(version).await.unwrap();
+        applied.await.unwrap();
+        db.wait_applied("c", &streams, db.latest_version().await.unwrap()).await.unwrap();
+        assert_eq!(code(db.wait_applied("other", &streams, version).await), Code::UnknownCursor);
+        db.mark_applied("other", &streams, version).await.unwrap();
+        db.wait_applied("other", &streams, version).await.unwrap();
+    });
+}
