@@ -380,6 +380,11 @@ impl Log {
         Ok(blocks)
     }
 
+    /// All segments, oldest first.
+    pub(crate) fn segment_ids(&self) -> impl Iterator<Item = SegmentId> {
+        self.segments.keys().copied()
+    }
+
     /// The first segment from `id` on.
     pub(crate) fn segment_from(&self, id: SegmentId) -> Option<SegmentId> {
         self.segments.range(id..).next().map(|(id, _)| *id)

@@ -4,12 +4,16 @@
 //! open --a while--> list a segment's blocks --> read some, in order --damage--> mend
 //!            ^                        ^             `-- as long as that takes at `scrub_bytes_per_second`
 //!            |                        `-- the next segment <-- .. --> the next ones
-//!            `-- `scrub_rest_ms` <-- the end of the log
+//!            `-- `scrub_rest_ms` <-- no segment is left
 //! ```
 //!
 //! Only what is live and durable is read: bodies, and the leaves that say where they lie. Heads of frames
 //! and footers are not looked at; `millrace inspect verify` does that. One read of at most `read_bytes` is
-//! under way at a time. Progress is not persisted: after a restart the pass begins anew.
+//! under way at a time.
+//!
+//! A pass covers the segments that exist when it begins, so it ends even if the log grows faster than it is
+//! read. Progress is not persisted. Each process starts its passes at a random segment and wraps around, so
+//! that frequent restarts do not leave the same segments unread.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -44,6 +48,10 @@ pub struct ScrubPass {
 /// Where reading through is.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Scrub {
+    /// Where every pass of this process starts.
+    first: Option<SegmentId>,
+    /// The segments that the pass has not reached.
+    remaining: VecDeque<SegmentId>,
     /// The segment that is being read.
     segment: SegmentId,
     /// What is left of it, in the order of the file.
@@ -77,6 +85,17 @@ impl Scrub {
         ScrubStatus { pass: self.pass, segment, last: self.last }
     }
 
+    fn begin_pass(&mut self, cx: &mut Cx<'_>, mut segments: Vec<SegmentId>) {
+        assert!(self.remaining.is_empty(), "the last pass has left {:?}", self.remaining);
+        if !segments.is_empty() {
+            let first = *self.first.get_or_insert_with(|| *cx.rng.pick(&segments));
+            let older = segments.partition_point(|id| *id < first);
+            segments.rotate_left(older);
+        }
+        self.remaining = segments.into();
+        self.pass = Some(ScrubPass { began: cx.now, ended: None, blocks: 0, bytes: 0, damaged: 0 });
+    }
+
     pub(in crate::role) fn check(&self) {
         assert!(self.reading.is_none() || self.pass.is_some(), "a read is part of a pass");
         for pass in self.pass.iter().chain(&self.last) {
@@ -100,8 +119,9 @@ impl LogServer {
         if !self.log.is_open() || self.log.is_stopping() {
             return;
         }
-        let fresh = ScrubPass { began: cx.now, ended: None, blocks: 0, bytes: 0, damaged: 0 };
-        self.scrub.pass.get_or_insert(fresh);
+        if self.scrub.pass.is_none() {
+            self.scrub.begin_pass(cx, self.log.segment_ids().collect());
+        }
         self.scrub_on(cx);
     }
 
@@ -144,7 +164,7 @@ impl LogServer {
     /// Lists the next segment, or ends the pass.
     fn scrub_next(&mut self, cx: &mut Cx<'_>) {
         assert!(self.scrub.blocks.is_empty(), "blocks of {} are left", self.scrub.segment);
-        let Some(segment) = self.log.segment_from(self.scrub.segment.plus(1)) else {
+        let Some(segment) = self.scrub.remaining.pop_front() else {
             let pass = self.scrub.pass.take().expect("a pass ends once");
             let ended = ScrubPass { ended: Some(cx.now), ..pass };
             (self.scrub.last, self.scrub.segment) = (Some(ended), SegmentId::ZERO);

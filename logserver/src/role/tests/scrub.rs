@@ -1,5 +1,7 @@
 //! Reading the log through: all of it, in order, at its pace, and whatever is damaged.
 
+use std::collections::BTreeSet;
+
 use common::disk::{File, PAGE_BYTES};
 use common::message::{Announce, Message};
 use common::{Knobs, Mark, Note, SegmentId, Version};
@@ -80,6 +82,41 @@ fn damage_is_found_with_nobody_reading_and_asked_for() {
         _ => None,
     });
     assert!(asked.contains(&Version(10)) && asked.contains(&Version(30)), "{asked:?}");
+}
+
+#[test]
+fn old_segments_are_read_again_while_the_log_outgrows_the_scrub() {
+    let mut rig = rig(4, 1 << 20);
+    run_ms(&mut rig, 1000);
+    // Twice the scrub's rate, for seven seconds.
+    for at in 41..=390 {
+        rig.push(1, push(10 * (at - 1), 10 * at, &[(17, 1, 42_000)]));
+        rig.settle();
+        rig.send(proxy(), 1, Announce { known_committed: Version(10 * at) });
+        run_ms(&mut rig, 20);
+        if at == 110 {
+            rig.disk.flip(File::Segment(SegmentId(1)), PAGE_BYTES + 1000);
+        }
+        if rig.marks.contains(&Mark::ScrubFound) {
+            return assert_eq!(passes(&rig)[0].1, 0, "the damage came after the first pass");
+        }
+    }
+    panic!("the damage was not found: {:?}", rig.server.status().scrub);
+}
+
+#[test]
+fn restarts_during_every_pass_leave_no_segment_unread() {
+    let mut rig = rig(5, 1 << 20);
+    let mut unread = BTreeSet::from_iter(rig.server.log.segment_ids());
+    assert!(unread.len() > 3, "{unread:?}");
+    for _ in 0..40 {
+        rig.crash();
+        rig.settle();
+        rig.pass_ms(rig.knobs.scrub_rest_ms);
+        rig.settle();
+        unread.remove(&rig.server.status().scrub.segment.expect("a pass has begun"));
+    }
+    assert_eq!((passes(&rig), unread), (Vec::new(), BTreeSet::new()));
 }
 
 #[test]
