@@ -105,7 +105,8 @@ impl Consumer {
 
     /// Lets the sifter catch up, then pulls again after a rest.
     fn go_on(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
-        if let Some(sifter) = self.sifter.as_mut().filter(|sifter| sifter.is_due()) {
+        let is_stopping = io.shared.borrow().is_stopping;
+        if let Some(sifter) = self.sifter.as_mut().filter(|sifter| is_stopping || sifter.is_due()) {
             if let Some(want) = sifter.is_behind() {
                 (self.is_waiting, self.is_sifting) = (true, true);
                 return session.pull(cx, io.call(Caller::Consumer), sifter.puller, want);
@@ -118,10 +119,7 @@ impl Consumer {
                 self.close_sifter(cx, session);
             }
         }
-        let rest_us = {
-            let shared = io.shared.borrow();
-            if shared.is_stopping { 0 } else { shared.mix.consumer_rest_us }
-        };
+        let rest_us = if is_stopping { 0 } else { io.shared.borrow().mix.consumer_rest_us };
         match rest_us {
             0 => self.work(cx, session, io),
             rest_us => {

@@ -75,25 +75,19 @@ impl Wanted {
         let has_shade = record.headers.iter().any(|(name, value)| name == SHADE && is_shade(value));
         (self.prefixes.is_empty() || has_prefix) && (!self.has_shade || has_shade) && has_time
     }
+}
 
-    /// The blocks that both pulls must have, with the records that `keeps` selects.
-    fn blocks(
-        &self,
-        pulled: &Pulled,
-        keeps: impl Fn(&Record, WallTime) -> bool,
-    ) -> Result<Vec<Seen>, Error> {
-        let mut seen = Vec::new();
-        for batch in &pulled.batches {
-            for of in &batch.blocks {
-                let mut records = of.records()?;
-                records.retain(|delivered| keeps(&delivered.record, batch.commit_time));
-                if self.times.is_none() || !records.is_empty() {
-                    seen.push((of.version, of.stream, of.base_offset, of.record_count, records));
-                }
-            }
+/// The blocks of a response, with the records that `keeps` selects.
+fn blocks(pulled: &Pulled, keeps: impl Fn(&Record, WallTime) -> bool) -> Result<Vec<Seen>, Error> {
+    let mut seen = Vec::new();
+    for batch in &pulled.batches {
+        for of in &batch.blocks {
+            let mut records = of.records()?;
+            records.retain(|delivered| keeps(&delivered.record, batch.commit_time));
+            seen.push((of.version, of.stream, of.base_offset, of.record_count, records));
         }
-        Ok(seen)
     }
+    Ok(seen)
 }
 
 /// Bounds on or next to the event times of records, or around the commit times to come.
@@ -158,7 +152,7 @@ impl Sifter {
 
     /// What the whole pull has given.
     pub(super) fn expect(&mut self, pulled: &Pulled) -> Result<(), Error> {
-        let seen = self.wanted.blocks(pulled, |record, time| self.wanted.wants(record, time))?;
+        let seen = blocks(pulled, |record, time| self.wanted.wants(record, time))?;
         self.lag_pulls = self.lag_pulls.saturating_sub(1);
         self.expected.extend(seen);
         self.whole_through = pulled.through;
@@ -167,7 +161,7 @@ impl Sifter {
 
     /// What the sifted pull has given.
     pub(super) fn find(&mut self, pulled: &Pulled) -> Result<(), Error> {
-        self.found.extend(self.wanted.blocks(pulled, |_, _| true)?);
+        self.found.extend(blocks(pulled, |_, _| true)?);
         self.sifted_through = pulled.through;
         Ok(())
     }
@@ -177,6 +171,10 @@ impl Sifter {
         let through = self.whole_through.min(self.sifted_through);
         loop {
             let expected = self.expected.pop_front_if(|seen| seen.0 <= through);
+            let may_skip = |seen: &Seen| self.wanted.times.is_some() && seen.4.is_empty();
+            if expected.as_ref().is_some_and(may_skip) && expected.as_ref() != self.found.front() {
+                continue;
+            }
             let found = self.found.pop_front_if(|seen| seen.0 <= through);
             if expected != found {
                 let wanted = &self.wanted;
