@@ -20,7 +20,7 @@ pub enum Member {
 #[derive(Debug)]
 pub struct NodeProcess {
     node: Node,
-    knobs: Knobs,
+    pub(crate) knobs: Knobs,
     out: Vec<NodeOutput>,
 }
 

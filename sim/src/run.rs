@@ -11,6 +11,7 @@ mod bad_disks;
 mod gateways;
 mod old_register;
 mod quorums;
+mod scrub_rate;
 #[cfg(test)]
 mod verify_tests;
 
@@ -325,6 +326,7 @@ impl Run {
             };
             absent.iter().all(is_given_up)
         })?;
+        self.raise_slow_scrubs();
         if self.has_bad_disks() {
             self.until_disks_are_repaired()?;
         }

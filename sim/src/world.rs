@@ -249,6 +249,10 @@ impl<S: Spawn> World<S> {
         self.host(node).life.as_ref().map(|life| &life.process)
     }
 
+    pub(crate) fn process_mut(&mut self, node: NodeId) -> Option<&mut S::Process> {
+        self.host_mut(node).life.as_mut().map(|life| &mut life.process)
+    }
+
     /// A node's live incarnation.
     pub fn live(&self, node: NodeId) -> Option<Peer> {
         self.hosts.get(node)?.life.as_ref().map(|life| life.me)
