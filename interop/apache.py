@@ -48,9 +48,9 @@ def tool(name: str, bootstrap: str, jvm: Sequence[str] = SMALL_JVM) -> list[Argu
     return [*java(f"org.apache.kafka.tools.{name}", jvm), "--bootstrap-server", bootstrap]
 
 
-def java(main_class: str, jvm: Sequence[str] = SMALL_JVM) -> list[Argument]:
+def java(main_class: str, jvm: Sequence[str] = SMALL_JVM, class_path: str = "") -> list[Argument]:
     output = ("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dfile.encoding=UTF-8", "-Duser.language=en")
-    return ["java", *jvm, *output, "-cp", kafka_jars() / "*", main_class]
+    return ["java", *jvm, *output, "-cp", class_path or kafka_jars() / "*", main_class]
 
 
 def write_properties(path: Path, settings: Mapping[str, object]) -> Path:

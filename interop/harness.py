@@ -3,6 +3,7 @@
 import argparse
 import os
 import random
+import signal
 import socket
 import subprocess
 import tempfile
@@ -59,15 +60,18 @@ class Server:
     def start(self) -> None:
         with self.log.open("ab") as log:
             self.log_start = log.tell()
-            self.process = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            # In its own process group, so that Ctrl-C leaves stopping it to the context.
+            self.process = subprocess.Popen(
+                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+            )
         self.killed = False
 
-    def kill(self) -> None:
-        """Sends SIGKILL. Fails if the process has exited by itself."""
+    def kill(self, number: int = signal.SIGKILL) -> None:
+        """Sends the signal and waits for the exit. Fails if the process has exited by itself."""
         if not self.killed:
             self.killed = True
             self.expect_running()
-            self.process.kill()
+            self.process.send_signal(number)
             self.process.wait()
 
     def wait_until(self, what: str, probe: Callable[[], T | None]) -> T:

@@ -10,14 +10,32 @@ from pathlib import Path
 from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, run
 
 KCAT_VERSION = "1.7.1"
+COPY_JARS = (
+    *("mvn", "-q", "-B", f"-Dmaven.repo.local={TARGET}/maven", "-DoutputDirectory=jars"),
+    "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies",
+)
 slowly = partial(run, seconds=INSTALL_SECONDS)
 
 
 @cache
 def kafka_jars() -> Path:
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
-    repository = f"-Dmaven.repo.local={TARGET}/maven"
-    return build("java", "mvn", "-q", "-B", repository, goal, "-DoutputDirectory=jars") / "jars"
+    return build("java", *COPY_JARS) / "jars"
+
+
+def maven_jars(name: str, *artifacts: str) -> Path:
+    """A directory with the artifacts, each given as GROUP:NAME:VERSION, and their dependencies."""
+    coordinates = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
+    dependencies = "".join(f"<dependency>{coordinates(*a.split(':'))}</dependency>" for a in artifacts)
+    pom = (
+        f"<project><modelVersion>4.0.0</modelVersion>{coordinates('millrace', name, 0)}"
+        f"<dependencies>{dependencies}</dependencies></project>"
+    )
+
+    def download(directory: Path) -> None:
+        (directory / "pom.xml").write_text(pom)
+        slowly(*COPY_JARS, cwd=directory)
+
+    return once(name, hashlib.sha256(pom.encode()).hexdigest(), download) / "jars"
 
 
 @cache

@@ -72,10 +72,12 @@ class Millrace:
         """Sends SIGKILL."""
         self.servers[node].kill()
 
-    def restart(self, node: int) -> None:
-        """Starts a killed node and waits until it serves."""
-        self.servers[node].start()
-        self._wait_until_serving(node)
+    def restart(self, *nodes: int) -> None:
+        """Starts killed nodes and waits until they serve."""
+        for node in nodes:
+            self.servers[node].start()
+        for node in nodes:
+            self._wait_until_serving(node)
 
     def wait_until_replicated(self) -> None:
         """Waits until every log server is in the current epoch, so that any node may be killed."""
@@ -92,8 +94,11 @@ class Millrace:
 
     def cli(self, *arguments: Argument, stdin: str = "") -> str:
         """Runs a client command of `millrace` against these nodes."""
+        return run(*self.command(*arguments), stdin=stdin)
+
+    def command(self, *arguments: Argument) -> list[Argument]:
         connect = ("--connect", ",".join(self.native.values()), "--tls-ca", self.authority.certificate)
-        return run(self.binary, *arguments, *connect, stdin=stdin)
+        return [self.binary, *arguments, *connect]
 
     def _wait_until_serving(self, node: int) -> None:
         server = self.servers[node]

@@ -1,25 +1,19 @@
 """Distributed Kafka Connect copies a file over kills of its worker and nodes, and over compaction."""
 
-import http.client
-import json
 import time
-from contextlib import closing
 from typing import Any
 
-from interop.apache import java, write_properties
-from interop.harness import HANG_SECONDS, HOST, Context, Server, expect, expect_same, free_port, wait_until
+from interop.connect import SEGMENT_BYTES, STORES, Worker
+from interop.harness import Context, expect, expect_same, wait_until
 from interop.millrace import Millrace
 from interop.wire import LATEST, Connection, Record, encode, succeeded
 
 LINES_PER_STEP = 10_000
-STORES = ("config", "offset", "status")
-# Kafka's minimum.
-SEGMENT_BYTES = 1 << 20
 
 
 def check(context: Context) -> str:
     cluster = Millrace(context, 3)
-    worker = Worker(context, cluster.bootstrap)
+    worker = FileWorker(context, cluster.bootstrap)
     # The second configuration makes the first obsolete.
     for revision in (1, 2):
         worker.configure("source", "FileStreamSource", file=worker.source, topic="lines", revision=revision)
@@ -82,38 +76,14 @@ def compact(bootstrap: str, topic: str) -> str:
     return f"{end - len(kept)} of {end}"
 
 
-class Worker:
+class FileWorker(Worker):
     def __init__(self, context: Context, bootstrap: str) -> None:
-        directory = context.subdirectory("connect")
-        self.bootstrap, self.port = bootstrap, free_port()
+        super().__init__(context, bootstrap)
+        directory = context.subdirectory("files")
         self.source, self.sink = directory / "source.txt", directory / "sink.txt"
         self.source.touch()
         self.sink.touch()
         self.lines: list[str] = []
-        settings = {
-            "bootstrap.servers": bootstrap,
-            "group.id": "connect",
-            "listeners": f"http://{HOST}:{self.port}",
-            "key.converter": "org.apache.kafka.connect.storage.StringConverter",
-            "value.converter": "org.apache.kafka.connect.storage.StringConverter",
-            "plugin.discovery": "service_load",
-            "offset.flush.interval.ms": 500,
-            "offset.storage.partitions": 1,
-            "status.storage.partitions": 1,
-            # These shorten the wait for a killed worker.
-            "scheduled.rebalance.max.delay.ms": 0,
-            "consumer.session.timeout.ms": 10_000,
-        }
-        for store in STORES:
-            topic = {"topic": f"connect-{store}", "replication.factor": -1}
-            topic |= {"segment.bytes": SEGMENT_BYTES, "segment.ms": 1000}
-            settings |= {f"{store}.storage.{name}": value for name, value in topic.items()}
-        file = write_properties(directory / "worker.properties", settings)
-        command = java("org.apache.kafka.connect.cli.ConnectDistributed")
-        self.server = Server(context, directory / "worker.log", *command, file)
-
-    def configure(self, name: str, kind: str, **settings: object) -> None:
-        self._request("PUT", f"{name}/config", json.dumps({"connector.class": kind, **settings}, default=str))
 
     def append(self) -> None:
         lines = [f"line {len(self.lines) + number}" for number in range(LINES_PER_STEP)]
@@ -138,28 +108,12 @@ class Worker:
 
     def state(self) -> list[Any]:
         parts = ("config", "tasks", "offsets", "topics")
-        return [self._request("GET", f"{name}/{part}") for name in ("source", "sink") for part in parts]
+        return [self.request("GET", f"{name}/{part}") for name in ("source", "sink") for part in parts]
 
     def _wait_for_offset(self, name: str, offset: dict[str, int]) -> None:
         def stored() -> bool:
-            return [entry["offset"] for entry in self._request("GET", f"{name}/offsets")["offsets"]] == [
+            return [entry["offset"] for entry in self.request("GET", f"{name}/offsets")["offsets"]] == [
                 offset
             ]
 
         wait_until(f"the {name}'s offset {offset}", stored, pause=0.5)
-
-    def _request(self, method: str, path: str, body: str | None = None) -> Any:
-        """Retries, because a worker refuses requests while it starts or rebalances."""
-
-        def attempt() -> bytes | None:
-            with closing(http.client.HTTPConnection(HOST, self.port, HANG_SECONDS)) as connection:
-                try:
-                    connection.request(
-                        method, f"/connectors/{path}", body, {"Content-Type": "application/json"}
-                    )
-                except ConnectionRefusedError:
-                    return None
-                response = connection.getresponse()
-                return response.read() if response.status < 300 else None
-
-        return json.loads(self.server.wait_until(f"{method} {path}", attempt))
