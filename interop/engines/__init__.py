@@ -1,0 +1,1 @@
+"""Stream engines, their input, and the faults that their checks inject."""

@@ -1,0 +1,57 @@
+"""Runs a private PostgreSQL server with logical decoding."""
+
+import os
+import secrets
+import shutil
+import signal
+import tempfile
+from pathlib import Path
+
+from interop.harness import DIE_WITH_PARENT, HOST, Context, Failure, Server, free_port, run
+
+USER = "postgres"
+
+
+class Postgres:
+    def __init__(self, context: Context) -> None:
+        self.programs = find_programs()
+        self.port, self.password = free_port(), secrets.token_hex(8)
+        self.url = f"postgres://{USER}@{HOST}:{self.port}/postgres"
+        # Not in the check's directory, which only its owner can enter.
+        directory = Path(context.enter_context(tempfile.TemporaryDirectory(prefix="millrace-postgres-")))
+        data, self.password_file = directory / "data", directory / "password"
+        self.password_file.write_text(self.password)
+        as_owner = []
+        # PostgreSQL refuses to run as root, and a change of user clears the parent-death signal.
+        if os.geteuid() == 0:
+            as_owner = [*DIE_WITH_PARENT, "--reuid", USER, "--regid", USER, "--clear-groups"]
+            for path in (directory, self.password_file):
+                shutil.chown(path, USER)
+        run(
+            *as_owner,
+            *(self.programs / "initdb", "--no-sync", "--locale=C", "--encoding=UTF8"),
+            *("--auth=scram-sha-256", "--username", USER, "--pwfile", self.password_file, data),
+            cwd=directory,
+        )
+        self.server = Server(
+            context,
+            context.directory / "postgres.log",
+            *as_owner,
+            *(self.programs / "postgres", "-D", data, "-h", HOST, "-p", self.port, "-k", ""),
+            *("--wal_level=logical", "--fsync=off"),
+        )
+        # SIGKILL would leak its shared memory.
+        context.callback(self.server.kill, signal.SIGQUIT)
+        self.server.wait_until("ready", lambda: "ready to accept connections" in self.server.output())
+
+    def sql(self, statements: str) -> str:
+        """Runs the statements in one transaction, and returns the rows."""
+        psql = (self.programs / "psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align")
+        return run(*psql, "--command", statements, self.url, env={"PGPASSWORD": self.password})
+
+
+def find_programs() -> Path:
+    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=shutil.which("initdb"))
+    if not initdb:
+        raise Failure("initdb is not on PATH: install PostgreSQL 14 or later (scripts/setup --install)")
+    return Path(initdb).resolve().parent
