@@ -15,6 +15,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("proxy", &["common"]),
     ("client", &["common"]),
     ("millrace-client", &["common", "client"]),
+    ("millrace-python", &["millrace-client"]),
     ("db-connect", &["common", "cli-support"]),
     ("ingest", &["common", "client", "db-connect"]),
     ("kafka", &["common", "client"]),

@@ -1,0 +1,91 @@
+"""The values that calls return."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Generic, Literal, TypeVar
+
+from . import _native
+from ._arguments import EPOCH
+from ._native import Stream, Table
+
+T = TypeVar("T")
+Op = Literal["append", "put", "delete"]
+OPS: tuple[Op, ...] = ("append", "put", "delete")
+
+
+@dataclass(frozen=True)
+class Committed(Generic[T]):
+    """A transaction that has committed."""
+
+    value: T
+    """The result of the body."""
+    version: int
+    """The commit version; the read version if nothing was written."""
+    attempts: int
+    """How often the body ran."""
+    _commit: _native.Commit = field(repr=False, compare=False)
+
+    def offset(self, stream: Stream | Table) -> int | None:
+        """The offset of the transaction's first record in a stream.
+
+        None if it wrote none, or if the reply was lost and the record could not be located afterwards.
+        """
+        return self._commit.offset(stream)
+
+
+@dataclass(slots=True)
+class Record:
+    """An event of a stream, or a change of a table."""
+
+    stream: str
+    offset: int
+    transaction: int
+    """The index of its transaction within the version."""
+    op: Op
+    key: bytes
+    value: bytes
+    event_time_us: int | None
+    headers: list[tuple[bytes, bytes]]
+
+    @property
+    def event_time(self) -> datetime | None:
+        return None if self.event_time_us is None else EPOCH + timedelta(microseconds=self.event_time_us)
+
+
+@dataclass(slots=True)
+class Batch:
+    """The records of one version, in commit order. A transaction is never split across batches."""
+
+    version: int
+    commit_time_us: int
+    records: list[Record]
+
+    @property
+    def commit_time(self) -> datetime:
+        return EPOCH + timedelta(microseconds=self.commit_time_us)
+
+
+@dataclass(slots=True)
+class Update:
+    """Batches to apply in one transaction of a service's database, and the mark to store with them."""
+
+    batches: list[Batch]
+    mark: int
+
+
+class Decoder:
+    """Builds batches of these streams from the extension's tuples."""
+
+    def __init__(self, streams: Iterable[Stream | Table]) -> None:
+        self._names = {stream.id: stream.name for stream in streams}
+
+    def __call__(self, fields: _native._Batch) -> Batch:
+        version, commit_time_us, rows = fields
+        records = [
+            Record(self._names[stream], offset, transaction, OPS[op], key, value, time_us, headers)
+            for stream, offset, transaction, op, key, value, time_us, headers in rows
+        ]
+        return Batch(version, commit_time_us, records)

@@ -1,0 +1,89 @@
+"""Pulls, subscriptions, services and feeds."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import closing, suppress
+
+from .. import _native
+from .._errors import ClosedError
+from .._results import Batch, Decoder, Update
+from ._calls import Closing, complete, wait
+from ._transaction import Runner
+
+
+class Pull(Closing, AsyncIterator[Batch]):
+    """An iterator over whole versions. It waits through failovers and outages."""
+
+    def __init__(self, reader: _native.Reader, decode: Decoder) -> None:
+        self._reader, self._decode = reader, decode
+
+    async def __anext__(self) -> Batch:
+        if batch := await self.next_batch():
+            return batch
+        raise StopAsyncIteration
+
+    async def next_batch(self, timeout: float | None = None) -> Batch | None:
+        """The next version, or None at the end. A `TimedOutError` or a cancellation loses nothing."""
+        fields = await wait(self._reader.next_batch(timeout))
+        return None if fields is None else self._decode(fields)
+
+    def close(self) -> None:
+        """Stops reading. Waiting and later reads raise `ClosedError`."""
+        self._reader.close()
+
+
+class Subscription(Pull):
+    """An endless pull that resumes after its last checkpoint."""
+
+    def __init__(self, reader: _native.Reader, checkpointer: _native.Checkpointer, decode: Decoder) -> None:
+        super().__init__(reader, decode)
+        self._checkpointer = checkpointer
+
+    async def checkpoint(self, version: int) -> None:
+        """Records durably that everything through `version` is applied and may be deleted."""
+        await wait(self._checkpointer.checkpoint(version))
+
+
+class Service(Runner):
+    """Runs transactions that read the service's own database and declare their dependencies with locks."""
+
+    _handle: _native.Service
+
+    def __init__(self, handle: _native.Service) -> None:
+        self._handle = handle
+
+    async def wait_applied(self, version: int) -> None:
+        """Waits until the service's database has everything through `version`."""
+        await wait(self._handle.wait_applied(version))
+
+
+class Feed(Closing):
+    """The only writer of a service's database. The service's transactions begin only while it runs."""
+
+    def __init__(self, handle: _native.Feed, decode: Decoder) -> None:
+        self._handle, self._decode = handle, decode
+        self._started = threading.Lock()
+
+    async def run(self, apply: Callable[[Update], object]) -> None:
+        """Calls `apply` for each update, until it raises or the feed or its connection is closed.
+
+        `apply` must make the update durable, in one transaction with its mark.
+        """
+        # A second loop would apply updates twice.
+        if not self._started.acquire(blocking=False):
+            raise RuntimeError("a feed runs only once; call Database.service again")
+        with closing(self):
+            while update := await self._confirm_and_fetch():
+                await complete(apply(update))
+
+    def close(self) -> None:
+        """Makes `run` return after the current update. The service's transactions then fail."""
+        self._handle.close()
+
+    async def _confirm_and_fetch(self) -> Update | None:
+        with suppress(ClosedError):
+            batches, mark = await wait(self._handle.confirm_and_fetch())
+            return Update([self._decode(batch) for batch in batches], mark)
+        return None

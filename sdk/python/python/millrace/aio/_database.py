@@ -1,0 +1,219 @@
+"""Connecting, and the calls of a connection."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
+from typing import Concatenate, Literal, ParamSpec, TypeVar
+from uuid import UUID
+
+from .. import _native
+from .._arguments import (
+    Data,
+    Headers,
+    Start,
+    Streams,
+    Time,
+    at_most_one,
+    check_choice,
+    header_list,
+    microseconds,
+    start_position,
+    stream_list,
+)
+from .._native import Stream, Table
+from .._results import Committed, Decoder
+from ._calls import Closing, wait
+from ._consume import Feed, Pull, Service, Subscription
+from ._transaction import Runner
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Path = str | os.PathLike[str]
+
+
+async def open_database(
+    is_blocking: bool,
+    /,
+    addresses: str | Iterable[str] | None = None,
+    *,
+    dir: Path | None = None,
+    tls_ca: Path | None = None,
+    tls_cert: Path | None = None,
+    tls_key: Path | None = None,
+    tls_name: str | None = None,
+    timeout: float = 30,
+    connect_timeout: float = 10,
+    table_bytes_max: int = 1 << 30,
+) -> Database:
+    """Connects to the local node or cluster on `dir`, or to `addresses` (host:port) with `tls_ca`.
+
+    `timeout` is how many seconds a call retries, and `connect_timeout` how long this one waits for a node.
+    `table_bytes_max` limits the memory of each table.
+    """
+    if (tls_cert is None) != (tls_key is None):
+        raise ValueError("give both tls_cert and tls_key, or neither")
+    settings = {
+        "cluster": _cluster(addresses, dir, tls_ca),
+        "identity": None
+        if tls_cert is None or tls_key is None
+        else (os.fspath(tls_cert), os.fspath(tls_key)),
+        "tls_name": tls_name,
+        "table_bytes_max": table_bytes_max,
+    }
+    return Database(await wait(_native.connect(settings, timeout, connect_timeout, is_blocking)))
+
+
+class Database(Runner, Closing):
+    """A connection to a cluster. Threads and tasks can share it."""
+
+    _handle: _native.Database
+
+    def __init__(self, handle: _native.Database) -> None:
+        self._handle = handle
+
+    async def table(self, name: str, *, create: bool = True) -> Table:
+        """Opens a table, or creates it."""
+        return await wait(self._handle.table(name, create))
+
+    async def stream(self, name: str) -> Stream:
+        """Opens a stream, or creates it."""
+        return await wait(self._handle.stream(name))
+
+    async def streams(self) -> list[Stream]:
+        """All streams, without tables, by name."""
+        return await wait(self._handle.streams())
+
+    async def append(
+        self,
+        stream: Stream,
+        value: Data,
+        *,
+        key: Data = b"",
+        event_time: Time | None = None,
+        headers: Headers = (),
+        idempotency_id: UUID | bytes | None = None,
+    ) -> Committed[None]:
+        """Commits one event, exactly once. For several, use `Transaction.append`."""
+        # A retry would find an iterator exhausted.
+        pairs = header_list(headers)
+        return await self.commit(
+            lambda tx: tx.append(stream, value, key=key, event_time=event_time, headers=pairs),
+            idempotency_id=idempotency_id,
+        )
+
+    async def pull(
+        self,
+        streams: Streams,
+        *,
+        start: Start | None = None,
+        after: int | None = None,
+        offset: int | None = None,
+        follow: bool = False,
+        since: Time | None = None,
+        until: Time | None = None,
+        by: Literal["event", "commit"] = "event",
+        key_prefix: Data | Iterable[Data] = (),
+        headers: Mapping[str, Data | None] | Mapping[bytes, Data | None] | None = None,
+    ) -> Pull:
+        """Reads streams in commit order, up to the time of the call, or without end if `follow` is set.
+
+        It begins at `start` ("oldest" by default), `after` a version, or at the `offset` of a single stream.
+        `since` (inclusive) and `until` (exclusive) select records `by` event time or commit time. A record
+        must also have one of the key prefixes and all of the headers; a header of None matches any value.
+        """
+        check_choice("by", by, "event", "commit")
+        terms = {
+            "key_prefixes": [key_prefix] if isinstance(key_prefix, Data) else list(key_prefix),
+            "headers": list(headers.items()) if headers else [],
+            "since_us": microseconds("since", since),
+            "until_us": microseconds("until", until),
+            "by_commit": by == "commit",
+        }
+        sources, position = stream_list(streams), start_position(start, after, offset)
+        return Pull(await wait(self._handle.pull(sources, position, offset, follow, terms)), Decoder(sources))
+
+    async def subscribe(
+        self, consumer: str, streams: Streams, *, start: Start | None = None, after: int | None = None
+    ) -> Subscription:
+        """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none."""
+        sources, position = stream_list(streams), start_position(start, after)
+        reader, checkpointer = await wait(self._handle.subscribe(consumer, sources, position))
+        return Subscription(reader, checkpointer, Decoder(sources))
+
+    async def unsubscribe(self, consumer: str, streams: Streams) -> None:
+        """Removes the cursors of a consumer or a service, so that they retain no records."""
+        await wait(self._handle.unsubscribe(consumer, stream_list(streams)))
+
+    async def mark_applied(self, consumer: str, streams: Streams, version: int) -> None:
+        """Creates or moves a consumer's cursors without reading, for `wait_applied`."""
+        await wait(self._handle.mark_applied(consumer, stream_list(streams), version))
+
+    async def wait_applied(self, consumer: str, streams: Streams, version: int) -> None:
+        """Waits until a consumer has checkpointed every record of these streams through `version`."""
+        await wait(self._handle.wait_applied(consumer, stream_list(streams), version))
+
+    async def service(self, name: str, streams: Streams, mark: int) -> tuple[Service, Feed]:
+        """Starts a service whose database has applied `streams` through `mark` (0 if it is empty).
+
+        `name` is its cursor, so each copy of the database needs its own.
+        """
+        sources = stream_list(streams)
+        service, feed = await wait(self._handle.service(name, sources, mark))
+        return Service(service), Feed(feed, Decoder(sources))
+
+    async def latest_version(self) -> int:
+        """A version that includes every commit acknowledged before this call."""
+        return await wait(self._handle.latest_version())
+
+    async def offsets(self, stream: Stream | Table) -> range:
+        """The offsets of the retained records."""
+        return range(*await wait(self._handle.offsets(stream)))
+
+    async def retain(
+        self,
+        stream: Stream,
+        *,
+        age: timedelta | None = None,
+        size_bytes: int | None = None,
+        forever: bool = False,
+    ) -> None:
+        """Sets when records are deleted; without an option, once every consumer has checkpointed them."""
+        at_most_one(age=age, size_bytes=size_bytes, forever=forever or None)
+        age_ms = None if age is None else age // timedelta(milliseconds=1)
+        await wait(self._handle.retain(stream, age_ms, size_bytes, forever))
+
+    async def trim(self, stream: Stream, *, before: int) -> None:
+        """Deletes the records before an offset, except those that share its version."""
+        await wait(self._handle.trim(stream, before))
+
+    async def delete(self, stream: Stream | Table) -> None:
+        """Deletes a stream or a table with its records and cursors, and frees the name."""
+        await wait(self._handle.delete(stream))
+
+    def close(self) -> None:
+        """Ends the connection. Calls raise `ClosedError`, and commits in flight `OutcomeUnknownError`."""
+        self._handle.close()
+
+
+def with_mode(function: Callable[Concatenate[bool, P], T], *, is_blocking: bool) -> Callable[P, T]:
+    """`functools.partial` that keeps the parameter types and the docstring."""
+    bound = functools.partial(function, is_blocking)
+    bound.__doc__ = function.__doc__
+    return bound
+
+
+def _cluster(
+    addresses: str | Iterable[str] | None, dir: Path | None, tls_ca: Path | None
+) -> str | tuple[list[str], str]:
+    if dir is not None and addresses is None and tls_ca is None:
+        return os.fspath(dir)
+    if dir is None and addresses and tls_ca is not None:
+        listed = addresses.split(",") if isinstance(addresses, str) else addresses
+        return [address.strip() for address in listed], os.fspath(tls_ca)
+    raise ValueError("give either dir, or addresses and tls_ca")
+
+
+connect = with_mode(open_database, is_blocking=False)

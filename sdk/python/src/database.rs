@@ -1,0 +1,254 @@
+//! Connecting, and the calls of a connection.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use millrace_client::{self as sdk, Config, Offset, PullOptions, Retention, Version};
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+
+use crate::call::Call;
+use crate::connection::{Connection, Handle};
+use crate::consume::{Checkpointer, Feed, FilterTerms, Reader, Service, Start};
+use crate::convert::{Failure, Result, Timeout};
+use crate::transaction::{Attempts, Options};
+
+#[pyclass(frozen, module = "millrace._native")]
+pub(crate) struct Database(Handle<sdk::Database>);
+
+/// A named sequence of records, valid with the connection that opened it.
+#[pyclass(frozen, module = "millrace")]
+pub(crate) struct Stream(sdk::Stream);
+
+/// Ordered keys with values, valid with the connection that opened it.
+#[pyclass(frozen, module = "millrace")]
+pub(crate) struct Table {
+    stream: sdk::Stream,
+    pub(crate) handle: Handle<sdk::Table>,
+}
+
+/// A stream, or the changes of a table.
+pub(crate) struct Source(pub(crate) sdk::Stream);
+
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct Settings {
+    cluster: Cluster,
+    identity: Option<(PathBuf, PathBuf)>,
+    tls_name: Option<String>,
+    table_bytes_max: usize,
+}
+
+#[derive(FromPyObject)]
+enum Cluster {
+    Local(PathBuf),
+    /// Addresses and the CA file.
+    Remote(Vec<String>, PathBuf),
+}
+
+#[pyfunction]
+pub(crate) fn connect(
+    settings: Settings,
+    timeout: Timeout,
+    connect_timeout: Timeout,
+    is_blocking: bool,
+) -> PyResult<Call> {
+    let config = settings.config(timeout, connect_timeout);
+    let connection = Connection::start(is_blocking)?;
+    // On the new thread: after a fork, this thread's random generators would repeat the parent's.
+    let connecting = connection.enter(|| tokio::spawn(sdk::Database::connect(config)))?;
+    Ok(Call::new(&connection.clone(), async move {
+        let db = connecting.await.map_err(|_| Failure::Closed("connection"))??;
+        Ok(Database(connection.handle(db)))
+    }))
+}
+
+#[pymethods]
+impl Database {
+    fn table(&self, name: String, create: bool) -> Result<Call> {
+        let connection = self.0.connection().clone();
+        self.0.call(|db| async move {
+            let table =
+                if create { db.table(&name).await? } else { db.existing_table(&name).await? };
+            Ok(Table { stream: table.stream().clone(), handle: connection.handle(table) })
+        })
+    }
+
+    fn stream(&self, name: String) -> Result<Call> {
+        self.0.call(|db| async move { Ok(Stream(db.stream(&name).await?)) })
+    }
+
+    fn streams(&self) -> Result<Call> {
+        self.0.call(
+            |db| async move { Ok(Vec::from_iter(db.streams().await?.into_iter().map(Stream))) },
+        )
+    }
+
+    fn attempts(&self, options: Options) -> Result<Attempts> {
+        Attempts::new(&self.0, sdk::Database::attempts, options)
+    }
+
+    fn latest_version(&self) -> Result<Call> {
+        self.0.call(|db| async move { Ok(db.latest_version().await?.0) })
+    }
+
+    fn offsets(&self, stream: Source) -> Result<Call> {
+        self.0.call(|db| async move {
+            let offsets = db.offsets(&stream.0).await?;
+            Ok((offsets.start.0, offsets.end.0))
+        })
+    }
+
+    fn retain(
+        &self,
+        stream: Source,
+        age_ms: Option<u64>,
+        size_bytes: Option<u64>,
+        forever: bool,
+    ) -> Result<Call> {
+        let retention = match (age_ms, size_bytes) {
+            (Some(age_ms), _) => Retention::Age(Duration::from_millis(age_ms)),
+            (_, Some(bytes)) => Retention::Bytes(bytes),
+            _ if forever => Retention::Forever,
+            _ => Retention::UntilConsumed,
+        };
+        self.0.call(|db| async move { Ok(db.retain(&stream.0, retention).await?) })
+    }
+
+    fn trim(&self, stream: Source, before: u64) -> Result<Call> {
+        self.0.call(|db| async move { Ok(db.trim(&stream.0, Offset(before)).await?) })
+    }
+
+    fn delete(&self, stream: Source) -> Result<Call> {
+        self.0.call(|db| async move { Ok(db.delete(&stream.0).await?) })
+    }
+
+    fn pull(
+        &self,
+        streams: Vec<Source>,
+        start: Start,
+        offset: Option<u64>,
+        follow: bool,
+        terms: FilterTerms,
+    ) -> Result<Call> {
+        let options = PullOptions::new().start(start.into()).filter(terms.into());
+        let options = offset.map(Offset).into_iter().fold(options, PullOptions::offset);
+        let options = if follow { options.follow() } else { options };
+        let connection = self.0.connection().clone();
+        self.0.call(|db| async move {
+            Ok(Reader::pull(&connection, db.pull(&borrowed(&streams), options).await?))
+        })
+    }
+
+    fn subscribe(&self, consumer: String, streams: Vec<Source>, start: Start) -> Result<Call> {
+        let connection = self.0.connection().clone();
+        self.0.call(|db| async move {
+            let subscription = db.subscribe(&consumer, &borrowed(&streams), start.into()).await?;
+            let checkpointer = Checkpointer(connection.handle(subscription.checkpointer()));
+            Ok((Reader::subscription(&connection, subscription), checkpointer))
+        })
+    }
+
+    fn unsubscribe(&self, consumer: String, streams: Vec<Source>) -> Result<Call> {
+        self.0.call(|db| async move { Ok(db.unsubscribe(&consumer, &borrowed(&streams)).await?) })
+    }
+
+    fn mark_applied(&self, consumer: String, streams: Vec<Source>, version: u64) -> Result<Call> {
+        self.0.call(|db| async move {
+            Ok(db.mark_applied(&consumer, &borrowed(&streams), Version(version)).await?)
+        })
+    }
+
+    fn wait_applied(&self, consumer: String, streams: Vec<Source>, version: u64) -> Result<Call> {
+        self.0.call(|db| async move {
+            Ok(db.wait_applied(&consumer, &borrowed(&streams), Version(version)).await?)
+        })
+    }
+
+    fn service(&self, name: String, streams: Vec<Source>, mark: u64) -> Result<Call> {
+        let connection = self.0.connection().clone();
+        self.0.call(|db| async move {
+            let (service, feed) = db.service(&name, &borrowed(&streams), Version(mark)).await?;
+            Ok((Service(connection.handle(service)), Feed(connection.exclusive("feed", feed))))
+        })
+    }
+
+    fn close(&self, py: Python<'_>) {
+        py.detach(|| self.0.connection().close());
+    }
+}
+
+#[pymethods]
+impl Stream {
+    #[getter]
+    fn id(&self) -> u64 {
+        self.0.id().0
+    }
+
+    #[getter]
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<Stream {}>", self.name())
+    }
+}
+
+#[pymethods]
+impl Table {
+    #[getter]
+    fn id(&self) -> u64 {
+        self.stream.id().0
+    }
+
+    #[getter]
+    fn name(&self) -> &str {
+        self.stream.name()
+    }
+
+    /// The memory that counts against `table_bytes_max`.
+    #[getter]
+    fn memory_bytes(&self, py: Python<'_>) -> Result<usize> {
+        py.detach(|| Ok(self.handle.get()?.memory_bytes()))
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<Table {}>", self.name())
+    }
+}
+
+impl Settings {
+    fn config(self, timeout: Timeout, connect_timeout: Timeout) -> Config {
+        let mut config = match self.cluster {
+            Cluster::Local(directory) => Config::local(directory),
+            Cluster::Remote(addresses, ca) => Config::new(addresses, ca),
+        };
+        config.connect_timeout = connect_timeout.0;
+        config.limits.timeout = timeout.0;
+        config.limits.table_bytes_max = self.table_bytes_max;
+        if let Some((certificate, key)) = self.identity {
+            config = config.identity(certificate, key);
+        }
+        self.tls_name.into_iter().fold(config, Config::server_name)
+    }
+}
+
+impl FromPyObject<'_, '_> for Source {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if let Ok(stream) = object.cast::<Stream>() {
+            Ok(Self(stream.get().0.clone()))
+        } else if let Ok(table) = object.cast::<Table>() {
+            Ok(Self(table.get().stream.clone()))
+        } else {
+            let found = object.get_type().name()?;
+            Err(PyTypeError::new_err(format!("expected a Stream or a Table, not {found}")))
+        }
+    }
+}
+
+fn borrowed(streams: &[Source]) -> Vec<&sdk::Stream> {
+    streams.iter().map(|stream| &stream.0).collect()
+}

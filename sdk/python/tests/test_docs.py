@@ -1,0 +1,30 @@
+"""The examples of the manual run, print what their comments say, and pass mypy."""
+
+import re
+from pathlib import Path
+
+from mypy import api as mypy
+
+from conftest import output
+
+PAGE = Path(__file__).parents[3] / "docs/src/python.md"
+PROGRAM = "\n".join(re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
+
+
+def test_examples_print_what_they_say(python):
+    expected = re.findall(r"print\(.*\)  # (.*)", PROGRAM)
+    assert expected
+    assert output(python(PROGRAM)).splitlines() == expected
+
+
+def test_examples_type_check_and_mistakes_do_not():
+    # Under --strict, an ignore that is not needed is an error.
+    mistakes = """
+millrace.connect(directory="data")  # type: ignore[call-arg]
+db.pull(orders, by="wall")  # type: ignore[arg-type]
+db.run(lambda tx: tx.get(orders, "k"))  # type: ignore[arg-type]
+db.run(lambda tx: tx.get(accounts, "k")).decode()  # type: ignore[union-attr]
+next(db.pull(orders)).rows  # type: ignore[attr-defined]
+"""
+    report, errors, status = mypy.run(["--strict", "-c", PROGRAM + mistakes])
+    assert status == 0, report + errors
