@@ -202,10 +202,10 @@ impl Transaction {
         self
     }
 
-    /// Whether there is nothing to commit.
+    /// Whether there is nothing to commit. False after an invalid record, whose error the commit reports.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.sections.is_empty() && self.writes.bounds.is_empty()
+        self.sections.is_empty() && self.writes.bounds.is_empty() && self.error.is_none()
     }
 
     fn fail(&mut self, code: Code, detail: &str) -> &mut Self {
