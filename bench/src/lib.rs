@@ -13,6 +13,7 @@ mod resolver;
 mod schedule;
 mod soak;
 mod streams;
+mod table;
 mod tail;
 mod txn;
 
@@ -134,6 +135,9 @@ pub enum BenchVerb {
         millrace bench pull --bytes 1073741824 --size 512 --cold -o json"
     )]
     Pull(pull::PullArgs),
+    /// Time and memory to open a table, as its history grows.
+    #[command(after_help = "Example:\n  millrace bench table --keys 1000 --updates 2000000")]
+    Table(table::TableArgs),
     /// Latency impact of one lagging consumer.
     #[command(after_help = "Example:\n  millrace bench fanout --duration 10 --rounds 3 -o json")]
     Fanout(fanout::FanoutArgs),
@@ -284,6 +288,7 @@ pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> R
             BenchVerb::Tail(args) => tail::run(args, output).await,
             BenchVerb::Txn { load, keys } => txn::run(load, *keys, output).await,
             BenchVerb::Pull(args) => pull::run(args, output).await,
+            BenchVerb::Table(args) => table::run(args, output).await,
             BenchVerb::Fanout(args) => fanout::run(args, output).await,
             // They have nodes of their own, or none, and were run above.
             BenchVerb::Failover(_) | BenchVerb::Soak(_) | BenchVerb::Resolver(_) => Ok(()),
