@@ -167,6 +167,13 @@ impl SessionHandle {
         self.ensure_of_kind(name, Kind::Internal).await
     }
 
+    /// Like [`Session::delete_streams`], but also for internal streams, by the component that owns them.
+    pub async fn delete_internal(&self, streams: Vec<StreamId>) -> Result<(), Error> {
+        self.call(move |session, cx, call| session.delete_managed(cx, call, streams))
+            .await
+            .map(drop)
+    }
+
     /// See [`Session::list_retention`].
     pub async fn list_retention(&self) -> Result<Vec<(StreamId, Retention)>, Error> {
         expect_answer!(self.call(Session::list_retention).await?, Answer::Retention)

@@ -20,6 +20,8 @@ use crate::{Error, Transaction};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deletion {
     streams: Vec<StreamId>,
+    /// Whether `streams` may be internal.
+    is_managed: bool,
     /// Not empty once the catalog has been read.
     entries: Vec<Entry>,
     is_committed: bool,
@@ -35,6 +37,15 @@ impl Session {
     /// Deletes up to [`DELETIONS_MAX`] streams and their snapshot streams atomically, whatever cursors they
     /// have. Answers [`Answer::Retained`], or [`Code::UnknownStream`] if one is not live.
     pub fn delete_streams(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
+        self.delete(cx, call, Deletion { streams, ..Deletion::default() });
+    }
+
+    pub(crate) fn delete_managed(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
+        self.delete(cx, call, Deletion { streams, is_managed: true, ..Deletion::default() });
+    }
+
+    fn delete(&mut self, cx: &mut Cx<'_>, call: CallId, deletion: Deletion) {
+        let streams = &deletion.streams;
         if streams.is_empty() {
             return self.complete(call, Ok(Answer::Retained));
         }
@@ -45,7 +56,7 @@ impl Session {
             );
             return self.complete(call, Err(Error::new(Code::LimitExceeded, detail)));
         }
-        let want = Want::Delete(Box::new(Deletion { streams, ..Deletion::default() }));
+        let want = Want::Delete(Box::new(deletion));
         self.submit(cx, call, Task::Errand(Errand::catalog(call, want)));
     }
 
@@ -58,7 +69,7 @@ impl Session {
     pub(super) fn place_deletion(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
         let deletion = deletion_of(&mut self.errands, key).expect("the caller has matched it");
         if !deletion.is_committed {
-            match entries(&self.catalog.catalog, &deletion.streams) {
+            match entries(&self.catalog.catalog, deletion) {
                 Ok(entries) => deletion.entries = entries,
                 Err(error) => return self.finish_errand(key, Err(error)),
             }
@@ -149,13 +160,14 @@ fn deletion_of(errands: &mut BTreeMap<Key, Errand>, key: Key) -> Option<&mut Del
 }
 
 /// The deletions of `streams` and their companions, each once.
-fn entries(catalog: &Catalog, streams: &[StreamId]) -> Result<Vec<Entry>, Error> {
+fn entries(catalog: &Catalog, deletion: &Deletion) -> Result<Vec<Entry>, Error> {
+    let Deletion { streams, is_managed, .. } = deletion;
     let companions = streams.iter().flat_map(|stream| catalog.companions(*stream));
     let deletable: BTreeSet<StreamId> = companions.clone().chain(catalog.orphans()).collect();
     let mut entries = BTreeMap::new();
     for stream in streams.iter().copied().chain(companions) {
         let is_internal = catalog.kind(stream) == Some(Kind::Internal);
-        if stream.is_system() || (is_internal && !deletable.contains(&stream)) {
+        if stream.is_system() || (is_internal && !is_managed && !deletable.contains(&stream)) {
             return Err(Error::new(
                 Code::SystemStream,
                 format!("{stream} is reserved for the system"),
