@@ -21,8 +21,8 @@ use client::face::{Client, CommitFuture, Lane};
 use client::{Error, Transaction};
 use common::{Code, Refusal, StreamId, Version};
 
-use crate::position::{LIVE_FORMAT, Position, position_stream};
-use crate::streams::{ensure_stream, scan, trimmed_through};
+use crate::position::{FORMAT, Position, position_stream};
+use crate::streams::{ensure_internal, ensure_stream, scan, trimmed_through};
 use crate::wal2json::SourceTransaction;
 
 /// Commits in flight.
@@ -73,10 +73,14 @@ impl<'a> Ingester<'a> {
     /// # Errors
     /// When the cluster stays unavailable, or the stored position is invalid or trimmed.
     pub async fn claim(client: &'a Client, source: &'a Source) -> Result<Self> {
-        let ingester = retry(|| Self::try_claim(client, source, Version::ZERO, None)).await?;
-        if ingester.stored.format == Some(LIVE_FORMAT) {
-            let detail =
-                "the position has format 3, which belongs to a live database; use another --source";
+        let name = position_stream(&source.name);
+        let positions = retry(|| ensure_stream(client, &name)).await?;
+        let ingester =
+            retry(|| Self::try_claim(client, source, positions, Version::ZERO, None)).await?;
+        if let Some(format) = ingester.stored.format.filter(|format| *format > FORMAT) {
+            let detail = format!(
+                "the position has format {format}, which belongs to a live database; use another --source"
+            );
             return Err(Refusal::new(Code::SourceMismatch, detail).into());
         }
         Ok(ingester)
@@ -89,13 +93,14 @@ impl<'a> Ingester<'a> {
         stream: StreamId,
         owner: &str,
     ) -> Result<Self> {
+        let positions = ensure_internal(client, &position_stream(&source.name)).await?;
         let announce = || async {
             let mut transaction = source.claim_at(client.read_version().await?);
             transaction.put(stream, OWNER_KEY, owner.to_owned());
             Ok(client.commit(transaction).await?.position.version)
         };
         let takeover = Takeover { stream, checked_through: retry(announce).await? };
-        retry(|| Self::try_claim(client, source, Version::ZERO, Some(takeover))).await
+        retry(|| Self::try_claim(client, source, positions, Version::ZERO, Some(takeover))).await
     }
 
     /// Fails as `locked` after another ingester's takeover.
@@ -158,8 +163,10 @@ impl<'a> Ingester<'a> {
     /// on are read, so a long position stream cannot make every claim outlast the conflict window.
     pub(crate) async fn reclaim(&mut self) -> Result<()> {
         let after = self.stored_at.minus_saturating(1);
-        let claimed =
-            retry(|| Self::try_claim(self.client, self.source, after, self.takeover)).await?;
+        let claimed = retry(|| {
+            Self::try_claim(self.client, self.source, self.position_stream, after, self.takeover)
+        })
+        .await?;
         *self = Self { streams: std::mem::take(&mut self.streams), ..claimed };
         Ok(())
     }
@@ -201,32 +208,35 @@ impl<'a> Ingester<'a> {
 
     pub(crate) async fn trim_positions(&self) {
         if self.source.trims_positions && self.stored_at > Version::ZERO {
-            // A failure, for example because of a cursor, only costs disk space.
-            let _ =
-                self.client.trim(self.position_stream, self.stored_at.minus_saturating(1)).await;
+            // A failure only costs disk space.
+            let _ = self
+                .client
+                .handle()
+                .trim_up_to(self.position_stream, self.stored_at.minus_saturating(1))
+                .await;
         }
     }
 
     async fn try_claim(
         client: &'a Client,
         source: &'a Source,
+        positions: StreamId,
         after: Version,
         takeover: Option<Takeover>,
     ) -> Result<Self> {
         let name = position_stream(&source.name);
-        let position_stream = ensure_stream(client, &name).await?;
         let read_version = match takeover {
             Some(takeover) => takeover.check(client).await?,
             None => client.read_version().await?,
         };
         let claimed = client.commit(source.claim_at(read_version)).await?.position.version;
         let (mut value, mut stored_at) = (None, Version::ZERO);
-        scan(client, position_stream, after, claimed, |delivered| {
+        scan(client, positions, after, claimed, |delivered| {
             (value, stored_at) = (Some(delivered.record.value), delivered.position.version);
             Ok(())
         })
         .await?;
-        if value.is_none() && trimmed_through(client, position_stream).await? > Version::ZERO {
+        if value.is_none() && trimmed_through(client, positions).await? > Version::ZERO {
             let detail = format!(
                 "the position in {name} has been trimmed, so transactions could be stored twice. Use a new \
                  --source with only new transactions, or a new --source and --prefix with the whole capture"
@@ -238,7 +248,7 @@ impl<'a> Ingester<'a> {
             client,
             source,
             streams: BTreeMap::new(),
-            position_stream,
+            position_stream: positions,
             lane: client.ordered_lane().await?,
             owned_through: claimed,
             stored: stored.unwrap_or_default(),
@@ -292,6 +302,10 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -
         tokio::time::sleep(RETRY_DELAY).await;
     }
     request().await
+}
+
+pub(crate) fn client_code(error: &anyhow::Error) -> Option<Code> {
+    error.downcast_ref().map(Error::code)
 }
 
 /// The client's error, if ingestion can continue after it.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Format 2 only adds keys, so readers of format 1 can parse it. Format 3 is for live sources, whose ordinal
-//! counts commits.
+//! counts commits. Format 4 adds optional keys to the checkpoint and to the source's table states.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::live::Checkpoint;
 
 /// The format of a live source's position, and the newest one.
-pub(crate) const LIVE_FORMAT: u32 = 3;
+pub(crate) const LIVE_FORMAT: u32 = 4;
 /// The format of a capture's position.
 pub(crate) const FORMAT: u32 = 2;
 

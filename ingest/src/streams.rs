@@ -3,12 +3,14 @@
 use anyhow::Result;
 use client::face::Client;
 use client::{Delivered, row};
-use common::catalog::check_name;
+use common::catalog::{Kind, check_name};
 use common::record::{Op, Record};
-use common::{Code, StreamId, Version};
+use common::retention::Policy;
+use common::{Code, Refusal, StreamId, Version};
 
 use crate::change::TableName;
 use crate::fingerprint::fingerprint;
+use crate::ingester::retry;
 
 /// Characters of a schema or table name that a sanitized name keeps: PostgreSQL's identifier limit.
 const IDENTIFIER_CHARS_MAX: usize = 63;
@@ -28,6 +30,31 @@ pub async fn ensure_stream(client: &Client, name: &str) -> Result<StreamId> {
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Finds or creates a stream for positions, which applications cannot trim or delete. One that predates
+/// stream kinds stays plain, but gets a policy so that cursors do not trim it.
+pub(crate) async fn ensure_internal(client: &Client, name: &str) -> Result<StreamId> {
+    retry(|| async {
+        let Some(stream) = client.find_stream(name).await? else {
+            return Ok(client.handle().ensure_internal(name.to_owned()).await?);
+        };
+        client.set_policy(stream, Policy::UNLIMITED).await?;
+        Ok(stream)
+    })
+    .await
+}
+
+/// The kind of a stream that is to receive rows. Refuses an internal one.
+pub(crate) async fn target_kind(client: &Client, stream: StreamId) -> Result<Kind> {
+    let read = || async { Ok(client.handle().catalog(move |catalog| catalog.kind(stream)).await?) };
+    let kind = retry(read).await?.unwrap_or_default();
+    if kind == Kind::Internal {
+        return Err(
+            Refusal::new(Code::WrongKind, format!("{stream} is {kind}; use another name")).into()
+        );
+    }
+    Ok(kind)
 }
 
 /// `schema.table` if that is a valid stream name whose first dot ends the schema. Otherwise a sanitized
@@ -71,9 +98,21 @@ pub(crate) async fn scan(
     stream: StreamId,
     after: Version,
     through: Version,
+    visit: impl FnMut(Delivered) -> Result<()>,
+) -> Result<()> {
+    scan_exact(client, stream, trimmed_through(client, stream).await?.max(after), through, visit)
+        .await
+}
+
+/// Like [`scan`], but fails as `trimmed` if one of those records is gone.
+pub(crate) async fn scan_exact(
+    client: &Client,
+    stream: StreamId,
+    after: Version,
+    through: Version,
     mut visit: impl FnMut(Delivered) -> Result<()>,
 ) -> Result<()> {
-    let mut reached = trimmed_through(client, stream).await?.max(after);
+    let mut reached = after;
     let mut pull = client.pull([stream], reached).await?;
     while reached < through {
         let pulled = pull.next_until(through).await?;

@@ -1,4 +1,4 @@
-//! How much of a database's history is in the log: the key `checkpoint` of a position in format 3.
+//! How much of a database's history is in the log: the key `checkpoint` of a live source's position.
 
 use std::fmt;
 
@@ -16,6 +16,9 @@ pub(crate) struct Checkpoint {
     pub(super) last: Option<Header>,
     /// The next transaction, if some of it is in the log.
     pub(super) part: Option<Part>,
+    /// Where PostgreSQL's slot began. A slot before this point comes from a backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) slot_start: Option<Point>,
 }
 
 /// A point between two transactions of the database.
@@ -42,6 +45,12 @@ pub(super) struct Part {
     pub(super) transaction: Header,
     /// The number of stored changes. It is kept by table, because a later run may select other tables.
     pub(super) changes: Vec<(TableName, u64)>,
+}
+
+impl Checkpoint {
+    pub(super) const fn at(at: Point) -> Self {
+        Self { at, last: None, part: None, slot_start: None }
+    }
 }
 
 impl Point {

@@ -27,13 +27,18 @@ pub(super) trait Database {
     }
 
     /// Prepares the database for a source without a checkpoint, and returns where its changes begin.
-    async fn start(&mut self) -> Result<Point>;
+    async fn start(&mut self) -> Result<Checkpoint>;
 
     /// The end of the database's history.
     async fn head(&mut self) -> Result<Point>;
 
     /// All user tables, selected or not.
     async fn tables(&mut self) -> Result<Vec<Table>>;
+
+    /// Checks that a table which the catalog lacks was dropped, and is not just hidden from this account.
+    async fn check_dropped(&mut self, _table: &TableName) -> Result<()> {
+        Ok(())
+    }
 
     /// Makes the database send the changes of exactly these tables.
     async fn publish(&mut self, _tables: &[&TableName]) -> Result<()> {
@@ -90,6 +95,8 @@ pub(super) enum Event {
     Unsynced(TableName, &'static str),
     /// DDL changed the table's columns.
     Altered(TableName),
+    /// A change cannot be decoded. That is harmless if a snapshot covers it.
+    Unreadable(TableName, Error),
     Commit(Point),
 }
 
@@ -110,6 +117,9 @@ pub(super) struct Table {
     /// Why it cannot be captured, with the remedy.
     pub(super) blocker: Option<String>,
     pub(super) is_published: bool,
+    /// MySQL's character set of each column, or an empty string.
+    #[serde(skip)]
+    pub(super) charsets: Vec<String>,
 }
 
 /// What a snapshot depends on. It is stored, and compared with the catalog.
@@ -126,6 +136,9 @@ pub(super) struct Definition {
     /// DDL may have changed the values of existing rows since the snapshot.
     #[serde(default)]
     pub(super) is_altered: bool,
+    /// The id of the stream that received the snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stream: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -133,6 +146,9 @@ pub(super) struct Column {
     pub(super) name: String,
     /// PostgreSQL's type oid, or MySQL's type name.
     pub(super) kind: String,
+    /// Changes with the enum labels and composite attributes within a PostgreSQL type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) type_revision: Option<u64>,
 }
 
 /// PostgreSQL's identifiers for a table. All are zero for MySQL, whose binlog has the DDL instead.
@@ -146,6 +162,9 @@ pub(super) struct Relation {
     pub(super) file: u32,
     /// Changes when a column is altered.
     pub(super) revision: u64,
+    /// Changes when a column of the key is altered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key_revision: Option<u64>,
 }
 
 impl Definition {
@@ -159,6 +178,7 @@ impl Definition {
             || self.columns != current.columns
             || old.column_count != new.column_count;
         (old.oid, old.membership) != (new.oid, new.membership)
+            || (is_rewritten && old.key_revision != new.key_revision)
             || !self.identifying_columns().eq(current.identifying_columns())
             || (has_other_columns && (self.key.is_empty() || !ignores_column_changes))
     }

@@ -27,6 +27,11 @@ impl TableFilter {
         (self.include.is_empty() || any(&self.include)) && !any(&self.exclude)
     }
 
+    /// Whether `exclude` names this table itself, whose parents may be unknown.
+    pub(super) fn excludes(&self, table: &TableName) -> bool {
+        self.exclude.iter().any(|pattern| matches_table(pattern, table, &Definition::default()))
+    }
+
     /// Refuses a pattern without a wildcard that matches nothing, which is probably mistyped.
     pub(super) fn check_matches(&self, tables: &[Table]) -> Result<()> {
         for pattern in self.include.iter().filter(|pattern| !pattern.contains('*')) {

@@ -106,7 +106,11 @@ impl<D: Database> Session<'_, '_, D> {
                     sink.set_state(&table, TableState::altered(definition));
                 }
             }
-            Event::Reached(_) | Event::Change(..) | Event::Unsynced(..) => {}
+            Event::Unreadable(table, error) if sink.is_synced(&table) => {
+                return Err(error.context(format!("table {table}")));
+            }
+            Event::Reached(_) | Event::Change(..) | Event::Unsynced(..) | Event::Unreadable(..) => {
+            }
         }
         sink.submit().await
     }

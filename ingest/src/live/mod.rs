@@ -10,6 +10,7 @@
 //! database does not log as rows.
 
 mod checkpoint;
+mod coalesce;
 mod database;
 mod debezium;
 mod filter;
@@ -42,7 +43,9 @@ pub use self::postgres::PostgresSource;
 use self::session::Session;
 use self::sink::Sink;
 use self::state::Settings;
+pub use self::state::remove_source;
 use crate::Source;
+use crate::ingester::client_code;
 
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -129,6 +132,10 @@ async fn run<D: Database>(
             tokio::time::sleep(delay).await;
             delay = RECONNECT_DELAY_MAX.min(delay * 2);
         } else {
+            // Explains a commit that failed because its stream is gone.
+            if client_code(&error) == Some(Code::UnknownStream) {
+                sink.check_streams().await?;
+            }
             sink.adopt_commit_limit(error)?;
         }
         sink.rewind().await?;

@@ -1,7 +1,7 @@
 //! Finds the changes that turn the rows of a stream into the rows of a snapshot.
 //!
 //! It is a partitioned hash join. Both sides are spread over temporary files by key, or by the whole row if
-//! there is no key, and one file at a time is loaded.
+//! there is no key, and one file at a time is loaded, a large one in several slices.
 //!
 //! ```text
 //! entry   step: u8 | key length: u32 | key | row length: u32 | row
@@ -25,6 +25,8 @@ use crate::change::Columns;
 use crate::keyed::{Image, KeyedChange};
 
 const PARTITIONS: u64 = 256;
+/// The expected file bytes in one slice. Short rows take about ten times as much in memory.
+const SLICE_BYTES: u64 = 16 << 20;
 const FILE_ERROR: &str =
     "cannot use a temporary file; point TMPDIR to room for the table and its stream";
 
@@ -38,6 +40,7 @@ pub(super) struct Reconciler {
     hasher: RandomState,
     files: BTreeMap<u64, BufWriter<File>>,
     has_foreign_records: bool,
+    slice_bytes: u64,
 }
 
 /// One key, or one distinct row of a table without a key.
@@ -62,6 +65,7 @@ impl Reconciler {
             hasher: RandomState::new(),
             files: BTreeMap::new(),
             has_foreign_records: false,
+            slice_bytes: SLICE_BYTES,
         }
     }
 
@@ -96,14 +100,22 @@ impl Reconciler {
     ) -> Result<()> {
         for pass in [Sides::deletes, Sides::upserts] {
             for file in self.files.values_mut() {
-                let file =
-                    file.flush().and_then(|()| file.get_ref().try_clone()).context(FILE_ERROR)?;
-                let compare =
-                    move || load(file).map(|rows| rows.into_values().flat_map(pass).collect());
-                let changes: Vec<_> =
-                    tokio::task::spawn_blocking(compare).await?.context(FILE_ERROR)?;
-                for change in changes {
-                    emit(change).await?;
+                let length = file.seek(io::SeekFrom::End(0)).context(FILE_ERROR)?;
+                let slices = length.div_ceil(self.slice_bytes);
+                for slice in 0..slices {
+                    let (file, hasher) =
+                        (file.get_ref().try_clone().context(FILE_ERROR)?, self.hasher.clone());
+                    let selects = move |identity: &[u8]| {
+                        hasher.hash_one(identity) / PARTITIONS % slices == slice
+                    };
+                    let compare = move || {
+                        load(file, selects).map(|rows| rows.into_values().flat_map(pass).collect())
+                    };
+                    let changes: Vec<_> =
+                        tokio::task::spawn_blocking(compare).await?.context(FILE_ERROR)?;
+                    for change in changes {
+                        emit(change).await?;
+                    }
                 }
             }
         }
@@ -188,7 +200,10 @@ impl Sides {
     }
 }
 
-fn load(mut file: File) -> io::Result<BTreeMap<(bool, Bytes), Sides>> {
+fn load(
+    mut file: File,
+    selects: impl Fn(&[u8]) -> bool,
+) -> io::Result<BTreeMap<(bool, Bytes), Sides>> {
     file.rewind()?;
     let (mut reader, mut rows) = (BufReader::new(file), BTreeMap::<_, Sides>::new());
     while let Some(&step) = reader.fill_buf()?.first() {
@@ -196,6 +211,9 @@ fn load(mut file: File) -> io::Result<BTreeMap<(bool, Bytes), Sides>> {
         let key = Some(read_field(&mut reader)?).filter(|key| !key.is_empty());
         let json = read_field(&mut reader)?;
         let identity = (key.is_some(), key.as_ref().unwrap_or(&json).clone());
+        if !selects(&identity.1) {
+            continue;
+        }
         let sides = rows.entry(identity.clone()).or_default();
         sides.apply(step, Image { key, json });
         if sides.stored.is_empty() && sides.current.is_empty() {
@@ -225,4 +243,33 @@ fn is_same_row(old: &[u8], new: &[u8]) -> bool {
         )
     }
     old == new || values(old) == values(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn slices_give_each_difference_once_and_deletes_first() {
+        let image = |key: u32, n: u32| Image {
+            key: Some(key.to_string().into()),
+            json: format!(r#"{{"n":{n}}}"#).into(),
+        };
+        let mut rows = Reconciler { slice_bytes: 64, ..Reconciler::new(Format::Rows) };
+        for key in 0..1000 {
+            rows.add_stored(&KeyedChange::Insert(image(key, 0)).into_records()[0]).unwrap();
+        }
+        (300..1100).for_each(|key| rows.add_current(&image(key, key / 900)).unwrap());
+        let mut records = Vec::new();
+        let collect = async |change: KeyedChange| {
+            records.extend(change.into_records());
+            Ok(())
+        };
+        rows.differences(collect).await.unwrap();
+        assert!(records.is_sorted_by_key(|record| record.op == Op::Put));
+        records.sort_by_key(|record| (record.key.len(), record.key.clone()));
+        let deletes = (0..300).map(|key| Record::delete(key.to_string()));
+        let puts = (900..1100).map(|key| Record::put(key.to_string(), r#"{"n":1}"#));
+        assert_eq!(records, Vec::from_iter(deletes.chain(puts)));
+    }
 }

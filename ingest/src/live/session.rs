@@ -15,12 +15,14 @@ use super::checkpoint::Point;
 use super::database::{Database, Definition, Table};
 use super::sink::Sink;
 use super::state::TableState;
-use super::{Options, refuse};
+use super::{Format, Options, refuse};
 use crate::change::TableName;
 use crate::keyed::KeyedChange;
 
 /// Tables that one error lists.
 const LISTED_MAX: usize = 20;
+const OLD_ROWS_UNKNOWN: &str = "its columns changed, but its stream is trimmed, and Debezium updates need \
+    the old rows. Keep those rows as they are with --ignore-column-changes, or replace all with --resnapshot";
 
 pub(super) struct Session<'s, 'a, D> {
     pub(super) database: D,
@@ -37,8 +39,9 @@ pub(super) struct Plan {
     selected: Vec<Table>,
     outdated: Vec<TableName>,
     dropped: Vec<TableName>,
-    /// Tables that are no longer selected, or can no longer be captured.
-    stopped: Vec<(TableName, TableState)>,
+    deselected: Vec<TableName>,
+    /// A table that was captured is now blocked, so its stream would become stale.
+    is_stalled: bool,
 }
 
 impl<'s, 'a, D: Database> Session<'s, 'a, D> {
@@ -53,9 +56,10 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
             let head = self.database.head().await?;
             self.follow(Some(&head)).await?;
             let plan = self.plan().await?;
-            let usable = plan.selected.iter().filter(|table| table.blocker.is_none());
-            self.database.publish(&usable.map(|table| &table.name).collect::<Vec<_>>()).await?;
-            if !plan.is_empty() {
+            self.database.publish(&plan.to_publish()).await?;
+            if plan.is_stalled {
+                return refuse_blocked(&plan.selected);
+            } else if !plan.is_empty() {
                 self.synchronize(plan).await?;
             } else if self.options.once {
                 return refuse_blocked(&plan.selected);
@@ -66,6 +70,7 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
     }
 
     pub(super) async fn plan(&mut self) -> Result<Plan> {
+        self.sink.check_streams().await?;
         let plan = Plan::new(self.database.tables().await?, self.sink.tables(), self.options);
         for (table, blocker) in blocked(&plan.selected) {
             if self.warned.insert(table.clone()) {
@@ -90,8 +95,9 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
             }
         }
         if is_new {
-            self.sink.batcher.advance(self.database.start().await?)?;
+            self.sink.batcher.start(self.database.start().await?);
         }
+        self.sink.check_streams().await?;
         self.sink.flush().await
     }
 
@@ -100,10 +106,11 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
         // The catalog may have changed since the plan. The next round handles what this one leaves.
         let current = self.plan().await?;
         self.follow(Some(&point)).await?;
-        for (table, state) in current.stopped {
-            self.sink.set_state(&table, state);
+        for table in &current.deselected {
+            self.sink.set_state(table, TableState::Retired);
         }
         for table in current.dropped.iter().filter(|table| plan.dropped.contains(table)) {
+            self.database.check_dropped(table).await?;
             self.sink.set_state(table, TableState::Pending);
             self.sink.write(table, KeyedChange::Truncate).await?;
             self.sink.set_state(table, TableState::Retired);
@@ -124,13 +131,20 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
             Some(TableState::Synced(stored)) => !stored.is_outdated(&table.definition, true),
             _ => false,
         };
-        if has_all_rows && sink.is_trimmed(name).await? {
-            // A routine migration must not empty the consumers' tables.
-            tracing::warn!(
-                "the columns of {name} changed, but its stream is trimmed: existing rows keep their old \
-                 columns until they change or you use --resnapshot"
-            );
-        } else if let Some(mut rows) = sink.stored_rows(name).await? {
+        let stream = sink.open_for_snapshot(table).await?;
+        let stored = match sink.stored_rows(name).await? {
+            // A routine migration must not empty the consumers' tables. The keys are right, so puts suffice.
+            None if has_all_rows && self.options.format == Format::Rows => None,
+            None if has_all_rows => return refuse(Code::SourceTable, OLD_ROWS_UNKNOWN),
+            stored => {
+                sink.set_state(name, TableState::Pending);
+                if stored.is_none() {
+                    sink.truncate_unknown_rows(name);
+                }
+                stored.filter(|rows| !rows.is_empty())
+            }
+        };
+        if let Some(mut rows) = stored {
             self.database.scan(table, async |row| rows.add_current(&row)).await?;
             rows.differences(async |change| sink.write(name, change).await).await?;
         } else {
@@ -138,7 +152,8 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
                 .scan(table, async |row| sink.write(name, KeyedChange::Insert(row)).await)
                 .await?;
         }
-        sink.set_state(name, TableState::Synced(table.definition.clone()));
+        let definition = Definition { stream: Some(stream.0), ..table.definition.clone() };
+        sink.set_state(name, TableState::Synced(definition));
         sink.metrics.update(|it| it.tables_pending = it.tables_pending.saturating_sub(1));
         Ok(())
     }
@@ -156,7 +171,7 @@ impl Plan {
         for table in catalog {
             let (name, state) = (table.name.clone(), active.remove(&table.name));
             if !options.tables.selects(&name, &table.definition) {
-                plan.stopped.extend(state.map(|_| (name, TableState::Retired)));
+                plan.deselected.extend(state.map(|_| name));
                 continue;
             }
             let is_current = |stored: &Definition| {
@@ -164,21 +179,30 @@ impl Plan {
                     && !stored.is_outdated(&table.definition, options.ignores_column_changes)
             };
             match (state, &table.blocker) {
-                (Some(TableState::Synced(_)), Some(_)) => {
-                    plan.stopped.push((name, TableState::Pending))
-                }
                 (Some(TableState::Synced(stored)), None) if is_current(stored) => {}
                 (_, None) => plan.outdated.push(name),
-                (_, Some(_)) => {}
+                (_, Some(_)) => plan.is_stalled |= state.is_some(),
             }
             plan.selected.push(table);
         }
         plan.dropped = active.into_keys().cloned().collect();
+        plan.deselected.extend(plan.dropped.extract_if(.., |table| options.tables.excludes(table)));
         plan
     }
 
+    /// A blocked table stays published, so that no change is missed, unless it has no key: then PostgreSQL
+    /// could refuse the application's updates.
+    fn to_publish(&self) -> Vec<&TableName> {
+        let stays = |table: &Table| table.is_published && !table.definition.key.is_empty();
+        let tables = self.selected.iter().filter(|table| table.blocker.is_none() || stays(table));
+        tables.map(|table| &table.name).collect()
+    }
+
     pub(super) const fn is_empty(&self) -> bool {
-        self.outdated.is_empty() && self.dropped.is_empty() && self.stopped.is_empty()
+        self.outdated.is_empty()
+            && self.dropped.is_empty()
+            && self.deselected.is_empty()
+            && !self.is_stalled
     }
 }
 

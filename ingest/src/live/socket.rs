@@ -13,6 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::coalesce::Coalescing;
 use super::database::{interrupted, is_interruption, unexpected};
 
 /// The limit of both databases for one message.
@@ -21,9 +22,6 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 256 << 10;
-/// A feed pauses after a read smaller than one TLS record. Waking for each message would slow both sides.
-const SMALL_READ_BYTES: usize = 16 << 10;
-const READ_PAUSE: Duration = Duration::from_millis(1);
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -32,7 +30,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 pub(super) struct Socket {
     stream: Box<dyn Stream>,
     pub(super) input: BytesMut,
-    is_drained: bool,
 }
 
 impl Socket {
@@ -47,11 +44,11 @@ impl Socket {
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
         SockRef::from(&stream).set_tcp_keepalive(&keepalive).map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        Ok(Self::new(stream))
+        Ok(Self::new(Coalescing::new(stream)))
     }
 
     fn new(stream: impl Stream + 'static) -> Self {
-        Self { stream: Box::new(stream), input: BytesMut::new(), is_drained: false }
+        Self { stream: Box::new(stream), input: BytesMut::new() }
     }
 
     /// Returns the server's certificate too. Buffered plaintext is dropped, so it cannot pass as encrypted.
@@ -80,24 +77,6 @@ impl Socket {
             0 => Err(interrupted("it closed the connection")),
             _ => Ok(()),
         }
-    }
-
-    /// Like [`Self::receive`], but lets small messages accumulate.
-    pub(super) async fn receive_many(&mut self) -> Result<()> {
-        if std::mem::take(&mut self.is_drained) {
-            tokio::time::sleep(READ_PAUSE).await;
-        }
-        let before = self.input.len();
-        self.receive().await?;
-        // TLS returns one record at a time. An error here recurs on the next call.
-        while self.input.len() - before < SMALL_READ_BYTES && !self.is_drained {
-            self.is_drained = tokio::select! {
-                biased;
-                received = self.receive() => received.is_err(),
-                () = std::future::ready(()) => true,
-            };
-        }
-        Ok(())
     }
 }
 

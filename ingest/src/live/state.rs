@@ -65,10 +65,7 @@ pub(super) fn state_stream(source: &str) -> String {
 /// The settings of an existing source, or `None` if the name is free.
 pub(super) async fn stored_settings(client: &Client, source: &str) -> Result<Option<Settings>> {
     let find = async |name: String| retry(|| async { Ok(client.find_stream(&name).await?) }).await;
-    if source.is_empty() || source.contains('/') {
-        return refuse(Code::BadName, format!("--source {source:?} is empty or contains a slash"));
-    }
-    if let Some(stream) = find(state_stream(source)).await? {
+    if let Some(stream) = find(state_stream(check_source_name(source)?)).await? {
         return Ok(retry(|| load(client, stream)).await?.settings);
     }
     if find(position_stream(source)).await?.is_some() {
@@ -77,6 +74,21 @@ pub(super) async fn stored_settings(client: &Client, source: &str) -> Result<Opt
         return refuse(Code::SourceMismatch, detail);
     }
     Ok(None)
+}
+
+/// Deletes a source's position and state, which stops its ingester. The streams of its tables stay.
+///
+/// # Errors
+/// `unknown_stream` if there is no such source.
+pub async fn remove_source(client: &Client, source: &str) -> Result<()> {
+    let mut streams = Vec::new();
+    for name in [position_stream(check_source_name(source)?), state_stream(source)] {
+        streams.extend(client.find_stream(&name).await?);
+    }
+    if streams.is_empty() {
+        return refuse(Code::UnknownStream, format!("there is no source {source:?}"));
+    }
+    Ok(client.handle().delete_internal(streams).await?)
 }
 
 pub(super) async fn load(client: &Client, stream: StreamId) -> Result<State> {
@@ -153,6 +165,16 @@ impl Settings {
     }
 }
 
+fn check_source_name(source: &str) -> Result<&str> {
+    if source.is_empty() || source.contains('/') {
+        return refuse(
+            Code::BadName,
+            format!("the source name {source:?} is empty or contains a slash"),
+        );
+    }
+    Ok(source)
+}
+
 fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
     serde_json::from_slice(value).or_else(|error| {
         refuse(Code::Malformed, format!("invalid record in the source's state stream: {error}"))
@@ -165,7 +187,7 @@ mod tests {
     use crate::position::Position;
 
     #[test]
-    fn records_of_format_3_keep_their_meaning() {
+    fn stored_records_keep_their_meaning() {
         fn assert_round_trip<T: Serialize + DeserializeOwned>(lines: &[&str]) {
             for line in lines {
                 assert_eq!(
@@ -179,5 +201,9 @@ mod tests {
         assert_round_trip::<Position>(&lines[..3]);
         assert_round_trip::<Settings>(&lines[3..4]);
         assert_round_trip::<TableEntry>(&lines[4..7]);
+        let lines: Vec<_> =
+            include_str!("../../../tests/data/source-format-4.jsonl").lines().collect();
+        assert_round_trip::<Position>(&lines[..1]);
+        assert_round_trip::<TableEntry>(&lines[1..2]);
     }
 }

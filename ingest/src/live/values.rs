@@ -104,6 +104,11 @@ impl Shape {
         Self { labels, label_bytes, by_name, key, format }
     }
 
+    /// A column, for an error message.
+    pub(super) fn describe(&self, index: usize) -> String {
+        format!("column {}", String::from_utf8_lossy(&self.labels[index].0).trim_end_matches(':'))
+    }
+
     /// Whether the values include the whole key, or the whole row if there is no key.
     pub(super) fn is_identified(&self, values: &Values) -> bool {
         let needed = if self.key.is_empty() { &self.by_name } else { &self.key };

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use client::{View, row};
-use common::Version;
+use client::{Client, View, row};
+use common::catalog::Kind;
 use common::record::{Op, Record};
+use common::{Code, StreamId};
 use serde_json::json;
 use serde_json::value::RawValue;
 use tempfile::TempDir;
@@ -38,6 +39,31 @@ impl Harness {
         Self { node: Node::start(&directory.path().join("node"), options), directory }
     }
 
+    pub(crate) fn with_client<T>(&self, act: impl AsyncFnOnce(&Client) -> T) -> T {
+        run(async {
+            let client = self.node.client().await;
+            let result = act(&client).await;
+            client.close().await;
+            result
+        })
+    }
+
+    pub(crate) fn create(&self, name: &str, kind: Kind) -> StreamId {
+        self.with_client(async |client| {
+            client.handle().create_of_kind(name.into(), kind).await.unwrap()
+        })
+    }
+
+    /// Asserts that the stream can be neither trimmed nor deleted.
+    pub(crate) fn assert_protected(&self, name: &str) {
+        self.with_client(async |client| {
+            let stream = client.find_stream(name).await.unwrap().unwrap();
+            let trim = client.trim(stream, client.read_version().await.unwrap()).await;
+            assert_eq!(trim.unwrap_err().code(), Code::SystemStream);
+            assert_eq!(client.delete_stream(stream).await.unwrap_err().code(), Code::SystemStream);
+        });
+    }
+
     /// Writes a file and returns its path.
     pub(crate) fn file(&self, name: &str, content: impl AsRef<[u8]>) -> String {
         let path = self.directory.path().join(name);
@@ -59,13 +85,13 @@ impl Harness {
 
     /// The streams of a source, by name without the prefix.
     pub(crate) fn tables(&self, source: &str) -> BTreeMap<String, Folded> {
-        run(async {
-            let client = self.node.client().await;
+        self.with_client(async |client| {
             let mut tables = BTreeMap::new();
             for (name, stream) in client.list_streams().await.unwrap() {
                 let Some(name) = name.strip_prefix(&format!("{source}/")) else { continue };
                 let until = client.read_version().await.unwrap();
-                let mut pull = client.pull([stream], Version::ZERO).await.unwrap();
+                let trimmed = client.describe_streams([stream]).await.unwrap()[0].trimmed_through;
+                let mut pull = client.pull([stream], trimmed).await.unwrap();
                 let (mut view, mut records) = (View::new(), Vec::new());
                 while view.through() < until {
                     let pulled = pull.next_until(until).await.unwrap();
@@ -79,7 +105,6 @@ impl Harness {
                 rows.sort();
                 tables.insert(name.to_owned(), Folded { records, rows });
             }
-            client.close().await;
             tables
         })
     }

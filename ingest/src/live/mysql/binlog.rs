@@ -27,6 +27,8 @@ use crate::live::socket::{Reader, utf8};
 use crate::live::{Format, refuse};
 
 pub(super) const HEADER_BYTES: usize = 19;
+/// The statement used a temporary table, which may have the name of a captured one.
+const THREAD_SPECIFIC_FLAG: u64 = 4;
 const IGNORABLE_FLAG: u64 = 0x80;
 const MARIADB_STANDALONE_FLAG: u8 = 1;
 const MARIADB_XA_FLAG: u8 = 64;
@@ -130,7 +132,7 @@ impl Decoder {
             }
             kind::XID | kind::XA_PREPARE => self.commit(events),
             kind::TABLE_MAP => self.table_map(body)?,
-            kind::QUERY | kind::COMPRESSED_QUERY => self.query(kind, body, events)?,
+            kind::QUERY | kind::COMPRESSED_QUERY => self.query(kind, flags, body, events)?,
             kind::LOAD_QUERY => self.unsync_all(BY_STATEMENT, events),
             kind::INCIDENT => {
                 self.unsync_all("the server reports that it failed to log changes", events);
@@ -210,9 +212,13 @@ impl Decoder {
         let reason = match self.layouts.get_mut(table).and_then(|(_, layout)| layout.as_mut()) {
             _ if self.group == Some(Group::Xa) => BY_XA,
             None => BY_LAYOUT,
-            Some(layout) => match layout.changes(kind, body)? {
-                None => BY_IMAGE,
-                Some(changes) => {
+            Some(layout) => match layout.changes(kind, body) {
+                Err(error) => {
+                    events.push_back(Event::Unreadable(TableName::clone(table), error));
+                    return Ok(());
+                }
+                Ok(None) => BY_IMAGE,
+                Ok(Some(changes)) => {
                     events.extend(
                         changes.into_iter().map(|change| Event::Change(Arc::clone(table), change)),
                     );
@@ -227,6 +233,7 @@ impl Decoder {
     fn query(
         &mut self,
         kind: u8,
+        flags: u64,
         mut body: Reader<'_>,
         events: &mut VecDeque<Event>,
     ) -> Result<()> {
@@ -236,6 +243,9 @@ impl Decoder {
         let statement = Statement::parse(&sql, database, self.server.folds_case);
         let named = self.tables.keys().filter(|table| statement.names(table)).cloned();
         match statement.effect {
+            _ if statement.adds_cascade && self.server.refuses_cascades => {
+                events.extend(named.map(|it| Event::Unsynced(it, "it got a cascading foreign key")))
+            }
             Effect::Nothing => {}
             Effect::Begin => self.group = Some(Group::Transaction),
             Effect::BeginXa => self.group = Some(Group::Xa),
@@ -248,6 +258,9 @@ impl Decoder {
                 if statement.effect == Effect::Rollback {
                     self.commit(events);
                 }
+            }
+            Effect::Truncate if flags & THREAD_SPECIFIC_FLAG != 0 => {
+                events.extend(named.map(|it| Event::Unsynced(it, BY_STATEMENT)))
             }
             Effect::Truncate => {
                 events.extend(named.map(|it| Event::Change(Arc::new(it), KeyedChange::Truncate)))

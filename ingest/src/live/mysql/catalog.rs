@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use common::Code;
 
+use super::MysqlSource;
 use super::charset::Charsets;
 use super::connection::Connection;
 use super::types::Selected;
@@ -40,12 +41,13 @@ pub(super) struct Server {
     /// Table names in statements are case insensitive.
     pub(super) folds_case: bool,
     pub(super) is_mariadb: bool,
-    logs_cascades: bool,
+    /// The server does not log cascades, and the user has not accepted that.
+    pub(super) refuses_cascades: bool,
 }
 
 impl Server {
     /// Refuses settings under which the binlog lacks changes.
-    pub(super) async fn check(connection: &mut Connection, database: &str) -> Result<Self> {
+    pub(super) async fn check(connection: &mut Connection, source: &MysqlSource) -> Result<Self> {
         let variables = connection.query("SHOW GLOBAL VARIABLES").await?.into_iter();
         let variables: BTreeMap<_, _> = variables.map(|[name, value]| (name, value)).collect();
         let variable = |name: &str| variables.get(name).map(String::as_str);
@@ -67,20 +69,17 @@ impl Server {
                 format!("set {wrong} in my.cnf and restart the server"),
             );
         }
-        check_filters(connection, database).await?;
+        check_filters(connection, &source.url.path).await?;
         Ok(Self {
             charsets: Charsets::load(connection).await?,
             folds_case: variable("lower_case_table_names") != Some("0"),
             is_mariadb: connection.is_mariadb,
-            logs_cascades: variable("innodb_native_foreign_keys") == Some("OFF"),
+            refuses_cascades: !source.ignores_cascades
+                && variable("innodb_native_foreign_keys") != Some("OFF"),
         })
     }
 
-    pub(super) async fn tables(
-        &self,
-        connection: &mut Connection,
-        ignores_cascades: bool,
-    ) -> Result<Vec<Table>> {
+    pub(super) async fn tables(&self, connection: &mut Connection) -> Result<Vec<Table>> {
         let mut tables = BTreeMap::new();
         for [schema, name, kind, engine] in connection.query(TABLES).await? {
             let blocker = match (kind.as_str(), engine.as_str()) {
@@ -91,15 +90,17 @@ impl Server {
                 _ => Some("it is system-versioned".to_owned()),
             };
             let (name, definition) = (TableName { schema, name }, Definition::default());
-            tables
-                .insert(name.name.clone(), Table { name, definition, blocker, is_published: true });
+            tables.insert(
+                name.name.clone(),
+                Table { name, definition, blocker, is_published: true, charsets: Vec::new() },
+            );
         }
         let keys: BTreeSet<[String; 2]> = connection.query(KEYS).await?.into_iter().collect();
         for [table_name, name, kind, charset] in connection.query(COLUMNS).await? {
             let Some(table) = tables.get_mut(&table_name) else { continue };
             if Selected::of(&kind).is_none() {
                 table.blocker = Some(format!("column {name:?} has the unsupported type {kind:?}"));
-            } else if !charset.is_empty() && !self.charsets.supports(&charset) {
+            } else if !charset.is_empty() && self.charsets.named(&charset).is_none() {
                 table.blocker =
                     Some(format!("column {name:?} is in {charset}; convert it to utf8mb4"));
             }
@@ -107,9 +108,10 @@ impl Server {
                 .definition
                 .key
                 .extend(keys.contains(&[table_name, name.clone()]).then(|| name.clone()));
-            table.definition.columns.push(Column { name, kind });
+            table.definition.columns.push(Column { name, kind, type_revision: None });
+            table.charsets.push(charset);
         }
-        if !self.logs_cascades && !ignores_cascades {
+        if self.refuses_cascades {
             for name in cascading(connection).await? {
                 tables.entry(name).and_modify(|table| table.blocker = Some(CASCADE.to_owned()));
             }
@@ -117,6 +119,22 @@ impl Server {
         // A table without columns was dropped between the queries.
         Ok(tables.into_values().filter(|table| !table.definition.columns.is_empty()).collect())
     }
+}
+
+/// Whether a table or view exists. Fails unless the account may read all of its columns, because the catalog
+/// silently omits the tables and columns that it may not.
+pub(super) async fn probe(connection: &mut Connection, table: &TableName) -> Result<bool> {
+    const NO_SUCH_TABLE: u16 = 1146;
+    match connection.execute(&format!("SELECT * FROM {} LIMIT 0", super::quote(&table.name))).await
+    {
+        Err(_) if connection.error_number == Some(NO_SUCH_TABLE) => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
+}
+
+pub(super) async fn is_view(connection: &mut Connection, table: &TableName) -> Result<bool> {
+    let tables = connection.query("SHOW FULL TABLES").await?;
+    Ok(tables.iter().any(|[name, kind]| *name == table.name && kind == "VIEW"))
 }
 
 /// The tables that foreign keys change. MariaDB hides `referential_constraints` from a read-only account.

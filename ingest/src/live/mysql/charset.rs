@@ -1,13 +1,15 @@
-//! Decodes the binlog's text, which is in each column's character set.
+//! Decodes text from its column's character set. The tables of single-byte sets come from the server.
 //!
-//! The tables of single-byte sets come from the server, so the result equals its conversion in a snapshot.
+//! MySQL stores bytes that are not Unicode text, such as lone surrogates, and its own conversion turns some
+//! into `?`. So snapshots read unconverted bytes too, and such a value is an error.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Error, Result};
+use common::{Code, Refusal};
 
 use super::connection::Connection;
 use super::quote;
@@ -55,8 +57,8 @@ impl Charsets {
         })
     }
 
-    pub(super) fn supports(&self, name: &str) -> bool {
-        self.by_name.contains_key(name)
+    pub(super) fn named(&self, name: &str) -> Option<&Charset> {
+        self.by_name.get(name)
     }
 
     pub(super) fn of(&self, collation: usize) -> Option<Charset> {
@@ -69,13 +71,24 @@ impl Charsets {
 }
 
 impl Charset {
-    pub(super) fn decode<'a>(&self, bytes: &'a [u8]) -> Cow<'a, str> {
-        match self {
-            Self::SingleByte(table) => bytes.iter().map(|byte| table[usize::from(*byte)]).collect(),
-            // MySQL accepts lone surrogates, which Unicode text cannot hold.
-            _ => {
-                str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
-            }
-        }
+    pub(super) fn decode<'a>(&self, bytes: &'a [u8]) -> Result<Cow<'a, str>> {
+        let Self::SingleByte(table) = self else {
+            return str::from_utf8(bytes)
+                .map(Cow::Borrowed)
+                .map_err(|error| invalid(bytes[error.valid_up_to()]));
+        };
+        let convert = |&byte: &u8| match table[usize::from(byte)] {
+            '?' | char::REPLACEMENT_CHARACTER if byte != b'?' => Err(invalid(byte)),
+            converted => Ok(converted),
+        };
+        bytes.iter().map(convert).collect()
     }
+}
+
+fn invalid(byte: u8) -> Error {
+    let detail = format!(
+        "a value has the byte {byte:#04x}, which is not valid text in its character set. Correct it or make \
+         the column binary, then use --resnapshot; or leave the table out with --exclude"
+    );
+    Refusal::new(Code::SourceTable, detail).into()
 }

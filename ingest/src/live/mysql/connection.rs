@@ -42,6 +42,8 @@ const ERROR: u8 = 0xff;
 pub(super) struct Connection {
     pub(super) socket: Socket,
     pub(super) is_mariadb: bool,
+    /// The server's error for the last command.
+    pub(super) error_number: Option<u16>,
     codec: PacketCodec,
     partial: BytesMut,
 }
@@ -60,7 +62,13 @@ impl Connection {
         first_login(attempts, async |((host, port), mode)| {
             let (socket, mut codec) = (Socket::connect(host, *port).await?, PacketCodec::default());
             codec.max_allowed_packet = MESSAGE_BYTES_MAX;
-            let connection = Self { socket, is_mariadb: false, codec, partial: BytesMut::new() };
+            let connection = Self {
+                socket,
+                is_mariadb: false,
+                error_number: None,
+                codec,
+                partial: BytesMut::new(),
+            };
             let mut connection = connection.log_in(source, host, mode).await?;
             connection.execute(SESSION).await?;
             Ok(connection)
@@ -98,6 +106,7 @@ impl Connection {
 
     pub(super) async fn command(&mut self, packet: &[u8]) -> Result<()> {
         self.codec.reset_seq_id();
+        self.error_number = None;
         self.send(packet).await
     }
 
@@ -111,7 +120,8 @@ impl Connection {
         match packet[..] {
             [ERROR, low, high, b'#', _, _, _, _, _, ref text @ ..]
             | [ERROR, low, high, ref text @ ..] => {
-                Err(server_error(u16::from_le_bytes([low, high]), &String::from_utf8_lossy(text)))
+                let number = self.error_number.insert(u16::from_le_bytes([low, high]));
+                Err(server_error(*number, &String::from_utf8_lossy(text)))
             }
             _ => Ok(Some(packet)),
         }
@@ -308,9 +318,8 @@ fn server_error(number: u16, text: &str) -> Error {
         }
         // Concurrent DDL, and deadlocks.
         1054 | 1146 | 1213 | 1412 => return interrupted(text),
-        1044 | 1142 | 1227 => {
-            "; grant SELECT, LOCK TABLES, REPLICATION SLAVE and REPLICATION CLIENT"
-        }
+        1142 | 1143 => "; grant SELECT on the whole table, or leave it out with --exclude",
+        1044 | 1227 => "; grant SELECT, LOCK TABLES, REPLICATION SLAVE and REPLICATION CLIENT",
         _ => "",
     };
     Refusal::new(Code::SourceRefused, format!("{text}{remedy}")).into()

@@ -15,7 +15,7 @@ use mysql_common::packets::{ComBinlogDump, ComBinlogDumpGtid, Sid};
 use super::MysqlSource;
 use super::binlog::{Decoder, HEADER_BYTES, kind};
 use super::connection::{Connection, OK, serialize};
-use crate::live::checkpoint::Point;
+use crate::live::checkpoint::{Checkpoint, Point};
 use crate::live::database::{Event, Feed, interrupted, unexpected};
 use crate::live::socket::{MESSAGE_BYTES_MAX, Reader};
 
@@ -57,6 +57,19 @@ impl<'a> BinlogFeed<'a> {
             next_file,
             reopening: None,
         })
+    }
+
+    /// Reads one transaction, and returns the checkpoint after it.
+    pub(super) async fn skip_transaction(mut self) -> Result<Checkpoint> {
+        let (mut events, mut last) = (VecDeque::new(), None);
+        loop {
+            match events.pop_front() {
+                Some(Event::Begin(header)) => last = Some(header),
+                Some(Event::Commit(at)) => return Ok(Checkpoint { last, ..Checkpoint::at(at) }),
+                None if !self.decode(&mut events)? => self.receive().await?,
+                _ => {}
+            }
+        }
     }
 
     fn is_at_next_file(&self) -> bool {
@@ -113,7 +126,7 @@ impl Feed for BinlogFeed<'_> {
 
     async fn receive(&mut self) -> Result<()> {
         let Some(start) = self.next_file.clone().filter(|_| self.is_at_next_file()) else {
-            return self.connection.socket.receive_many().await;
+            return self.connection.socket.receive().await;
         };
         let source = self.source;
         let reopen = async move { request(Connection::open(source).await?, &start).await };

@@ -30,6 +30,18 @@ impl GtidSet {
         });
     }
 
+    /// For each origin, the set without that origin's last transaction.
+    pub(super) fn predecessors(&self) -> impl Iterator<Item = Self> {
+        self.0.keys().map(|origin| {
+            let mut set = self.clone();
+            let mut ranges = set.0.remove(origin).unwrap_or_default();
+            let shortened = ranges.pop().filter(|(first, last)| first < last);
+            ranges.extend(shortened.map(|(first, last)| (first, last - 1)));
+            ranges.into_iter().for_each(|range| set.insert(origin.clone(), range));
+            set
+        })
+    }
+
     /// The number of transactions that only `other` has.
     pub(in crate::live) fn distance_to(&self, other: &Self) -> u64 {
         let size = |first: u64, last: u64| last.saturating_add(1).saturating_sub(first);
@@ -44,6 +56,16 @@ impl GtidSet {
 }
 
 impl Domains {
+    /// For each domain, the position before its last transaction if the same server wrote the one before.
+    pub(super) fn predecessors(&self) -> impl Iterator<Item = Self> {
+        self.0.iter().map(|(&domain, &(server, sequence))| {
+            let mut domains = self.0.clone();
+            domains.insert(domain, (server, sequence.saturating_sub(1)));
+            domains.retain(|_, (_, sequence)| *sequence > 0);
+            Self(domains)
+        })
+    }
+
     pub(in crate::live) fn distance_to(&self, other: &Self) -> u64 {
         let own = |domain| self.0.get(domain).map_or(0, |(_, sequence)| *sequence);
         let missing =

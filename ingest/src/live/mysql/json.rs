@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use mysql_common::binlog::jsonb::{JsonDom, JsonNumber, JsonScalar, ObjectKey, OpaqueValue, Value};
 use mysql_common::io::ParseBuf;
 
+use super::charset::Charset;
 use crate::live::database::unexpected;
 use crate::live::values::Json;
 
@@ -18,14 +19,21 @@ const BASE64_LINE_BYTES: usize = 57;
 
 pub(super) fn text(binary: &[u8]) -> Result<String> {
     let mut out = Json::default();
-    let written = ParseBuf(binary).parse(()).and_then(|value| write(&value, 0, &mut out));
-    written.map_err(|error| unexpected(format!("invalid binary JSON: {error}")))?;
+    let written =
+        ParseBuf(binary).parse(()).map_err(Into::into).and_then(|value| write(&value, 0, &mut out));
+    written.map_err(|error| {
+        if error.is::<io::Error>() {
+            unexpected(format!("invalid binary JSON: {error}"))
+        } else {
+            error
+        }
+    })?;
     Ok(String::from_utf8(out.0)?)
 }
 
-fn write(value: &Value<'_>, depth: usize, out: &mut Json) -> io::Result<()> {
+fn write(value: &Value<'_>, depth: usize, out: &mut Json) -> Result<()> {
     match value {
-        _ if depth > DEPTH_MAX => return Err(io::Error::other("it is nested too deeply")),
+        _ if depth > DEPTH_MAX => return Err(unexpected("JSON that is nested too deeply")),
         Value::Null => out.raw("null"),
         Value::Bool(value) => out.display(value),
         Value::I16(number) => out.display(number),
@@ -35,7 +43,7 @@ fn write(value: &Value<'_>, depth: usize, out: &mut Json) -> io::Result<()> {
         Value::I64(number) => out.display(number),
         Value::U64(number) => out.display(number),
         Value::F64(number) => write_double(*number, out),
-        Value::String(text) => out.string(&text.str()),
+        Value::String(text) => out.string(&Charset::Utf8.decode(text.str_raw())?),
         Value::SmallArray(array) => write_array(array.iter(), depth, out)?,
         Value::LargeArray(array) => write_array(array.iter(), depth, out)?,
         Value::SmallObject(object) => write_object(object.iter(), depth, out)?,
@@ -49,7 +57,7 @@ fn write_array<'a>(
     items: impl Iterator<Item = io::Result<Value<'a>>>,
     depth: usize,
     out: &mut Json,
-) -> io::Result<()> {
+) -> Result<()> {
     out.raw("[");
     for (index, item) in items.enumerate() {
         out.raw(if index == 0 { "" } else { ", " });
@@ -63,12 +71,12 @@ fn write_object<'a>(
     members: impl Iterator<Item = io::Result<(ObjectKey<'a>, Value<'a>)>>,
     depth: usize,
     out: &mut Json,
-) -> io::Result<()> {
+) -> Result<()> {
     out.raw("{");
     for (index, member) in members.enumerate() {
         let (key, value) = member?;
         out.raw(if index == 0 { "" } else { ", " });
-        out.string(&key.value());
+        out.string(&Charset::Utf8.decode(key.value_raw())?);
         out.raw(": ");
         write(&value, depth + 1, out)?;
     }
@@ -85,7 +93,7 @@ fn write_double(number: f64, out: &mut Json) {
 }
 
 /// An SQL value that JSON has no type for.
-fn write_opaque(opaque: &OpaqueValue<'_>, out: &mut Json) -> io::Result<()> {
+fn write_opaque(opaque: &OpaqueValue<'_>, out: &mut Json) -> Result<()> {
     match Value::Opaque(opaque.clone()).parse()? {
         JsonDom::Scalar(JsonScalar::Number(JsonNumber::Decimal(number))) => out.display(number),
         JsonDom::Scalar(JsonScalar::DateTime(time)) => out.display(format_args!("\"{time:.6}\"")),

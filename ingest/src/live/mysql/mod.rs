@@ -11,7 +11,9 @@ mod rows;
 mod statement;
 mod types;
 
-use anyhow::Result;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
 use client::face::Client;
 use common::{Code, Refusal};
 use db_connect::url::{ServerUrl, UrlError};
@@ -21,13 +23,16 @@ use tokio_rustls::rustls::ClientConfig;
 
 use self::binlog::Decoder;
 use self::catalog::Server;
-use self::connection::{Connection, field};
+use self::charset::Charset;
+use self::connection::Connection;
 use self::feed::BinlogFeed;
 pub(super) use self::gtid::{Domains, GtidSet};
 use self::types::Selected;
 use super::checkpoint::{Checkpoint, Point};
-use super::database::{Database, Origin, Synced, Table, diverged, has_code, unexpected};
-use super::socket::Reader;
+use super::database::{
+    Database, Origin, Synced, Table, diverged, has_code, interrupted, unexpected,
+};
+use super::socket::{Reader, within};
 use super::values::{Shape, Values};
 use super::{Format, Metrics, Options, invalid_url, strip_scheme};
 use crate::change::TableName;
@@ -37,6 +42,8 @@ const PORT: u16 = 3306;
 const URL_OPTIONS: [&str; 5] = ["sslmode", "ssl-mode", "sslrootcert", "sslcert", "sslkey"];
 /// MySQL sends a transaction just before it counts it as executed.
 const COMMIT_WAIT_S: u32 = 3;
+/// The time for finding and reading a transaction that precedes a new source.
+const LOOKBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A MySQL or MariaDB database to capture.
 pub struct MysqlSource {
@@ -94,7 +101,7 @@ impl MysqlSource {
     ) -> Result<()> {
         let connect = async || {
             let mut connection = Connection::open(self).await?;
-            let server = Server::check(&mut connection, &self.url.path).await?;
+            let server = Server::check(&mut connection, self).await?;
             let connector = if connection.is_mariadb { "mariadb" } else { "mysql" }.to_owned();
             let origin = Origin { connector, database: self.url.path.clone(), details: [].into() };
             Ok(Mysql { source: self, connection, server, origin, format: options.format })
@@ -110,8 +117,28 @@ impl<'a> Database for Mysql<'a> {
         &self.origin
     }
 
-    async fn start(&mut self) -> Result<Point> {
-        self.head().await
+    /// A restored server reuses GTIDs, so even the first checkpoint needs a transaction to compare.
+    async fn start(&mut self) -> Result<Checkpoint> {
+        let head = self.head().await?;
+        let predecessors: Vec<_> = match &head {
+            Point::Gtids(set) => set.predecessors().map(Point::Gtids).collect(),
+            Point::Mariadb(domains) => domains.predecessors().map(Point::Mariadb).collect(),
+            Point::Lsn(_) => Vec::new(),
+        };
+        let mut candidates = Vec::new();
+        for before in predecessors {
+            let read =
+                async { self.feed_at(&before, Synced::new()).await?.skip_transaction().await };
+            match within(LOOKBACK_TIMEOUT, read).await {
+                Ok(after) => candidates.extend(after.last.filter(|_| after.at == head)),
+                // It may be purged, or be the unreadable one that `--resnapshot` is to pass.
+                Err(error) => {
+                    tracing::debug!("cannot read the transaction after {before}: {error:#}")
+                }
+            }
+        }
+        let last = candidates.into_iter().max_by_key(|header| header.time_us);
+        Ok(Checkpoint { last, ..Checkpoint::at(head) })
     }
 
     async fn head(&mut self) -> Result<Point> {
@@ -132,7 +159,20 @@ impl<'a> Database for Mysql<'a> {
     }
 
     async fn tables(&mut self) -> Result<Vec<Table>> {
-        self.server.tables(&mut self.connection, self.source.ignores_cascades).await
+        self.server.tables(&mut self.connection).await
+    }
+
+    async fn check_dropped(&mut self, table: &TableName) -> Result<()> {
+        let connection = &mut self.connection;
+        // `--resnapshot` may have moved the source to another database.
+        let is_local = connection.query("SELECT DATABASE()").await? == [[table.schema.as_str()]];
+        if is_local
+            && catalog::probe(connection, table).await?
+            && !catalog::is_view(connection, table).await?
+        {
+            return Err(interrupted(format!("{table} exists, but the catalog did not list it")));
+        }
+        Ok(())
     }
 
     /// A second connection blocks writes to the tables until both the snapshot and its position are fixed.
@@ -159,23 +199,27 @@ impl<'a> Database for Mysql<'a> {
         mut visit: impl AsyncFnMut(Image) -> Result<()>,
     ) -> Result<()> {
         let (mut kinds, mut list) = (Vec::new(), Vec::new());
-        for column in &table.definition.columns {
+        for (column, charset) in table.definition.columns.iter().zip(&table.charsets) {
             let kind = Selected::of(&column.kind).expect("an unknown type blocks its table");
             list.push(kind.expression(&quote(&column.name)));
-            kinds.push(kind);
+            kinds.push((kind, self.server.charsets.named(charset).unwrap_or(&Charset::Utf8)));
         }
+        catalog::probe(&mut self.connection, &table.name).await?;
+        self.connection.execute("SET character_set_results = NULL").await?;
         let shape = Shape::new(&table.definition.names(), &table.definition.key, self.format);
         let sql = format!("SELECT {} FROM {}", list.join(", "), quote(&table.name.name));
         let (has_rows, mut values) = (self.connection.start_query(&sql).await?, Values::default());
         while has_rows && let Some(row) = self.connection.next_row().await? {
             let mut reader = Reader(&row);
             values.clear();
-            for kind in &kinds {
-                values.push(|out| kind.write(field(&mut reader)?, self.format, out))?;
+            for (index, (kind, charset)) in kinds.iter().enumerate() {
+                values
+                    .push(|out| kind.write(&mut reader, charset, self.format, out))
+                    .with_context(|| shape.describe(index))?;
             }
             visit(shape.image(&values)).await?;
         }
-        Ok(())
+        self.connection.execute("SET character_set_results = utf8mb4").await
     }
 
     async fn end_snapshot(&mut self) -> Result<()> {
@@ -197,17 +241,22 @@ impl<'a> Database for Mysql<'a> {
         if !head.covers(stored) {
             return Err(diverged(format!("the log is at {stored}, but the database is at {head}")));
         }
-        let open = async |start: &Point| {
-            let mut connection = Connection::open(self.source).await?;
-            // A setting may have changed, which would otherwise cause one snapshot after another.
-            let server = Server::check(&mut connection, &self.origin.database).await?;
-            let decoder = Decoder::new(start.clone(), tables.clone(), server, self.format);
-            Ok((BinlogFeed::open(self.source, connection, start, decoder).await?, start.clone()))
-        };
+        let open =
+            async |start: &Point| Ok((self.feed_at(start, tables.clone()).await?, start.clone()));
         match open(checkpoint.last.as_ref().map_or(stored, |last| &last.from)).await {
             Err(error) if has_code(&error, Code::SourceHistoryLost) => open(stored).await,
             outcome => outcome,
         }
+    }
+}
+
+impl<'a> Mysql<'a> {
+    async fn feed_at(&self, start: &Point, tables: Synced) -> Result<BinlogFeed<'a>> {
+        let mut connection = Connection::open(self.source).await?;
+        // A setting may have changed, which would otherwise cause one snapshot after another.
+        let server = Server::check(&mut connection, self.source).await?;
+        let decoder = Decoder::new(start.clone(), tables, server, self.format);
+        BinlogFeed::open(self.source, connection, start, decoder).await
     }
 }
 

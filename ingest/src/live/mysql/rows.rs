@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use mysql_common::constants::ColumnType as Type;
 
 use super::catalog::Server;
@@ -153,7 +153,9 @@ impl Layout {
         for (index, column) in self.columns.iter().enumerate() {
             self.values.push(|out| {
                 if !has_bit(nulls, index) {
-                    return column.write(rows, self.format, out);
+                    return column
+                        .write(rows, self.format, out)
+                        .with_context(|| self.shape.describe(index));
                 }
                 out.raw("null");
                 Ok(())
@@ -224,7 +226,9 @@ impl<'a> Metadata<'a> {
     fn labels(&mut self, field: u8) -> Result<Option<Vec<String>>> {
         let Some(charset) = self.charset(LABEL_COLLATIONS)? else { return Ok(None) };
         let list = self.field(field);
-        (0..list.count()?).map(|_| Ok(Some(charset.decode(list.counted()?).into_owned()))).collect()
+        (0..list.count()?)
+            .map(|_| Ok(Some(charset.decode(list.counted()?)?.into_owned())))
+            .collect()
     }
 
     /// `field` has a default collation with exceptions by index, or else the next field lists them all.

@@ -54,6 +54,8 @@ pub(super) enum Effect {
 
 pub(super) struct Statement {
     pub(super) effect: Effect,
+    /// It gives the named table a foreign key that changes rows.
+    pub(super) adds_cascade: bool,
     /// Schemas and names. An empty name stands for all tables of the schema.
     targets: Vec<(String, String)>,
     folds_case: bool,
@@ -85,13 +87,18 @@ impl Statement {
             .count();
         let mut targets =
             qualified_names(tokens.get(keyword + 1 + skipped..).unwrap_or_default(), database);
-        if matches!(effect, Effect::Truncate | Effect::AlterColumns) {
+        let is_action =
+            |words: &[&str]| matches!(words, ["ON", "DELETE" | "UPDATE", "CASCADE" | "SET"]);
+        let adds_cascade = effect != Effect::ReplaceRows
+            && words.first() == Some(&"ALTER")
+            && words.windows(3).any(is_action);
+        if adds_cascade || matches!(effect, Effect::Truncate | Effect::AlterColumns) {
             targets.truncate(1);
             effect = if is_garbled { Effect::ReplaceRows } else { effect };
         } else if words.iter().take(4).any(|word| matches!(*word, "DATABASE" | "SCHEMA")) {
             targets.extend(tokens.iter().map(|token| (token.text.clone(), String::new())));
         }
-        Self { effect, targets, folds_case, is_garbled }
+        Self { effect, adds_cascade, targets, folds_case, is_garbled }
     }
 
     pub(super) fn names(&self, table: &TableName) -> bool {
@@ -146,7 +153,12 @@ fn alteration(words: &[&str]) -> Effect {
             _ => {}
         }
     }
-    effect
+    // A key column that is dropped and added again has the same definition, but other values.
+    if effect == Effect::AlterColumns && words.contains(&"PRIMARY") {
+        Effect::ReplaceRows
+    } else {
+        effect
+    }
 }
 
 /// Reads each token, or each two joined by a dot, as a table's name.
@@ -231,6 +243,7 @@ mod tests {
             ("ALTER TABLE IF EXISTS t DROP `key`", AlterColumns),
             ("/*!50100 ALTER TABLE t DROP PARTITION p */", ReplaceRows),
             ("ALTER TABLE u EXCHANGE PARTITION p WITH TABLE t", ReplaceRows),
+            ("ALTER TABLE t DROP id, ADD id serial PRIMARY KEY", ReplaceRows),
             ("RENAME TABLE a TO b, c TO shop.t", ReplaceRows),
             ("DROP DATABASE IF EXISTS shop", ReplaceRows),
             ("DROP /*!40005 TEMPORARY */ TABLE t", Nothing),

@@ -6,6 +6,7 @@ use mysql_common::binlog::decimal::Decimal;
 use mysql_common::binlog::time::MysqlTime;
 
 use super::charset::Charset;
+use super::connection::field;
 use super::json;
 use crate::live::Format;
 use crate::live::database::unexpected;
@@ -69,23 +70,39 @@ impl Selected {
         })
     }
 
-    /// Arithmetic removes ZEROFILL, and the rounding with which FLOAT is displayed.
+    /// Arithmetic removes ZEROFILL, and the rounding with which FLOAT is displayed. MariaDB prints -0 as 0,
+    /// so a float has a second field for its sign.
     pub(super) fn expression(self, column: &str) -> String {
         match self {
             Self::Number => format!("{column} + 0"),
-            Self::Float | Self::Double => format!("{column} * 1e0"),
+            Self::Float | Self::Double => format!("{column} * 1e0, ATAN2({column}, -1) < 0"),
             Self::Packed => format!("CAST({column} AS BINARY)"),
             Self::Text | Self::Timestamp | Self::Binary => column.to_owned(),
         }
     }
 
-    pub(super) fn write(self, value: Option<&[u8]>, format: Format, out: &mut Json) -> Result<()> {
+    /// Reads the fields of [`Self::expression`].
+    pub(super) fn write(
+        self,
+        row: &mut Reader<'_>,
+        charset: &Charset,
+        format: Format,
+        out: &mut Json,
+    ) -> Result<()> {
+        let value = field(row)?;
+        let is_negative = matches!(self, Self::Float | Self::Double) && field(row)? == Some(b"1");
+        let float = |text| {
+            utf8(text)?
+                .parse()
+                .map(|it: f64| if is_negative { -it.abs() } else { it })
+                .map_err(unexpected)
+        };
         match (self, value) {
             (_, None) => out.raw("null"),
             (Self::Number, Some(text)) => out.raw(text),
-            (Self::Float, Some(text)) => write_float(utf8(text)?.parse::<f64>()? as f32, out),
-            (Self::Double, Some(text)) => write_float(utf8(text)?.parse::<f64>()?, out),
-            (Self::Text, Some(text)) => out.string(&Charset::Utf8.decode(text)),
+            (Self::Float, Some(text)) => write_float(float(text)? as f32, out),
+            (Self::Double, Some(text)) => write_float(float(text)?, out),
+            (Self::Text, Some(text)) => out.string(&charset.decode(text)?),
             (Self::Timestamp, Some(text)) => write_timestamp(utf8(text)?, format, out),
             (Self::Binary | Self::Packed, Some(bytes)) => out.binary(bytes, format),
         }
@@ -136,7 +153,7 @@ impl Stored {
                 out.binary(&bytes, format);
             }
             Self::Text { prefix_bytes, ref charset, .. } => {
-                out.string(&charset.decode(row.prefixed(prefix_bytes)?))
+                out.string(&charset.decode(row.prefixed(prefix_bytes)?)?)
             }
             Self::Enum { bytes, ref labels } => {
                 match (row.little_endian(bytes)? as usize).checked_sub(1) {
@@ -157,9 +174,9 @@ impl Stored {
     }
 }
 
-/// The shortest text that reads back as the same number. MariaDB's queries do not show a negative zero.
-fn write_float<F: std::fmt::Debug + Default + PartialEq>(number: F, out: &mut Json) {
-    out.display(format_args!("{:?}", if number == F::default() { F::default() } else { number }));
+/// The shortest text that reads back as the same number.
+fn write_float(number: impl std::fmt::Debug, out: &mut Json) {
+    out.display(format_args!("{number:?}"));
 }
 
 fn write_timestamp(utc: &str, format: Format, out: &mut Json) {

@@ -21,8 +21,9 @@ use crate::live::refuse;
 use crate::live::socket::{MESSAGE_BYTES_MAX, Reader, Socket, first_login};
 
 /// These override the server's and the role's settings, so that a value always has the same text, no
-/// timeout ends a snapshot, and no row security policy hides rows.
-const SESSION: [(&str, &str); 16] = [
+/// timeout ends a snapshot, and no row security policy hides rows. `lc_monetary` stays, because it defines
+/// where the decimal point of `money` is.
+const SESSION: [(&str, &str); 15] = [
     ("replication", "database"),
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO"),
@@ -30,7 +31,6 @@ const SESSION: [(&str, &str); 16] = [
     ("TimeZone", "UTC"),
     ("extra_float_digits", "3"),
     ("bytea_output", "hex"),
-    ("lc_monetary", "C"),
     ("search_path", "pg_catalog"),
     ("row_security", "off"),
     ("jit", "off"),
@@ -267,6 +267,9 @@ fn server_error(body: &[u8]) -> Error {
             refusal(Code::SourceSetting, "; a source needs two slots during a snapshot")
         }
         ("58P01", _) => history_lost(text),
+        ("22021" | "22P05", _) => {
+            refusal(Code::SourceTable, "; correct the value, then use --resnapshot")
+        }
         ("42501", _) => refusal(
             Code::SourceRefused,
             "; the role needs REPLICATION and SELECT, and without --publication also CREATE on the database \

@@ -43,6 +43,11 @@ impl SlotFeed {
         );
         connection.execute(&sql).await?;
         let confirmed = check_slot(&mut connection, slot, &checkpoint.at).await?;
+        if checkpoint.slot_start.as_ref().is_some_and(|start| !confirmed.covers(start)) {
+            return Err(diverged(format!(
+                "the database has an older slot {slot} than the source created"
+            )));
+        }
         let last =
             checkpoint.last.as_ref().map(|last| &last.from).filter(|from| from.covers(&confirmed));
         let sql = format!(
@@ -76,7 +81,7 @@ impl Feed for SlotFeed {
     }
 
     async fn receive(&mut self) -> Result<()> {
-        self.connection.socket.receive_many().await
+        self.connection.socket.receive().await
     }
 
     async fn confirm(&mut self, stored: &Point) -> Result<()> {

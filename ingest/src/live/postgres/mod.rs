@@ -37,6 +37,8 @@ pub struct PostgresSource {
     pub slot: Option<String>,
     /// An existing publication to read. By default the ingester maintains one with the slot's name.
     pub publication: Option<String>,
+    /// Capture tables without their generated columns, which PostgreSQL does not replicate.
+    pub ignores_generated_columns: bool,
 }
 
 struct Postgres<'a> {
@@ -62,7 +64,12 @@ impl PostgresSource {
             None,
             &libpq::process_environment,
         );
-        Ok(Self { settings: settings.map_err(invalid_url)?, slot: None, publication: None })
+        Ok(Self {
+            settings: settings.map_err(invalid_url)?,
+            slot: None,
+            publication: None,
+            ignores_generated_columns: false,
+        })
     }
 
     /// Captures the database. The future may be dropped at any time; a later run resumes.
@@ -124,7 +131,7 @@ impl Database for Postgres<'_> {
         refuse(Code::SourceMismatch, detail)
     }
 
-    async fn start(&mut self) -> Result<Point> {
+    async fn start(&mut self) -> Result<Checkpoint> {
         let Self { slot, publication, .. } = *self;
         // pgoutput looks the publication up as of each change, so it must be older than the slot.
         if !self.has_publication().await? {
@@ -135,7 +142,9 @@ impl Database for Postgres<'_> {
              WHERE slot_name = '{slot}' AND database = current_database()"
         );
         self.connection.execute(&sql).await?;
-        self.create_slot(&format!("\"{slot}\" LOGICAL pgoutput NOEXPORT_SNAPSHOT")).await
+        let at =
+            self.create_slot(&format!("\"{slot}\" LOGICAL pgoutput NOEXPORT_SNAPSHOT")).await?;
+        Ok(Checkpoint { slot_start: Some(at.clone()), ..Checkpoint::at(at) })
     }
 
     async fn head(&mut self) -> Result<Point> {
@@ -148,7 +157,8 @@ impl Database for Postgres<'_> {
         let sql = include_str!("tables.sql")
             .replace("$1", &escape_literal(self.publication))
             .replace("$2", &(self.format == Format::Debezium).to_string())
-            .replace("$3", &self.source.publication.is_none().to_string());
+            .replace("$3", &self.source.publication.is_none().to_string())
+            .replace("$4", &self.source.ignores_generated_columns.to_string());
         let rows = self.connection.query(&sql).await?;
         rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected)).collect()
     }

@@ -40,6 +40,8 @@ struct Layout {
     columns: Vec<(u32, bool)>,
     shape: Shape,
     format: Format,
+    /// A stored column is missing or has another type. The catalog does not show that once it is undone.
+    is_altered: bool,
 }
 
 impl Decoder {
@@ -75,6 +77,9 @@ impl Decoder {
             b'R' => {
                 if let Some(table) = self.tables.get_mut(&message.big_endian(4)?) {
                     table.layout = Layout::read(message, &table.definition, self.format)?;
+                    if table.layout.as_ref().is_some_and(|layout| layout.is_altered) {
+                        events.push_back(Event::Altered(TableName::clone(&table.name)));
+                    }
                 }
             }
             action @ (b'I' | b'U' | b'D') => events.extend(self.change(action, message)?),
@@ -148,10 +153,12 @@ impl Layout {
         let is_usable = (has_old_rows || has_old_keys)
             && definition.identifies_rows(&names)
             && definition.identifying_columns().all(has_same_type);
+        let is_altered = !definition.columns.iter().all(has_same_type);
         Ok(is_usable.then(|| Self {
             columns,
             shape: Shape::new(&names, &definition.key, format),
             format,
+            is_altered,
         }))
     }
 

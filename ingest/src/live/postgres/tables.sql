@@ -1,8 +1,26 @@
--- One JSON object for each user table. $1 is the publication, $2 whether old rows must be complete, and $3
--- whether the ingester maintains the publication. The key is the replica identity's index, or else the
--- primary key unless that is deferrable. Generated columns are not replicated.
-WITH published AS MATERIALIZED (
+-- One JSON object for each user table. $1 is the publication, $2 whether old rows must be complete, $3
+-- whether the ingester maintains the publication, and $4 whether generated columns may be left out. The key
+-- is the replica identity's index, or else the primary key unless that is deferrable.
+WITH RECURSIVE published AS MATERIALIZED (
     SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = $1
+), type_parts(root, oid) AS (
+    -- User-defined column types, with the types that they contain.
+    SELECT atttypid, atttypid FROM pg_attribute WHERE atttypid >= 16384
+    UNION
+    SELECT root, part
+    FROM type_parts JOIN pg_type t USING (oid) CROSS JOIN LATERAL (
+        VALUES (t.typelem), (t.typbasetype)
+        UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)
+        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid
+    ) parts(part)
+    WHERE part >= 16384
+), type_revisions AS MATERIALIZED (
+    SELECT root, sum(xid::text::int8) AS revision
+    FROM type_parts JOIN pg_type t USING (oid) CROSS JOIN LATERAL (
+        SELECT xmin FROM pg_enum WHERE enumtypid = t.oid
+        UNION ALL SELECT xmin FROM pg_attribute WHERE attrelid = t.typrelid
+    ) members(xid)
+    GROUP BY root
 )
 SELECT json_build_object(
     'name', json_build_object('schema', n.nspname, 'name', c.relname),
@@ -16,8 +34,9 @@ SELECT json_build_object(
             JOIN pg_class pc ON pc.oid = ancestor.relid AND pc.oid <> c.oid
             JOIN pg_namespace pn ON pn.oid = pc.relnamespace),
         'relation', json_build_object(
-            'oid', c.oid::int8, 'membership', coalesce(m.revision, 0), 'column_count', c.relnatts,
-            'file', c.relfilenode::int8, 'revision', coalesce(a.revision, 0))),
+            'oid', c.oid::int8, 'membership', coalesce(m.revision, 0) + coalesce(indirect.revision, 0),
+            'column_count', c.relnatts, 'file', c.relfilenode::int8,
+            'revision', coalesce(a.revision, 0), 'key_revision', a.key_revision)),
     'blocker', CASE
         WHEN c.relpersistence = 'u'
             THEN format('it is unlogged; run ALTER TABLE %s SET LOGGED', c.oid::regclass)
@@ -31,6 +50,8 @@ SELECT json_build_object(
             THEN format('it has row security; run ALTER ROLE %I BYPASSRLS', current_user)
         WHEN m.is_filtered
             THEN 'the publication has a row filter or column list for it; publish the whole table'
+        WHEN NOT $4 AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '') THEN
+            'PostgreSQL does not replicate its generated columns; accept that with --ignore-generated-columns'
         WHEN c.relreplident <> 'f' AND ($2 OR a.key IS NULL)
             THEN format('%s; run ALTER TABLE %s REPLICA IDENTITY FULL',
                 CASE WHEN $2 THEN '--format debezium needs its old rows' ELSE 'it has no usable key' END,
@@ -47,17 +68,34 @@ CROSS JOIN LATERAL (
         AND r.prrelid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid)))
     WHERE pub.pubname = $1
 ) m
+CROSS JOIN LATERAL (
+    -- A user's publication may also have the table through its parents or its schema.
+    SELECT sum(revision) AS revision FROM (
+        SELECT h.xmin::text::int8 FROM pg_inherits h JOIN pg_partition_ancestors(c.oid) ON inhrelid = relid
+        UNION ALL
+        SELECT objid::int8 FROM pg_depend WHERE refclassid = 'pg_namespace'::regclass AND refobjid = n.oid
+            AND classid = to_regclass('pg_publication_namespace')
+            AND objid IN (
+                SELECT objid FROM pg_depend JOIN pg_publication pub ON refobjid = pub.oid
+                WHERE refclassid = 'pg_publication'::regclass AND pubname = $1)
+    ) links(revision)
+    WHERE NOT $3
+) indirect
 LEFT JOIN pg_index i
     ON i.indrelid = c.oid AND i.indimmediate AND i.indisvalid
     AND CASE c.relreplident WHEN 'i' THEN i.indisreplident WHEN 'n' THEN false ELSE i.indisprimary END
     AND NOT EXISTS (
         SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (i.indkey) AND attgenerated <> '')
 CROSS JOIN LATERAL (
-    SELECT json_agg(json_build_object('name', attname, 'kind', atttypid::text) ORDER BY attnum) AS list,
-        json_agg(attname ORDER BY attnum)
-            FILTER (WHERE attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])) AS key,
-        sum(xmin::text::int8) AS revision
-    FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+    SELECT json_agg(json_build_object('name', attname, 'kind', atttypid::text, 'type_revision', t.revision)
+            ORDER BY attnum) AS list,
+        json_agg(attname ORDER BY attnum) FILTER (WHERE is_key) AS key,
+        sum(pg_attribute.xmin::text::int8) AS revision,
+        sum(pg_attribute.xmin::text::int8) FILTER (WHERE is_key) AS key_revision
+    FROM pg_attribute
+    LEFT JOIN type_revisions t ON t.root = atttypid
+    CROSS JOIN LATERAL (SELECT attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])) k(is_key)
+    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
 ) a
 WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema')
 ORDER BY n.nspname, c.relname

@@ -84,15 +84,18 @@ impl Batcher {
         self.open.as_ref().map(|open| &open.header)
     }
 
+    pub(in crate::live) fn start(&mut self, checkpoint: Checkpoint) {
+        (self.checkpoint, self.has_moved) = (Some(checkpoint), true);
+    }
+
     /// Moves the checkpoint over a stretch without transactions.
     pub(in crate::live) fn advance(&mut self, at: Point) -> Result<()> {
-        match &mut self.checkpoint {
-            Some(checkpoint) if checkpoint.at.covers(&at) => return Ok(()),
-            Some(Checkpoint { part: Some(part), .. }) if !part.transaction.from.covers(&at) => {
+        match self.checkpoint.as_mut().expect("a feed starts at a checkpoint") {
+            checkpoint if checkpoint.at.covers(&at) => return Ok(()),
+            Checkpoint { part: Some(part), .. } if !part.transaction.from.covers(&at) => {
                 return Err(missing(&part.transaction));
             }
-            Some(checkpoint) => checkpoint.at = at,
-            None => self.checkpoint = Some(Checkpoint { at, last: None, part: None }),
+            checkpoint => checkpoint.at = at,
         }
         self.has_moved = true;
         Ok(())
@@ -120,7 +123,8 @@ impl Batcher {
         }
         self.make_room_in_group(open.batch.bytes);
         self.group.append(open.batch);
-        self.checkpoint = Some(Checkpoint { at, last: Some(open.header), part: None });
+        let checkpoint = self.checkpoint.as_mut().expect("a feed starts at a checkpoint");
+        (checkpoint.at, checkpoint.last, checkpoint.part) = (at, Some(open.header), None);
         self.has_moved = true;
         // A large transaction must not wait in memory beside the next one.
         self.make_room_in_group(0);
@@ -240,8 +244,8 @@ mod tests {
     /// Reads transactions of `SIZES` changes to two tables, starting at a checkpoint.
     fn commits(from: Option<Checkpoint>) -> VecDeque<(Batch, Option<Checkpoint>)> {
         let point = |number| Point::Lsn(Lsn(number));
-        let mut batcher = Batcher::new(STATE, RESERVED_BYTES + 1500, from);
-        batcher.advance(point(0)).unwrap();
+        let mut batcher =
+            Batcher::new(STATE, RESERVED_BYTES + 1500, from.or(Some(Checkpoint::at(point(0)))));
         let start = point(0).distance_to(&batcher.checkpoint().unwrap().at);
         for (number, size) in (0..).zip(SIZES).skip(start as usize) {
             batcher

@@ -1,28 +1,36 @@
 //! Writes a source's changes, table states and checkpoints to the log.
 
 mod batcher;
+mod tables;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use anyhow::{Error, Result};
 use client::Transaction;
 use client::face::Client;
-use common::{Code, Knobs, StreamId, Version};
+use common::{Code, Knobs, StreamId};
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 
 use self::batcher::{Batcher, Counts};
 use super::checkpoint::Checkpoint;
 use super::database::Synced;
 use super::debezium::Envelopes;
-use super::reconcile::Reconciler;
+use super::metrics::now_us;
 use super::state::{self, Settings, TableState, state_stream, table_record};
-use super::{Format, Metrics, Options, refuse};
+use super::{Format, Metrics, Options};
 use crate::change::TableName;
 use crate::ingester::{Ingester, retry};
 use crate::keyed::KeyedChange;
 use crate::pipeline::Pipeline;
 use crate::position::{LIVE_FORMAT, Position};
-use crate::streams::{ensure_stream, scan, stream_name, trimmed_through};
+use crate::streams::ensure_internal;
+
+/// A source whose transactions are this old is draining a backlog, where throughput matters most.
+const BACKLOG_AGE_US: i64 = 1_000_000;
+/// The least time between its commits, unless they are full.
+const BACKLOG_LINGER: Duration = Duration::from_millis(20);
 
 pub(super) struct Sink<'a> {
     client: &'a Client,
@@ -37,6 +45,7 @@ pub(super) struct Sink<'a> {
     outputs: BTreeMap<TableName, (StreamId, Envelopes)>,
     /// The ordinal of the last submitted position.
     ordinal: u64,
+    submitted_at: Instant,
     /// What the metrics do not include yet, by ordinal.
     unreported: VecDeque<(u64, Counts)>,
 }
@@ -50,7 +59,7 @@ impl<'a> Sink<'a> {
         metrics: &'a Metrics,
     ) -> Result<Self> {
         let name = state_stream(&options.source.name);
-        let state_stream = retry(|| ensure_stream(client, &name)).await?;
+        let state_stream = ensure_internal(client, &name).await?;
         let owner = json!(settings).to_string();
         let ingester = Ingester::take_over(client, &options.source, state_stream, &owner).await?;
         let commit_bytes_max = Knobs::default().transaction_bytes_max as usize;
@@ -66,6 +75,7 @@ impl<'a> Sink<'a> {
             tables: BTreeMap::new(),
             outputs: BTreeMap::new(),
             ordinal: 0,
+            submitted_at: Instant::now(),
             unreported: VecDeque::new(),
         };
         sink.rewind().await?;
@@ -156,47 +166,6 @@ impl<'a> Sink<'a> {
         self.submit().await
     }
 
-    pub(super) async fn is_trimmed(&mut self, table: &TableName) -> Result<bool> {
-        let stream = self.open_output(table).await?;
-        Ok(retry(|| trimmed_through(self.client, stream)).await? > Version::ZERO)
-    }
-
-    /// Reads the rows of a table's stream. `None` if there are none, or if they are unknown, in which case
-    /// a truncate removes them.
-    pub(super) async fn stored_rows(&mut self, table: &TableName) -> Result<Option<Reconciler>> {
-        let (client, format, stream) =
-            (self.client, self.options.format, self.open_output(table).await?);
-        self.batcher.close_stream(stream);
-        self.flush().await?;
-        let rows = retry(|| async {
-            let mut rows = Reconciler::new(format);
-            let through = client.read_version().await?;
-            scan(client, stream, Version::ZERO, through, |found| rows.add_stored(&found.record))
-                .await?;
-            Ok((trimmed_through(client, stream).await? == Version::ZERO).then_some(rows))
-        });
-        let rows = rows.await?;
-        let is_empty = rows.as_ref().is_some_and(Reconciler::is_empty);
-        if !is_empty && !self.tables.contains_key(table) && !self.options.resnapshot {
-            let detail = format!(
-                "the stream of {table} has records from elsewhere; use a new --source with a --prefix, or \
-                 --resnapshot to replace its rows"
-            );
-            return refuse(Code::SourceMismatch, detail);
-        }
-        if self.batcher.transaction().is_none() {
-            self.set_state(table, TableState::Pending);
-        }
-        let rows = rows.filter(Reconciler::is_complete);
-        if rows.is_none() {
-            tracing::warn!(
-                "the stream of {table} is trimmed or has foreign records: writing a truncate"
-            );
-            self.add(table, KeyedChange::Truncate);
-        }
-        Ok(rows.filter(|_| !is_empty))
-    }
-
     /// Waits for `input`. Meanwhile, commits what has accumulated as soon as no commit is in flight.
     pub(super) async fn drive_until<T>(&mut self, input: impl Future<Output = T>) -> Result<T> {
         let mut input = std::pin::pin!(input);
@@ -205,9 +174,17 @@ impl<'a> Sink<'a> {
             self.report();
             match value {
                 Some(value) => return Ok(value),
-                None if self.batcher.has_records() => self.batcher.close_group(),
-                None => return Ok(input.await),
+                None if !self.batcher.has_records() => return Ok(input.await),
+                None => {}
             }
+            let linger_end = self.submitted_at + BACKLOG_LINGER;
+            if self.has_backlog()
+                && Instant::now() < linger_end
+                && let Ok(value) = timeout_at(linger_end, input.as_mut()).await
+            {
+                return Ok(value);
+            }
+            self.batcher.close_group();
             self.submit().await?;
         }
     }
@@ -234,6 +211,7 @@ impl<'a> Sink<'a> {
                 records.append_encoded(stream, section.freeze());
             }
             self.ordinal += 1;
+            self.submitted_at = Instant::now();
             let (format, ordinal) = (Some(LIVE_FORMAT), self.ordinal);
             let position = Position { format, ordinal, checkpoint, ..Position::default() };
             self.unreported.push_back((ordinal, batch.counts));
@@ -242,24 +220,6 @@ impl<'a> Sink<'a> {
             self.report();
         }
         Ok(())
-    }
-
-    /// Flink rejects Debezium's truncate event, so each row is deleted. After an interruption, the stream
-    /// shows which rows remain.
-    async fn delete_all(&mut self, table: &TableName) -> Result<()> {
-        let Some(rows) = self.stored_rows(table).await? else { return Ok(()) };
-        rows.differences(async |change| {
-            self.add(table, change);
-            self.submit().await
-        })
-        .await
-    }
-
-    async fn open_output(&mut self, table: &TableName) -> Result<StreamId> {
-        let stream = self.pipeline.ingester.stream_of(&stream_name(table, false)).await?;
-        let envelopes = Envelopes::new(&self.options.source.name, &self.settings.origin, table);
-        self.outputs.insert(table.clone(), (stream, envelopes));
-        Ok(stream)
     }
 
     fn add(&mut self, table: &TableName, change: KeyedChange) {
@@ -272,6 +232,11 @@ impl<'a> Sink<'a> {
             record.event_time_us = transaction.map(|header| header.time_us);
         }
         self.batcher.add(*stream, &records);
+    }
+
+    fn has_backlog(&self) -> bool {
+        let last = self.batcher.checkpoint().and_then(|checkpoint| checkpoint.last.as_ref());
+        last.is_some_and(|last| now_us().saturating_sub(last.time_us) > BACKLOG_AGE_US)
     }
 
     fn report(&mut self) {

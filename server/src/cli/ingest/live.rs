@@ -35,6 +35,9 @@ pub(crate) struct PostgresArgs {
     /// Reads this existing publication instead of maintaining one.
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
+    /// Captures tables without their generated columns, which PostgreSQL does not replicate.
+    #[arg(long)]
+    ignore_generated_columns: bool,
     #[command(flatten)]
     live: LiveArgs,
 }
@@ -52,6 +55,16 @@ pub(crate) struct MysqlArgs {
     ignore_cascades: bool,
     #[command(flatten)]
     live: LiveArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  millrace ingest remove shop --dir ./data\n\n\
+    The tables' streams stay. Drop PostgreSQL's slot and publication yourself.")]
+pub(crate) struct RemoveArgs {
+    /// The name that was given as --source.
+    source: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
 }
 
 #[derive(Args, Debug)]
@@ -105,6 +118,7 @@ pub(super) fn postgres(args: &PostgresArgs, output: Output) -> Result<Exit> {
     let mut source = args.live.resolve(&args.url, PostgresSource::new)?;
     source.slot.clone_from(&args.slot);
     source.publication.clone_from(&args.publication);
+    source.ignores_generated_columns = args.ignore_generated_columns;
     args.live
         .run(output, async |client, options, metrics| source.ingest(client, options, metrics).await)
 }
@@ -114,6 +128,18 @@ pub(super) fn mysql(args: &MysqlArgs, output: Output) -> Result<Exit> {
     source.ignores_cascades = args.ignore_cascades;
     args.live
         .run(output, async |client, options, metrics| source.ingest(client, options, metrics).await)
+}
+
+pub(super) fn remove(args: &RemoveArgs, output: Output) -> Result<Exit> {
+    block_on(async {
+        let client = args.connect.open().await?;
+        ingest::live::remove_source(&client, &args.source).await?;
+        client.close().await;
+        output.print(&json!({"removed": args.source}), || {
+            format!("removed source {}", args.source)
+        })?;
+        Ok(Exit::Done)
+    })
 }
 
 impl LiveArgs {

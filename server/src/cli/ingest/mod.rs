@@ -20,6 +20,8 @@ pub(crate) enum IngestVerb {
     Mysql(live::MysqlArgs),
     /// Ingests PostgreSQL changes captured with wal2json.
     Wal2json(wal2json::Wal2jsonArgs),
+    /// Deletes the stored position of a source, so that its name can be used anew.
+    Remove(live::RemoveArgs),
 }
 
 /// Runs `ingest`.
@@ -31,6 +33,7 @@ pub(crate) fn run(verb: &IngestVerb, output: Output) -> Result<Exit> {
         IngestVerb::Postgres(args) => live::postgres(args, output),
         IngestVerb::Mysql(args) => live::mysql(args, output),
         IngestVerb::Wal2json(args) => wal2json::run(args, output),
+        IngestVerb::Remove(args) => live::remove(args, output),
     }
 }
 

@@ -31,3 +31,5 @@ mod mysql;
 mod postgres;
 mod rig;
 mod scenarios;
+#[cfg(feature = "postgres")]
+mod streams;

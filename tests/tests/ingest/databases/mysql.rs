@@ -18,6 +18,8 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("decimal(12, 2) zerofill", "0.05", "0.05"),
     ("decimal(5)", "0", "0"),
     ("float", "1.2345678", "1.2345678"),
+    ("float", "-1e-300", "-0.0"),
+    ("double", "0", "0.0"),
     ("float(7, 2)", "0.1", "0.1"),
     ("double", "-1.7976931348623157e308", "-1.7976931348623157e308"),
     ("date", "'2026-00-03'", r#""2026-00-03""#),
@@ -53,6 +55,8 @@ mod on_mysql {
     shared_tests!();
 
     const OWN_VALUES: &[(&str, &str, &str)] = &[
+        ("json NOT NULL", "DEFAULT", r#""null""#),
+        ("double", "-1e-300 * 1e-300", "-0.0"),
         ("vector(1)", "string_to_vector('[1]')", r#""0000803f""#),
         (
             "json",
@@ -90,6 +94,8 @@ mod on_mysql {
         );
         assert_eq!(rig.once(&[]), [1, 0]);
         rig.assert_equal(&["docs"]);
+        invalid_text(&mut rig);
+        lost_privileges(&mut rig);
         refusals(&mut rig);
     }
 }
@@ -117,6 +123,8 @@ mod on_mariadb {
         rig.sql("SET GLOBAL log_bin_compress = ON, GLOBAL log_bin_compress_min_len = 10");
         scenarios::values(&mut rig, "rows", &[OWN_VALUES, VALUES].concat());
         changes_without_row_events(&mut rig);
+        invalid_text(&mut rig);
+        lost_privileges(&mut rig);
         refusals(&mut rig);
         rig.sql(
             "SET gtid_domain_id = 7; INSERT INTO t (id) VALUES (50);
@@ -124,6 +132,13 @@ mod on_mariadb {
         );
         rig.assert_fails(&[], 3, &["source_table", "--ignore-cascades"]);
         rig.once(&["--ignore-cascades"]);
+        rig.assert_equal(&["t", "child"]);
+        rig.sql(
+            "ALTER TABLE child DROP FOREIGN KEY child_ibfk_1; INSERT INTO child VALUES (50);
+             ALTER TABLE child ADD CONSTRAINT brief FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE;
+             DELETE FROM t WHERE id = 50; ALTER TABLE child DROP FOREIGN KEY brief",
+        );
+        rig.once(&[]);
         rig.assert_equal(&["t", "child"]);
         torn_transaction(&mut rig);
     }
@@ -162,6 +177,7 @@ fn changes_without_row_events(rig: &mut Rig) {
         ),
         ("ALTER TABLE split TRUNCATE PARTITION p0", [2, 0]),
         ("SET binlog_format = STATEMENT; UPDATE t SET n = 1 WHERE id = 1", [1, 0]),
+        ("SET binlog_format = STATEMENT; CREATE TEMPORARY TABLE t (n int); TRUNCATE t", [0, 0]),
         ("SET binlog_row_image = MINIMAL; UPDATE t SET n = 1 WHERE id = 2", [1, 0]),
         (&format!("{prepare}; XA ROLLBACK 'x'"), [0, 0]),
         (
@@ -183,6 +199,42 @@ fn changes_without_row_events(rig: &mut Rig) {
     rig.sql("XA COMMIT 'x'");
     follower.wait_for("snapshot_rows_total", 1);
     rig.assert_equal(&["t"]);
+}
+
+fn invalid_text(rig: &mut Rig) {
+    rig.begin("text", "rows");
+    rig.sql("CREATE TABLE t (id int PRIMARY KEY, u text, c text charset cp1251); INSERT t (id) VALUES (1)");
+    rig.once(&[]);
+    for (column, value) in [("u", "_ucs2 x'd800'"), ("c", "x'98'")] {
+        rig.sql(&format!("UPDATE t SET {column} = {value}"));
+        for options in [&[][..], &["--resnapshot"]] {
+            rig.assert_fails(options, 3, &["source_table", &format!("column \"{column}\"")]);
+        }
+        rig.sql(&format!("UPDATE t SET {column} = '?'"));
+        assert_eq!(rig.once(&[]), [1, 0]);
+        rig.assert_equal(&["t"]);
+    }
+}
+
+fn lost_privileges(rig: &mut Rig) {
+    rig.begin("privileges", "rows");
+    rig.create("t", 2);
+    rig.sql(&format!(
+        "CREATE USER narrow IDENTIFIED BY '{POSTGRES_PASSWORD}'; GRANT SELECT ON t TO narrow;
+         GRANT LOCK TABLES, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO narrow"
+    ));
+    rig.user = "narrow";
+    rig.once(&[]);
+    for sql in ["REVOKE SELECT ON t FROM narrow", "GRANT SELECT (id, n) ON t TO narrow"] {
+        rig.sql(sql);
+        rig.assert_fails(&[], 3, &["source_refused", "grant SELECT"]);
+        rig.assert_equal(&["t"]);
+    }
+    rig.sql("GRANT SELECT ON t TO narrow");
+    assert_eq!(rig.once(&[]), [0, 0]);
+    rig.sql("DROP TABLE t; CREATE VIEW t AS SELECT 1");
+    rig.once(&[]);
+    assert_eq!(rig.rows("t"), []);
 }
 
 fn refusals(rig: &mut Rig) {

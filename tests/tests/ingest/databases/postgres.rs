@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::{POSTGRES_PASSWORD, RegisterServer, run};
+use tests::{POSTGRES_PASSWORD, RegisterServer};
 
 use super::rig::{Rig, insert, wait_until};
 use super::{kills, scenarios};
@@ -77,6 +77,58 @@ fn values_and_table_kinds() {
     );
     assert_eq!(rig.once(&filter), [2, 0]);
     rig.assert_equal(&["low", "indexed"]);
+    changes_without_row_events(&mut rig);
+    indirect_publication(&mut rig);
+}
+
+fn changes_without_row_events(rig: &mut Rig) {
+    rig.begin("events", "rows");
+    rig.sql(
+        "CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN moods AS mood[]; CREATE TYPE pair AS (m moods);
+         CREATE TABLE plain (m mood PRIMARY KEY); CREATE TABLE nested (id int PRIMARY KEY, p pair, n int);
+         INSERT INTO plain VALUES ('sad'); INSERT INTO nested VALUES (1, '({sad})', 0)",
+    );
+    rig.once(&[]);
+    for (sql, counts) in [
+        ("ALTER TYPE mood RENAME VALUE 'sad' TO 'calm'", [3, 0]),
+        ("ALTER TYPE mood ADD VALUE 'glad'", [0, 0]),
+        ("ALTER TYPE pair ADD ATTRIBUTE n int", [1, 0]),
+        (
+            "ALTER TABLE nested RENAME n TO x; UPDATE nested SET x = 1; ALTER TABLE nested RENAME x TO n",
+            [1, 1],
+        ),
+    ] {
+        rig.sql(sql);
+        assert_eq!(rig.once(&[]), counts, "{sql}");
+        rig.assert_equal(&["plain", "nested"]);
+    }
+    rig.sql("ALTER TABLE nested ADD twice int GENERATED ALWAYS AS (2 * n) STORED");
+    rig.follow().assert_exits(3);
+    rig.assert_fails(&[], 3, &["source_table", "--ignore-generated-columns"]);
+    rig.sql("UPDATE nested SET n = 2; UPDATE nested SET n = 3");
+    assert_eq!(rig.once(&["--ignore-generated-columns"]), [0, 2], "no change is missed meanwhile");
+}
+
+/// A table leaves a user's publication and returns, with a write in between.
+fn indirect_publication(rig: &mut Rig) {
+    rig.begin("indirect", "rows");
+    rig.sql(
+        "CREATE TABLE whole (id int PRIMARY KEY) PARTITION BY LIST (id);
+         CREATE TABLE part PARTITION OF whole DEFAULT; CREATE PUBLICATION own FOR TABLE whole",
+    );
+    let (add, drop) =
+        ("ALTER PUBLICATION own SET TABLES IN SCHEMA public", "ALTER PUBLICATION own DROP");
+    let detach = "ALTER TABLE whole DETACH PARTITION part".to_owned();
+    rig.once(&["--publication", "own"]);
+    for (id, leave, join) in [
+        (1, detach, "ALTER TABLE whole ATTACH PARTITION part DEFAULT"),
+        (2, format!("{drop} TABLE whole"), add),
+        (3, format!("{drop} TABLES IN SCHEMA public"), add),
+    ] {
+        rig.sql(&format!("{leave}; INSERT INTO part VALUES ({id}); {join}"));
+        rig.once(&["--publication", "own"]);
+        rig.assert_equal(&["part"]);
+    }
 }
 
 #[test]
@@ -114,21 +166,6 @@ fn slots_and_refusals() {
         assert_eq!(rig.once(&["--resnapshot"]), [1, 0]);
         rig.assert_equal(&["t"]);
     }
-    assert_a_trimmed_stream_is_rewritten(&rig);
-}
-
-fn assert_a_trimmed_stream_is_rewritten(rig: &Rig) {
-    run(async {
-        let client = rig.harness.node.client().await;
-        let stream = client.find_stream("postgres/public.t").await.unwrap().unwrap();
-        let version = client.read_version().await.unwrap();
-        client.trim(stream, version).await.unwrap();
-        while client.describe_streams([stream]).await.unwrap()[0].trimmed_through < version {}
-    });
-    rig.sql("ALTER TABLE t ADD extra int DEFAULT 1");
-    rig.assert_fails(&[], 0, &["keep their old columns"]);
-    rig.assert_fails(&["--resnapshot"], 0, &["writing a truncate"]);
-    assert_eq!(rig.harness.node.cli(&["pull", "postgres/public.t"]).json().len(), 3);
 }
 
 #[test]

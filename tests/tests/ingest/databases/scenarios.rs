@@ -159,11 +159,14 @@ fn takeover(rig: &mut Rig) {
     rig.assert_equal(&["keyless", "later"]);
 }
 
-/// The database loses a transaction, and then reuses its position for others.
+/// The database loses a transaction, and then reuses its position for others. The ingester has read it from
+/// the database's log the first time, and only in a snapshot the second time.
 fn restored_backup(rig: &mut Rig) {
     rig.begin("restore", "debezium");
     rig.create("keyless", 3);
-    rig.once(&[]);
+    rig.create("other", 0);
+    let (follow, resnapshot) = (["--table", "keyless"], ["--table", "keyless", "--resnapshot"]);
+    rig.once(&follow);
     let offline = |rig: &mut Rig, script| {
         rig.server.stop();
         let status =
@@ -172,12 +175,19 @@ fn restored_backup(rig: &mut Rig) {
         rig.start_server();
     };
     offline(rig, "cp -a data backup");
-    rig.sql(&insert("keyless", 10..60, 100));
-    assert_eq!(rig.once(&[]), [0, 50]);
-    offline(rig, "rm -r data && mv backup data");
-    rig.assert_fails(&[], 5, &["source_diverged", "--resnapshot"]);
-    rig.sql(&(insert("keyless", 100..101, 1) + &insert("keyless", 101..200, 1000)));
-    rig.assert_fails(&[], 5, &["source_diverged"]);
-    assert_eq!(rig.once(&["--resnapshot"]), [150, 0]);
-    rig.assert_equal(&["keyless"]);
+    for (first_run, written, times) in [(&follow[..], "keyless", 1), (&resnapshot[..], "other", 2)]
+    {
+        // MariaDB's commit times are whole seconds, and a restore can be quicker than that here.
+        let backdate = if rig.verb == "mysql" { "SET timestamp = 1;" } else { "" };
+        rig.sql(&format!("{backdate} {}", insert("keyless", 10..60, 100)));
+        rig.once(first_run);
+        offline(rig, "rm -r data && cp -a backup data");
+        rig.assert_fails(&follow, 5, &["source_diverged", "--resnapshot"]);
+        for id in 1..=2 * times {
+            rig.sql(&insert(written, id * 100..id * 100 + 50, 3000));
+        }
+        rig.assert_fails(&follow, 5, &["source_diverged"]);
+        assert_eq!(rig.once(&resnapshot), [150, 0]);
+        rig.assert_equal(&["keyless"]);
+    }
 }

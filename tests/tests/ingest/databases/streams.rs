@@ -1,0 +1,90 @@
+//! What happens to a source when its streams are trimmed, compacted, deleted or of another kind.
+
+use common::catalog::Kind;
+use common::record::Op;
+
+use super::rig::{Rig, insert};
+
+#[test]
+fn changes_to_streams() {
+    let mut rig = super::postgres::rig();
+    trimmed(&mut rig);
+    deleted(&mut rig);
+    compacted_table(&mut rig);
+}
+
+fn trimmed(rig: &mut Rig) {
+    let add_column = |rig: &mut Rig, format| {
+        rig.begin("trimmed", format);
+        rig.create("t", 2);
+        rig.once(&[]);
+        trim(rig);
+        rig.sql("ALTER TABLE t ADD extra int DEFAULT 1");
+    };
+    add_column(rig, "debezium");
+    rig.assert_fails(&[], 3, &["source_table", "--ignore-column-changes"]);
+    assert_eq!(rig.once(&["--ignore-column-changes"]), [0, 0]);
+
+    add_column(rig, "rows");
+    let operations = || Vec::from_iter(rig.records("t").iter().map(|record| record.op));
+    rig.once(&[]);
+    assert_eq!(operations(), [Op::Put; 2]);
+    rig.assert_equal(&["t"]);
+    rig.sql("ALTER TABLE t ALTER id TYPE bigint USING id + 10");
+    rig.assert_fails(&[], 0, &["writing a truncate"]);
+    assert_eq!(operations()[2..], [Op::Append, Op::Put, Op::Put]);
+    rig.assert_equal(&["t"]);
+}
+
+fn deleted(rig: &mut Rig) {
+    rig.begin("deleted", "rows");
+    rig.create("t", 2);
+    let mut follower = rig.follow();
+    follower.wait_for("snapshot_rows_total", 2);
+    rig.harness.node.cli(&["stream", "delete", &stream_name(rig)]);
+    rig.sql(&insert("t", 2..3, 1));
+    follower.assert_exits(3);
+    rig.assert_fails(&[], 3, &["source_mismatch", "was deleted"]);
+    rig.harness.create(&stream_name(rig), Kind::Plain);
+    rig.assert_fails(&[], 3, &["source_mismatch", "was deleted"]);
+    assert_eq!(rig.once(&["--resnapshot"]), [3, 0]);
+
+    rig.harness.assert_protected("ingest/deleted_rows");
+    rig.harness.assert_protected("ingest/deleted_rows/state");
+    let mut follower = rig.follow();
+    follower.wait_for("connected", 1);
+    rig.harness.node.cli(&["ingest", "remove", &rig.name]);
+    rig.sql(&insert("t", 3..4, 1));
+    follower.assert_exits(3);
+    rig.assert_fails(&[], 3, &["the source is new"]);
+    assert_eq!(rig.once(&["--resnapshot"]), [1, 0]);
+    rig.assert_equal(&["t"]);
+}
+
+fn compacted_table(rig: &mut Rig) {
+    rig.begin("table", "rows");
+    let table = rig.harness.create(&stream_name(rig), Kind::Table);
+    rig.create("t", 1);
+    rig.once(&[]);
+    rig.sql(&format!("TRUNCATE t; {}", insert("t", 1..5, 1)));
+    assert_eq!(rig.once(&[]), [0, 5]);
+    rig.assert_equal(&["t"]);
+    rig.harness.with_client(async |client| client.compact_stream(table).await.unwrap());
+    rig.sql("DELETE FROM t WHERE id = 1; UPDATE t SET n = 1 WHERE id = 2");
+    assert_eq!(rig.once(&["--resnapshot"]), [2, 0], "only the differences");
+    rig.sql("ALTER TABLE t DROP CONSTRAINT t_pkey, REPLICA IDENTITY FULL");
+    rig.assert_fails(&[], 3, &["wrong_kind", "needs a key"]);
+}
+
+fn stream_name(rig: &Rig) -> String {
+    format!("{}/{}", rig.name, rig.stream("t"))
+}
+
+fn trim(rig: &Rig) {
+    rig.harness.with_client(async |client| {
+        let stream = client.find_stream(&stream_name(rig)).await.unwrap().unwrap();
+        let version = client.read_version().await.unwrap();
+        client.trim(stream, version).await.unwrap();
+        while client.describe_streams([stream]).await.unwrap()[0].trimmed_through < version {}
+    });
+}
