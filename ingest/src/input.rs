@@ -21,7 +21,7 @@ pub fn open(path: &Path) -> Result<Box<dyn BufRead>> {
 ///
 /// # Errors
 /// When they cannot be read.
-pub fn from_reader(mut source: impl Read + 'static) -> Result<Box<dyn BufRead>> {
+pub fn from_reader<'a>(mut source: impl Read + 'a) -> Result<Box<dyn BufRead + 'a>> {
     // A pipe may deliver the magic number in several reads.
     let mut head = Vec::new();
     source.by_ref().take(ZSTD_MAGIC.len() as u64).read_to_end(&mut head)?;

@@ -19,7 +19,7 @@ pub(super) fn read(
 ) -> Result<Format> {
     let dialect = dialect::detect(sample, import)?;
     let header_line = dialect.header_line;
-    let input = StrictQuotes::wrap(sample[dialect.start..].chain(rest), dialect);
+    let input = StrictQuotes::new(sample[dialect.start..].chain(rest), dialect);
     let mut reader = dialect::reader(dialect.delimiter).from_reader(input);
     // Returns the row's last line.
     let mut next = |record: &mut StringRecord| -> Result<Option<u64>> {
@@ -39,6 +39,7 @@ pub(super) fn read(
     let names = Vec::from_iter(columns.iter().map(|(name, _)| name.as_str()));
     let mut builder =
         RowBuilder::new(import, &names).with_context(|| format!("line {header_line}"))?;
+    let mut last_line = None;
     while let Some(line) = next(&mut record)? {
         // Concatenated files repeat the header, each perhaps with a byte order mark.
         let is_header = record.iter().map(|cell| cell.trim_start_matches('\u{feff}')).eq(&header);
@@ -50,8 +51,10 @@ pub(super) fn read(
             visit(&builder.build(line, columns.iter().map(|(_, at)| Cell::Text(&record[*at])))?)
         };
         read_row().with_context(|| format!("line {line}"))?;
+        last_line = Some(line);
     }
-    Ok(Format::Csv { header_line })
+    let unterminated_line = last_line.filter(|line| reader.get_ref().end_line == Some(*line));
+    Ok(Format::Csv { header_line, unterminated_line })
 }
 
 /// Names and field numbers, sorted by name.

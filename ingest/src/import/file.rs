@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use common::{Code, Refusal};
 use flate2::bufread::MultiGzDecoder;
 
+use super::digests::{DigestReader, Pass};
 use super::rows::Row;
 use super::{Import, delimited, json, malformed};
 
@@ -15,8 +16,12 @@ use super::{Import, delimited, json, malformed};
 const SAMPLE_BYTES: u64 = 1 << 20;
 
 /// Passes each row to `visit`, in file order.
-pub(super) fn read(import: &Import, visit: impl FnMut(&Row<'_>) -> Result<()>) -> Result<Format> {
-    let (sample, rest) = open(&import.path)?;
+pub(super) fn read(
+    import: &Import,
+    pass: Pass<'_>,
+    visit: impl FnMut(&Row<'_>) -> Result<()>,
+) -> Result<Format> {
+    let (sample, rest) = open(&import.path, pass)?;
     let sample = sample.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&sample);
     let is_csv = import.delimiter.is_some() || import.header_line.is_some();
     let unsupported = match sample.trim_ascii_start() {
@@ -44,7 +49,11 @@ pub(super) fn read(import: &Import, visit: impl FnMut(&Row<'_>) -> Result<()>) -
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Format {
-    Csv { header_line: u64 },
+    Csv {
+        header_line: u64,
+        /// The last row's line, if it has no line end.
+        unterminated_line: Option<u64>,
+    },
     JsonLines,
 }
 
@@ -55,11 +64,12 @@ fn has_json_extension(path: &Path) -> bool {
 }
 
 /// The first decompressed bytes, and the rest.
-fn open(path: &Path) -> Result<(Vec<u8>, Box<dyn BufRead>)> {
+fn open<'a>(path: &Path, pass: Pass<'a>) -> Result<(Vec<u8>, Box<dyn BufRead + 'a>)> {
     if !path.metadata().map_err(unreadable)?.is_file() {
         bail!(malformed("not a regular file; an import reads its input twice"));
     }
-    let mut reader = crate::input::from_reader(File::open(path).map_err(unreadable)?)?;
+    let file = File::open(path).map_err(unreadable)?;
+    let mut reader = crate::input::from_reader(DigestReader::new(file, pass))?;
     if reader.fill_buf().map_err(unreadable)?.starts_with(&[0x1f, 0x8b]) {
         reader = Box::new(BufReader::new(MultiGzDecoder::new(reader)));
     }

@@ -2,16 +2,20 @@
 //!
 //! Every batch commits together with its file's position, and reads and writes a conflict key that is
 //! derived from the file's first row. So of two processes that import the same rows, only one continues.
+//!
+//! A put must not replace a live writer's value. So before each batch of puts, the stream's length must equal
+//! the imported rows, and the commit conflicts with any declared write to the stream's keys.
 
 use anyhow::{Context, Result, bail};
-use client::{Client, Error, Transaction, conflict_key};
+use client::{Client, Error, Transaction, conflict_key, conflict_key_end};
+use common::catalog::import_name;
 use common::{Code, Refusal, StreamId, Version};
 use serde::{Deserialize, Serialize};
 
 use super::Import;
 use super::plan::{Batch, Plan};
-use crate::ensure_stream;
 use crate::ingester::retry;
+use crate::streams::ensure_internal;
 
 const FORMAT: u32 = 1;
 /// Bounds the positions that the next run has to read.
@@ -60,36 +64,59 @@ pub(super) struct Ledger<'a> {
     /// Both were current at this version.
     version: Option<Version>,
     commit_count: u64,
+    /// Whether a record from anything but an import stops this one.
+    is_exclusive: bool,
+    /// The imported rows of all other files.
+    other_rows: u64,
 }
 
-/// The positions of a target stream, and the version at which they were read.
-pub(super) async fn read(client: &Client, target: StreamId) -> Result<(Vec<Position>, Version)> {
-    let name = stream_name(target);
-    let Some(stream) = client.find_stream(&name).await? else { return Ok(Default::default()) };
+/// The current positions of a target stream.
+pub(super) async fn read(client: &Client, target: StreamId) -> Result<Vec<Position>> {
+    let name = import_name(target);
+    let Some(stream) = client.find_stream(&name).await? else { return Ok(Vec::new()) };
     let mut live = client.live_view([stream]).await?;
     live.reach(client.read_version().await?).await.with_context(|| name.clone())?;
     let version = live.view().through();
     let stored = live.view().scan(stream, b"", None, version)?;
     let positions: Result<_, _> = stored.map(|(_, value)| Position::decode(&value)).collect();
-    Ok((positions.context(name)?, version))
+    positions.context(name)
 }
 
-/// By id, so that a stream that is deleted and created again starts without positions.
-fn stream_name(target: StreamId) -> String {
-    format!("__import/{}", target.0)
+fn total_rows(positions: &[Position]) -> u64 {
+    positions.iter().map(|position| position.prefix.rows).sum()
 }
 
 impl<'a> Ledger<'a> {
-    pub(super) async fn open(client: &'a Client, target: StreamId, plan: &Plan) -> Result<Self> {
-        let name = stream_name(target);
-        let stream = retry(|| ensure_stream(client, &name)).await?;
+    pub(super) async fn open(
+        client: &'a Client,
+        target: StreamId,
+        plan: &Plan,
+        import: &Import,
+    ) -> Result<Self> {
+        let name = import_name(target);
+        let stream = ensure_internal(client, &name).await?;
         let position = plan.start.clone();
         let (_, others) = position.find_in(plan.earlier.clone());
-        Ok(Self { client, target, stream, position, others, version: None, commit_count: 0 })
+        let (is_exclusive, other_rows) =
+            (import.puts && !import.overwrites, total_rows(&plan.earlier) - position.prefix.rows);
+        Ok(Self {
+            client,
+            target,
+            stream,
+            position,
+            others,
+            version: None,
+            commit_count: 0,
+            is_exclusive,
+            other_rows,
+        })
     }
 
-    pub(super) async fn commit(&mut self, batch: &Batch) -> Result<()> {
-        let attempt = match self.version {
+    /// Returns the number of rows.
+    pub(super) async fn commit(&mut self, batch: &Batch) -> Result<u64> {
+        let known_rows = self.other_rows + self.position.prefix.rows;
+        let has_grown = retry(|| self.length_if_exclusive()).await? > Some(known_rows);
+        let attempt = match self.version.filter(|_| !has_grown) {
             Some(version) => Some(self.commit_at(version, batch).await),
             None => None,
         };
@@ -101,12 +128,13 @@ impl<'a> Ledger<'a> {
                 retry(|| self.verify_and_commit(batch, is_unknown)).await?
             }
         });
+        let rows = batch.prefix.rows - self.position.prefix.rows;
         self.position.prefix = batch.prefix;
         self.commit_count += 1;
         if self.commit_count.is_multiple_of(COMMITS_PER_COMPACTION) {
             self.compact().await;
         }
-        Ok(())
+        Ok(rows)
     }
 
     /// A failure, such as a conflict with another importer's compaction, only leaves more to read.
@@ -117,7 +145,15 @@ impl<'a> Ledger<'a> {
     }
 
     async fn verify_and_commit(&self, batch: &Batch, is_unknown: bool) -> Result<Version> {
-        let (positions, version) = read(self.client, self.target).await?;
+        // In this order, the positions cover all imported records that the length includes.
+        let version = self.client.read_version().await?;
+        let length = self.length_if_exclusive().await?;
+        let positions = read(self.client, self.target).await?;
+        if length > Some(total_rows(&positions)) {
+            let detail = "the stream has records of other writers, whose values --put could replace with \
+                          older ones; accept that with --overwrite";
+            bail!(Refusal::new(Code::Conflict, detail));
+        }
         let (stored, others) = self.position.find_in(positions);
         if others == self.others && stored == self.position.prefix {
             return Ok(self.commit_at(version, batch).await?);
@@ -129,12 +165,27 @@ impl<'a> Ledger<'a> {
         bail!(Refusal::new(Code::Conflict, detail))
     }
 
+    async fn length_if_exclusive(&self) -> Result<Option<u64>> {
+        if !self.is_exclusive {
+            return Ok(None);
+        }
+        Ok(self
+            .client
+            .describe_streams([self.target])
+            .await?
+            .first()
+            .map(|state| state.next_offset.0))
+    }
+
     async fn commit_at(&self, read_version: Version, batch: &Batch) -> Result<Version, Error> {
         let position = Position { prefix: batch.prefix, ..self.position.clone() };
         let lock = conflict_key(self.stream, &position.first_row.to_be_bytes());
         let key = format!("{:032x}.{}", position.first_row, position.ordinal);
         let mut transaction = Transaction::new();
         transaction.read_version(read_version).read_point(&lock).write_point(&lock);
+        if self.is_exclusive {
+            transaction.read(&conflict_key(self.target, b""), &conflict_key_end(self.target));
+        }
         transaction.append_encoded(self.target, batch.records.clone());
         transaction.put(
             self.stream,

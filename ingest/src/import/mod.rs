@@ -9,19 +9,22 @@
 
 mod delimited;
 mod dialect;
+mod digests;
 mod file;
 mod json;
 mod ledger;
 mod plan;
 mod quoting;
 mod rows;
+mod target;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod time;
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Result;
 use client::Client;
@@ -31,18 +34,13 @@ use tokio::task::spawn_blocking;
 
 use self::ledger::Ledger;
 use self::plan::{Batch, Plan};
+use self::throttle::{BATCHES_MAX, Throttle};
 pub use self::time::{TimeFormat, parse_offset, parse_time_us};
 use crate::ensure_stream;
-use crate::ingester::retry;
+use crate::ingester::{client_code, retry};
 
 /// Name and value of the header of every imported record.
 pub const BACKFILL: (&str, &str) = ("backfill", "true");
-
-const QUEUED_BATCHES_MAX: usize = 2;
-/// The longest pause after a slow commit, so that a failover does not delay the import twice.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A timer that is this late shortens the following pauses.
-const TIMER_SLACK: Duration = Duration::from_millis(2);
 
 /// A file and how to read it.
 #[derive(Clone, Debug, Default)]
@@ -54,10 +52,14 @@ pub struct Import {
     pub key: Option<String>,
     /// Writes puts instead of appends.
     pub puts: bool,
+    /// Writes puts although the stream has other writers, whose newer values they replace.
+    pub overwrites: bool,
     /// The column with the records' event times.
     pub event_time: Option<String>,
     /// The spelling of event times.
     pub time_format: TimeFormat,
+    /// Rewrites the text of the event time column as RFC 3339 in UTC.
+    pub normalizes_time: bool,
     /// The zone of times that name none. Default: UTC, with a warning.
     pub utc_offset_seconds: Option<i32>,
     /// The CSV delimiter. Default: detected.
@@ -66,6 +68,8 @@ pub struct Import {
     pub header_line: Option<NonZeroU64>,
     /// Imports a file although it resembles an earlier one that it does not continue.
     pub allows_overlap: bool,
+    /// Takes a last CSV row without a line end as complete.
+    pub allows_unterminated: bool,
     /// A limit on rows per second.
     pub rate: Option<NonZeroU64>,
     /// Validates the file and writes nothing.
@@ -105,13 +109,9 @@ impl Import {
         target: Target<'_>,
         report: impl Fn(Progress) + Clone + Send + 'static,
     ) -> Result<Progress> {
-        let earlier = match target {
-            Target::Stream(stream) => retry(|| ledger::read(client, stream)).await?.0,
-            Target::New(_) => Vec::new(),
-        };
-        let (import, checked) = (self.clone(), report.clone());
+        let checked = report.clone();
         let checked = move |rows| checked(Progress { rows, ..Progress::default() });
-        let plan = spawn_blocking(move || Plan::new(import, earlier, &checked)).await??;
+        let plan = self.plan(client, target, checked).await?;
         let mut progress =
             Progress { rows: plan.whole.rows, skipped: plan.start.prefix.rows, imported: 0 };
         if self.is_dry_run {
@@ -124,31 +124,68 @@ impl Import {
         if progress.skipped == progress.rows {
             return Ok(progress);
         }
-        let mut ledger = Ledger::open(client, stream, &plan).await?;
-        let (sender, mut batches) = mpsc::channel::<Batch>(QUEUED_BATCHES_MAX);
+        let mut ledger = Ledger::open(client, stream, &plan, self).await?;
+        let (sender, batches) = mpsc::channel(BATCHES_MAX);
         let reader = spawn_blocking(move || plan.read(|batch| Ok(sender.blocking_send(batch)?)));
-        let mut due = Instant::now();
-        while let Some(batch) = batches.recv().await {
-            if due > Instant::now() {
-                tokio::time::sleep_until(due.into()).await;
-            }
-            let began = Instant::now();
-            ledger.commit(&batch).await?;
-            let rows = batch.prefix.rows - progress.skipped - progress.imported;
-            due = due.max(began - TIMER_SLACK) + self.interval(rows, began.elapsed());
+        let committed = |rows| {
             progress.imported += rows;
             report(progress);
-        }
+        };
+        self.commit_all(&mut ledger, batches, committed).await?;
         reader.await??;
         ledger.compact().await;
         Ok(progress)
     }
 
-    /// From the start of a commit to the start of the next. The pause is as long as the commit took, so an
-    /// import occupies the log at most half of the time, and slows down when live writers load it.
-    fn interval(&self, rows: u64, latency: Duration) -> Duration {
-        let by_rate = self.rate.map_or(0, |rate| rows * 1_000_000 / rate);
-        (latency + latency.min(PAUSE_MAX)).max(Duration::from_micros(by_rate))
+    async fn plan(
+        &self,
+        client: &Client,
+        target: Target<'_>,
+        report: impl Fn(u64) + Send + 'static,
+    ) -> Result<Plan> {
+        let import = self.clone();
+        let validate = |earlier| spawn_blocking(move || Plan::new(import, earlier, &report));
+        let Target::Stream(stream) = target else { return validate(Vec::new()).await? };
+        target::check_kind(client, stream, self).await?;
+        let plan = validate(retry(|| ledger::read(client, stream)).await?).await??;
+        if let Some(first) = &plan.first_record
+            && plan.start.prefix.rows == 0
+            && !self.allows_overlap
+        {
+            retry(|| target::check_absent(client, stream, first)).await?;
+        }
+        Ok(plan)
+    }
+
+    async fn commit_all(
+        &self,
+        ledger: &mut Ledger<'_>,
+        mut batches: mpsc::Receiver<Batch>,
+        mut committed: impl FnMut(u64),
+    ) -> Result<()> {
+        let (mut throttle, mut ready) = (Throttle::new(self.rate, Instant::now()), Vec::new());
+        loop {
+            if throttle.due > Instant::now() {
+                tokio::time::sleep_until(throttle.due.into()).await;
+            }
+            if ready.is_empty() && batches.recv_many(&mut ready, throttle.batches()).await == 0 {
+                return Ok(());
+            }
+            let (count, began) = (ready.len().min(throttle.batches()), Instant::now());
+            match ledger.commit(&Batch::join(&ready[..count])).await {
+                Ok(rows) => {
+                    throttle.committed(rows, began, began.elapsed());
+                    ready.drain(..count);
+                    committed(rows);
+                }
+                Err(error)
+                    if count > 1 && client_code(&error) == Some(Code::TransactionTooLarge) =>
+                {
+                    throttle.too_large(count)
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 }
 

@@ -2,15 +2,17 @@
 
 use std::collections::HashMap;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::Result;
 use bytes::{Bytes, BytesMut};
+use common::record::{Record, decode_records};
 use common::{Code, Refusal};
 
+use super::digests::{Digest, Pass};
 use super::file::{self, Format};
 use super::ledger::{Position, Prefix};
-use super::{Import, TimeFormat};
+use super::{Import, TimeFormat, ambiguous};
 
-/// Small, because a live commit may have to wait for one batch. A larger row commits alone.
+/// Small, because a live commit may have to wait for one batch. A larger row is a batch of its own.
 const BATCH_BYTES_MAX: usize = 48 << 10;
 const ROWS_PER_REPORT: u64 = 1 << 14;
 
@@ -21,6 +23,8 @@ pub(super) struct Plan {
     pub(super) earlier: Vec<Position>,
     pub(super) start: Position,
     pub(super) whole: Prefix,
+    pub(super) first_record: Option<Record>,
+    digests: Vec<Digest>,
 }
 
 pub(super) struct Batch {
@@ -35,6 +39,8 @@ struct Survey {
     whole: Prefix,
     first_row: u128,
     first_event: Option<u128>,
+    first_record: BytesMut,
+    digests: Vec<Digest>,
     /// The longest of the earlier positions that the file starts with.
     resumed: Option<usize>,
     /// Another one that has a row of the rest of the file, and that row's line.
@@ -50,6 +56,9 @@ impl Plan {
         report: &dyn Fn(u64),
     ) -> Result<Self> {
         let survey = Survey::with_date_order(&mut import, &earlier, report)?;
+        if !import.allows_unterminated {
+            survey.check_terminated()?;
+        }
         let path = import.path.canonicalize()?.to_string_lossy().into_owned();
         if !import.allows_overlap {
             survey.check_overlap(&earlier, &path)?;
@@ -60,18 +69,17 @@ impl Plan {
             start = start.resuming(old)?;
         }
         survey.warn(&import);
-        Ok(Self { import, earlier, start, whole: survey.whole })
+        let Survey { whole, first_record, digests, .. } = survey;
+        let first_record = decode_records(&first_record.freeze())?.pop();
+        Ok(Self { import, earlier, start, whole, first_record, digests })
     }
 
     /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
     pub(super) fn read(&self, mut send: impl FnMut(Batch) -> Result<()>) -> Result<()> {
-        let changed = || Refusal::new(Code::InputChanged, "the file changed during the import");
         let rate = self.import.rate.map_or(u64::MAX, u64::from);
         let (start, mut sent_rows) = (self.start.prefix, self.start.prefix.rows);
         let (mut prefix, mut records) = (Prefix::default(), BytesMut::new());
-        let read = file::read(&self.import, |row| {
-            ensure!(prefix.rows < self.whole.rows, changed());
-            ensure!(prefix.rows != start.rows || prefix.sum == start.sum, changed());
+        let read = file::read(&self.import, Pass::Verify(self.digests.iter()), |row| {
             if prefix.rows >= start.rows {
                 let before = records.len();
                 row.encode(&self.import, &mut records);
@@ -85,11 +93,22 @@ impl Plan {
             prefix.push(row.fingerprint());
             Ok(())
         });
-        if prefix != self.whole {
-            read?;
-            bail!(changed());
-        }
+        read.map_err(|error| {
+            let detail =
+                format!("the import stopped after {sent_rows} rows ({error:#}); run it again");
+            Refusal::new(Code::InputChanged, detail)
+        })?;
         send(Batch { records: records.freeze(), prefix })
+    }
+}
+
+impl Batch {
+    pub(super) fn join(consecutive: &[Self]) -> Self {
+        let records = Vec::from_iter(consecutive.iter().map(|batch| &batch.records[..])).concat();
+        Self {
+            records: records.into(),
+            prefix: consecutive.last().expect("there is a batch").prefix,
+        }
     }
 }
 
@@ -127,11 +146,12 @@ impl Survey {
             sums.insert(prefix.sum, at);
             samples.extend([*first_row, prefix.least_row, prefix.last_row].map(|row| (row, at)));
         }
-        let format = file::read(import, |row| {
+        let format = file::read(import, Pass::Record(&mut self.digests), |row| {
             let fingerprint = row.fingerprint();
             self.whole.push(fingerprint);
             if self.whole.rows == 1 {
                 (self.first_row, self.first_event) = (fingerprint, row.event());
+                row.encode(import, &mut self.first_record);
                 let is_same = |old: &Position| {
                     old.first_event.is_some() && old.first_event == self.first_event
                 };
@@ -156,6 +176,16 @@ impl Survey {
         Ok(())
     }
 
+    /// Unlike a JSON object, a CSV row that is cut off may still be valid.
+    fn check_terminated(&self) -> Result<(), Refusal> {
+        let Some(Format::Csv { unterminated_line: Some(line), .. }) = self.format else {
+            return Ok(());
+        };
+        Err(ambiguous(format!(
+            "line {line} has no line end and may be cut off; if it is complete, give --allow-unterminated"
+        )))
+    }
+
     fn check_overlap(&self, earlier: &[Position], path: &str) -> Result<(), Refusal> {
         let (old, sign) = match (self.overlap, earlier.iter().find(|old| old.path == path)) {
             (Some((at, line)), _) => (&earlier[at], format!("repeats one of them in line {line}")),
@@ -172,7 +202,7 @@ impl Survey {
     }
 
     fn warn(&self, import: &Import) {
-        if let (Some(Format::Csv { header_line: line @ 2.. }), None) =
+        if let (Some(Format::Csv { header_line: line @ 2.., .. }), None) =
             (self.format, import.header_line)
         {
             tracing::warn!("the header is in line {line}; the lines above it are not imported");

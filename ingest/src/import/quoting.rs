@@ -14,6 +14,8 @@ pub(super) struct StrictQuotes<R> {
     /// The first line of the current row.
     row_line: u64,
     row_bytes: usize,
+    /// The line that the input ended in, once its end has been read.
+    pub(super) end_line: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -28,15 +30,16 @@ enum State {
 }
 
 impl<R: Read> StrictQuotes<R> {
-    pub(super) fn wrap(reader: R, dialect: Dialect) -> impl Read {
-        let (reader, line) = (reader.chain(&b"\n"[..]), dialect.header_line);
-        StrictQuotes {
+    pub(super) const fn new(reader: R, dialect: Dialect) -> Self {
+        let line = dialect.header_line;
+        Self {
             reader,
             dialect,
             state: State::FieldStart,
             line,
             row_line: line,
             row_bytes: 0,
+            end_line: None,
         }
     }
 
@@ -79,7 +82,7 @@ impl<R: Read> Read for StrictQuotes<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = self.reader.read(buffer);
-            let read =
+            let mut read =
                 read.map_err(|error| self.error(&format!("cannot read the file: {error}")))?;
             if read == 0 && self.state == State::Quoted {
                 return Err(self.error("a quote is never closed"));
@@ -88,6 +91,12 @@ impl<R: Read> Read for StrictQuotes<R> {
                 let what =
                     format!("a quote is not closed, or the row exceeds {ROW_BYTES_MAX} bytes");
                 return Err(self.error(&what));
+            }
+            if read == 0
+                && self.end_line.is_none()
+                && let Some(first) = buffer.first_mut()
+            {
+                (self.end_line, *first, read) = (Some(self.line), b'\n', 1);
             }
             let mut kept = 0;
             for at in 0..read {

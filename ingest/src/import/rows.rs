@@ -26,7 +26,9 @@ pub(super) struct Row<'a> {
     pub(super) line: u64,
     pub(super) key: &'a str,
     pub(super) time: Option<Timestamp>,
-    pub(super) value: &'a [u8],
+    value: &'a [u8],
+    /// The value with its event time in one spelling, by which rows are recognized.
+    normalized: &'a [u8],
 }
 
 /// Builds rows that have the same columns.
@@ -36,7 +38,8 @@ pub(super) struct RowBuilder<'a> {
     labels: Vec<String>,
     key_column: Option<usize>,
     time_column: Option<usize>,
-    value: Vec<u8>,
+    normalized: Vec<u8>,
+    verbatim: Vec<u8>,
 }
 
 impl<'a> RowBuilder<'a> {
@@ -50,7 +53,14 @@ impl<'a> RowBuilder<'a> {
         let labels =
             names.iter().map(|name| format!("{}:", serde_json::Value::from(*name))).collect();
         let (key_column, time_column) = (find(&import.key)?, find(&import.event_time)?);
-        Ok(Self { import, labels, key_column, time_column, value: Vec::new() })
+        Ok(Self {
+            import,
+            labels,
+            key_column,
+            time_column,
+            normalized: Vec::new(),
+            verbatim: Vec::new(),
+        })
     }
 
     /// `cells` are in the order of the names.
@@ -59,7 +69,8 @@ impl<'a> RowBuilder<'a> {
         line: u64,
         cells: impl Iterator<Item = Cell<'r>>,
     ) -> Result<Row<'r>> {
-        let (mut key, mut time, value) = ("", None, &mut self.value);
+        let (mut key, mut time, value) = ("", None, &mut self.normalized);
+        let mut respelled = None;
         value.clear();
         value.push(b'{');
         for (column, (label, cell)) in self.labels.iter().zip(cells).enumerate() {
@@ -78,7 +89,11 @@ impl<'a> RowBuilder<'a> {
                 )?);
             }
             match (cell, time) {
-                (Cell::Text(_), Some(time)) if is_time => write!(value, "\"{:?}\"", time.utc)?,
+                (Cell::Text(text), Some(time)) if is_time => {
+                    let start = value.len();
+                    write!(value, "\"{:?}\"", time.utc)?;
+                    respelled = Some((start..value.len(), text));
+                }
                 (Cell::Text(text), _) => serde_json::to_writer(&mut *value, text)?,
                 (Cell::Json(json), _) => value.extend_from_slice(json.as_bytes()),
             }
@@ -88,7 +103,14 @@ impl<'a> RowBuilder<'a> {
             let detail = format!("the row has {} bytes; the limit is {ROW_BYTES_MAX}", value.len());
             bail!(Refusal::new(Code::LimitExceeded, detail));
         }
-        Ok(Row { line, key, time, value })
+        let row = Row { line, key, time, value, normalized: value };
+        let Some((span, text)) = respelled.filter(|_| !self.import.normalizes_time) else {
+            return Ok(row);
+        };
+        value[..span.start].clone_into(&mut self.verbatim);
+        serde_json::to_writer(&mut self.verbatim, text)?;
+        self.verbatim.extend_from_slice(&value[span.end..]);
+        Ok(Row { value: &self.verbatim, ..row })
     }
 }
 
@@ -110,7 +132,7 @@ impl Row<'_> {
 
     /// Stored in positions, so neither it nor the spelling of values may change.
     pub(super) fn fingerprint(&self) -> u128 {
-        fingerprint([self.value, &self.time_us().unwrap_or(0).to_le_bytes()])
+        fingerprint([self.normalized, &self.time_us().unwrap_or(0).to_le_bytes()])
     }
 
     /// A fingerprint of the key and the event time, which survives a change of the other columns.

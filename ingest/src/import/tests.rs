@@ -13,7 +13,12 @@ const PLAIN: &str = "id,at,note\n007,2024-03-01T12:30:00Z,\"a, \"\"b\"\"\"\n8,20
 const MARCH_1_US: i64 = 1_709_251_200_000_000;
 
 fn keyed() -> Import {
-    Import { key: Some("id".into()), event_time: Some("at".into()), ..Import::default() }
+    Import {
+        key: Some("id".into()),
+        event_time: Some("at".into()),
+        normalizes_time: true,
+        ..Import::default()
+    }
 }
 
 fn plan(content: &[u8], import: Import) -> Result<(NamedTempFile, Plan)> {
@@ -63,7 +68,7 @@ fn other_ways_to_save_a_file_give_the_same_records() {
         PLAIN.replace('\n', "\r"),
         PLAIN.replace('\n', ",\n"),
         PLAIN.replace("\n8", "\n\n,,\n  \n\u{feff}id,at,note\n8"),
-        format!("Orders,,\n\n{}", PLAIN.trim_end()),
+        format!("Orders,,\n\n{PLAIN},,"),
     ];
     for text in &layouts {
         assert_eq!(read(text, Import::default()), read(PLAIN, Import::default()), "{text}");
@@ -98,7 +103,7 @@ fn values_are_exact() {
         (&record.key[..], record.event_time_us),
         (&b"12345678901234567890123"[..], Some(-1000))
     );
-    let table = ";id;at;x\n\"a\r\nb\"; 5\" ;2024-03-01 00:00:00.123456789;1,250";
+    let table = ";id;at;x\n\"a\r\nb\"; 5\" ;2024-03-01 00:00:00.123456789;1,250\n";
     assert_eq!(
         read(table, Import { utc_offset_seconds: Some(-3600), ..keyed() })[0].value,
         r#"{"at":"2024-03-01T01:00:00.123456789Z","column_1":"a\r\nb","id":" 5\" ","x":"1,250"}"#
@@ -149,7 +154,7 @@ fn a_refusal_names_the_line_and_the_cause() {
     }
     let told =
         Import { delimiter: Some(b';'), header_line: NonZeroU64::new(2), ..Import::default() };
-    assert_eq!(read("\"x;y\n1,b;c\n1,2;3", told)[0].value, r#"{"1,b":"1,2","c":"3"}"#);
+    assert_eq!(read("\"x;y\n1,b;c\n1,2;3\n", told)[0].value, r#"{"1,b":"1,2","c":"3"}"#);
 }
 
 #[test]
@@ -181,9 +186,56 @@ fn between_the_passes_a_file_may_grow_but_not_change() {
 }
 
 #[test]
+fn no_row_of_an_edit_during_the_import_is_sent() {
+    let rows = format!("{}\n", "x".repeat(999)).repeat(digests::BLOCK_BYTES / 800);
+    let (file, plan) = plan(format!("a\n{rows}old\n{rows}").as_bytes(), Import::default()).unwrap();
+    let mut sent = Vec::new();
+    let outcome = plan.read(|batch| {
+        if sent.is_empty() {
+            fs::write(&file, format!("a\n{rows}new\n{rows}"))?;
+        }
+        sent.extend(decode_records(&batch.records)?);
+        Ok(())
+    });
+    assert_eq!(outcome.unwrap_err().downcast_ref().map(Refusal::code), Some(Code::InputChanged));
+    assert!(sent.iter().all(|record| *record == sent[0]));
+}
+
+#[test]
+fn a_file_that_is_cut_off_gives_only_whole_rows() {
+    let texts =
+        [PLAIN.replace('\n', "\r\n"), PLAIN.replace(", ", "\n"), "{\"a\":10}\n{\"a\":20}".into()];
+    for text in texts {
+        let whole = read(&text, Import::default());
+        for end in 0..text.len() {
+            if let Ok((_file, plan)) = plan(&text.as_bytes()[..end], Import::default()) {
+                assert!(whole.starts_with(&records_of(&plan).unwrap()), "{:?}", &text[..end]);
+            }
+        }
+    }
+    assert_eq!(
+        read(PLAIN.trim_end(), Import { allows_unterminated: true, ..keyed() }),
+        read(PLAIN, keyed())
+    );
+}
+
+#[test]
+fn the_time_column_keeps_its_text_and_any_spelling_resumes() {
+    let plans = ["1 Mar 2024 02:00 +02:00", "2024-03-01"].map(|time| {
+        let import = Import { normalizes_time: false, ..keyed() };
+        let (_file, plan) = plan(format!("a,at,id\nx,{time},1\n").as_bytes(), import).unwrap();
+        let record = records_of(&plan).unwrap().remove(0);
+        assert_eq!(record.value, format!(r#"{{"a":"x","at":"{time}","id":"1"}}"#));
+        assert_eq!(record.event_time_us, Some(MARCH_1_US));
+        plan
+    });
+    assert_eq!(plans[0].whole, plans[1].whole);
+}
+
+#[test]
 fn a_position_of_format_1_resumes() {
     let stored = include_str!("position-1.json");
-    let (file, _) = plan(format!("{PLAIN}9,2024-03-14,x").as_bytes(), keyed()).unwrap();
+    let (file, _) = plan(format!("{PLAIN}9,2024-03-14,x\n").as_bytes(), keyed()).unwrap();
     let earlier = vec![Position::decode(stored.as_bytes()).unwrap()];
     let plan = Plan::new(Import { path: file.path().into(), ..keyed() }, earlier, &|_| ()).unwrap();
     assert_eq!(

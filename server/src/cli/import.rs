@@ -27,15 +27,21 @@ pub(crate) struct ImportArgs {
     /// The column with the records' keys.
     #[arg(long, value_name = "COLUMN")]
     key: Option<String>,
-    /// Writes puts, which replace the current values of their keys, instead of appends.
+    /// Writes puts instead of appends. Stops if the stream has records of other writers.
     #[arg(long, requires = "key")]
     put: bool,
+    /// Lets --put replace the values of other writers, even if those are newer.
+    #[arg(long, requires = "put")]
+    overwrite: bool,
     /// The column with the records' event times.
     #[arg(long, value_name = "COLUMN")]
     event_time: Option<String>,
     /// dmy, mdy, epoch-s, epoch-ms, epoch-us, epoch-ns or a strftime pattern (default: detected).
     #[arg(long, value_name = "FORMAT", requires = "event_time")]
     time_format: Option<TimeFormat>,
+    /// Rewrites the event time column as RFC 3339 in UTC, instead of keeping its text.
+    #[arg(long, requires = "event_time")]
+    normalize_time: bool,
     /// The zone of times that name none, such as +01:00 (default: UTC).
     #[arg(long, value_name = "OFFSET", requires = "event_time", allow_hyphen_values = true,
         value_parser = |text: &str| parse_offset(text).ok_or("expected UTC or an offset such as +01:00"))]
@@ -49,6 +55,9 @@ pub(crate) struct ImportArgs {
     /// Imports a file that shares rows or its path with an earlier import that it does not continue.
     #[arg(long)]
     allow_overlap: bool,
+    /// Takes a last CSV row without a line end as complete.
+    #[arg(long)]
+    allow_unterminated: bool,
     /// Commits at most this many rows per second.
     #[arg(long, value_name = "ROWS")]
     rate: Option<NonZeroU64>,
@@ -100,12 +109,15 @@ impl ImportArgs {
         import.path = self.file.clone();
         import.key = self.key.clone();
         import.puts = self.put;
+        import.overwrites = self.overwrite;
         import.event_time = self.event_time.clone();
         import.time_format = self.time_format.clone().unwrap_or_default();
+        import.normalizes_time = self.normalize_time;
         import.utc_offset_seconds = self.utc_offset;
         import.delimiter = self.delimiter;
         import.header_line = self.header_line;
         import.allows_overlap = self.allow_overlap;
+        import.allows_unterminated = self.allow_unterminated;
         import.rate = self.rate;
         import.is_dry_run = self.dry_run;
         import

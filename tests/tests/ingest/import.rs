@@ -3,6 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
+use common::catalog::Kind;
 use common::{Filter, TimeKind, TimeRange};
 use tests::{Ended, HANG, Records, binary, run};
 
@@ -76,9 +77,14 @@ fn a_file_is_recognized_by_its_rows() {
     assert_imported(harness.import("b.csv", &csv(2100..2200), &[]), 100);
 
     let edited = csv((0..2100).map(|n| if n == 700 { 9000 } else { n }));
-    for overlapping in
-        [edited, all.replace('\n', ",added\n"), csv(0..10), csv(2150..2300), csv(0..2200)]
-    {
+    for overlapping in [
+        edited,
+        all.replace('\n', ",added\n"),
+        csv(0..10),
+        csv(500..502),
+        csv(2150..2300),
+        csv(0..2200),
+    ] {
         assert_refused(harness.import("c.csv", &overlapping, &[]), "input_changed");
     }
     assert_refused(harness.import("b.csv", &csv(2100..2200), &["--put"]), "other options");
@@ -90,6 +96,32 @@ fn a_file_is_recognized_by_its_rows() {
 
     harness.node.cli(&["stream", "delete", "i/t"]);
     assert_imported(harness.import("a.csv", &all, &[]), 2000);
+}
+
+#[test]
+fn puts_do_not_replace_the_values_of_live_writers() {
+    let harness = Harness::start();
+    for kind in [Kind::Plain, Kind::Table] {
+        let stream = harness.create("i/t", kind);
+        assert_imported(harness.import("a.csv", &csv(0..2000), &["--put"]), 2000);
+        let path = harness.file("b.csv", csv(2000..4000));
+        let importer = harness.spawn_import(&path, &["--put", "--rate", "5"]);
+        harness.wait_for_more_rows();
+        harness.with_client(async |client| {
+            let mut transaction = client.transaction();
+            transaction.put(stream, "3999", "live");
+            transaction.commit().await.unwrap();
+        });
+        let stderr = String::from_utf8(importer.wait_with_output().unwrap().stderr).unwrap();
+        assert!(stderr.contains("--overwrite"), "{stderr}");
+        assert_eq!(harness.imported().iter().filter(|n| **n == 3999).count(), 1);
+        let rest = 4001 - harness.imported().len() as u64;
+        assert_imported(harness.import("b.csv", &csv(2000..4000), &["--put", "--overwrite"]), rest);
+        harness.assert_protected(&format!("__import/{}", stream.0));
+        harness.node.cli(&["stream", "delete", "i/t"]);
+    }
+    harness.create("i/t", Kind::Table);
+    assert_refused(harness.import("a.csv", &csv(0..1), &[]), "give --key and --put");
 }
 
 #[test]
