@@ -17,7 +17,7 @@ use self::url::UrlError;
 pub struct TlsFiles {
     /// The certificates of the CA that has signed the server's.
     pub ca: PathBuf,
-    /// What the client shows.
+    /// The client certificate and key.
     pub identity: Option<Identity>,
 }
 

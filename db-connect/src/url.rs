@@ -12,20 +12,20 @@ use thiserror::Error;
 
 /// Servers that one URL may name.
 pub(super) const HOSTS_MAX: usize = 16;
-/// The time that a question may take, if the URL does not say: see [`ServerUrl::timeout`].
+/// The default of [`ServerUrl::timeout`].
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT_MS: core::ops::RangeInclusive<u64> = 50..=60_000;
 
 /// The parts of a URL with servers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerUrl {
-    /// Who asks.
+    /// The user name.
     pub user: Option<String>,
-    /// What proves it.
+    /// The password.
     pub password: Option<Secret>,
     /// Servers in the order in which they are tried. Empty if an option or `PGHOST` names them.
     pub hosts: Vec<(String, u16)>,
-    /// What follows the servers, without its slash: a database, a prefix of keys.
+    /// The database or key prefix, without the leading slash.
     pub path: String,
     /// `name=value` after the question mark; only names that the register knows. A PostgreSQL URL with
     /// one host and no port has an empty `port` here, which lets `PGPORT` apply.
@@ -55,7 +55,7 @@ pub enum UrlError {
     Value {
         /// The option.
         name: &'static str,
-        /// What it may be.
+        /// The allowed values.
         rule: &'static str,
     },
 }
@@ -117,7 +117,7 @@ impl ServerUrl {
         Ok(url)
     }
 
-    /// The time that one question may take from end to end, connecting included: the option `timeout_ms`.
+    /// The time limit of one request, including connecting: the option `timeout_ms`.
     ///
     /// # Errors
     /// When it is no number, or out of its range.
