@@ -119,11 +119,13 @@ def run(
     return stdout + stderr if fails or with_stderr else stdout
 
 
-def wait_until(what: str, probe: Callable[[], T | None], pause: float = 0.05) -> T:
+def wait_until(
+    what: str, probe: Callable[[], T | None], pause: float = 0.05, seconds: float = HANG_SECONDS
+) -> T:
     """Returns the probe's first true result."""
-    deadline = time.monotonic() + HANG_SECONDS
+    deadline = time.monotonic() + seconds
     while not (result := probe()):
-        expect(time.monotonic() < deadline, f"timed out after {HANG_SECONDS} s waiting for {what}")
+        expect(time.monotonic() < deadline, f"timed out after {seconds} s waiting for {what}")
         time.sleep(pause)
     return result
 

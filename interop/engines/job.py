@@ -17,6 +17,8 @@ CHUNKS_MAX = 1000
 # Lets the requests that a stopped engine has already sent take effect.
 DRAIN_SECONDS = 0.5
 POLL_SECONDS = 0.1
+# Includes the engine's start, which takes minutes on a loaded host.
+WAIT_SECONDS = 600
 
 
 class Job(ABC):
@@ -105,7 +107,7 @@ class Job(ABC):
             self.expect_healthy()
             return probe()
 
-        wait_until(f"{what}, after {self.kills()}", probe_running, pause)
+        wait_until(f"{what}, after {self.kills()}", probe_running, pause, WAIT_SECONDS)
 
     def expect_healthy(self) -> None:
         self.engine.expect_running()
