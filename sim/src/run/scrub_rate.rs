@@ -6,21 +6,20 @@
 use super::{LIVENESS_MS, Run};
 use crate::cluster::Member;
 
-/// The other half is for disk latency, the pause between passes and the repair.
-const PASS_MS_MAX: u64 = LIVENESS_MS / 2;
 const RAISED: &str = "scrub_rate_raised";
 
 impl Run {
     pub(super) fn raise_slow_scrubs(&mut self) {
         for node in self.nodes.clone() {
             let disk = self.world.disk(node);
-            let rate_min = disk.used_bytes() * 1000 / PASS_MS_MAX;
+            let rate_min = disk.used_bytes() * 1000 / LIVENESS_MS;
             if disk.is_harmed()
                 && let Some(Member::Node(process)) = self.world.process_mut(node)
                 && process.knobs.scrub_bytes_per_second < rate_min
             {
-                process.knobs.scrub_bytes_per_second = rate_min;
-                self.count(RAISED);
+                // Leaves half of the time for disk latency, the pause between passes and the repair.
+                process.knobs.scrub_bytes_per_second = 2 * rate_min;
+                self.struck.insert(RAISED, 1);
             }
         }
     }
@@ -54,7 +53,8 @@ mod tests {
                 assert!(run.world.disk_mut(node).harm(file, 1, Harm::Flipped(0)));
             }
             run.raise_slow_scrubs();
-            let expected = if is_raised { run.world.disk(node).used_bytes() / 30 } else { rate };
+            let expected =
+                if is_raised { run.world.disk(node).used_bytes() / 60 * 2 } else { rate };
             let Some(Member::Node(process)) = run.world.process(node) else { panic!("it is down") };
             assert_eq!(process.knobs.scrub_bytes_per_second, expected);
         }
