@@ -131,6 +131,7 @@ plants! {
     UnstableOffset "G11" "A gateway reports an offset as stable while a transaction is pending." ["K8"],
     EndUnread "G12" "A conditional batch does not conflict with concurrent appends." ["K9"],
     FirstBatchOvertaken "G13" "A gateway lets an unknown producer start at any sequence." ["K1"],
+    DelayedEndAccepted "G14" "A delayed EndTxn ends the producer's next transaction." ["K8"],
 }
 
 plants! {

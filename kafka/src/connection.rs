@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
 
 use crate::budget::Reservation;
+use crate::delayed::SentAfter;
 use crate::error::{Close, Kafka};
 use crate::wire::{ELEMENTS_MAX, Request};
 use crate::{Gateway, fetch, message, produce};
@@ -16,6 +17,7 @@ pub struct Connection {
     fetcher: fetch::Fetcher,
     client_host: String,
     producer: produce::Progress,
+    sent: SentAfter,
 }
 
 /// The result of [`Connection::handle`]. Keep it until it is sent: it counts against the limit for fetches.
@@ -34,6 +36,7 @@ impl Connection {
     pub fn new(gateway: Rc<Gateway>, client_host: String) -> Self {
         Self {
             fetcher: fetch::Fetcher::new(gateway.runtime.random()),
+            sent: gateway.sent_after_now(),
             gateway,
             client_host,
             producer: produce::Progress::default(),
@@ -61,7 +64,19 @@ impl Connection {
             frame_count = requests.len();
             self.gateway.produce(&mut self.producer, requests, &mut out).await?;
         } else {
+            // A producer has one of these in flight; offset commits can be pipelined.
+            let is_awaited = match request.key {
+                ApiKey::InitProducerId
+                | ApiKey::AddPartitionsToTxn
+                | ApiKey::AddOffsetsToTxn
+                | ApiKey::TxnOffsetCommit
+                | ApiKey::EndTxn => true,
+                key => key == ApiKey::OffsetCommit && others.is_empty(),
+            };
             Box::pin(self.dispatch(request, &mut out)).await?;
+            if is_awaited {
+                self.sent = self.gateway.sent_after_now();
+            }
         }
         let _reservation = self.gateway.fetch_budget.reserve(out.len());
         Ok(Handled { frame_count, responses: out.freeze(), _reservation })
@@ -86,11 +101,11 @@ impl Connection {
             ApiKey::Metadata => {
                 request.respond(out, &gateway.metadata(request.decode()?, version).await?)
             }
-            ApiKey::InitProducerId => answer!(init_producer_id, version),
-            ApiKey::AddPartitionsToTxn => answer!(add_partitions_to_txn, version),
-            ApiKey::AddOffsetsToTxn => answer!(add_offsets_to_txn, version),
-            ApiKey::TxnOffsetCommit => answer!(txn_offset_commit),
-            ApiKey::EndTxn => answer!(end_txn, version),
+            ApiKey::InitProducerId => answer!(init_producer_id, version, self.sent),
+            ApiKey::AddPartitionsToTxn => answer!(add_partitions_to_txn, version, self.sent),
+            ApiKey::AddOffsetsToTxn => answer!(add_offsets_to_txn, version, self.sent),
+            ApiKey::TxnOffsetCommit => answer!(txn_offset_commit, self.sent),
+            ApiKey::EndTxn => answer!(end_txn, version, self.sent),
             ApiKey::ListTransactions => answer!(list_transactions),
             ApiKey::DescribeTransactions => answer!(describe_transactions),
             ApiKey::DescribeProducers => answer!(describe_producers),
@@ -108,7 +123,7 @@ impl Connection {
             ApiKey::SyncGroup => answer!(sync_group),
             ApiKey::Heartbeat => answer!(heartbeat),
             ApiKey::LeaveGroup => answer!(leave_group, version),
-            ApiKey::OffsetCommit => answer!(offset_commit),
+            ApiKey::OffsetCommit => answer!(offset_commit, self.sent),
             ApiKey::OffsetFetch => answer!(offset_fetch),
             ApiKey::OffsetDelete => answer!(offset_delete),
             ApiKey::ListGroups => answer!(list_groups),

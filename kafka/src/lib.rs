@@ -15,6 +15,7 @@
 mod brokers;
 mod budget;
 mod connection;
+mod delayed;
 mod error;
 mod fetch;
 mod groups;

@@ -25,6 +25,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::membership::Outcome;
 use super::{NAME_BYTES_MAX, check_name, identity};
+use crate::delayed::SentAfter;
 use crate::error::{Kafka, Result, group_status};
 use crate::state::rows::{GroupRow, OffsetRow, Phase};
 use crate::state::{Changes, State, Stored};
@@ -41,6 +42,7 @@ impl Gateway {
     pub(crate) async fn offset_commit(
         &self,
         mut request: OffsetCommitRequest,
+        sent: SentAfter,
     ) -> OffsetCommitResponse {
         if self.planted(GatewayPlant::CommitUnfenced)
             && let Some(group) = self.store.state().groups.get(request.group_id.as_str())
@@ -62,6 +64,7 @@ impl Gateway {
         );
         for some in Vec::from_iter(all).chunks(self.rows_per_commit()) {
             let committed = self.store.commit(None, |state, changes| {
+                self.check_not_removed(state, sent)?;
                 commit(state, changes, &request, some, self.runtime.wall())
             });
             match committed.await {

@@ -40,6 +40,10 @@ pub(crate) struct State {
     pub(crate) transactions: Table<TransactionRow>,
     /// The ids of unfinished transactions. Flink leaves a finished one behind at each checkpoint.
     unfinished: BTreeSet<String>,
+    /// The version that last removed each broker.
+    removals: BTreeMap<i32, Version>,
+    /// Removals through this version are unknown, because the state began with a snapshot.
+    snapshot_through: Version,
     /// An estimate of the rows' memory.
     pub(crate) bytes: usize,
 }
@@ -64,6 +68,11 @@ impl State {
         self.unfinished.iter().map(|id| (id, &self.transactions[id].row))
     }
 
+    /// The broker has not been removed after this version.
+    pub(crate) fn last_removal(&self, broker_id: i32) -> Version {
+        self.removals.get(&broker_id).copied().unwrap_or_default().max(self.snapshot_through)
+    }
+
     fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
         for record in run.records() {
             let (_, record) = record?;
@@ -73,7 +82,7 @@ impl State {
             }
             let bytes = &mut self.bytes;
             let applied = match record.key.first().copied() {
-                Some(BrokerRow::KIND) => apply(&mut self.brokers, bytes, run, &record),
+                Some(BrokerRow::KIND) => self.apply_broker(run, &record),
                 Some(TopicRow::KIND) => apply(&mut self.topics, bytes, run, &record),
                 Some(StartRow::KIND) => apply(&mut self.starts, bytes, run, &record),
                 Some(ProducerRow::KIND) => apply(&mut self.producers, bytes, run, &record),
@@ -90,6 +99,14 @@ impl State {
             })?;
         }
         Ok(())
+    }
+
+    fn apply_broker(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
+        if record.op == Op::Delete {
+            self.removals
+                .insert(postcard::from_bytes(&record.key[1..]).ok()?, run.position.version);
+        }
+        apply(&mut self.brokers, &mut self.bytes, run, record)
     }
 
     fn apply_transaction(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {

@@ -177,7 +177,7 @@ impl Store {
         let stream = self.session.find_stream(STREAM_NAME.to_owned()).await?;
         let streams: Vec<StreamId> = [StreamId::CATALOG].into_iter().chain(stream).collect();
         let (state, through) = snapshot::load(&self.session, &streams, State::apply).await?;
-        let state = RefCell::new(State { through, stream, ..state });
+        let state = RefCell::new(State { through, snapshot_through: through, stream, ..state });
         let reader = self.session.reader(PullFrom::after(streams, through)).await?;
         let reader = advance(&state, reader, self.session.read_version().await?).await?;
         Ok(reader.inspect(|_| self.state.swap(&state)))

@@ -30,6 +30,7 @@ use kafka_protocol::messages::{
 };
 
 pub(crate) use self::copy::Copies;
+use crate::delayed::SentAfter;
 use crate::error::{Kafka, Result, group_status};
 use crate::groups::{authorize_transactional, keep_group};
 use crate::state::rows::{OffsetRow, Producer, Status, TransactionRow};
@@ -45,11 +46,12 @@ impl Gateway {
         &self,
         request: InitProducerIdRequest,
         version: i16,
+        sent: SentAfter,
     ) -> InitProducerIdResponse {
         // Random ids need no counter, and stay unique after a restore from backup.
         let new = Producer { id: (self.runtime.random() >> 1) as i64, epoch: 0 };
         let result = match &request.transactional_id {
-            Some(id) => self.start_epoch(id.to_string(), &request, new).await,
+            Some(id) => self.start_epoch(id.to_string(), &request, new, sent).await,
             None => Ok(new),
         };
         let error_code = status(&result, version >= 4);
@@ -62,6 +64,7 @@ impl Gateway {
         &self,
         request: AddPartitionsToTxnRequest,
         version: i16,
+        sent: SentAfter,
     ) -> AddPartitionsToTxnResponse {
         let (id, topics) = (request.v3_and_below_transactional_id, request.v3_and_below_topics);
         let producer = Producer {
@@ -72,7 +75,7 @@ impl Gateway {
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(|index| (topic.name.as_str(), *index)));
         let ranges = self.ranges.of_partitions(&Vec::from_iter(names)).await;
-        let added = self.update_transaction(&id, producer, |state, changes, row| {
+        let added = self.update_transaction(&id, producer, sent, |state, changes, row| {
             self.begin(state, changes, row)?;
             for (range, _) in ranges.iter().flatten() {
                 row.partitions.entry(range.state.stream.0).or_insert(range.end.0);
@@ -102,24 +105,30 @@ impl Gateway {
         &self,
         request: AddOffsetsToTxnRequest,
         version: i16,
+        sent: SentAfter,
     ) -> AddOffsetsToTxnResponse {
         let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
-        let added =
-            self.update_transaction(&request.transactional_id, producer, |state, changes, row| {
+        let added = self.update_transaction(
+            &request.transactional_id,
+            producer,
+            sent,
+            |state, changes, row| {
                 self.begin(state, changes, row)?;
                 row.groups.entry(request.group_id.to_string()).or_default();
                 Ok(())
-            });
+            },
+        );
         message!(AddOffsetsToTxnResponse { error_code: status(&added.await, version >= 2) })
     }
 
     pub(crate) async fn txn_offset_commit(
         &self,
         request: TxnOffsetCommitRequest,
+        sent: SentAfter,
     ) -> TxnOffsetCommitResponse {
         let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
         let results = self
-            .update_transaction(&request.transactional_id, producer, |state, changes, row| {
+            .update_transaction(&request.transactional_id, producer, sent, |state, changes, row| {
                 self.add_offsets(state, changes, row, &request)
             })
             .await;
@@ -139,8 +148,14 @@ impl Gateway {
         message!(TxnOffsetCommitResponse { topics: topics.collect() })
     }
 
-    pub(crate) async fn end_txn(&self, request: EndTxnRequest, version: i16) -> EndTxnResponse {
-        message!(EndTxnResponse { error_code: status(&self.end(&request).await, version >= 2) })
+    pub(crate) async fn end_txn(
+        &self,
+        request: EndTxnRequest,
+        version: i16,
+        sent: SentAfter,
+    ) -> EndTxnResponse {
+        let error_code = status(&self.end(&request, sent).await, version >= 2);
+        message!(EndTxnResponse { error_code })
     }
 
     /// The row of the transactional id, if `producer` is its current one.
@@ -163,6 +178,7 @@ impl Gateway {
         id: String,
         request: &InitProducerIdRequest,
         new: Producer,
+        sent: SentAfter,
     ) -> Result<Producer> {
         let sender = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
         if !(1..=ID_BYTES_MAX).contains(&id.len()) || (sender.id < 0) != (sender.epoch < 0) {
@@ -174,6 +190,7 @@ impl Gateway {
         }
         let previous = Some(sender).filter(|sender| sender.id >= 0);
         let started = self.store.transact(|state, changes| {
+            self.check_not_removed(state, sent)?;
             let producer = match state.transactions.get(&id).map(|stored| &stored.row) {
                 None => new,
                 Some(row) if previous.is_some() && previous == row.previous => {
@@ -243,12 +260,16 @@ impl Gateway {
         Ok(results.collect())
     }
 
-    async fn end(&self, request: &EndTxnRequest) -> Result<()> {
+    async fn end(&self, request: &EndTxnRequest, sent: SentAfter) -> Result<()> {
         let id = request.transactional_id.as_str();
         let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
         self.store.refresh().await?;
-        let &TransactionRow { status, begun, .. } =
-            self.transaction_of(&self.store.state(), id, producer)?;
+        let (status, begun) = {
+            let state = self.store.state();
+            let row = self.transaction_of(&state, id, producer)?;
+            self.check_begun(row, sent)?;
+            (row.status, row.begun)
+        };
         let abort = |_: &State, _: &mut Changes, row: &mut TransactionRow| {
             // A retry after a conflict must not end a later transaction.
             if (row.status, row.begun) != (status, begun) {
@@ -263,7 +284,7 @@ impl Gateway {
                 self.commit_transaction(id, begun).await
             }
             (Status::Ongoing | Status::OverLimit, false) => {
-                self.update_transaction(id, producer, abort).await
+                self.update_transaction(id, producer, sent, abort).await
             }
             _ => Err(Kafka::InvalidTxnState.into()),
         }
@@ -274,9 +295,11 @@ impl Gateway {
         &self,
         id: &str,
         producer: Producer,
+        sent: SentAfter,
         update: impl Fn(&State, &mut Changes, &mut TransactionRow) -> Result<T>,
     ) -> Result<T> {
         let updated = self.store.commit(Some(Version::ZERO), |state, changes| {
+            self.check_not_removed(state, sent)?;
             let mut row = self.transaction_of(state, id, producer)?.clone();
             let output = update(state, changes, &mut row)?;
             let fits = row.fits_one_commit(&self.config.knobs);

@@ -24,9 +24,10 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds of a Kafka batch after which each of [`KAFKA_COUNTS`] must be positive.
 const KAFKA_SEEDS: u64 = 50;
-const KAFKA_COUNTS: [&str; 11] = [
+const KAFKA_COUNTS: [&str; 12] = [
     "kafka.conditional_losses",
     "kafka.coordinator_kills",
+    "kafka.delayed_ends",
     "kafka.extreme_requests",
     "kafka.fetched_after_gap",
     "kafka.gateway_kills",

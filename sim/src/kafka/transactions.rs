@@ -18,7 +18,7 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
-    TxnOffsetCommitRequest,
+    ProduceRequest, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
@@ -50,8 +50,11 @@ struct Epoch {
     producer: (i64, i16),
     timeout_ticks: u32,
     sequences: [i32; 2],
-    /// A request may still be on its way. As in Kafka, only a new epoch keeps it out of the next transaction.
+    /// A request that adds to a transaction may still be on its way. As in Kafka, only a new epoch keeps it
+    /// out of the next transaction.
     is_in_doubt: bool,
+    /// A copy of the last EndTxn, which the network delivers during the next transaction.
+    delayed_end: Option<(Link, EndTxnRequest)>,
 }
 
 #[derive(Default, Debug)]
@@ -116,6 +119,10 @@ impl Producer<'_> {
         for _ in 0..workload.below(6) {
             self.produce(attempt).await?;
         }
+        if let Some((mut link, request)) = self.epoch.delayed_end.take() {
+            link.send(&request);
+            workload.count("kafka.delayed_ends");
+        }
         self.commit_offset(attempt.number).await?;
         // A stable offset means that the transaction has been aborted.
         let is_aborted = workload.one_in(4)
@@ -140,10 +147,13 @@ impl Producer<'_> {
             committed
         });
         if workload.fault(3) {
+            // An idle gateway learns of the transaction meanwhile; otherwise it would ask for a retry.
+            workload.pause(3).await;
             self.connect(4).send(&request);
             workload.pause(2).await;
             return self.await_coordinator().await.and(None);
         }
+        self.epoch.delayed_end = workload.fault(2).then(|| (workload.connect(), request.clone()));
         self.call(request, |of| of.error_code).await?;
         attempt.outcome.get_or_insert(true);
         Some(())
@@ -267,17 +277,20 @@ impl Producer<'_> {
     ) -> Option<R::Response> {
         loop {
             let kill_one_in = if R::KEY == EndTxnRequest::KEY { 4 } else { 100 };
-            if let Some(response) = self.connect(kill_one_in).call(request.clone()).await {
+            let mut link = self.connect(kill_one_in);
+            while let Some(response) = link.call(request.clone()).await {
                 match Kafka::try_from_code(code(&response)) {
                     None => return Some(response),
                     Some(Kafka::InvalidProducerEpoch | Kafka::ProducerFenced) => return None,
-                    Some(Kafka::ConcurrentTransactions) => {}
+                    Some(Kafka::CoordinatorLoadInProgress) => {}
+                    Some(Kafka::ConcurrentTransactions) => break,
                     Some(error) => {
-                        require!(self.workload, "K8.refused", error.is_retriable(), "{response:?}")
+                        require!(self.workload, "K8.refused", error.is_retriable(), "{response:?}");
+                        break;
                     }
                 }
             }
-            self.epoch.is_in_doubt = true;
+            self.epoch.is_in_doubt |= ![EndTxnRequest::KEY, ProduceRequest::KEY].contains(&R::KEY);
             self.workload.pause(2).await;
         }
     }
