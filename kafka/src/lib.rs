@@ -77,6 +77,10 @@ pub struct Config {
     pub compaction_bytes_min: u64,
     /// A larger Kafka transaction reaches its topics in several commits.
     pub atomic_bytes_max: usize,
+    /// An idle producer's sequence numbers are forgotten after this long, unless its transaction is open.
+    pub producer_expiration: Duration,
+    /// A transactional id without an open transaction is forgotten after this long.
+    pub transactional_id_expiration: Duration,
 }
 
 impl Config {
@@ -96,6 +100,8 @@ impl Config {
             initial_rebalance_delay: Duration::from_millis(500),
             compaction_bytes_min: 4 << 20,
             atomic_bytes_max: 32 << 20,
+            producer_expiration: Duration::from_hours(24),
+            transactional_id_expiration: Duration::from_hours(7 * 24),
         }
     }
 }

@@ -3,8 +3,8 @@
 //! Each job has one gateway, by the same hashing as leaders. Two that do it at once do no harm.
 
 mod compaction;
+mod expiry;
 
-use core::time::Duration;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -15,19 +15,11 @@ use futures_util::future::join4;
 use self::compaction::Scope;
 use crate::Gateway;
 use crate::error::Result;
-use crate::state::rows::{GroupRow, Phase, Row};
-use crate::state::{STATE_BYTES_MAX, State, Stored, Table};
+use crate::state::State;
 
 pub(crate) const PASS_TICKS: u32 = 10;
 /// Rows are scanned once in this many passes.
 const SCAN_PASSES: u64 = 10;
-const PRODUCER_RETENTION: Duration = Duration::from_hours(24);
-/// While the state is over half its limit. Well above the time for which clients retry by default.
-const PRODUCER_RETENTION_MIN: Duration = Duration::from_mins(30);
-/// For a group without members or commits, and its offsets.
-const GROUP_RETENTION: Duration = Duration::from_hours(7 * 24);
-/// For an unused transactional id. While the state is over half its limit, [`PRODUCER_RETENTION`] applies.
-const TRANSACTION_RETENTION: Duration = Duration::from_hours(7 * 24);
 const ROWS_PER_COMMIT_MAX: u64 = 1024;
 
 impl Gateway {
@@ -98,76 +90,5 @@ impl Gateway {
             self.write_pending_policies(&name).await?;
         }
         Ok(())
-    }
-
-    /// A wall-clock jump before a recovery makes versions jump too, so only `ages` proves that a row is old.
-    /// They count from this gateway's start.
-    async fn expire_rows(&self, ages: &VersionAges) -> Result<()> {
-        let now = self.runtime.wall();
-        let (producer_retention, transaction_retention) =
-            if self.state_bytes() > STATE_BYTES_MAX / 2 {
-                (PRODUCER_RETENTION_MIN, PRODUCER_RETENTION)
-            } else {
-                (PRODUCER_RETENTION, TRANSACTION_RETENTION)
-            };
-        let is_deleted = |state: &State, stream: u64| !state.catalog.contains(StreamId(stream));
-        self.delete_rows(|state| &state.topics, |state, stream, _| is_deleted(state, *stream))
-            .await?;
-        self.delete_rows(|state| &state.starts, |state, stream, _| is_deleted(state, *stream))
-            .await?;
-        self.delete_rows(|state| &state.offsets, |state, key, _| is_deleted(state, key.1)).await?;
-        self.delete_rows(
-            |state| &state.producers,
-            |state, key, row| {
-                is_deleted(state, key.0)
-                    || row.position.version <= ages.older_than(producer_retention)
-            },
-        )
-        .await?;
-        let expired = ages.older_than(transaction_retention);
-        self.delete_rows(
-            |state| &state.transactions,
-            |_, _, of| !of.row.is_unfinished() && of.position.version <= expired,
-        )
-        .await?;
-
-        let is_expired = |state: &State, group: &Stored<GroupRow>| {
-            group.row.phase == Phase::Empty
-                && state.age_of(group, now) > GROUP_RETENTION
-                && group.position.version <= ages.older_than(GROUP_RETENTION)
-        };
-        let expired = |state: &State| -> Vec<String> {
-            state
-                .groups
-                .iter()
-                .filter(|(_, group)| is_expired(state, group))
-                .map(|(name, _)| name.clone())
-                .collect()
-        };
-        let names = expired(&self.store.state());
-        for name in names {
-            self.delete_group(&name, is_expired).await?;
-        }
-        Ok(())
-    }
-
-    async fn delete_rows<R: Row>(
-        &self,
-        table: fn(&State) -> &Table<R>,
-        is_obsolete: impl Fn(&State, &R::Key, &Stored<R>) -> bool,
-    ) -> Result<()> {
-        loop {
-            let has_more = self.store.transact(|state, changes| {
-                let mut rows =
-                    table(state).iter().filter(|(key, row)| is_obsolete(state, key, row));
-                rows.by_ref()
-                    .take(self.rows_per_commit())
-                    .try_for_each(|(key, _)| changes.delete::<R>(key))?;
-                Ok(rows.next().is_some())
-            });
-            if !has_more.await? {
-                return Ok(());
-            }
-        }
     }
 }
