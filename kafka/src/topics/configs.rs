@@ -196,7 +196,7 @@ impl Gateway {
         match resource.resource_type {
             RESOURCE_TOPIC => {
                 check_name(name)?;
-                Ok(topic_entries(&effective(self.store.state().topic(name)?, ledger)).collect())
+                Ok(described_entries(self.store.state().topic(name)?, ledger))
             }
             RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
             RESOURCE_BROKER if name == self.config.broker_id.to_string() => {
@@ -236,6 +236,18 @@ pub(super) fn topic_entries(configs: &Configs) -> impl Iterator<Item = Entry> {
         Some(value) => (*name, string(value), SOURCE_TOPIC),
         None => (*name, (*default).into(), SOURCE_DEFAULT),
     })
+}
+
+/// A stream with cursors and no policy keeps nothing that they have passed, so it reports `retention.ms=0`.
+/// The source is the default, because tools copy a topic's own configs and write them back.
+fn described_entries(topic: Topic<'_>, ledger: &Ledger) -> Vec<Entry> {
+    let mut retentions = topic.streams().filter_map(|stream| ledger.get(&stream));
+    let follows_cursors = retentions.any(|of| of.policy.is_none() && !of.cursors.is_empty());
+    let describe = |entry: Entry| match entry.0 {
+        "retention.ms" if follows_cursors => (entry.0, "0".into(), SOURCE_DEFAULT),
+        _ => entry,
+    };
+    topic_entries(&effective(topic, ledger)).map(describe).collect()
 }
 
 /// The topic's configs, with the retention of partition 0 if a native client has set it.
