@@ -23,6 +23,8 @@ use crate::{Code, Refusal, StreamId};
 pub const NAME_BYTES_MAX: usize = 200;
 /// Maximum streams that one call deletes, not counting their snapshot streams.
 pub const DELETIONS_MAX: usize = 4096;
+/// The stream of the Kafka gateways' state. The first gateway to start creates it.
+pub const KAFKA_STATE: &str = "__kafka/state";
 
 const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";

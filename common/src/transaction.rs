@@ -8,6 +8,7 @@
 //! FF 's' <id, 8 bytes>   conflict key of a stream's id
 //! FF 'r' <id, 8 bytes>   conflict key of a stream's retention
 //! FF 'c' <id, 8 bytes> <name>   conflict key of a stream's cursor
+//! FF 'e' <id, 8 bytes>   conflict key of a stream's end; the only one that clients may declare
 //! ```
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use crate::{
 
 /// The first key that only the system uses.
 pub const SYSTEM_KEYS: &[u8] = &[0xff];
+const END_PREFIX: [u8; 2] = *b"\xffe";
 
 /// The conflict key of an idempotency id.
 #[must_use]
@@ -49,6 +51,15 @@ pub fn retention_key(stream: StreamId) -> Vec<u8> {
 #[must_use]
 pub fn cursor_key(stream: StreamId, name: &str) -> Vec<u8> {
     [SYSTEM_KEYS, b"c", &stream.0.to_be_bytes()[..], name.as_bytes()].concat()
+}
+
+/// The conflict key of a stream's end.
+#[must_use]
+pub fn end_key(stream: StreamId) -> [u8; 10] {
+    let mut key = [0; 10];
+    key[..2].copy_from_slice(&END_PREFIX);
+    key[2..].copy_from_slice(&stream.0.to_be_bytes());
+    key
 }
 
 /// Bytes that a request counts for against the limits: keys, records and a little for each entry.
@@ -120,7 +131,7 @@ fn validate_ranges(ranges: &Ranges, knobs: &Knobs) -> Result<(), Refusal> {
 
 fn reaches_system_keys(range: KeyRange<'_>) -> bool {
     match range.end {
-        RangeEnd::Point => range.begin >= SYSTEM_KEYS,
+        RangeEnd::Point => range.begin >= SYSTEM_KEYS && !range.begin.starts_with(&END_PREFIX),
         RangeEnd::Before(end) => end > SYSTEM_KEYS,
     }
 }

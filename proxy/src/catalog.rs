@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, DELETIONS_MAX, Entry};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, KAFKA_STATE};
 use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pull, Pulled};
 use common::record::{Record, decode_records, records, sections};
 use common::retention::{CHANGES_MAX, Change, Subject};
@@ -184,6 +184,9 @@ impl Proxy {
     fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
         if let Err(refusal) = crate::tables::enforce(cx, &self.catalog.catalog, &mut transaction) {
             return self.refuse_at_gate(cx, transaction, refusal);
+        }
+        if self.catalog.catalog.find(KAFKA_STATE).is_some() {
+            crate::ends::declare(&mut transaction.request);
         }
         if let Some(order) = transaction.request.lane {
             self.leave_gate(transaction.client, order);

@@ -43,6 +43,7 @@ mod blocks;
 mod catalog;
 mod cut;
 mod door;
+mod ends;
 mod heartbeat;
 mod outcomes;
 mod push;

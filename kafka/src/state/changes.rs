@@ -64,7 +64,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Every append of the gateway conflicts with a conditional one.
+    /// Declares the end itself: a proxy does so only once its catalog shows the first gateway.
     pub(crate) fn append(&mut self, stream: StreamId, records: Bytes) {
         if self.appended.insert(stream) {
             self.transaction.write_end(stream);

@@ -19,7 +19,7 @@ use self::rows::{
 pub(crate) use self::store::{READ_TIMEOUT, Store};
 
 /// The stream of the gateway's state. It is not a legal topic name, so Kafka clients cannot see it.
-pub const STREAM_NAME: &str = "__kafka/state";
+pub const STREAM_NAME: &str = common::catalog::KAFKA_STATE;
 /// Memory of a row beside its encoded size, roughly.
 const ROW_OVERHEAD_BYTES: usize = 200;
 
