@@ -241,7 +241,7 @@ impl Change {
     /// The record, marked as Millrace's own. Proxies refuse other trims of tables and internal streams.
     #[must_use]
     pub fn to_managed_record(&self) -> Record {
-        Record { headers: vec![(MANAGED_HEADER.into(), Bytes::new())], ..self.to_record() }
+        managed(self.to_record())
     }
 
     /// The inverse of [`Change::to_record`].
@@ -293,7 +293,13 @@ impl Change {
     }
 }
 
-/// Whether the record comes from [`Change::to_managed_record`].
+/// Marks a record with which Millrace itself releases data.
+#[must_use]
+pub fn managed(record: Record) -> Record {
+    Record { headers: vec![(MANAGED_HEADER.into(), Bytes::new())], ..record }
+}
+
+/// Whether the record comes from [`managed`].
 #[must_use]
 pub fn is_managed(record: &Record) -> bool {
     record.headers.iter().any(|(name, _)| name == MANAGED_HEADER)

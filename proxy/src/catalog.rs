@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, KAFKA_STATE};
 use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pull, Pulled};
 use common::record::{Record, decode_records, records, sections};
-use common::retention::{CHANGES_MAX, Change, Subject};
+use common::retention::{CHANGES_MAX, Change, Subject, is_managed};
 use common::{
     Code, Cx, Endpoint, Filter, Mark, Note, Plant, Refusal, RequestId, StreamId, Time, Version,
 };
@@ -358,20 +358,22 @@ impl Proxy {
     }
 }
 
-/// Whether a request, not yet validated, only deletes streams or changes retention. A full disk admits these:
-/// they are small, and nothing could be trimmed without them.
+/// Whether a request, not yet validated, only deletes streams, changes retention or aborts a Kafka
+/// transaction. A full disk admits these: they are small, and nothing could be trimmed without them.
 pub(crate) fn makes_room(request: &CommitRequest) -> bool {
-    let deletes =
-        |record: Record| Entry::from_record(&record).is_ok_and(|entry| entry.is_deletion());
-    match &request.sections[..] {
-        [section] if section.stream == StreamId::CATALOG => {
-            let bytes = request.payload.slice(0, section.bytes as usize);
-            bytes.is_some_and(|bytes| {
-                records(&bytes).take(RECORDS_MAX).all(|record| record.is_ok_and(deletes))
-            })
+    const ABORT_BYTES_MAX: u32 = 2048;
+    let [section] = &request.sections[..] else { return false };
+    let all = |test: fn(&Record) -> bool| {
+        request.payload.slice(0, section.bytes as usize).is_some_and(|bytes| {
+            records(&bytes).take(RECORDS_MAX).all(|record| record.as_ref().is_ok_and(test))
+        })
+    };
+    match section.stream {
+        StreamId::RETENTION => true,
+        StreamId::CATALOG => {
+            all(|record| Entry::from_record(record).is_ok_and(|entry| entry.is_deletion()))
         }
-        [section] => section.stream == StreamId::RETENTION,
-        _ => false,
+        _ => section.bytes <= ABORT_BYTES_MAX && all(is_managed),
     }
 }
 

@@ -206,7 +206,7 @@ impl<'a> Plan<'a> {
         if *total <= total_max {
             return self.changes.depend_on::<TransactionRow>(id);
         }
-        self.changes.put(&self.state.transactions, id, &transaction.closed(Status::OverLimit))?;
+        self.changes.put_transaction(self.state, id, &transaction.closed(Status::OverLimit))?;
         fail(
             Kafka::RecordListTooLarge,
             format!("the transaction has {total} bytes; the limit is {total_max}"),

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::{Transaction, conflict_key};
 use common::StreamId;
+use common::record::Record;
+use common::retention::managed;
 
-use super::rows::{BrokerRow, FORMAT, Row, encode};
+use super::rows::{BrokerRow, FORMAT, Row, Status, TransactionRow, encode};
 use super::{STREAM_NAME, State, Table};
 use crate::error::{Kafka, Result, fail};
 
@@ -61,6 +63,24 @@ impl Changes {
         }
         let key = self.write::<R>(key)?;
         self.transaction.put(self.stream()?, key, value);
+        Ok(())
+    }
+
+    /// An abort is marked so that a full disk admits it: only then can its staged batches be trimmed.
+    pub(crate) fn put_transaction(
+        &mut self,
+        state: &State,
+        id: &str,
+        row: &TransactionRow,
+    ) -> Result<()> {
+        let id = id.to_owned();
+        let was_open =
+            state.transactions.get(&id).is_some_and(|old| old.row.status == Status::Ongoing);
+        if !was_open || row.is_unfinished() || row.status == Status::Committed {
+            return self.put(&state.transactions, &id, row);
+        }
+        let record = Record::put(self.write::<TransactionRow>(&id)?, encode(FORMAT, row));
+        self.transaction.record(self.stream()?, &managed(record));
         Ok(())
     }
 

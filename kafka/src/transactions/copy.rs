@@ -72,7 +72,7 @@ impl Gateway {
             changes.allow_growth();
             row.depend_on_staged(changes)?;
             let next = self.write_part(state, changes, &row, &part)?;
-            changes.put(&state.transactions, &id.to_owned(), &next).map(|()| next.status)
+            changes.put_transaction(state, id, &next).map(|()| next.status)
         });
         let (status, committed) = copied.await?;
         if let Some(committed) = committed.filter(|_| status == Status::Committing) {

@@ -209,7 +209,7 @@ impl Gateway {
             };
             let row =
                 TransactionRow { producer, previous, timeout_ms, ..TransactionRow::default() };
-            changes.put(&state.transactions, &id, &row).map(|()| producer)
+            changes.put_transaction(state, &id, &row).map(|()| producer)
         });
         started.await
     }
@@ -306,7 +306,7 @@ impl Gateway {
             if !fits || row.status == Status::OverLimit {
                 row = row.closed(Status::OverLimit);
             }
-            changes.put(&state.transactions, &id.to_owned(), &row)?;
+            changes.put_transaction(state, id, &row)?;
             Ok(fits.then_some(output))
         });
         let (output, committed) = updated.await?;

@@ -59,11 +59,11 @@ impl Gateway {
         deadlines.collect()
     }
 
-    async fn time_out(&self, id: &String, begun: u64) {
+    async fn time_out(&self, id: &str, begun: u64) {
         let aborted = self.store.transact(|state, changes| {
             let row = state.transactions.get(id).map(|stored| &stored.row);
             let open = row.filter(|row| (row.status, row.begun) == (Status::Ongoing, begun));
-            open.map(|row| changes.put(&state.transactions, id, &row.fenced())).transpose()
+            open.map(|row| changes.put_transaction(state, id, &row.fenced())).transpose()
         });
         if aborted.await == Ok(Some(())) {
             tracing::warn!(code = "kafka_transaction_timed_out", transactional_id = ?id, "aborted");
