@@ -1,13 +1,16 @@
-//! What proxies and clients must agree on about tables: conflict keys, and the record that truncates.
+//! What proxies and clients must agree on about tables: conflict keys, limits, and the record that truncates.
 //!
 //! ```text
 //! conflict key = 's' | stream id, 8 bytes big-endian | key
 //! ```
 
-use crate::StreamId;
 use crate::record::{Op, RecordRef};
+use crate::{Code, Knobs, Refusal, StreamId};
 
 const KEYED: u8 = b's';
+const PREFIX_BYTES: usize = 1 + size_of::<u64>();
+/// A row must still fit a transaction when compaction copies it into a snapshot.
+const SNAPSHOT_OVERHEAD_BYTES: u64 = 1024;
 
 /// The conflict key of a keyed record.
 #[must_use]
@@ -32,4 +35,27 @@ pub fn is_truncate(record: &RecordRef<'_>) -> bool {
         && record.key.is_empty()
         && record.value == b"{}"
         && action.is_some_and(|(_, action)| action == b"T")
+}
+
+/// Checks that a table can hold the record.
+///
+/// # Errors
+/// [`Code::Malformed`] without a key, [`Code::KeyTooLong`] or [`Code::TransactionTooLarge`].
+pub fn check_record(knobs: &Knobs, table: StreamId, record: &RecordRef<'_>) -> Result<(), Refusal> {
+    let refuse = |code, what: &str| Err(Refusal::new(code, format!("table {table}: {what}")));
+    if record.op == Op::Append && !is_truncate(record) {
+        return refuse(Code::Malformed, "every record must put or delete a key");
+    }
+    let (key_bytes, max) = (PREFIX_BYTES + record.key.len(), knobs.key_bytes_max);
+    if key_bytes as u64 > max {
+        let what = format!("a key has {key_bytes} bytes with its prefix; key_bytes_max is {max}");
+        return refuse(Code::KeyTooLong, &what);
+    }
+    let bytes = record.encoded.len() as u64;
+    let max = knobs.transaction_bytes_max.saturating_sub(SNAPSHOT_OVERHEAD_BYTES);
+    if bytes > max {
+        let what = format!("a row has {bytes} bytes; transaction_bytes_max allows {max}");
+        return refuse(Code::TransactionTooLarge, &what);
+    }
+    Ok(())
 }

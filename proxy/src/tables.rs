@@ -10,15 +10,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use common::catalog::{Catalog, Kind};
-use common::record::{Op, RecordRef, borrowed_records, records};
+use common::record::{Op, borrowed_records, records};
 use common::retention::{Change, Policy, Subject, Value, is_managed};
-use common::table::{conflict_key, conflict_key_end, is_truncate};
+use common::table::{check_record, conflict_key, conflict_key_end};
 use common::{Code, Cx, KeyRange, Knobs, LogPlant, RangeEnd, Ranges, Refusal, StreamId};
 
 use crate::batch::Transaction;
-
-/// A row must still fit a transaction when compaction copies it into a snapshot.
-const SNAPSHOT_OVERHEAD_BYTES: u64 = 1024;
 
 /// Checks a validated transaction whose streams are all known, and adds the missing write ranges.
 pub(crate) fn enforce(
@@ -64,7 +61,7 @@ impl TableWrites {
         let mut writes_whole_table = false;
         for record in borrowed_records(encoded).flatten() {
             let key = conflict_key(table, record.key);
-            check_record(knobs, table, &record, key.len())?;
+            check_record(knobs, table, &record)?;
             // A bulk load costs the resolvers one range instead of being refused.
             writes_whole_table |=
                 record.op == Op::Append || self.keys.len() as u64 >= knobs.transaction_ranges_max;
@@ -94,30 +91,6 @@ impl TableWrites {
             .map(|(begin, end)| KeyRange { begin, end: RangeEnd::Before(end) });
         *declared = Ranges::from_ranges(declared.iter().chain(keys).chain(tables));
     }
-}
-
-fn check_record(
-    knobs: &Knobs,
-    table: StreamId,
-    record: &RecordRef<'_>,
-    key_bytes: usize,
-) -> Result<(), Refusal> {
-    let refuse = |code, what: &str| Err(Refusal::new(code, format!("table {table}: {what}")));
-    if record.op == Op::Append && !is_truncate(record) {
-        return refuse(Code::Malformed, "every record must put or delete a key");
-    }
-    let max = knobs.key_bytes_max;
-    if key_bytes as u64 > max {
-        let what = format!("a key has {key_bytes} bytes with its prefix; key_bytes_max is {max}");
-        return refuse(Code::KeyTooLong, &what);
-    }
-    let bytes = record.encoded.len() as u64;
-    let max = knobs.transaction_bytes_max.saturating_sub(SNAPSHOT_OVERHEAD_BYTES);
-    if bytes > max {
-        let what = format!("a row has {bytes} bytes; transaction_bytes_max allows {max}");
-        return refuse(Code::TransactionTooLarge, &what);
-    }
-    Ok(())
 }
 
 fn check_retention(encoded: &Bytes, kind: impl Fn(StreamId) -> Kind) -> Result<(), Refusal> {

@@ -59,7 +59,7 @@ impl Cursor {
     }
 
     /// Passes records to `take` until it refuses one.
-    pub(super) fn drain_with_runs(
+    pub(super) fn drain(
         &mut self,
         mut take: impl FnMut(Offset, &RecordRun, &RecordRef<'_>) -> bool,
     ) -> Result<()> {

@@ -305,7 +305,7 @@ impl Part {
         let before = self.writer.bytes();
         let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
         self.writer.reserve(self.cursor.held_bytes.min(limit.saturating_sub(before)));
-        let drained = self.cursor.drain_with_runs(|offset, run, record| {
+        let drained = self.cursor.drain(|offset, run, record| {
             if self.shows_versions {
                 self.writer.set_commit_version(run.position.version);
             }

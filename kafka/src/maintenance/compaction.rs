@@ -118,7 +118,7 @@ impl Gateway {
             Scope::Topics => {
                 let topics = state.topics.keys().map(|id| state.topic_of(StreamId(*id)));
                 topics
-                    .filter(|topic| topic.settings().compacts())
+                    .filter(|topic| topic.settings().compacts() && !state.is_table(topic.id))
                     .flat_map(|topic| topic.streams())
                     .collect()
             }

@@ -8,6 +8,7 @@
 
 mod plan;
 mod sequences;
+mod validate;
 
 use std::collections::BTreeMap;
 
@@ -189,7 +190,7 @@ impl Gateway {
             let response = response.unwrap_or_else(|failure| {
                 let (error_code, error_message) = (failure.code(), failure.message);
                 let record_errors = if failure.error == Kafka::InvalidRecord {
-                    batch.null_keys(&self.store.state())
+                    self.record_errors(batch)
                 } else {
                     Vec::new()
                 };

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::record::{Op, borrowed_records};
 use common::{GatewayPlant, Offset, StreamId, Version};
-use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
 use super::sequences::Admission;
 use super::{Failed, Progress};
@@ -14,8 +12,6 @@ use crate::records::{Batch, Sequence, Timestamps};
 use crate::state::rows::{BatchRow, Producer, ProducerRow, Status, TransactionRow};
 use crate::state::{Changes, State};
 
-/// Invalid records that a response names for one batch.
-const RECORD_ERRORS_MAX: usize = 16;
 /// A Kafka transaction may stage this many times the knob `transaction_bytes_max`.
 const STAGED_COMMITS_MAX: u64 = 64;
 
@@ -119,8 +115,10 @@ impl<'a> Plan<'a> {
             );
         }
         let batch = incoming.batch.as_ref().map_err(Clone::clone)?;
-        if batch.has_null_key && settings.compacts() {
-            return fail(Kafka::InvalidRecord, "a compacted topic needs a key in every record");
+        if let Some((_, failure)) =
+            self.gateway.invalid_records(self.state, (stream, settings), batch).next()
+        {
+            return Err(failure);
         }
         let planned = Planned {
             stream,
@@ -271,24 +269,6 @@ impl Incoming<'_> {
 
     fn sequence(&self) -> Option<Sequence> {
         self.batch.as_ref().ok()?.sequence
-    }
-
-    /// The records for which a compacted topic refuses a well-formed batch.
-    pub(super) fn null_keys(&self, state: &State) -> Vec<BatchIndexAndErrorMessage> {
-        let compacts = state.topic(self.topic).is_ok_and(|topic| topic.settings().compacts());
-        let records = self
-            .batch
-            .iter()
-            .filter(|_| compacts)
-            .flat_map(|batch| borrowed_records(&batch.records))
-            .flatten();
-        let keyless = (0..)
-            .zip(records)
-            .filter(|(_, record)| record.op == Op::Append)
-            .take(RECORD_ERRORS_MAX);
-        keyless
-            .map(|(index, _)| BatchIndexAndErrorMessage::default().with_batch_index(index))
-            .collect()
     }
 
     pub(super) fn track(&self, failed: &mut Failed, planned: &Result<Planned>) {

@@ -4,6 +4,7 @@ mod changes;
 pub(crate) mod rows;
 mod store;
 
+use core::cell::OnceCell;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +34,7 @@ pub(crate) struct State {
     pub(crate) catalog: Catalog,
     pub(crate) brokers: Table<BrokerRow>,
     pub(crate) topics: Table<TopicRow>,
+    pub(crate) default_table_row: OnceCell<TopicRow>,
     pub(crate) starts: Table<StartRow>,
     pub(crate) producers: Table<ProducerRow>,
     pub(crate) groups: Table<GroupRow>,

@@ -227,6 +227,9 @@ fn grow(
     request: &CreatePartitionsTopic,
 ) -> Result<(StreamId, TopicRow)> {
     let topic = state.topic(&request.name)?;
+    if state.is_table(topic.id) {
+        return fail(Kafka::PolicyViolation, "a table has exactly one partition");
+    }
     let added = create_streams(
         state,
         changes,

@@ -17,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Mode, distinct};
 use super::settings::{DEFINITIONS, Kind, definition, items, validate};
-use super::{Settings, Topic, check_name};
+use super::{Settings, Topic, check_name, tables};
 use crate::error::{Kafka, Result, admin_status, fail};
 use crate::state::State;
 use crate::state::rows::TopicRow;
@@ -181,6 +181,9 @@ impl Gateway {
                 |configs: &Configs| (Settings(configs).policy(), Settings(configs).compacts());
             let before = retention(&configs);
             edit(&mut configs)?;
+            if state.is_table(topic.id) {
+                return Ok((topic.id, tables::row_with(configs)?));
+            }
             // The reported value may not be in effect: a partition can have no policy, or its own.
             let is_unchanged = !names_retention && retention(&configs) == before;
             let policies_pending =

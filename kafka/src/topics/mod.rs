@@ -1,15 +1,18 @@
 //! Topics are streams: partition 0 of `orders` is the stream `orders`, and partition 3 is `orders/3`.
 //!
-//! Topic names cannot contain `/`, so topics never collide, and every stream with a legal name is a topic.
+//! Topic names cannot contain `/`, so topics never collide, and every stream with a legal name is a topic,
+//! unless it is internal.
 
 mod admin;
 mod configs;
 mod metadata;
 mod settings;
+mod tables;
 
 use std::collections::BTreeMap;
 
 use common::StreamId;
+use common::catalog::Kind;
 
 pub(crate) use self::settings::Settings;
 use crate::error::{Kafka, Result, fail};
@@ -51,13 +54,22 @@ impl State {
         let id = self
             .catalog
             .find(name)
-            .filter(|_| is_legal(name))
+            .filter(|id| is_legal(name) && self.catalog.kind(*id) != Some(Kind::Internal))
             .ok_or(Kafka::UnknownTopicOrPartition)?;
         Ok(self.topic_of(id))
     }
 
     pub(crate) fn topic_of(&self, id: StreamId) -> Topic<'_> {
-        Topic { id, row: self.topics.get(&id.0).map_or(&PLAIN, |stored| &stored.row) }
+        let default = if self.is_table(id) {
+            self.default_table_row.get_or_init(tables::default_row)
+        } else {
+            &PLAIN
+        };
+        Topic { id, row: self.topics.get(&id.0).map_or(default, |stored| &stored.row) }
+    }
+
+    pub(crate) fn is_table(&self, stream: StreamId) -> bool {
+        self.catalog.kind(stream) == Some(Kind::Table)
     }
 
     pub(crate) fn all_topics(&self) -> impl Iterator<Item = (&str, Topic<'_>)> {

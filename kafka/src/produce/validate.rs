@@ -1,0 +1,62 @@
+//! What a topic requires of each record.
+//!
+//! A table's limits are checked here although the proxy does so too. Its refusal would fail the other batches
+//! of the commit, and would leave a decided transaction unable to finish.
+
+use common::record::{Op, borrowed_records};
+use common::{Code, StreamId, table};
+use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
+
+use super::plan::Incoming;
+use crate::Gateway;
+use crate::error::{Failure, Kafka};
+use crate::records::Batch;
+use crate::state::State;
+use crate::topics::Settings;
+
+/// Invalid records that a response names for one batch.
+const RECORD_ERRORS_MAX: usize = 16;
+
+impl Gateway {
+    /// The index of each record that the partition refuses, with the reason.
+    pub(super) fn invalid_records(
+        &self,
+        state: &State,
+        (stream, settings): (StreamId, Settings<'_>),
+        batch: &Batch,
+    ) -> impl Iterator<Item = (i32, Failure)> {
+        let is_table = state.is_table(stream);
+        let is_checked = is_table || (batch.has_null_key && settings.compacts());
+        let records = borrowed_records(if is_checked { &batch.records } else { &[] }).flatten();
+        (0..).zip(records).filter_map(move |(index, record)| {
+            if record.op == Op::Append {
+                let message = "a compacted topic needs a key in every record";
+                return Some((index, Failure::new(Kafka::InvalidRecord, message)));
+            }
+            let refusal = is_table
+                .then(|| table::check_record(&self.config.knobs, stream, &record))?
+                .err()?;
+            // After MESSAGE_TOO_LARGE the Java client splits the batch by size, which a long key survives.
+            let error = if refusal.code() == Code::KeyTooLong {
+                Kafka::InvalidRecord
+            } else {
+                Kafka::MessageTooLarge
+            };
+            Some((index, Failure::new(error, refusal.detail)))
+        })
+    }
+
+    /// For a response with INVALID_RECORD.
+    pub(super) fn record_errors(&self, incoming: &Incoming<'_>) -> Vec<BatchIndexAndErrorMessage> {
+        let state = self.store.state();
+        let (Ok(partition), Ok(batch)) =
+            (state.partition(incoming.topic, incoming.index), &incoming.batch)
+        else {
+            return Vec::new();
+        };
+        self.invalid_records(&state, partition, batch)
+            .take(RECORD_ERRORS_MAX)
+            .map(|(index, _)| BatchIndexAndErrorMessage::default().with_batch_index(index))
+            .collect()
+    }
+}
