@@ -1,29 +1,16 @@
 //! Transactions, conditional produce and the commit version header.
 
-use std::time::{Duration, Instant};
-
+use client::Transaction;
+use common::Code;
 use common::record::Record;
-use kafka::message;
 use kafka::records::EXPECTED_OFFSET;
-use kafka::wire::string;
 use kafka_protocol::ResponseError as Kafka;
-use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProducerId,
-};
 use kafka_protocol::records::RecordBatchDecoder;
-use tests::{HANG, Node, SMALL_FILES, TINY_FILES, run};
+use tests::{SMALL_FILES, TINY_FILES, run};
 
-use crate::start;
-use crate::wire::{Wire, batch, produce_request, with_producer};
-
-const TRANSACTIONAL_BIT: u8 = 0x10;
-const HOUR_MS: i32 = 3_600_000;
-
-/// The first transaction of the id `x`, on the topic `t`.
-struct Open {
-    producer_id: ProducerId,
-}
+use crate::transaction::{HOUR_MS, Open, init_request};
+use crate::wire::{Wire, batch};
+use crate::{commit, start, wait_until};
 
 #[test]
 fn a_transaction_larger_than_a_commit_is_committed_after_a_kill() {
@@ -36,6 +23,7 @@ fn a_transaction_larger_than_a_commit_is_committed_after_a_kill() {
     assert_eq!(wire.read_all("t").len(), 1, "the open transaction is invisible and blocks nothing");
     node.kill();
     node.start_again();
+    assert_eq!(Wire::connect(&node).read_all("t").len(), 1);
     let mut wire = Wire::connect(&node);
     assert_eq!(
         [true, true, false].map(|commits| open.end(&mut wire, commits)),
@@ -75,6 +63,57 @@ fn a_transaction_left_open_is_aborted_and_freed() {
 }
 
 #[test]
+fn a_transaction_that_fills_the_disk_can_be_aborted() {
+    for restarts in [false, true] {
+        let (_directory, node, mut wire) = start(
+            &[TINY_FILES, &["--quota-bytes", "4000000", "--knob", "condense_ms=20"]].concat(),
+        );
+        let open = Open::begin(&mut wire, HOUR_MS);
+        let failure = (0..100).find_map(|at| open.produce(&mut wire, at, large(at)).err());
+        assert_eq!(failure, Some(Kafka::KafkaStorageError.code()));
+        let code = if restarts {
+            wire.call(&init_request(HOUR_MS)).error_code
+        } else {
+            open.end(&mut wire, false)
+        };
+        assert_eq!(code, 0);
+        open.wait_until_freed(&node);
+        wait_until(|| wire.produce("t", batch(&[large(0)], None)) == Ok(0));
+    }
+}
+
+#[test]
+fn a_delayed_end_leaves_the_next_transaction_open() {
+    let (_directory, node, mut delayed) = start(SMALL_FILES);
+    let (open, mut wire) = (Open::begin(&mut delayed, HOUR_MS), Wire::connect(&node));
+    assert_eq!(open.end(&mut wire, true), 0);
+    open.add_partition(&mut wire);
+    assert_eq!(open.produce(&mut wire, 0, large(0)), Ok(0));
+    assert_eq!(open.end(&mut delayed, true), Kafka::CoordinatorLoadInProgress.code());
+    assert_eq!(wire.read_all("t"), []);
+    assert_eq!(open.end(&mut delayed, true), 0, "a client that asks again is still waiting");
+    assert_eq!(wire.read_all("t").len(), 1);
+}
+
+#[test]
+fn a_plain_native_append_conflicts_with_readers_of_the_end_only() {
+    let (_directory, node, mut wire) = start(SMALL_FILES);
+    assert_eq!(wire.produce("t", batch(&[Record::append("v")], None)), Ok(0));
+    run(async {
+        let client = node.client().await;
+        let stream = client.find_stream("t").await.unwrap().unwrap();
+        let mut conditional = Transaction::new();
+        conditional.read_version(client.read_version().await.unwrap()).append(stream, "v");
+        let mut other = conditional.clone();
+        conditional.read_end(stream);
+        other.read(b"a", b"m");
+        commit(&client, stream, &[Record::append("native")]).await;
+        assert_eq!(client.commit(conditional).await.unwrap_err().code(), Code::Conflict);
+        client.commit(other).await.unwrap();
+    });
+}
+
+#[test]
 fn a_conditional_batch_lands_at_its_offset_or_not_at_all() {
     let (_directory, _node, mut wire) = start(SMALL_FILES);
     let (plain, refused) = (Record::append("v"), Err(Kafka::InvalidRecord.code()));
@@ -99,7 +138,7 @@ fn a_conditional_batch_lands_at_its_offset_or_not_at_all() {
 fn the_commit_version_header_is_opt_in_and_not_stored() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     let version = run(async {
-        let (client, mut transaction) = (node.client().await, client::Transaction::new());
+        let (client, mut transaction) = (node.client().await, Transaction::new());
         transaction.append(client.find_stream("t").await.unwrap().unwrap(), "v");
         client.commit(transaction).await.unwrap().position.version
     });
@@ -117,55 +156,6 @@ fn the_commit_version_header_is_opt_in_and_not_stored() {
     assert_eq!(headers(wire.fetch("t", 1).records.unwrap()), []);
 }
 
-impl Open {
-    fn begin(wire: &mut Wire, transaction_timeout_ms: i32) -> Self {
-        let request = message!(InitProducerIdRequest {
-            transactional_id: Some(string("x")),
-            transaction_timeout_ms
-        });
-        let open = Self { producer_id: wire.call(&request).producer_id };
-        open.add_partition(wire);
-        open
-    }
-
-    fn add_partition(&self, wire: &mut Wire) {
-        let topic = message!(AddPartitionsToTxnTopic { name: string("t"), partitions: vec![0] });
-        let response = wire.call(&message!(AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: string("x"),
-            v3_and_below_producer_id: self.producer_id,
-            v3_and_below_topics: vec![topic]
-        }));
-        assert_eq!(
-            response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code,
-            0
-        );
-    }
-
-    fn produce(&self, wire: &mut Wire, sequence: i32, record: Record) -> Result<i64, i16> {
-        let batch =
-            with_producer(&batch(&[record], None), TRANSACTIONAL_BIT, self.producer_id.0, sequence);
-        wire.produce_with(&produce_request("t", batch).with_transactional_id(Some(string("x"))))
-    }
-
-    fn end(&self, wire: &mut Wire, committed: bool) -> i16 {
-        let (transactional_id, producer_id) = (string("x"), self.producer_id);
-        wire.call(&message!(EndTxnRequest { transactional_id, producer_id, committed })).error_code
-    }
-
-    fn wait_until_freed(&self, node: &Node) {
-        let name = format!("__kafka/staged/{}", self.producer_id.0 % 16);
-        wait_until(|| node.cli(&["stream", "describe", &name]).one_json()["bytes"] == 0);
-    }
-}
-
 fn large(number: i32) -> Record {
     Record::put(number.to_string(), vec![7; 40_000])
-}
-
-fn wait_until(mut is_reached: impl FnMut() -> bool) {
-    let deadline = Instant::now() + HANG;
-    while !is_reached() {
-        assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }

@@ -1,9 +1,14 @@
 //! The Kafka gateway and snapshots on a real node. `scripts/interop` has the tests with third-party clients.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod coordinator;
 mod exactly_once;
+mod tables;
 mod timestamps;
+mod transaction;
 mod wire;
+
+use std::time::{Duration, Instant};
 
 use client::{Client, Transaction};
 use common::record::Record;
@@ -12,18 +17,10 @@ use common::{Code, StreamId, Version};
 use kafka::message;
 use kafka::wire::string;
 use kafka_protocol::ResponseError as Kafka;
-use kafka_protocol::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::{
-    DeleteRecordsRequest, DeleteTopicsRequest, MetadataRequest, OffsetCommitRequest,
-};
+use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
 use tempfile::TempDir;
-use tests::{Node, SMALL_FILES, TINY_FILES, run};
+use tests::{HANG, Node, SMALL_FILES, TINY_FILES, run};
 
 use self::wire::{Wire, batch, fetch_request, produce_request};
 
@@ -43,14 +40,20 @@ async fn commit(client: &Client, stream: StreamId, records: &[Record]) {
     client.commit(transaction).await.unwrap();
 }
 
+fn wait_until(mut is_reached: impl FnMut() -> bool) {
+    let deadline = Instant::now() + HANG;
+    while !is_reached() {
+        assert!(Instant::now() < deadline, "timed out");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
 #[test]
 fn producers_and_offsets_survive_a_compaction_of_the_state_and_a_kill() {
     let (_directory, mut node, mut wire) = start(SMALL_FILES);
     let records = [Record::put("k", "v"), Record::delete("")];
     assert_eq!([0, 2].map(|first| wire.produce("t", batch(&records, Some(first)))), [Ok(0), Ok(2)]);
-    let partitions = vec![message!(OffsetCommitRequestPartition { committed_offset: 1 })];
-    let topics = vec![message!(OffsetCommitRequestTopic { name: string("t"), partitions })];
-    wire.call(&message!(OffsetCommitRequest { group_id: string("g"), topics }));
+    assert_eq!(wire.commit_offset("t", 1), 0);
     run(async {
         let client = node.client().await;
         let state = client.find_stream(kafka::STATE_STREAM).await.unwrap().unwrap();
@@ -111,11 +114,8 @@ fn a_full_disk_can_be_read_and_freed() {
     let failure = (0..1000).find_map(|_| wire.produce("t", records.clone()).err());
     assert_eq!(failure, Some(Kafka::KafkaStorageError.code()));
     let offset = wire.fetch("t", 0).high_watermark - 1;
-    let partitions = vec![message!(DeleteRecordsPartition { offset })];
-    let topics = vec![message!(DeleteRecordsTopic { name: string("t"), partitions })];
-    let request = message!(DeleteRecordsRequest { topics });
     // The exact start is stored once the trim has freed space.
-    assert!((0..10).any(|_| wire.call(&request).topics[0].partitions[0].low_watermark == offset));
+    assert!((0..10).any(|_| wire.delete_records("t", offset) == Ok(offset)));
     assert_eq!(wire.fetch("t", offset - 1).error_code, Kafka::OffsetOutOfRange.code());
     assert_eq!(wire.produce("t", records), Ok(offset + 1));
 }
@@ -148,6 +148,17 @@ fn setting_the_reported_retention_writes_every_policy() {
             assert_eq!(handle.retention(stream).await.unwrap().policy, Policy::UNLIMITED);
         }
     });
+}
+
+#[test]
+fn a_stream_that_its_cursors_trim_reports_no_retention() {
+    let (_directory, node, mut wire) = start(SMALL_FILES);
+    assert_eq!(wire.config("t", "retention.ms"), "-1");
+    node.cli(&["cursor", "create", "t", "engine"]);
+    assert_eq!(wire.config("t", "retention.ms"), "0");
+    // The reported value does not become a policy.
+    wire.set_config("t", "cleanup.policy", "delete");
+    assert_eq!(wire.config("t", "retention.ms"), "-1");
 }
 
 #[test]

@@ -9,23 +9,37 @@ use common::{Offset, WallTime};
 use kafka::message;
 use kafka::records::BatchWriter;
 use kafka::wire::string;
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    FetchRequest, IncrementalAlterConfigsRequest, ProduceRequest, RequestHeader, ResponseHeader,
+    DeleteRecordsRequest, DescribeConfigsRequest, FetchRequest, IncrementalAlterConfigsRequest,
+    OffsetCommitRequest, ProduceRequest, RequestHeader, ResponseHeader,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use tests::{HANG, Node};
+
+const RESOURCE_TOPIC: i8 = 2;
 
 pub(crate) struct Wire(pub(crate) TcpStream);
 
 impl Wire {
     pub(crate) fn connect(node: &Node) -> Self {
-        let socket = TcpStream::connect(node.kafka()).unwrap();
+        Self::connect_to(node.kafka())
+    }
+
+    pub(crate) fn connect_to(address: &str) -> Self {
+        let socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(HANG)).unwrap();
         Self(socket)
     }
@@ -82,19 +96,45 @@ impl Wire {
         self.call(&fetch_request(topic, offset)).responses.remove(0).partitions.remove(0)
     }
 
+    /// For the group `g`. Returns the error code.
+    pub(crate) fn commit_offset(&mut self, topic: &str, committed_offset: i64) -> i16 {
+        let partitions = vec![message!(OffsetCommitRequestPartition { committed_offset })];
+        let topics = vec![message!(OffsetCommitRequestTopic { name: string(topic), partitions })];
+        let response = self.call(&message!(OffsetCommitRequest { group_id: string("g"), topics }));
+        response.topics[0].partitions[0].error_code
+    }
+
+    /// The log start offset or the error code.
+    pub(crate) fn delete_records(&mut self, topic: &str, offset: i64) -> Result<i64, i16> {
+        let partitions = vec![message!(DeleteRecordsPartition { offset })];
+        let topics = vec![message!(DeleteRecordsTopic { name: string(topic), partitions })];
+        let result = &self.call(&message!(DeleteRecordsRequest { topics })).topics[0].partitions[0];
+        if result.error_code == 0 { Ok(result.low_watermark) } else { Err(result.error_code) }
+    }
+
+    pub(crate) fn config(&mut self, topic: &str, name: &str) -> String {
+        let resources = vec![message!(DescribeConfigsResource {
+            resource_type: RESOURCE_TOPIC,
+            resource_name: string(topic),
+            configuration_keys: Some(vec![string(name)])
+        })];
+        let response = self.call(&message!(DescribeConfigsRequest { resources }));
+        response.results[0].configs[0].value.as_ref().unwrap().to_string()
+    }
+
     pub(crate) fn set_config(&mut self, topic: &str, name: &str, value: &str) {
+        assert_eq!(self.try_set_config(topic, name, value), 0);
+    }
+
+    pub(crate) fn try_set_config(&mut self, topic: &str, name: &str, value: &str) -> i16 {
         let configs =
             vec![message!(AlterableConfig { name: string(name), value: Some(string(value)) })];
         let resources = vec![message!(AlterConfigsResource {
-            resource_type: 2,
+            resource_type: RESOURCE_TOPIC,
             resource_name: string(topic),
             configs
         })];
-        assert_eq!(
-            self.call(&message!(IncrementalAlterConfigsRequest { resources })).responses[0]
-                .error_code,
-            0
-        );
+        self.call(&message!(IncrementalAlterConfigsRequest { resources })).responses[0].error_code
     }
 
     /// From offset 0 to the high watermark, without timestamps.
