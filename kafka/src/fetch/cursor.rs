@@ -112,10 +112,8 @@ impl Gateway {
         if let Some(snapshot) =
             range.snapshot.as_ref().filter(|_| cursor.offset < range.state.first_offset)
         {
-            let runs = snapshot.read(&self.session, cursor.offset).await;
-            runs.inspect_err(|_| self.ranges.forget(stream))?
-                .into_iter()
-                .for_each(|run| cursor.push(run));
+            let runs = self.ranges.read_snapshot(snapshot, cursor.offset).await?;
+            runs.into_iter().for_each(|run| cursor.push(run));
         } else {
             let (version, _) = self.session.locate(stream, Place::Offset(cursor.offset)).await?;
             cursor.resume = Some(version..=version);

@@ -101,15 +101,14 @@ impl Gateway {
         lookup: &Lookup<'_>,
         snapshot: &Snapshot,
     ) -> Result<Option<(i64, i64)>> {
-        let (stream, end) = (lookup.range.state.stream, lookup.range.state.first_offset);
+        let end = lookup.range.state.first_offset;
         let mut offset = lookup.range.start;
         while offset < end {
             if let Some(next) = self.chunk_times.skip(lookup, offset) {
                 offset = next;
                 continue;
             }
-            let runs = snapshot.read(&self.session, offset).await;
-            let runs = runs.inspect_err(|_| self.ranges.forget(stream))?;
+            let runs = self.ranges.read_snapshot(snapshot, offset).await?;
             let Some(next) = runs.last().map(|run| run.end_offset().min(end)) else { break };
             match lookup.search(runs, end)? {
                 Searched::Found(found) => return Ok(Some(found)),

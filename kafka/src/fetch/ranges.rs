@@ -8,10 +8,11 @@ use core::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use client::RecordRun;
 use client::snapshot::Snapshot;
 use common::catalog::snapshot_name;
 use common::message::StreamState;
-use common::{GatewayPlant, Knobs, Offset, Plants, StreamId, Version};
+use common::{Code, GatewayPlant, Knobs, Offset, Plants, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
 use crate::error::Result;
@@ -104,6 +105,24 @@ impl Ranges {
     /// At most the true log start offset.
     pub(crate) fn last_known_start(&self, stream: StreamId) -> Offset {
         self.start(stream, &self.cached(stream))
+    }
+
+    /// One chunk from `offset` on, of this snapshot or its successor. A round notices a successor only
+    /// once the stream is trimmed, which a cursor can delay.
+    pub(super) async fn read_snapshot(
+        &self,
+        snapshot: &Snapshot,
+        offset: Offset,
+    ) -> Result<Vec<RecordRun>> {
+        let session = &self.store.session;
+        match snapshot.read(session, offset).await.inspect_err(|_| self.forget(snapshot.stream)) {
+            Err(error) if error.code() == Code::Trimmed => {
+                let latest = Snapshot::latest(session, snapshot.stream).await?;
+                let latest = latest.filter(|latest| latest.start_offset <= offset).ok_or(error)?;
+                Ok(latest.read(session, offset).await?)
+            }
+            runs => Ok(runs?),
+        }
     }
 
     /// The next round reads the stream's manifest again.
