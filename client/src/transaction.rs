@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! 's' <stream id, 8 bytes big-endian> <key>
+//! 'e' 00 <stream id, 8 bytes big-endian>      the stream's end: see `Transaction::read_end`
 //! ```
 
 use std::collections::BTreeMap;
@@ -12,13 +13,18 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use common::message::{CommitKind, CommitRequest, SectionEntry};
 use common::record::{Record, count_records};
-use common::transaction::end_key;
 use common::{
     Code, IdempotencyId, KeyRange, Knobs, Payload, RangeEnd, Ranges, Refusal, RequestId, StreamId,
     Version, transaction,
 };
 
 use crate::{Error, conflict_key};
+
+const END: &[u8] = b"e\0";
+
+fn end_key(stream: StreamId) -> Vec<u8> {
+    [END, &stream.0.to_be_bytes()].concat()
+}
 
 /// Whose idempotency id a transaction carries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -95,9 +101,9 @@ impl Transaction {
     }
 
     /// Conflicts if a transaction with [`Transaction::write_end`] of this stream commits after the read
-    /// version. Once a cluster has run a Kafka gateway, its proxies declare that for every append.
+    /// version. Once the cluster has run a Kafka gateway, every other append conflicts too.
     pub fn read_end(&mut self, stream: StreamId) -> &mut Self {
-        self.read_point(&end_key(stream))
+        self.read_point(&end_key(stream)).read_point(&transaction::append_key(stream))
     }
 
     /// Declares an append to the stream, for [`Transaction::read_end`].

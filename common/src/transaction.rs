@@ -8,7 +8,7 @@
 //! FF 's' <id, 8 bytes>   conflict key of a stream's id
 //! FF 'r' <id, 8 bytes>   conflict key of a stream's retention
 //! FF 'c' <id, 8 bytes> <name>   conflict key of a stream's cursor
-//! FF 'e' <id, 8 bytes>   conflict key of a stream's end; the only one that clients may declare
+//! FF 'a' <id, 8 bytes>   conflict key of appends to a stream; the only one that clients may declare
 //! ```
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use crate::{
 
 /// The first key that only the system uses.
 pub const SYSTEM_KEYS: &[u8] = &[0xff];
-const END_PREFIX: [u8; 2] = *b"\xffe";
+const APPEND_PREFIX: [u8; 2] = *b"\xffa";
 
 /// The conflict key of an idempotency id.
 #[must_use]
@@ -53,11 +53,11 @@ pub fn cursor_key(stream: StreamId, name: &str) -> Vec<u8> {
     [SYSTEM_KEYS, b"c", &stream.0.to_be_bytes()[..], name.as_bytes()].concat()
 }
 
-/// The conflict key of a stream's end.
+/// The conflict key that a proxy writes for an append to the stream.
 #[must_use]
-pub fn end_key(stream: StreamId) -> [u8; 10] {
+pub fn append_key(stream: StreamId) -> [u8; 10] {
     let mut key = [0; 10];
-    key[..2].copy_from_slice(&END_PREFIX);
+    key[..2].copy_from_slice(&APPEND_PREFIX);
     key[2..].copy_from_slice(&stream.0.to_be_bytes());
     key
 }
@@ -131,7 +131,7 @@ fn validate_ranges(ranges: &Ranges, knobs: &Knobs) -> Result<(), Refusal> {
 
 fn reaches_system_keys(range: KeyRange<'_>) -> bool {
     match range.end {
-        RangeEnd::Point => range.begin >= SYSTEM_KEYS && !range.begin.starts_with(&END_PREFIX),
+        RangeEnd::Point => range.begin >= SYSTEM_KEYS && !range.begin.starts_with(&APPEND_PREFIX),
         RangeEnd::Before(end) => end > SYSTEM_KEYS,
     }
 }

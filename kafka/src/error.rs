@@ -92,6 +92,8 @@ impl From<client::Error> for Failure {
             Code::UnknownStream => Kafka::UnknownTopicOrPartition,
             // The next attempt sees the new start, or a free puller.
             Code::Trimmed | Code::LimitExceeded => Kafka::NotLeaderOrFollower,
+            // Conditional produce waits for the upgrade of a proxy that does not know append keys.
+            Code::SystemKey => Kafka::NotLeaderOrFollower,
             _ if error.is_retryable() => Kafka::NotLeaderOrFollower,
             _ => Kafka::UnknownServerError,
         };

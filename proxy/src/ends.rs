@@ -3,12 +3,12 @@
 //! This costs one conflict key for each stream written, so it starts only when the catalog shows a gateway.
 
 use common::message::CommitRequest;
-use common::transaction::end_key;
+use common::transaction::append_key;
 use common::{KeyRange, Ranges};
 
-/// Adds a write of the end of each stream that gets records.
+/// Adds a write of the append key of each stream that gets records.
 pub(crate) fn declare(request: &mut CommitRequest) {
-    let keys = Vec::from_iter(request.sections.iter().map(|section| end_key(section.stream)));
+    let keys = Vec::from_iter(request.sections.iter().map(|section| append_key(section.stream)));
     if !keys.is_empty() {
         let ends = keys.iter().map(|key| KeyRange::point(key));
         request.writes = Ranges::from_ranges(request.writes.iter().chain(ends));
