@@ -16,13 +16,27 @@ const BINARY_VARIABLE: &str = "MILLRACE_BINARY";
 /// When it can't be built.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| env::var_os(BINARY_VARIABLE).map_or_else(build, PathBuf::from))
+    BINARY.get_or_init(|| given_or_built(BINARY_VARIABLE, "millrace"))
 }
 
-fn build() -> PathBuf {
+/// The `millrace-examples` binary.
+///
+/// # Panics
+/// When it can't be built.
+pub fn examples_binary() -> &'static Path {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| given_or_built("MILLRACE_EXAMPLES_BINARY", "millrace-examples"))
+}
+
+fn given_or_built(variable: &str, package: &str) -> PathBuf {
+    env::var_os(variable).map_or_else(|| build(package), PathBuf::from)
+}
+
+fn build(package: &str) -> PathBuf {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "-p", "millrace", "--bin", "millrace"]);
+    // With the server always selected, both binaries share their dependencies' features and builds.
+    build.args(["build", "--quiet", "-p", "millrace", "-p", package, "--bin", package]);
     if cfg!(feature = "etcd") {
         build.args(["--features", "etcd"]);
     }
@@ -47,7 +61,7 @@ fn build() -> PathBuf {
     let executable = messages
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-        .filter(|message| message["target"]["name"] == "millrace")
+        .filter(|message| message["target"]["name"] == package)
         .find_map(|message| Some(PathBuf::from(message["executable"].as_str()?)));
     executable.expect("cargo names the binary that it has built")
 }

@@ -30,9 +30,9 @@ mod peer;
 mod records;
 mod servers;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-pub use binary::binary;
+pub use binary::{binary, examples_binary};
 pub use child::{Ended, millrace, millrace_with_stdin};
 pub use cluster::{Cluster, Roles, Site};
 pub use cutter::{Cutter, Harm};
@@ -55,4 +55,23 @@ pub fn run<T>(test: impl Future<Output = T>) -> T {
     let local = tokio::task::LocalSet::new();
     let timed = async { tokio::time::timeout(3 * HANG, test).await };
     local.block_on(&runtime, timed).expect("the test hangs")
+}
+
+/// Polls until the condition holds.
+///
+/// # Panics
+/// When it never does.
+#[track_caller]
+pub fn wait_until(mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + 2 * HANG;
+    while !condition() {
+        assert!(Instant::now() < deadline, "the condition never held");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// A number that a script sets for a longer run.
+#[must_use]
+pub fn setting(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }

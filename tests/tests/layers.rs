@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
     ("sim", &["common", "node", "client", "sequencer", "logserver", "kafka", "millrace-client"]),
     ("cli-support", &["common", "client"]),
+    ("millrace-examples", &["millrace-client"]),
     ("bench", &["common", "client", "cli-support", "resolver", "millrace-client"]),
     (
         "millrace",
