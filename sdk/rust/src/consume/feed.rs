@@ -81,12 +81,15 @@ impl Feed {
             };
             match event {
                 Either::Left(Ok(position)) if position == self.mark => self.checkpoint = None,
-                Either::Left(Err(error))
-                    if !error.is_retryable() && !error.is_outcome_unknown() =>
-                {
-                    return Err(error);
+                Either::Left(outcome) => {
+                    self.start_checkpoint();
+                    if let Err(error) = outcome
+                        && !error.is_retryable()
+                        && !error.is_outcome_unknown()
+                    {
+                        return Err(error);
+                    }
                 }
-                Either::Left(_) => self.start_checkpoint(),
                 Either::Right(batches) => {
                     let mark = batches.last().map(|batch| batch.version);
                     self.unconfirmed = mark.map(|mark| Update { batches: batches.into(), mark });

@@ -41,11 +41,13 @@ impl Follower {
             }
         };
         let pulled =
-            reader.next(want.into_iter().chain(next_start).min().unwrap_or_default()).await?;
+            reader.next(want.into_iter().chain(next_start).min().unwrap_or_default()).await;
+        // After an error, the next call starts again from `through`.
+        let pulled = pulled.inspect_err(|_| self.reader = None)?;
         let through = pulled.through.min(next_start.unwrap_or(Version::MAX));
         let mut batches = Vec::new();
         for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
-            let records = batch.records()?;
+            let records = batch.records().inspect_err(|_| self.reader = None)?;
             if !records.is_empty() {
                 batches.push(Batch {
                     version: batch.version,

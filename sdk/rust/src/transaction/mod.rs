@@ -88,6 +88,13 @@ impl Transaction {
                     format!("{:?} is a table: use put or delete", stream.name),
                 ));
             }
+            // The encoding would read it back as no time.
+            if record.event_time_us == Some(i64::MIN) {
+                return Err(Error::new(
+                    Code::Malformed,
+                    format!("an event time must be above {}", i64::MIN),
+                ));
+            }
             open.buffer.record(stream.id_in(&self.attempt.db)?, record);
             Ok(())
         })
