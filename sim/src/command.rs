@@ -13,7 +13,7 @@ use std::sync::{Mutex, OnceLock};
 use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
-use sim::run::{Options, Outcome, run, run_kafka};
+use sim::run::{Options, Outcome, run, run_kafka, run_tables};
 
 /// The exit code when a seed has failed.
 const FAILED: u8 = 10;
@@ -50,9 +50,8 @@ enum Verb {
         /// As in `run`
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
         damage: bool,
-        /// As in `run`
-        #[arg(long)]
-        kafka: bool,
+        #[command(flatten)]
+        clients: ModeArgs,
     },
     /// Find the fewest faults and operations with which a failing seed still fails
     Shrink(minimize::ShrinkArgs),
@@ -97,17 +96,42 @@ enum Output {
 enum Mode {
     Native,
     Kafka,
+    Tables,
+}
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+#[group(multiple = false)]
+struct ModeArgs {
+    /// Run Kafka gateways and clients instead of native clients
+    #[arg(long)]
+    kafka: bool,
+    /// Run applications with tables, feeds and subscriptions instead of native clients
+    #[arg(long)]
+    tables: bool,
 }
 
 impl Mode {
-    const fn new(is_kafka: bool) -> Self {
-        if is_kafka { Self::Kafka } else { Self::Native }
+    const fn new(args: ModeArgs) -> Self {
+        match args {
+            ModeArgs { kafka: true, .. } => Self::Kafka,
+            ModeArgs { tables: true, .. } => Self::Tables,
+            _ => Self::Native,
+        }
+    }
+
+    const fn flag(self) -> &'static str {
+        match self {
+            Self::Native => "",
+            Self::Kafka => " --kafka",
+            Self::Tables => " --tables",
+        }
     }
 
     fn run(self, seed: u64, options: &Options) -> Outcome {
         match self {
             Self::Native => run(seed, options),
             Self::Kafka => run_kafka(seed, options),
+            Self::Tables => run_tables(seed, options),
         }
     }
 }
@@ -119,10 +143,10 @@ impl Command {
         match self.verb {
             Verb::Run(args) => batch::run_seeds(&args),
             Verb::Soak(args) => batch::soak(&args),
-            Verb::Replay { seed, trace, edits, plant, damage, kafka } => {
+            Verb::Replay { seed, trace, edits, plant, damage, clients } => {
                 match replay_options(edits.as_deref(), plant.as_deref()) {
                     Ok(options) => replay(
-                        Mode::new(kafka),
+                        Mode::new(clients),
                         seed,
                         trace,
                         &Options { without_damage: !damage, ..options },

@@ -23,6 +23,8 @@ pub mod register;
 pub mod run;
 pub mod shrink;
 pub mod swarm;
+mod tables;
+mod tasks;
 pub mod trace;
 pub mod workload;
 pub mod world;

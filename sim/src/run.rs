@@ -7,8 +7,8 @@
 //!                                                                     oracles
 //! ```
 
+mod async_clients;
 mod bad_disks;
-mod gateways;
 mod old_register;
 mod quorums;
 mod scrub_rate;
@@ -26,8 +26,8 @@ use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
 use common::{Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role};
 
+pub use self::async_clients::{run_kafka, run_tables};
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
-pub use self::gateways::run_kafka;
 use crate::atlas::Atlas;
 use crate::clock::Moment;
 use crate::cluster::Cluster;

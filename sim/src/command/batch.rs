@@ -14,7 +14,7 @@ use sim::random::Randomness;
 use sim::run::{Options, Outcome, run, run_config};
 use sim::swarm::{Config, FaultRates};
 
-use super::{FAILED, Mode, Output, commit, run_placed, say};
+use super::{FAILED, Mode, ModeArgs, Output, commit, run_placed, say};
 
 /// Seeds of a batch after which a common mark must have been hit.
 const COMMON_SEEDS: u64 = 2_000;
@@ -22,8 +22,14 @@ const COMMON_SEEDS: u64 = 2_000;
 const UNCOMMON_SEEDS: u64 = 20_000;
 /// Seeds of a batch after which every kind of fault must have struck.
 const FAULT_SEEDS: u64 = 200;
-/// Seeds of a Kafka batch after which each of [`KAFKA_COUNTS`] must be positive.
-const KAFKA_SEEDS: u64 = 50;
+/// Seeds after which each count of the batch's mode must be positive.
+const COUNTED_SEEDS: u64 = 50;
+const TABLE_COUNTS: [&str; 4] = [
+    "tables.loads_after_trim",
+    "tables.retried_transactions",
+    "tables.service_commits",
+    "tables.unknown_outcomes",
+];
 const KAFKA_COUNTS: [&str; 12] = [
     "kafka.conditional_losses",
     "kafka.coordinator_kills",
@@ -61,9 +67,8 @@ pub(super) struct RunArgs {
     /// Skip seeds that have none of these faults, named by their rates, e.g. bad_disk_ms
     #[arg(long, value_delimiter = ',', value_parser = parse_rate)]
     with: Vec<String>,
-    /// Run Kafka gateways and clients instead of native clients
-    #[arg(long)]
-    kafka: bool,
+    #[command(flatten)]
+    clients: ModeArgs,
     /// How to print the result
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
@@ -123,7 +128,7 @@ struct Summary {
 pub(super) fn run_seeds(args: &RunArgs) -> ExitCode {
     let deadline = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
     let options = Options { without_damage: !args.damage, ..Options::default() };
-    let how = (Mode::new(args.kafka), args.twice, args.output);
+    let how = (Mode::new(args.clients), args.twice, args.output);
     let summary = run_all(args.seeds, &args.with, deadline, args.jobs, &options, how);
     report(&summary, args.output)
 }
@@ -172,15 +177,20 @@ fn run_all(
     let mut summary = summary.into_inner().expect("all threads have ended");
     summary.cpu_seconds = cpu_seconds() - cpu_before;
     summary.close(options);
-    if !with.is_empty() || mode == Mode::Kafka {
+    if !with.is_empty() || mode != Mode::Native {
         // A selection of seeds is not expected to cover everything.
         summary.marks_unhit.clear();
         summary.faults_unhit.clear();
     }
-    if mode == Mode::Kafka && summary.seeds >= KAFKA_SEEDS {
+    if summary.seeds >= COUNTED_SEEDS {
+        let counts: &[&str] = match mode {
+            Mode::Native => &[],
+            Mode::Kafka => &KAFKA_COUNTS,
+            Mode::Tables => &TABLE_COUNTS,
+        };
         summary
             .marks_unhit
-            .extend(KAFKA_COUNTS.iter().filter(|name| !summary.faults.contains_key(*name)));
+            .extend(counts.iter().filter(|name| !summary.faults.contains_key(*name)));
     }
     summary
 }
@@ -299,7 +309,7 @@ impl Summary {
         let Some(failure) = outcome.failure else { return };
         self.failed += 1;
         self.by_rule.entry(failure.rule.to_owned()).or_default().push(outcome.seed);
-        let flag = if mode == Mode::Kafka { " --kafka" } else { "" };
+        let flag = mode.flag();
         let replay = format!("cargo run --profile sim -p sim -- replay {}{flag}", outcome.seed);
         if output == Output::Text && self.failures.len() < FAILURES_PRINTED_MAX {
             say(&format!("FAIL seed={} {}: {}", outcome.seed, failure.rule, failure.detail));

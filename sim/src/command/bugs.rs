@@ -129,7 +129,11 @@ fn find(plant: Bug, seeds_max: u64, finds: u64) -> Found {
         seeds_needed: None,
         also_found_by: Vec::new(),
     };
-    let mode = Mode::new(found.expected_oracle.starts_with('K'));
+    let mode = match found.expected_oracle {
+        "I17" => Mode::Tables,
+        oracle if oracle.starts_with('K') => Mode::Kafka,
+        _ => Mode::Native,
+    };
     let mut times = 0;
     for seed in 0..seeds_max {
         let Some(failure) = run_placed(mode, seed, &options).failure else { continue };

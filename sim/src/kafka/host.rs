@@ -1,33 +1,20 @@
 //! A real gateway inside a simulated client process.
 
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
-use client::handle::{Jobs, Responder, SessionHandle};
-use client::session::{CallId, Completion, Session};
-use common::{Cx, Epoch, Knobs, NodeId, Output, Prng, Role, Time, Timer};
-use futures_util::{FutureExt, StreamExt};
+use client::session::Session;
+use common::{Cx, Knobs, NodeId, Prng};
 use kafka::{Config, Gateway};
 
 use super::Workload;
-use super::executor::Executor;
-use crate::process::TimerKey;
+use crate::tasks::Tasks;
 
-/// Makes the process run its gateway's tasks.
-pub(crate) const WAKE: TimerKey =
-    TimerKey { role: Role::Client, epoch: Epoch::ZERO, timer: Timer(1_500) };
-/// More rounds of calls and results at one moment are a busy loop.
-const ROUNDS_MAX: u32 = 10_000;
-
+#[derive(Debug)]
 pub(crate) struct Host {
     node: NodeId,
     workload: Rc<Workload>,
-    executor: Rc<Executor>,
     gateway: Weak<Gateway>,
-    jobs: Jobs,
-    calls: BTreeMap<CallId, Responder>,
-    last_call: CallId,
-    armed: Option<Time>,
+    tasks: Tasks,
 }
 
 impl Host {
@@ -39,45 +26,14 @@ impl Host {
         config.initial_rebalance_delay = workload.tick;
         config.compaction_bytes_min = 200;
         config.atomic_bytes_max = 600;
-        let executor = Rc::new(Executor::new(Prng::new(rng.next())));
-        let (session, jobs) = SessionHandle::new();
-        let gateway = Rc::downgrade(&Gateway::start(config, session, executor.clone()));
-        workload.gateways.borrow_mut().insert(node, (executor.clone(), gateway.clone()));
-        Self {
-            node,
-            workload,
-            executor,
-            gateway,
-            jobs,
-            calls: BTreeMap::new(),
-            last_call: CallId(0),
-            armed: None,
-        }
+        let (tasks, session) = Tasks::new(rng);
+        let gateway = Rc::downgrade(&Gateway::start(config, session, tasks.executor.clone()));
+        workload.gateways.borrow_mut().insert(node, (tasks.executor.clone(), gateway.clone()));
+        Self { node, workload, gateway, tasks }
     }
 
-    /// Runs the tasks and their calls until all wait.
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>, session: &mut Session) {
-        for round in 0.. {
-            assert!(round < ROUNDS_MAX, "the gateway calls its session in a busy loop");
-            for Completion { call, result } in session.drain() {
-                self.calls.remove(&call).expect("a call completes once").respond(result);
-                self.workload.count_call(self.node);
-            }
-            if !self.executor.run(cx.now, cx.wall) && round > 0 {
-                break;
-            }
-            while let Some(Some(job)) = self.jobs.next().now_or_never() {
-                self.last_call.0 += 1;
-                self.workload.count_call(self.node);
-                let call = self.last_call;
-                self.calls.extend(job.run(session, cx, call).map(|responder| (call, responder)));
-            }
-        }
-        self.armed.take_if(|at| *at <= cx.now);
-        if let Some(at) = self.executor.next_timer().filter(|at| self.armed != Some(*at)) {
-            self.armed = Some(at);
-            cx.out.push(Output::Arm { timer: WAKE.timer, at });
-        }
+        self.tasks.run(cx, session, || self.workload.count_call(self.node));
     }
 }
 
@@ -85,14 +41,9 @@ impl Drop for Host {
     fn drop(&mut self) {
         self.workload.gateways.borrow_mut().remove(&self.node);
         self.workload.count("kafka.gateway_kills");
-        self.executor.stop();
-        let is_freed = self.gateway.strong_count() == 0 && Rc::strong_count(&self.executor) == 1;
+        self.tasks.executor.stop();
+        let is_freed =
+            self.gateway.strong_count() == 0 && Rc::strong_count(&self.tasks.executor) == 1;
         require!(self.workload, "K7.leak", is_freed, "{} outlives its tasks", self.node);
-    }
-}
-
-impl core::fmt::Debug for Host {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "gateway {} with {} open calls", self.node, self.calls.len())
     }
 }

@@ -18,7 +18,6 @@ macro_rules! require {
 mod admin;
 mod conditional;
 mod consumer;
-mod executor;
 mod extremes;
 mod group;
 mod host;
@@ -36,14 +35,13 @@ use common::{NodeId, Prng, Time, WallTime};
 use futures_util::future::{join_all, join3};
 use kafka::{Gateway, Runtime};
 
-use self::executor::Executor;
-pub(crate) use self::host::{Host, WAKE};
+pub(crate) use self::host::Host;
 use self::partition::Partition;
 use crate::clock::Moment;
 use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::oracle::Violation;
-use crate::random::log_uniform;
+use crate::tasks::{Executor, WAKE};
 use crate::world::World;
 
 const PLAIN: &str = "plain";
@@ -195,13 +193,12 @@ impl Workload {
     }
 
     async fn pause(&self, ticks_max: u32) {
-        self.executor.sleep(self.tick * ticks_max * (1 + self.below(1000) as u32) / 1000).await;
+        self.executor.pause(self.tick * ticks_max).await;
     }
 
     /// A log-uniform duration.
     fn ticks(&self, ticks_max: u64) -> Duration {
-        self.tick * log_uniform(&mut self.executor.rng.borrow_mut(), 1, 100 * ticks_max) as u32
-            / 100
+        self.executor.ticks(self.tick, ticks_max)
     }
 
     fn fault(&self, one_in: i64) -> bool {

@@ -10,9 +10,10 @@ use common::{Cx, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, Time, Ti
 use super::consumer::Consumer;
 use super::writer::Writer;
 use super::{FIRST_CLIENT, SharedHandle};
-use crate::kafka::{Host, WAKE};
+use crate::kafka::Host;
 use crate::observe::Observation;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
+use crate::tasks::{Tasks, WAKE};
 
 /// The actor's own timers; the session's are below.
 const WORK: Timer = Timer(1_000);
@@ -29,6 +30,7 @@ pub struct Actor {
     writer: Option<Writer>,
     consumer: Option<Consumer>,
     gateway: Option<Host>,
+    application: Option<Tasks>,
 }
 
 /// What writer and consumer use of the process.
@@ -107,6 +109,7 @@ impl Actor {
         let is_writer = me.node.0 - FIRST_CLIENT < writers;
         let knobs = Rc::new(shared.borrow().knobs.clone());
         let gateway = shared.borrow().kafka.clone().map(|of| Host::new(of, me.node, &knobs, rng));
+        let application = shared.borrow().tables.clone().map(|of| of.start_process(me.node, rng));
         let io = Io {
             me,
             shared: shared.clone(),
@@ -122,9 +125,10 @@ impl Actor {
         Self {
             session: Session::new(me.endpoint(Role::Client)),
             io,
-            writer: (is_writer && gateway.is_none()).then(Writer::default),
+            writer: (is_writer && gateway.is_none() && application.is_none()).then(Writer::default),
             consumer: (!is_writer).then(Consumer::default),
             gateway,
+            application,
         }
     }
 
@@ -143,6 +147,9 @@ impl Actor {
         run(self, &mut cx);
         if let Some(gateway) = &mut self.gateway {
             gateway.run(&mut cx, &mut self.session);
+        }
+        if let Some(tasks) = &mut self.application {
+            tasks.run(&mut cx, &mut self.session, || ());
         }
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "answers that lead to calls without end");

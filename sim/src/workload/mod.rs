@@ -174,6 +174,8 @@ pub struct Shared {
     pub(crate) expiry: expiry::ExpiryCheck,
     /// If set, every client is a Kafka gateway.
     pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
+    /// If set, every client is an application with tables.
+    pub(crate) tables: Option<Rc<crate::tables::Workload>>,
     next_txn: u64,
     unsettled: BTreeMap<NodeId, BTreeMap<TxnId, Unsettled>>,
 }
@@ -230,6 +232,7 @@ impl Shared {
             expiry: expiry::ExpiryCheck::default(),
             deletions: deletion::Deletions::default(),
             kafka: None,
+            tables: None,
             next_txn: 1,
             unsettled: BTreeMap::new(),
         }))

@@ -1,9 +1,9 @@
-//! A run in the Kafka mode: the seed's cluster and faults, with gateways as its only clients.
+//! The Kafka and tables modes: the seed's cluster and faults, with gateways or applications as its clients.
 
 use core::time::Duration;
 use std::rc::Rc;
 
-use common::{Incarnation, Note, Peer, StreamId, Version};
+use common::{Incarnation, Note, Peer, Prng, StreamId, Version};
 
 use super::{Eyes, LIVENESS_MS, MS, OPERATOR, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
 use crate::faults::Fault;
@@ -12,15 +12,51 @@ use crate::observe::Observation;
 use crate::oracle::Violation;
 use crate::random::Randomness;
 use crate::swarm::Config;
+use crate::tables;
 use crate::workload::FIRST_CLIENT;
 use crate::world::Happened;
 
 /// No run creates a stream with a higher id.
 const STREAM_ID_MAX: u64 = 512;
+/// Creating topics or tables takes several times the commits of the native warm-up.
+const WARM_UP_MS: u64 = 4 * WARM_UP_MS_MAX;
 
 /// Runs a seed with Kafka gateways and clients. `Outcome::struck` also counts what they did.
 #[must_use]
 pub fn run_kafka(seed: u64, options: &Options) -> Outcome {
+    run_async(seed, options, |run, tick, rng| {
+        let workload = Workload::start(run.clients.clone(), tick, rng, options.with_text);
+        run.shared.borrow_mut().kafka = Some(workload.clone());
+        run.kafka = Some(workload.clone());
+        run.through_kafka_phases(&workload)
+    })
+}
+
+/// Runs a seed with applications of `millrace-client`. `Outcome::struck` also counts what they did.
+#[must_use]
+pub fn run_tables(seed: u64, options: &Options) -> Outcome {
+    run_async(seed, options, |run, tick, _| {
+        let workload =
+            Rc::new(tables::Workload::new(run.clients.len(), tick, run.shared.borrow().may_rot));
+        run.shared.borrow_mut().tables = Some(workload.clone());
+        run.start_all();
+        run.until("tables", WARM_UP_MS, |_| workload.have_all_reached(tables::Phase::Opened))?;
+        run.through_chaos()?;
+        workload.is_stopping.set(true);
+        for phase in [tables::Phase::Written, tables::Phase::Checked] {
+            run.until(&format!("{phase:?}"), LIVENESS_MS, |_| workload.have_all_reached(phase))?;
+        }
+        run.struck.extend(workload.counts.take());
+        Ok(())
+    })
+}
+
+/// `phases` gets the workload's unit of time, which is about one commit.
+fn run_async(
+    seed: u64,
+    options: &Options,
+    phases: impl FnOnce(&mut Run, Duration, Prng) -> Result<(), Violation>,
+) -> Outcome {
     let randomness = Randomness::new(seed);
     let (mut config, mut rng) = (Config::draw(randomness), randomness.stream("kafka", 0));
     let network = &config.profile.network;
@@ -42,29 +78,25 @@ pub fn run_kafka(seed: u64, options: &Options) -> Outcome {
             }
             _ => rng.chance(1, one_in),
         });
-        let workload = Workload::start(
-            run.clients.clone(),
-            Duration::from_millis(tick_ms),
-            rng,
-            options.with_text,
-        );
-        run.shared.borrow_mut().kafka = Some(workload.clone());
-        run.kafka = Some(workload.clone());
-        run.through_kafka_phases(&workload)
+        run.allow_all_trims()?;
+        phases(run, Duration::from_millis(tick_ms), rng)
     })
 }
 
 impl Run {
-    fn through_kafka_phases(&mut self, workload: &Rc<Workload>) -> Result<(), Violation> {
-        // Gateways trim without telling the oracle. K3 checks what they leave.
+    /// These clients trim without telling the oracle. Their own checks (K3, I17) judge what is left.
+    fn allow_all_trims(&mut self) -> Result<(), Violation> {
         let client = Peer { node: OPERATOR, incarnation: Incarnation(1) };
         for stream in (0..=STREAM_ID_MAX).map(StreamId) {
             let asked = Observation::AskedTrim { stream, through: Version::MAX };
             self.oracles.judge(&Happened::Observation(client, asked), &Eyes(&self.world))?;
         }
+        Ok(())
+    }
+
+    fn through_kafka_phases(&mut self, workload: &Rc<Workload>) -> Result<(), Violation> {
         self.start_all();
-        // Creating the state and the topics takes several times the commits of the usual warm-up.
-        self.until("topics", 4 * WARM_UP_MS_MAX, |_| workload.phase.get() == Phase::Working)?;
+        self.until("topics", WARM_UP_MS, |_| workload.phase.get() == Phase::Working)?;
         self.through_chaos()?;
         workload.phase.set(Phase::FinishingProducers);
         for phase in [Phase::FinishingProducers, Phase::ReadingAll, Phase::StabilizingGroup] {

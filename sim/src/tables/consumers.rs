@@ -1,0 +1,95 @@
+//! A subscription that must miss nothing, and services that append 0, 1, 2, ... under one lock.
+
+use core::cell::Cell;
+
+use futures_util::future::{Either, select};
+use kafka::Runtime;
+use millrace_client::{Feed, Result, Service, Start, Version};
+
+use super::{Application, Connection, number};
+
+/// A process's own database.
+#[derive(Debug, Default)]
+pub(super) struct Stored {
+    /// The journal's next offset.
+    pub(super) consumed: Cell<u64>,
+    checkpointed: Cell<Version>,
+    mark: Cell<Version>,
+    next_number: Cell<u64>,
+}
+
+impl Application {
+    pub(super) async fn consume(&self, open: &Connection) -> Result<()> {
+        let Stored { consumed, checkpointed, .. } = &*self.stored;
+        let mut subscription =
+            open.db.subscribe(&self.name(), &[&open.journal], Start::Oldest).await?;
+        let mut read = Version::ZERO;
+        loop {
+            let Some(batch) = self.or_cancel(subscription.next_batch()).await.transpose()? else {
+                if read > checkpointed.get() {
+                    subscription.checkpoint(read).await?;
+                    checkpointed.set(read);
+                }
+                continue;
+            };
+            assert!(
+                batch.version > read.max(checkpointed.get()),
+                "{} is delivered again",
+                batch.version
+            );
+            read = batch.version;
+            for record in batch.records {
+                assert!(
+                    record.offset.0 <= consumed.get(),
+                    "I12: {} follows {consumed:?}",
+                    record.offset
+                );
+                consumed.set(consumed.get().max(record.offset.0 + 1));
+            }
+        }
+    }
+
+    pub(super) async fn start_service(&self, open: &Connection) -> Result<(Service, Feed)> {
+        open.db.service(&self.name(), &[&open.sequence], self.stored.mark.get()).await
+    }
+
+    pub(super) async fn extend_sequence(&self, open: &Connection, service: &Service) -> Result<()> {
+        service
+            .run(async |tx| {
+                tx.write_lock("sequence")?;
+                tx.append(&open.sequence, self.stored.next_number.get().to_be_bytes())
+            })
+            .await?;
+        self.count("tables.service_commits");
+        Ok(())
+    }
+
+    pub(super) async fn apply_feed(&self, mut feed: Feed) {
+        loop {
+            let Some(update) = self.or_cancel(feed.next_update()).await else { continue };
+            self.executor.sleep(self.ticks(1)).await;
+            let Ok(update) = update.inspect_err(|error| self.assert_transient(error)) else {
+                continue;
+            };
+            for record in update.batches.iter().flat_map(|batch| &batch.records) {
+                let found = number(&record.record.value);
+                assert_eq!(
+                    found,
+                    self.stored.next_number.replace(found + 1),
+                    "at {}",
+                    record.offset
+                );
+            }
+            self.stored.mark.set(update.mark);
+            feed.confirm();
+        }
+    }
+
+    /// Drops `future` after a random time.
+    async fn or_cancel<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        match select(core::pin::pin!(future), self.executor.sleep(self.ticks(50))).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The tables mode: every client process is an application of `millrace-client`.
+//!
+//! ```text
+//! transactions, blind writers --> table + journal <-- subscription      compactors --> snapshots
+//! services --> sequence --> their feeds
+//! ```
+//!
+//! Each commit appends its attempt's number to the journal, which gives the order that `history` replays.
+
+mod consumers;
+mod history;
+mod writers;
+
+use core::cell::{Cell, RefCell};
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use client::handle::SessionHandle;
+use client::snapshot::TableCompactor;
+use common::ages::VersionAges;
+use common::{Code, NodeId, Prng};
+use futures_util::future::{join, join_all, join4};
+use kafka::Runtime;
+use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
+
+use self::consumers::Stored;
+use self::history::History;
+use crate::tasks::{Executor, Tasks};
+
+/// What outlives the processes.
+#[derive(Debug, Default)]
+pub(crate) struct Workload {
+    /// Once set, each writer commits once more and ends.
+    pub(crate) is_stopping: Cell<bool>,
+    pub(crate) counts: RefCell<BTreeMap<&'static str, u64>>,
+    tick: Duration,
+    process_count: usize,
+    may_rot: bool,
+    /// The processes that have reached each phase.
+    reached: RefCell<BTreeMap<Phase, BTreeSet<NodeId>>>,
+    history: RefCell<History>,
+    disks: RefCell<BTreeMap<NodeId, Rc<Stored>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Phase {
+    Opened,
+    Written,
+    Checked,
+}
+
+/// One life of a process.
+struct Application {
+    workload: Rc<Workload>,
+    node: NodeId,
+    executor: Rc<Executor>,
+    session: SessionHandle,
+    stored: Rc<Stored>,
+}
+
+struct Connection {
+    db: Database,
+    table: Table,
+    journal: Stream,
+    sequence: Stream,
+}
+
+impl Workload {
+    pub(crate) fn new(process_count: usize, tick: Duration, may_rot: bool) -> Self {
+        Self { tick, may_rot, process_count, ..Self::default() }
+    }
+
+    pub(crate) fn start_process(self: Rc<Self>, node: NodeId, rng: &mut Prng) -> Tasks {
+        let (tasks, session) = Tasks::new(rng);
+        let stored = self.disks.borrow_mut().entry(node).or_default().clone();
+        let application =
+            Application { workload: self, node, executor: tasks.executor.clone(), session, stored };
+        tasks.executor.spawn(Box::pin(application.run()));
+        tasks
+    }
+
+    pub(crate) fn have_all_reached(&self, phase: Phase) -> bool {
+        self.reached.borrow().get(&phase).is_some_and(|nodes| nodes.len() == self.process_count)
+    }
+}
+
+impl Application {
+    async fn run(self) {
+        let open = self.retrying(async || self.connect().await).await;
+        let (service, feed) = self.retrying(async || self.start_service(&open).await).await;
+        self.reach(Phase::Opened);
+        let write_and_check = async {
+            let transactions = join_all(
+                (0..=self.below(3)).map(|_| self.repeat(async || self.transact(&open).await)),
+            );
+            join(transactions, self.repeat(async || self.extend_sequence(&open, &service).await))
+                .await;
+            self.reach(Phase::Written);
+            while !self.workload.have_all_reached(Phase::Written) {
+                self.pause(5).await;
+            }
+            self.retrying(async || self.check(&open).await).await;
+            self.reach(Phase::Checked);
+        };
+        let consume = self.retrying(async || self.consume(&open).await);
+        join4(write_and_check, self.apply_feed(feed), consume, self.compact()).await;
+    }
+
+    async fn connect(&self) -> Result<Connection> {
+        let mut limits = Limits::default();
+        limits.timeout = self.workload.tick * 100;
+        let db =
+            Database::on_session(self.session.clone(), self.executor.clock.clone(), limits).await?;
+        let (journal, sequence) = (db.stream("journal").await?, db.stream("sequence").await?);
+        Ok(Connection { table: db.table("table").await?, db, journal, sequence })
+    }
+
+    /// Every process compacts, so compactions race.
+    async fn compact(&self) {
+        let (mut compactor, mut ages) = (TableCompactor::default(), VersionAges::default());
+        compactor.dirty_bytes_min = 0;
+        (compactor.trim_delay, compactor.tombstone_retention) = (self.ticks(20), self.ticks(50));
+        while !self.workload.is_stopping.get() {
+            self.pause(30).await;
+            let Ok(version) = self.session.read_version().await else { continue };
+            ages.observe(self.executor.now(), version);
+            for (_, error) in compactor.pass(&self.session, &ages).await.unwrap_or_default() {
+                // Another compactor may have trimmed this one's input.
+                if error.code() != Code::Trimmed {
+                    self.assert_transient(&error.into());
+                }
+            }
+        }
+    }
+
+    /// Checks the history, with scans by this process's view and by one that is loaded anew.
+    async fn check(&self, open: &Connection) -> Result<()> {
+        for Connection { db, table, .. } in [open, &self.connect().await?] {
+            db.run(async |tx| {
+                let rows = tx.scan(table, Range::all()).await?;
+                let version = tx.read_version().await?;
+                self.workload.history.borrow_mut().record_scan(version, rows);
+                Ok(())
+            })
+            .await?;
+        }
+        let Connection { db, table, journal, sequence } = open;
+        let latest = db.latest_version().await?;
+        db.wait_applied(&self.name(), &[journal, sequence], latest).await?;
+        let (mut pull, mut commits) = (db.pull(&[journal], PullOptions::new()).await?, Vec::new());
+        while let Some(batch) = pull.next_batch().await? {
+            commits.extend(
+                batch
+                    .records
+                    .iter()
+                    .map(|found| (batch.version, number(&found.record.value) as usize)),
+            );
+        }
+        let applied = commits.partition_point(|(version, _)| *version <= latest) as u64;
+        assert!(
+            self.stored.consumed.get() >= applied,
+            "the wait for {latest} ended before offset {applied}"
+        );
+        self.workload.history.borrow().check(&commits, latest);
+        if db.offsets(table.stream()).await?.start.0 > 0 {
+            self.count("tables.loads_after_trim");
+        }
+        Ok(())
+    }
+
+    /// Runs `step` until the workload stops, and then until it succeeds.
+    async fn repeat(&self, step: impl AsyncFn() -> Result<()>) {
+        while !self.workload.is_stopping.get() {
+            self.pause(15).await;
+            step().await.unwrap_or_else(|error| self.assert_transient(&error));
+        }
+        self.retrying(step).await;
+    }
+
+    async fn retrying<T>(&self, step: impl AsyncFn() -> Result<T>) -> T {
+        loop {
+            match step().await {
+                Ok(value) => return value,
+                Err(error) => self.assert_transient(&error),
+            }
+            self.pause(5).await;
+        }
+    }
+
+    /// A read of a damaged block fails until another replica is reachable or the block is restored.
+    fn assert_transient(&self, error: &Error) {
+        let is_damage = self.workload.may_rot
+            && error.code() == Code::Corrupt
+            && error.to_string().contains("in segment");
+        assert!(
+            error.is_retryable() || error.is_outcome_unknown() || is_damage,
+            "a final error: {error}"
+        );
+    }
+
+    fn reach(&self, phase: Phase) {
+        self.workload.reached.borrow_mut().entry(phase).or_default().insert(self.node);
+    }
+
+    fn count(&self, what: &'static str) {
+        *self.workload.counts.borrow_mut().entry(what).or_default() += 1;
+    }
+
+    fn name(&self) -> String {
+        self.node.to_string()
+    }
+
+    async fn pause(&self, ticks_max: u32) {
+        self.executor.pause(self.workload.tick * ticks_max).await;
+    }
+
+    fn ticks(&self, ticks_max: u64) -> Duration {
+        self.executor.ticks(self.workload.tick, ticks_max)
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        self.executor.rng.borrow_mut().below(bound)
+    }
+}
+
+fn number(value: &[u8]) -> u64 {
+    u64::from_be_bytes(value.try_into().expect("the workload writes eight bytes"))
+}

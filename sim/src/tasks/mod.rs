@@ -1,0 +1,77 @@
+//! Runs async code inside a simulated client process, on that process's session and clock.
+
+mod executor;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use client::handle::{Jobs, Responder, SessionHandle};
+use client::session::{CallId, Completion, Session};
+use common::{Cx, Epoch, Output, Prng, Role, Time, Timer};
+use futures_util::{FutureExt, StreamExt};
+
+pub(crate) use self::executor::Executor;
+use crate::process::TimerKey;
+
+/// Makes the process run its tasks.
+pub(crate) const WAKE: TimerKey =
+    TimerKey { role: Role::Client, epoch: Epoch::ZERO, timer: Timer(1_500) };
+/// More rounds of calls and results at one moment are a busy loop.
+const ROUNDS_MAX: u32 = 10_000;
+
+/// The tasks of one process. They end with it.
+pub(crate) struct Tasks {
+    pub(crate) executor: Rc<Executor>,
+    jobs: Jobs,
+    calls: BTreeMap<CallId, Responder>,
+    last_call: CallId,
+    armed: Option<Time>,
+}
+
+impl Tasks {
+    pub(crate) fn new(rng: &mut Prng) -> (Self, SessionHandle) {
+        let executor = Rc::new(Executor::new(Prng::new(rng.next())));
+        let (session, jobs) = SessionHandle::new();
+        (
+            Self { executor, jobs, calls: BTreeMap::new(), last_call: CallId(0), armed: None },
+            session,
+        )
+    }
+
+    /// Runs the tasks and their calls until all wait. `on_call` runs when a call starts or completes.
+    pub(crate) fn run(&mut self, cx: &mut Cx<'_>, session: &mut Session, on_call: impl Fn()) {
+        for round in 0.. {
+            assert!(round < ROUNDS_MAX, "tasks call their session in a busy loop");
+            for Completion { call, result } in session.drain() {
+                self.calls.remove(&call).expect("a call completes once").respond(result);
+                on_call();
+            }
+            if !self.executor.run(cx.now, cx.wall) && round > 0 {
+                break;
+            }
+            while let Some(Some(job)) = self.jobs.next().now_or_never() {
+                self.last_call.0 += 1;
+                on_call();
+                let call = self.last_call;
+                self.calls.extend(job.run(session, cx, call).map(|responder| (call, responder)));
+            }
+        }
+        self.armed.take_if(|at| *at <= cx.now);
+        if let Some(at) = self.executor.next_timer().filter(|at| self.armed != Some(*at)) {
+            self.armed = Some(at);
+            cx.out.push(Output::Arm { timer: WAKE.timer, at });
+        }
+    }
+}
+
+impl Drop for Tasks {
+    fn drop(&mut self) {
+        self.executor.stop();
+    }
+}
+
+impl core::fmt::Debug for Tasks {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "tasks with {} open calls", self.calls.len())
+    }
+}
