@@ -58,6 +58,10 @@ pub use stream::{Retention, Stream};
 pub use table::Table;
 pub use transaction::Transaction;
 
+#[cfg(doctest)]
+#[doc = concat!(include_str!("../../../docs/src/tables.md"), include_str!("../../../docs/src/feeds.md"))]
+struct BookExamples;
+
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("no application code runs under a lock")
 }

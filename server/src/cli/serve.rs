@@ -112,7 +112,7 @@ pub(crate) struct ServeArgs {
     /// Requires client certificates signed by this CA (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
-    /// Seconds between retention passes; 0 disables automatic trimming on this node.
+    /// Seconds between retention passes; 0 disables automatic trimming and table compaction on this node.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     retention_seconds: u64,
     /// Shuts down gracefully when stdin closes.
