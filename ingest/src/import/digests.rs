@@ -17,8 +17,11 @@ pub(super) struct Digest {
 
 pub(super) enum Pass<'a> {
     Record(&'a mut Vec<Digest>),
-    /// Fails at the first block that differs, before returning any of it. Ignores appended bytes.
-    Verify(slice::Iter<'a, Digest>),
+    /// Fails at the first block that differs, before returning any of it.
+    Verify {
+        digests: slice::Iter<'a, Digest>,
+        ignores_growth: bool,
+    },
 }
 
 pub(super) struct DigestReader<'a> {
@@ -42,10 +45,14 @@ impl<'a> DigestReader<'a> {
         };
         match &mut self.pass {
             Pass::Record(digests) => digests.push(read(BLOCK_BYTES)?),
-            Pass::Verify(digests) => match digests.next() {
-                Some(expected) if read(expected.bytes)? == *expected => {}
-                _ => return Err(io::Error::other("it was edited after its validation")),
-            },
+            Pass::Verify { digests, ignores_growth } => {
+                let expected = digests.next();
+                let bytes_max =
+                    expected.filter(|_| *ignores_growth).map_or(BLOCK_BYTES, |digest| digest.bytes);
+                if expected != Some(&read(bytes_max)?) {
+                    return Err(io::Error::other("it changed after its validation"));
+                }
+            }
         }
         self.is_last = block.len() < BLOCK_BYTES;
         self.block = Cursor::new(block);

@@ -58,8 +58,8 @@ pub struct Import {
     pub event_time: Option<String>,
     /// The spelling of event times.
     pub time_format: TimeFormat,
-    /// Rewrites the text of the event time column as RFC 3339 in UTC.
-    pub normalizes_time: bool,
+    /// Keeps the text of the event time column, instead of rewriting it as RFC 3339 in UTC.
+    pub keeps_time_text: bool,
     /// The zone of times that name none. Default: UTC, with a warning.
     pub utc_offset_seconds: Option<i32>,
     /// The CSV delimiter. Default: detected.
@@ -68,8 +68,6 @@ pub struct Import {
     pub header_line: Option<NonZeroU64>,
     /// Imports a file although it resembles an earlier one that it does not continue.
     pub allows_overlap: bool,
-    /// Takes a last CSV row without a line end as complete.
-    pub allows_unterminated: bool,
     /// A limit on rows per second.
     pub rate: Option<NonZeroU64>,
     /// Validates the file and writes nothing.

@@ -10,7 +10,7 @@ use common::{Code, Refusal};
 use super::digests::{Digest, Pass};
 use super::file::{self, Format};
 use super::ledger::{Position, Prefix};
-use super::{Import, TimeFormat, ambiguous};
+use super::{Import, TimeFormat};
 
 /// Small, because a live commit may have to wait for one batch. A larger row is a batch of its own.
 const BATCH_BYTES_MAX: usize = 48 << 10;
@@ -24,6 +24,8 @@ pub(super) struct Plan {
     pub(super) start: Position,
     pub(super) whole: Prefix,
     pub(super) first_record: Option<Record>,
+    /// The last row has its line end, so appended bytes cannot belong to it.
+    is_terminated: bool,
     digests: Vec<Digest>,
 }
 
@@ -56,9 +58,7 @@ impl Plan {
         report: &dyn Fn(u64),
     ) -> Result<Self> {
         let survey = Survey::with_date_order(&mut import, &earlier, report)?;
-        if !import.allows_unterminated {
-            survey.check_terminated()?;
-        }
+        let is_terminated = survey.unterminated_line().is_none();
         let path = import.path.canonicalize()?.to_string_lossy().into_owned();
         if !import.allows_overlap {
             survey.check_overlap(&earlier, &path)?;
@@ -71,7 +71,7 @@ impl Plan {
         survey.warn(&import);
         let Survey { whole, first_record, digests, .. } = survey;
         let first_record = decode_records(&first_record.freeze())?.pop();
-        Ok(Self { import, earlier, start, whole, first_record, digests })
+        Ok(Self { import, earlier, start, whole, first_record, is_terminated, digests })
     }
 
     /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
@@ -79,7 +79,9 @@ impl Plan {
         let rate = self.import.rate.map_or(u64::MAX, u64::from);
         let (start, mut sent_rows) = (self.start.prefix, self.start.prefix.rows);
         let (mut prefix, mut records) = (Prefix::default(), BytesMut::new());
-        let read = file::read(&self.import, Pass::Verify(self.digests.iter()), |row| {
+        let pass =
+            Pass::Verify { digests: self.digests.iter(), ignores_growth: self.is_terminated };
+        let read = file::read(&self.import, pass, |row| {
             if prefix.rows >= start.rows {
                 let before = records.len();
                 row.encode(&self.import, &mut records);
@@ -177,13 +179,11 @@ impl Survey {
     }
 
     /// Unlike a JSON object, a CSV row that is cut off may still be valid.
-    fn check_terminated(&self) -> Result<(), Refusal> {
-        let Some(Format::Csv { unterminated_line: Some(line), .. }) = self.format else {
-            return Ok(());
-        };
-        Err(ambiguous(format!(
-            "line {line} has no line end and may be cut off; if it is complete, give --allow-unterminated"
-        )))
+    const fn unterminated_line(&self) -> Option<u64> {
+        match self.format {
+            Some(Format::Csv { unterminated_line, .. }) => unterminated_line,
+            _ => None,
+        }
     }
 
     fn check_overlap(&self, earlier: &[Position], path: &str) -> Result<(), Refusal> {
@@ -202,6 +202,11 @@ impl Survey {
     }
 
     fn warn(&self, import: &Import) {
+        if let Some(line) = self.unterminated_line() {
+            tracing::warn!(
+                "line {line} has no line end and is taken as complete; it may be cut off"
+            );
+        }
         if let (Some(Format::Csv { header_line: line @ 2.., .. }), None) =
             (self.format, import.header_line)
         {

@@ -104,7 +104,7 @@ impl<'a> RowBuilder<'a> {
             bail!(Refusal::new(Code::LimitExceeded, detail));
         }
         let row = Row { line, key, time, value, normalized: value };
-        let Some((span, text)) = respelled.filter(|_| !self.import.normalizes_time) else {
+        let Some((span, text)) = respelled.filter(|_| self.import.keeps_time_text) else {
             return Ok(row);
         };
         value[..span.start].clone_into(&mut self.verbatim);

@@ -13,12 +13,7 @@ const PLAIN: &str = "id,at,note\n007,2024-03-01T12:30:00Z,\"a, \"\"b\"\"\"\n8,20
 const MARCH_1_US: i64 = 1_709_251_200_000_000;
 
 fn keyed() -> Import {
-    Import {
-        key: Some("id".into()),
-        event_time: Some("at".into()),
-        normalizes_time: true,
-        ..Import::default()
-    }
+    Import { key: Some("id".into()), event_time: Some("at".into()), ..Import::default() }
 }
 
 fn plan(content: &[u8], import: Import) -> Result<(NamedTempFile, Plan)> {
@@ -202,27 +197,31 @@ fn no_row_of_an_edit_during_the_import_is_sent() {
 }
 
 #[test]
-fn a_file_that_is_cut_off_gives_only_whole_rows() {
+fn a_file_that_is_still_being_written_gives_only_whole_rows() {
     let texts =
         [PLAIN.replace('\n', "\r\n"), PLAIN.replace(", ", "\n"), "{\"a\":10}\n{\"a\":20}".into()];
     for text in texts {
         let whole = read(&text, Import::default());
         for end in 0..text.len() {
-            if let Ok((_file, plan)) = plan(&text.as_bytes()[..end], Import::default()) {
-                assert!(whole.starts_with(&records_of(&plan).unwrap()), "{:?}", &text[..end]);
+            if let Ok((file, plan)) = plan(&text.as_bytes()[..end], Import::default()) {
+                fs::write(&file, &text).unwrap();
+                match records_of(&plan) {
+                    Ok(records) => assert!(whole.starts_with(&records), "{:?}", &text[..end]),
+                    Err(error) => assert_eq!(
+                        error.downcast_ref().map(Refusal::code),
+                        Some(Code::InputChanged)
+                    ),
+                }
             }
         }
     }
-    assert_eq!(
-        read(PLAIN.trim_end(), Import { allows_unterminated: true, ..keyed() }),
-        read(PLAIN, keyed())
-    );
+    assert_eq!(read(PLAIN.trim_end(), keyed()), read(PLAIN, keyed()));
 }
 
 #[test]
-fn the_time_column_keeps_its_text_and_any_spelling_resumes() {
+fn the_time_column_can_keep_its_text_and_any_spelling_resumes() {
     let plans = ["1 Mar 2024 02:00 +02:00", "2024-03-01"].map(|time| {
-        let import = Import { normalizes_time: false, ..keyed() };
+        let import = Import { keeps_time_text: true, ..keyed() };
         let (_file, plan) = plan(format!("a,at,id\nx,{time},1\n").as_bytes(), import).unwrap();
         let record = records_of(&plan).unwrap().remove(0);
         assert_eq!(record.value, format!(r#"{{"a":"x","at":"{time}","id":"1"}}"#));

@@ -39,9 +39,9 @@ pub(crate) struct ImportArgs {
     /// dmy, mdy, epoch-s, epoch-ms, epoch-us, epoch-ns or a strftime pattern (default: detected).
     #[arg(long, value_name = "FORMAT", requires = "event_time")]
     time_format: Option<TimeFormat>,
-    /// Rewrites the event time column as RFC 3339 in UTC, instead of keeping its text.
+    /// Keeps the text of the event time column, instead of rewriting it as RFC 3339 in UTC.
     #[arg(long, requires = "event_time")]
-    normalize_time: bool,
+    keep_time_text: bool,
     /// The zone of times that name none, such as +01:00 (default: UTC).
     #[arg(long, value_name = "OFFSET", requires = "event_time", allow_hyphen_values = true,
         value_parser = |text: &str| parse_offset(text).ok_or("expected UTC or an offset such as +01:00"))]
@@ -55,9 +55,6 @@ pub(crate) struct ImportArgs {
     /// Imports a file that shares rows or its path with an earlier import that it does not continue.
     #[arg(long)]
     allow_overlap: bool,
-    /// Takes a last CSV row without a line end as complete.
-    #[arg(long)]
-    allow_unterminated: bool,
     /// Commits at most this many rows per second.
     #[arg(long, value_name = "ROWS")]
     rate: Option<NonZeroU64>,
@@ -112,12 +109,11 @@ impl ImportArgs {
         import.overwrites = self.overwrite;
         import.event_time = self.event_time.clone();
         import.time_format = self.time_format.clone().unwrap_or_default();
-        import.normalizes_time = self.normalize_time;
+        import.keeps_time_text = self.keep_time_text;
         import.utc_offset_seconds = self.utc_offset;
         import.delimiter = self.delimiter;
         import.header_line = self.header_line;
         import.allows_overlap = self.allow_overlap;
-        import.allows_unterminated = self.allow_unterminated;
         import.rate = self.rate;
         import.is_dry_run = self.dry_run;
         import
