@@ -194,11 +194,13 @@ impl RegisterServer {
         self.freeze();
         let children = self.signal(Signal::KILL);
         self.child.take().expect("it runs").wait().unwrap();
-        // PostgreSQL does not start while a child still has the old shared memory.
-        while children
-            .iter()
-            .any(|pid| fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())).is_ok())
-        {
+        // PostgreSQL does not start while a child still has the old shared memory, which a dying
+        // process releases before it becomes a zombie.
+        let is_alive = |pid: &Pid| {
+            fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()))
+                .is_ok_and(|stat| !stat.contains(") Z "))
+        };
+        while children.iter().any(is_alive) {
             thread::sleep(POLL);
         }
     }
