@@ -9,6 +9,7 @@ use super::cases::{code, is_committed};
 use super::*;
 
 const SUBJECT: StreamId = StreamId(40);
+const RANGES_MAX: u64 = 64;
 
 struct Cluster {
     world: World,
@@ -17,7 +18,8 @@ struct Cluster {
 
 impl Cluster {
     fn with(kind: Kind) -> Self {
-        let world = World::serving(plan(2, &["", "m"], 1, 1), Knobs::small(), CALM, 1);
+        let knobs = Knobs { transaction_ranges_max: RANGES_MAX, ..Knobs::small() };
+        let world = World::serving(plan(2, &["", "m"], 1, 1), knobs, CALM, 1);
         let mut cluster = Self { world, number: 0 };
         let creation = Catalog::default().creation_of_kind("subject", SUBJECT, kind);
         assert!(is_committed(&cluster.write(StreamId::CATALOG, vec![creation])));
@@ -47,7 +49,7 @@ impl Cluster {
 #[test]
 fn undeclared_writes_conflict_in_tables_only() {
     let truncate = Record { headers: vec![("action".into(), "T".into())], ..Record::append("{}") };
-    let keys = (0..Knobs::small().transaction_ranges_max).map(|key| key.to_string());
+    let keys = (0..RANGES_MAX).map(|key| key.to_string());
     let bulk = keys.chain(["k".to_owned()]).map(Record::delete).collect();
     for records in [vec![Record::put("k", "v")], vec![Record::delete("k")], vec![truncate], bulk] {
         assert!(Cluster::with(Kind::Plain).reader_survives(records.clone()));
