@@ -93,8 +93,10 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             StreamVerb::List { connect } => {
                 let catalog = connect.open().await?.handle().catalog(Catalog::clone).await?;
                 for (name, stream) in catalog.iter() {
-                    let kind = catalog.kind(stream).map(Kind::name);
-                    let json = json!({"name": name, "stream": stream.0, "kind": kind});
+                    let mut json = json!({"name": name, "stream": stream.0});
+                    if let Some(kind) = catalog.kind(stream).filter(|kind| *kind != Kind::Plain) {
+                        json["kind"] = kind.name().into();
+                    }
                     output.print(&json, || format!("{stream} {name}"))?;
                 }
             }
