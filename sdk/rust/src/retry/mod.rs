@@ -83,8 +83,8 @@ struct Failure {
 impl Database {
     /// Runs `body` as a strictly serializable transaction, and commits it exactly once.
     ///
-    /// After a conflict or a failover, `body` runs again until [`Limits::timeout`](crate::Limits::timeout), so
-    /// it should have no other effects. An attempt that writes must end within 5 s of its first read.
+    /// After a conflict or a failover, `body` runs again until [`Limits::timeout`](crate::Limits::timeout),
+    /// so it should have no other effects. An attempt that writes must end within 5 s of its first read.
     /// If this future is dropped, a commit that was already sent may still succeed.
     pub async fn run<T, F>(&self, body: impl FnMut(Transaction) -> F) -> Result<T>
     where
@@ -147,7 +147,8 @@ impl Attempts {
             .ok_or_else(|| Error::new(Code::Malformed, "no attempt has begun"))?;
         let outcome = match (transaction.end(), result) {
             (Ok(buffer), _) if self.id.is_some() && buffer.read_version.is_some() => {
-                let detail = "a transaction with an idempotency id cannot read: store the id in a row instead";
+                let detail =
+                    "a transaction with an idempotency id cannot read: store the id in a row";
                 Err(Error::new(Code::Malformed, detail))
             }
             (Ok(buffer), Ok(value)) => self.commit_or_retry(buffer, began, value).await,
