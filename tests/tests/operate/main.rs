@@ -1,0 +1,1 @@
+//! What an operator does, on real processes: permissions, certificates, growth, backups and monitoring.
