@@ -20,13 +20,13 @@ use std::sync::Arc;
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{ClientConfig, Endpoint, Incoming, RecvStream, ServerConfig, TokioRuntime, VarInt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use super::close::{CloseCode, CloseReason};
 use super::connection::{Connection, Streams, Unstarted};
 use super::frame::{self, Buffers};
-use super::tls::{self, ClientTls, ServerTls, TlsError};
+use super::tls::{self, ClientTls, CurrentClientTls, LoadedServerTls, ServerTls, TlsError};
 use super::{ConnectionId, Event, LANES, Lane, Options, PROTOCOL_PROBE, socket, tuning};
 
 /// Addresses of one name that are tried.
@@ -37,6 +37,7 @@ const ADDRESSES_PER_NAME_MAX: usize = 8;
 #[derive(Clone)]
 pub struct QuicEndpoint {
     quinn: Endpoint,
+    accepting: Option<watch::Sender<Accepting>>,
     dialing: Option<Arc<Dialing>>,
     context: Arc<Context>,
 }
@@ -54,16 +55,13 @@ pub(super) struct Context {
 }
 
 struct Dialing {
-    loopback: ClientConfig,
-    routed: ClientConfig,
+    tls: CurrentClientTls,
     server_name: Option<String>,
 }
 
 struct Accepting {
     loopback: Arc<ServerConfig>,
     routed: Arc<ServerConfig>,
-    /// The private key: it outlives the process and nobody else has it.
-    secret: Vec<u8>,
 }
 
 /// Why an endpoint can't start.
@@ -140,10 +138,14 @@ impl QuicEndpoint {
         options: Options,
     ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
         options.check().map_err(BindError::Options)?;
-        let accepting = Accepting::new(accepting, &options)?;
-        let dialing = dialing.map(|tls| Dialing::new(tls, &options)).transpose()?;
-        let (endpoint, events) = Self::bind(address, Some(&accepting), dialing, options)?;
-        tokio::spawn(accept(endpoint.quinn.clone(), accepting, Arc::clone(&endpoint.context)));
+        let loaded = LoadedServerTls::load(accepting)?;
+        // The private key: it outlives the process and nobody else has it.
+        let secret = tls::key(&accepting.identity.key)?;
+        let (accepting, current) = watch::channel(Accepting::new(loaded, &options));
+        let dialing = dialing.map(Dialing::new).transpose()?;
+        let (endpoint, events) =
+            Self::bind(address, Some((accepting, secret.secret_der())), dialing, options)?;
+        tokio::spawn(accept(endpoint.quinn.clone(), current, Arc::clone(&endpoint.context)));
         Ok((endpoint, events))
     }
 
@@ -156,7 +158,7 @@ impl QuicEndpoint {
         options: Options,
     ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
         options.check().map_err(BindError::Options)?;
-        let dialing = || Dialing::new(dialing, &options).map(Some);
+        let dialing = || Dialing::new(dialing).map(Some);
         let both_families = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
         match Self::bind(both_families, None, dialing()?, options.clone()) {
             // A host without IPv6.
@@ -170,14 +172,15 @@ impl QuicEndpoint {
 
     fn bind(
         address: SocketAddr,
-        accepting: Option<&Accepting>,
+        accepting: Option<(watch::Sender<Accepting>, &[u8])>,
         dialing: Option<Dialing>,
         options: Options,
     ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
         let at_address = |source| BindError::Socket { address, source };
+        let (accepting, secret) = accepting.unzip();
         let quinn = Endpoint::new_with_abstract_socket(
-            tuning::endpoint_config(accepting.map(|accepting| &accepting.secret[..])),
-            accepting.map(|accepting| ServerConfig::clone(&accepting.routed)),
+            tuning::endpoint_config(secret),
+            accepting.as_ref().map(|accepting| ServerConfig::clone(&accepting.borrow().routed)),
             tuning::socket(address).and_then(socket::wrap).map_err(at_address)?,
             Arc::new(TokioRuntime),
         )
@@ -199,7 +202,15 @@ impl QuicEndpoint {
             owner.closed().await;
             endpoint.close(VarInt::from(CloseCode::SHUTDOWN), b"the endpoint is closed");
         });
-        Ok((Self { quinn, dialing: dialing.map(Arc::new), context }, events))
+        Ok((Self { quinn, accepting, dialing: dialing.map(Arc::new), context }, events))
+    }
+
+    /// Accepts further connections with these certificates; open ones stay. A client's endpoint ignores it.
+    /// For dialing, see [`tls::SharedClientTls`].
+    pub fn replace_tls(&self, tls: LoadedServerTls) {
+        if let Some(accepting) = &self.accepting {
+            accepting.send_replace(Accepting::new(tls, &self.context.options));
+        }
     }
 
     /// The bound address, with the port that the system picked.
@@ -291,8 +302,7 @@ impl QuicEndpoint {
         let Ok(slot) = Arc::clone(&context.dials).try_acquire_owned() else {
             return Err(ConnectFailure::TooMany(context.options.connections_max));
         };
-        let config =
-            if tuning::is_loopback(remote) { &dialing.loopback } else { &dialing.routed }.clone();
+        let config = dialing.config(&context.options, remote);
         let server_name = server_name.or(dialing.server_name.as_deref());
         let server_name = server_name.unwrap_or_else(|| host(name));
         let connecting = self
@@ -328,40 +338,40 @@ impl Context {
 }
 
 impl Dialing {
-    fn new(tls: &ClientTls, options: &Options) -> Result<Self, TlsError> {
-        let crypto = Arc::new(tls::client_config(tls, &options.protocols)?);
-        let config = |loopback| {
-            let mut config = ClientConfig::new(Arc::clone(&crypto) as _);
-            config.transport_config(tuning::transport(options, loopback));
-            config
-        };
-        let server_name = tls.server_name.clone();
-        Ok(Self { loopback: config(true), routed: config(false), server_name })
+    fn new(tls: &ClientTls) -> Result<Self, TlsError> {
+        Ok(Self { tls: CurrentClientTls::open(tls)?, server_name: tls.server_name.clone() })
+    }
+
+    fn config(&self, options: &Options, remote: SocketAddr) -> ClientConfig {
+        let crypto = tls::client_config(self.tls.loaded(), &options.protocols);
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(tuning::transport(options, tuning::is_loopback(remote)));
+        config
     }
 }
 
 impl Accepting {
-    fn new(tls: &ServerTls, options: &Options) -> Result<Self, TlsError> {
-        let crypto = Arc::new(tls::server_config(tls, &options.protocols)?);
+    fn new(tls: LoadedServerTls, options: &Options) -> Self {
+        let crypto = Arc::new(tls::server_config(tls, &options.protocols));
         let config = |loopback| {
             let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);
             config.transport_config(tuning::transport(options, loopback));
             config.max_incoming(options.connections_max);
             Arc::new(config)
         };
-        let secret = tls::key(&tls.identity.key)?.secret_der().to_vec();
-        Ok(Self { loopback: config(true), routed: config(false), secret })
+        Self { loopback: config(true), routed: config(false) }
     }
 }
 
 /// Takes connections until the endpoint is closed.
-async fn accept(quinn: Endpoint, accepting: Accepting, context: Arc<Context>) {
+async fn accept(quinn: Endpoint, accepting: watch::Receiver<Accepting>, context: Arc<Context>) {
     while let Some(incoming) = quinn.accept().await {
         let Ok(slot) = Arc::clone(&context.slots).try_acquire_owned() else {
             incoming.refuse();
             continue;
         };
         let loopback = tuning::is_loopback(incoming.remote_address());
+        let accepting = accepting.borrow();
         let config = if loopback { &accepting.loopback } else { &accepting.routed };
         tokio::spawn(welcome(incoming, Arc::clone(config), Arc::clone(&context), slot));
     }

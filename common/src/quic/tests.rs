@@ -263,7 +263,8 @@ async fn try_rogue(
     server: &Side,
     protocol: &str,
 ) -> Result<quinn::Connection, quinn::ConnectionError> {
-    let crypto = tls::client_config(&certificates.client(), &[protocol.to_owned()]).unwrap();
+    let loaded = tls::LoadedClientTls::load(&certificates.client()).unwrap();
+    let crypto = tls::client_config(loaded, &[protocol.to_owned()]);
     let config = quinn::ClientConfig::new(Arc::new(crypto));
     let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = server.endpoint.local_addr().unwrap();

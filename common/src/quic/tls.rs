@@ -15,7 +15,7 @@
 //! time on one directory and use the same certificate.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,10 +38,13 @@ use crate::durable;
 
 mod nodes;
 mod pinned;
+mod reload;
 
 use pinned::{OrItself, Pinned};
 
 pub use nodes::{Voucher, make_development_cluster};
+pub(super) use reload::CurrentClientTls;
+pub use reload::{LoadedClientTls, LoadedServerTls, SharedClientTls};
 
 /// A name that every development certificate has, whatever the address of the server.
 pub const DEVELOPMENT_NAME: &str = "millrace";
@@ -49,6 +52,7 @@ pub const DEVELOPMENT_NAME: &str = "millrace";
 const CA_FILE: &str = "ca.pem";
 const CERTIFICATE_FILE: &str = "server.pem";
 const KEY_FILE: &str = "server.key";
+const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// A certificate chain and its key, as PEM files.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -259,15 +263,19 @@ impl DevelopmentCa {
     }
 }
 
-pub(super) fn server_config(
-    tls: &ServerTls,
-    protocols: &[String],
-) -> Result<QuicServerConfig, TlsError> {
-    let mut config = tls.config(provider(), &[&rustls::version::TLS13])?;
+pub(super) fn server_config(tls: LoadedServerTls, protocols: &[String]) -> QuicServerConfig {
+    let mut config = tls.0;
     config.alpn_protocols = alpn(protocols);
     // Connections live long: tickets would be sent for nothing.
     config.send_tls13_tickets = 0;
-    QuicServerConfig::try_from(config).map_err(|error| tls.unusable(&error))
+    QuicServerConfig::try_from(config).expect("`provider` has QUIC's initial cipher suite")
+}
+
+/// Whether a client must present a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ClientAuth {
+    Required,
+    Optional,
 }
 
 impl ServerTls {
@@ -276,18 +284,34 @@ impl ServerTls {
     /// # Errors
     /// If a file cannot be read or used.
     pub fn tcp_config(&self) -> Result<ServerConfig, TlsError> {
-        self.config(Arc::new(ring::default_provider()), rustls::DEFAULT_VERSIONS)
+        let provider = Arc::new(ring::default_provider());
+        self.config(provider, rustls::DEFAULT_VERSIONS, self.client_auth())
+    }
+
+    /// Like [`tcp_config`](Self::tcp_config), but also accepts clients without a certificate. A certificate
+    /// that is presented must verify.
+    ///
+    /// # Errors
+    /// If a file cannot be read or used.
+    pub fn tcp_config_with_optional_client_auth(&self) -> Result<ServerConfig, TlsError> {
+        let provider = Arc::new(ring::default_provider());
+        self.config(provider, rustls::DEFAULT_VERSIONS, ClientAuth::Optional)
+    }
+
+    const fn client_auth(&self) -> ClientAuth {
+        if self.client_ca.is_some() { ClientAuth::Required } else { ClientAuth::Optional }
     }
 
     fn config(
         &self,
         provider: Arc<CryptoProvider>,
         versions: &[&'static rustls::SupportedProtocolVersion],
+        client_auth: ClientAuth,
     ) -> Result<ServerConfig, TlsError> {
         let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .map_err(|error| self.unusable(&error))?;
-        let builder = match client_verifier(self)? {
+        let builder = match client_verifier(self, client_auth)? {
             None => builder.with_no_client_auth(),
             Some(verifier) => builder.with_client_cert_verifier(verifier),
         };
@@ -302,7 +326,10 @@ impl ServerTls {
 }
 
 /// Whose certificates are taken. Who needs none may come without, where only nodes have them.
-fn client_verifier(tls: &ServerTls) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
+fn client_verifier(
+    tls: &ServerTls,
+    client_auth: ClientAuth,
+) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     let cas = [&tls.client_ca, &tls.node_ca];
     let Some(first) = cas.into_iter().flatten().next() else { return Ok(None) };
     let mut trusted = RootCertStore::empty();
@@ -310,35 +337,41 @@ fn client_verifier(tls: &ServerTls) -> Result<Option<Arc<dyn ClientCertVerifier>
         trusted.roots.extend(roots(ca)?.roots);
     }
     let builder = WebPkiClientVerifier::builder_with_provider(trusted.into(), provider());
-    let builder = if tls.client_ca.is_none() { builder.allow_unauthenticated() } else { builder };
+    let builder = match client_auth {
+        ClientAuth::Required => builder,
+        ClientAuth::Optional => builder.allow_unauthenticated(),
+    };
     let verifier = builder
         .build()
         .map_err(|error| TlsError::Unusable { path: first.clone(), why: error.to_string() })?;
     Ok(Some(Arc::new(OrItself::new(&tls.identity.certificate, verifier)?)))
 }
 
-pub(super) fn client_config(
-    tls: &ClientTls,
-    protocols: &[String],
-) -> Result<QuicClientConfig, TlsError> {
-    let path = tls.identity.as_ref().map_or(&tls.ca, |identity| &identity.certificate);
-    let unusable = |why: String| TlsError::Unusable { path: path.clone(), why };
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| unusable(error.to_string()))?;
-    let builder = if tls.is_pinned {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinned::new(&tls.ca)?))
-    } else {
-        builder.with_root_certificates(roots(&tls.ca)?)
-    };
-    let mut config = match &tls.identity {
-        None => builder.with_no_client_auth(),
-        Some(identity) => builder
-            .with_client_auth_cert(certificates(path)?, key(&identity.key)?)
-            .map_err(|error| unusable(error.to_string()))?,
-    };
+pub(super) fn client_config(tls: LoadedClientTls, protocols: &[String]) -> QuicClientConfig {
+    let mut config = tls.0;
     config.alpn_protocols = alpn(protocols);
-    QuicClientConfig::try_from(config).map_err(|error| unusable(error.to_string()))
+    QuicClientConfig::try_from(config).expect("`provider` has QUIC's initial cipher suite")
+}
+
+impl ClientTls {
+    fn config(&self) -> Result<ClientConfig, TlsError> {
+        let path = self.identity.as_ref().map_or(&self.ca, |identity| &identity.certificate);
+        let unusable = |why: String| TlsError::Unusable { path: path.clone(), why };
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(|error| unusable(error.to_string()))?;
+        let builder = if self.is_pinned {
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinned::new(&self.ca)?))
+        } else {
+            builder.with_root_certificates(roots(&self.ca)?)
+        };
+        match &self.identity {
+            None => Ok(builder.with_no_client_auth()),
+            Some(identity) => builder
+                .with_client_auth_cert(certificates(path)?, key(&identity.key)?)
+                .map_err(|error| unusable(error.to_string())),
+        }
+    }
 }
 
 /// Ring with the cheapest suite first; QUIC's own first packets need AES-128-GCM anyway.
@@ -363,8 +396,7 @@ fn alpn(protocols: &[String]) -> Vec<Vec<u8>> {
 /// When it can't be read or holds none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let at_file = |source| TlsError::Pem { path: path.to_owned(), source };
-    let certificates = CertificateDer::pem_file_iter(path)
-        .map_err(at_file)?
+    let certificates = CertificateDer::pem_slice_iter(&read_pem(path).map_err(at_file)?)
         .collect::<Result<Vec<_>, _>>()
         .map_err(at_file)?;
     if certificates.is_empty() {
@@ -378,8 +410,22 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
 /// # Errors
 /// When it can't be read or holds none.
 pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path)
+    read_pem(path)
+        .and_then(|bytes| PrivateKeyDer::from_pem_slice(&bytes))
         .map_err(|source| TlsError::Pem { path: path.to_owned(), source })
+}
+
+/// Drops byte order marks, also those of concatenated files: the parser would skip the section after one.
+fn read_pem(path: &Path) -> Result<Vec<u8>, pem::Error> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)
+        .and_then(|file| file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(pem::Error::Io)?;
+    if bytes.len() as u64 > PEM_BYTES_MAX {
+        let why = format!("larger than the limit of {PEM_BYTES_MAX} bytes");
+        return Err(pem::Error::Io(io::Error::other(why)));
+    }
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
 /// The certificates of a PEM file as what to trust.
@@ -403,10 +449,6 @@ mod tests {
 
     use super::*;
 
-    fn protocols() -> Vec<String> {
-        vec!["millrace/1".to_owned()]
-    }
-
     #[test]
     fn a_second_start_keeps_the_certificate_and_only_the_owner_reads_the_key() {
         let temp = tempfile::tempdir().unwrap();
@@ -419,8 +461,8 @@ mod tests {
         let mode = fs::metadata(directory.join(KEY_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1, "nothing is left beside it");
-        server_config(&first.server(), &protocols()).unwrap();
-        client_config(&first.client(), &protocols()).unwrap();
+        LoadedServerTls::load(&first.server()).unwrap();
+        LoadedClientTls::load(&first.client()).unwrap();
     }
 
     #[test]
@@ -452,12 +494,12 @@ mod tests {
         fs::write(&empty, "").unwrap();
 
         let tls = ClientTls { ca: empty, ..development.client() };
-        let error = client_config(&tls, &protocols()).err().unwrap();
+        let error = LoadedClientTls::load(&tls).err().unwrap();
         assert!(error.to_string().contains("empty.pem"), "{error}");
 
         let mut tls = development.server();
         tls.identity.key = temp.path().join("no.key");
-        let error = server_config(&tls, &protocols()).err().unwrap();
+        let error = LoadedServerTls::load(&tls).err().unwrap();
         assert!(
             matches!(&error, TlsError::Pem { path, .. } if path.ends_with("no.key")),
             "{error}"
