@@ -21,7 +21,8 @@ pub struct ConnectArgs {
     /// Bootstrap nodes, comma-separated `host:port`; overrides the addresses in --dir.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "MILLRACE_CONNECT")]
     pub connect: Vec<String>,
-    /// Reads the addresses and CA from the directory of a local node or `cluster start-local`.
+    /// Reads the addresses and certificates from the directory of a local node, of `cluster start-local`, of
+    /// `cluster init`, or of a client from `certificate client`.
     #[arg(long, value_name = "DIR", env = "MILLRACE_DIR")]
     pub dir: Option<PathBuf>,
     /// CA that signed the nodes' certificates (PEM).

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 pub const ADDRESS_FILE: &str = "address";
 /// The configuration of a local cluster.
 pub const DEFINITION_FILE: &str = "cluster.toml";
+/// A client's addresses and certificates, as `millrace cluster init` writes them.
+pub const CLIENT_FILE: &str = "millrace-client.toml";
 
 /// The development certificate's directory of a node.
 #[must_use]

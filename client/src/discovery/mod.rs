@@ -1,4 +1,5 @@
-//! Finds a cluster's addresses and CA, given explicitly or by the directory of a local node or cluster.
+//! Finds a cluster's addresses and CA, given explicitly or by the directory of a client, or of a local
+//! node or cluster.
 
 pub mod layout;
 pub mod toml_file;
@@ -8,9 +9,10 @@ use std::path::{Path, PathBuf};
 
 use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, Identity, TlsError};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use self::layout::{ADDRESS_FILE, DEFINITION_FILE, development_tls};
+use self::layout::{ADDRESS_FILE, CLIENT_FILE, DEFINITION_FILE, development_tls};
 use crate::face::{Client, ConnectError, ConnectOptions};
 
 /// How often the files of a starting node are checked.
@@ -21,7 +23,7 @@ const START_POLL: Duration = Duration::from_millis(20);
 pub struct Location {
     /// Bootstrap nodes, as `host:port`.
     pub addresses: Vec<String>,
-    /// The directory of a local node or cluster.
+    /// The directory of a local node or cluster, or one with a `millrace-client.toml`.
     pub directory: Option<PathBuf>,
     /// The CA that signed the nodes' certificates (PEM).
     pub ca: Option<PathBuf>,
@@ -101,6 +103,9 @@ impl Location {
             return Ok(self.addresses.clone());
         }
         let directory = self.directory.as_ref().ok_or(LocationError::NoAddress)?;
+        if let Some(client) = client_file(directory)? {
+            return Ok(client.connect);
+        }
         if let Some(definition) = local_definition(directory)? {
             return Ok(definition.nodes.into_iter().map(|node| node.address).collect());
         }
@@ -114,6 +119,20 @@ impl Location {
     }
 
     fn trust(&self) -> Result<ClientTls, LocationError> {
+        if let Some(directory) = &self.directory
+            && let Some(client) = client_file(directory)?
+        {
+            let identity = Identity {
+                certificate: directory.join(client.tls_cert),
+                key: directory.join(client.tls_key),
+            };
+            return Ok(ClientTls {
+                ca: self.ca.clone().unwrap_or_else(|| directory.join(client.tls_ca)),
+                identity: Some(identity),
+                server_name: client.tls_name,
+                is_pinned: false,
+            });
+        }
         let (ca, is_development) = match (&self.ca, &self.directory) {
             (Some(ca), _) => (ca.clone(), is_development(ca)),
             (None, Some(directory)) if local_definition(directory)?.is_some() => {
@@ -135,7 +154,9 @@ impl Location {
         match (self.addresses(), &self.ca, &self.directory) {
             (Err(error), ..) => matches!(error, LocationError::NotServing(..)),
             (Ok(_), Some(ca), _) => !ca.exists(),
-            (Ok(_), None, Some(directory)) => !development_tls(directory).exists(),
+            (Ok(_), None, Some(directory)) => {
+                !development_tls(directory).exists() && !directory.join(CLIENT_FILE).exists()
+            }
             (Ok(_), None, None) => false,
         }
     }
@@ -161,13 +182,35 @@ struct LocalNode {
     address: String,
 }
 
+/// The keys are named after the connection options. Paths are relative to the file.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClientFile {
+    connect: Vec<String>,
+    tls_ca: PathBuf,
+    tls_cert: PathBuf,
+    tls_key: PathBuf,
+    tls_name: Option<String>,
+}
+
+fn client_file(directory: &Path) -> Result<Option<ClientFile>, LocationError> {
+    read_if_present(&directory.join(CLIENT_FILE), "bad_config", "bad_config")
+}
+
 fn local_definition(directory: &Path) -> Result<Option<LocalCluster>, LocationError> {
-    let file = directory.join(DEFINITION_FILE);
+    read_if_present(&directory.join(DEFINITION_FILE), "cluster_file", "cluster_syntax")
+}
+
+fn read_if_present<T: DeserializeOwned>(
+    file: &Path,
+    read_code: &'static str,
+    syntax_code: &'static str,
+) -> Result<Option<T>, LocationError> {
     if !file.exists() {
         return Ok(None);
     }
     let wrong =
         |code, cause| LocationError::Definition(format!("{code}: {}: {cause}", file.display()));
-    let text = toml_file::read(&file).map_err(|error| wrong("cluster_file", error.to_string()))?;
-    toml_file::parse(&text).map(Some).map_err(|error| wrong("cluster_syntax", error))
+    let text = toml_file::read(file).map_err(|error| wrong(read_code, error.to_string()))?;
+    toml_file::parse(&text).map(Some).map_err(|error| wrong(syntax_code, error))
 }
