@@ -55,11 +55,12 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
 }
 
 async fn handshake(server: &Server, socket: TcpStream) -> io::Result<Box<dyn Socket>> {
-    let mut socket: Box<dyn Socket> = match &server.options.tls {
+    let credentials = server.credentials.borrow().clone();
+    let mut socket: Box<dyn Socket> = match &credentials.tls {
         Some(config) => Box::new(TlsAcceptor::from(config.clone()).accept(socket).await?),
         None => Box::new(socket),
     };
-    if let Some(users) = &server.options.users {
+    if let Some(users) = &credentials.users {
         sasl::authenticate(&mut socket, users).await?;
     }
     Ok(socket)

@@ -56,7 +56,15 @@ pub struct Bound(Socket);
 /// The thread. Dropping it closes all connections.
 pub struct Listener {
     status: watch::Receiver<Status>,
+    credentials: watch::Sender<Credentials>,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+/// What new connections are authenticated with. It starts as in [`Options`].
+#[derive(Clone)]
+struct Credentials {
+    tls: Option<Arc<rustls::ServerConfig>>,
+    users: Option<Arc<Users>>,
 }
 
 /// The `kafka` object of a node's status.
@@ -80,6 +88,7 @@ struct GroupStatus {
 struct Server {
     gateway: Rc<Gateway>,
     options: Options,
+    credentials: watch::Receiver<Credentials>,
     connections: Semaphore,
     request_bytes: Semaphore,
 }
@@ -114,14 +123,26 @@ impl Listener {
         };
         let ((stop, stopped), (report, status)) =
             (oneshot::channel(), watch::channel(Status::default()));
+        let (tls, users) = (options.tls.clone(), options.users.clone().map(Arc::new));
+        let (credentials, current) = watch::channel(Credentials { tls, users });
         let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
             let _stopped = LocalSet::new().block_on(&runtime, async {
-                spawn_local(run(listener, options, report));
+                spawn_local(run(listener, options, current, report));
                 stopped.await
             });
             runtime.shutdown_background();
         })?;
-        Ok(Self { status, running: Some((stop, thread)) })
+        Ok(Self { status, credentials, running: Some((stop, thread)) })
+    }
+
+    /// Applies to new connections, if the listener requires TLS.
+    pub fn replace_tls(&self, tls: Arc<rustls::ServerConfig>) {
+        self.credentials.send_modify(|now| now.tls = now.tls.take().and(Some(tls)));
+    }
+
+    /// Applies to new connections, if the listener requires SASL.
+    pub fn replace_users(&self, users: Users) {
+        self.credentials.send_modify(|now| now.users = now.users.take().and(Some(Arc::new(users))));
     }
 
     /// Refreshed every two seconds.
@@ -140,7 +161,12 @@ impl Drop for Listener {
     }
 }
 
-async fn run(listener: TcpListener, options: Options, report: watch::Sender<Status>) {
+async fn run(
+    listener: TcpListener,
+    options: Options,
+    credentials: watch::Receiver<Credentials>,
+    report: watch::Sender<Status>,
+) {
     let client = loop {
         let (addresses, connect) = options.cluster.clone();
         match Client::connect(addresses, connect).await {
@@ -158,6 +184,7 @@ async fn run(listener: TcpListener, options: Options, report: watch::Sender<Stat
         connections: Semaphore::new(options.connections_max),
         request_bytes: Semaphore::new(frames::ALL_BYTES_MAX),
         options,
+        credentials,
     });
     join(accept(&listener, &server), publish_status(&server, &report)).await;
 }
