@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::REGISTER_VARIABLE;
+use crate::{REGISTER_VARIABLE, SERVE_VARIABLE_PREFIX};
 
 /// A running `millrace serve`.
 pub struct ChildNode {
@@ -71,13 +71,23 @@ impl Drop for ChildNode {
     }
 }
 
+/// `millrace serve -o json`, without the settings that the environment holds for another node.
+pub(crate) fn serve_command() -> Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["serve", "-o", "json"]).env_remove(REGISTER_VARIABLE);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with(SERVE_VARIABLE_PREFIX) {
+            command.env_remove(name);
+        }
+    }
+    Ok(command)
+}
+
 fn spawn(directory: &Path, listen: &str, options: &[String]) -> Result<(Child, String)> {
-    let mut child = Command::new(std::env::current_exe()?)
-        .args(["serve", "-o", "json", "--listen", listen, "--dir"])
+    let mut child = serve_command()?
+        .args(["--listen", listen, "--dir"])
         .arg(directory)
         .args(options)
-        // Alone, whatever cluster the environment is for.
-        .env_remove(REGISTER_VARIABLE)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()

@@ -4,14 +4,14 @@ use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 
-use crate::REGISTER_VARIABLE;
+use crate::child::serve_command;
 use crate::layout::{DEFINITION_FILE, log_file, node_directory};
 use crate::output::complain;
 
@@ -53,16 +53,14 @@ pub fn start_with(
     lines: mpsc::UnboundedSender<u64>,
 ) -> Result<Running> {
     let log = OpenOptions::new().create(true).append(true).open(log_file(directory, id))?;
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = serve_command()?;
     command
-        .args(["serve", "-o", "json", "--log", "warn,millrace=info", "--stop-with-stdin"])
+        .args(["--log", "warn,millrace=info", "--stop-with-stdin"])
         .arg("--cluster")
         .arg(directory.join(DEFINITION_FILE))
         .args(["--node", &id.to_string(), "--dir"])
         .arg(node_directory(directory, id))
         .args(arguments)
-        // The definition says where it is.
-        .env_remove(REGISTER_VARIABLE)
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

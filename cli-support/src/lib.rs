@@ -14,3 +14,5 @@ pub use secret::Secret;
 
 /// The environment variable that sets `serve --register`.
 pub const REGISTER_VARIABLE: &str = "MILLRACE_REGISTER";
+/// Begins the environment variable of each option of `serve`.
+pub const SERVE_VARIABLE_PREFIX: &str = "MILLRACE_SERVE_";

@@ -1,6 +1,7 @@
 //! Where results and everything else go: data to stdout, the rest to stderr.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -9,6 +10,22 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
 use crate::escape;
+
+static STDERR_LOGGER: OnceLock<fn(Severity, &str)> = OnceLock::new();
+
+/// The kind of a line on stderr.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Severity {
+    /// From [`Output::say`].
+    Info,
+    /// From [`complain`].
+    Error,
+}
+
+/// Passes all further lines for stderr to `logger`. Only the first call has an effect.
+pub fn log_stderr_with(logger: fn(Severity, &str)) {
+    STDERR_LOGGER.get_or_init(|| logger);
+}
 
 /// The form of results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
@@ -56,13 +73,20 @@ impl Output {
     /// A line for people, on stderr, and only when results are text.
     pub fn say(self, line: &str) {
         if !self.is_json() {
-            complain(line);
+            write_stderr(Severity::Info, line);
         }
     }
 }
 
 /// A line on stderr.
 pub fn complain(line: &str) {
+    write_stderr(Severity::Error, line);
+}
+
+fn write_stderr(severity: Severity, line: &str) {
+    if let Some(logger) = STDERR_LOGGER.get() {
+        return logger(severity, line);
+    }
     // Nobody is left to tell when stderr is gone.
     let _ = writeln!(io::stderr().lock(), "{}", escape::lines(line));
 }

@@ -9,6 +9,7 @@ mod inspect;
 mod join;
 mod kafka;
 mod lines;
+mod logging;
 mod pull;
 mod quickstart;
 mod record_json;
@@ -20,15 +21,17 @@ mod stream;
 mod table;
 mod txn;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use cli_support::{child, connect, exit, output};
 use common::Knobs;
 use serde_json::json;
 
 use self::exit::Exit;
 use self::output::{Form, Output, complain};
+use crate::host::Hangups;
 use crate::register::{RegisterError, RegisterSetupError};
 
 /// A distributed, transactional write-ahead log.
@@ -38,9 +41,8 @@ struct Cli {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Form::Text)]
     output: Form,
-    /// Log filter for stderr, such as warn, info or millrace=debug.
-    #[arg(long, global = true, value_name = "FILTER", default_value = "warn")]
-    log: String,
+    #[command(flatten)]
+    log: logging::LogArgs,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -49,7 +51,7 @@ struct Cli {
 enum Verb {
     /// Runs a node.
     Serve(serve::ServeArgs),
-    /// Starts, describes or recovers a cluster.
+    /// Sets up, starts, describes or recovers a cluster.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace cluster start-local --nodes 3 --dir ./local &\n  \
@@ -113,13 +115,7 @@ enum Verb {
 /// Parses the command line, does what it says, and says how it ended.
 #[must_use]
 pub fn run() -> ExitCode {
-    let cli = Cli::parse();
-    tracing_subscriber::fmt()
-        .with_env_filter(tracing_subscriber::EnvFilter::new(&cli.log))
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        .init();
-    match dispatch(&cli.verb, Output::new(cli.output)) {
+    match parse_and_dispatch(std::env::args_os().collect()) {
         Ok(exit) => exit.into(),
         // Whoever reads stdout has read enough.
         Err(error) if is_broken_pipe(&error) => Exit::Done.into(),
@@ -136,9 +132,45 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
-fn dispatch(verb: &Verb, output: Output) -> anyhow::Result<Exit> {
+fn parse_and_dispatch(mut arguments: Vec<OsString>) -> anyhow::Result<Exit> {
+    // Before any parsing, to leave SIGHUP as little time as possible to end a node that starts.
+    let begins_with_serve = arguments.get(1).is_some_and(|verb| verb == "serve");
+    let mut hangups = begins_with_serve.then(Hangups::catch).transpose()?;
+    // Required options may be missing here, and come from the file.
+    let partial = command().ignore_errors(true).try_get_matches_from(&arguments).ok();
+    let mut additions = serve::config::Additions::default();
+    if let Some(given) = partial.as_ref().and_then(|all| all.subcommand_matches("serve")) {
+        hangups = Some(hangups.map_or_else(Hangups::catch, Ok)?);
+        additions = serve::config::additions(command(), given)?;
+        arguments.pop_if(|last| last == "--");
+        arguments.append(&mut additions.arguments);
+    }
+    let matches = parse(arguments, &additions.origins);
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let serve = matches.subcommand_matches("serve");
+    cli.log.init(serve.is_some());
+    for setting in
+        additions.ignored.into_iter().chain(serve.into_iter().flat_map(serve::ignored::settings))
+    {
+        tracing::warn!(code = "setting_ignored", "{setting}");
+    }
+    dispatch(&cli.verb, Output::new(cli.output), hangups)
+}
+
+/// Exits on an error, and then says where the options come from that are not on the command line.
+fn parse(arguments: Vec<OsString>, origins: &[String]) -> ArgMatches {
+    command().try_get_matches_from(arguments).unwrap_or_else(|error| {
+        let _stderr_closed = error.print();
+        if error.use_stderr() {
+            origins.iter().for_each(|origin| complain(&format!("note: {origin}")));
+        }
+        std::process::exit(error.exit_code())
+    })
+}
+
+fn dispatch(verb: &Verb, output: Output, hangups: Option<Hangups>) -> anyhow::Result<Exit> {
     match verb {
-        Verb::Serve(args) => serve::run(args, output),
+        Verb::Serve(args) => serve::run(args, output, hangups),
         Verb::Cluster(verb) => cluster::cluster(verb, output),
         Verb::Node(verb) => cluster::node(verb, output),
         Verb::Quickstart(args) => quickstart::run(args, output),

@@ -1,11 +1,15 @@
 //! `millrace serve`: one node, alone or of a cluster, until it is told to stop.
 
+pub(super) mod config;
+pub(super) mod ignored;
+
 use std::cell::Cell;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
 use cli_support::toml_file;
@@ -20,7 +24,9 @@ use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
 use crate::definition::{Definition, DefinitionError};
-use crate::host::{Host, HostOptions, Place, Rejoin, belong_to};
+use crate::host::{
+    Hangups, Host, HostOptions, Loader, Place, Rejoin, ReloadOptions, ServeOptions, belong_to,
+};
 
 /// Where a node listens that nobody has told.
 const LISTEN: &str = "127.0.0.1:7070";
@@ -48,11 +54,15 @@ enum BarrierChoice {
 /// Runs a node.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = format!("Examples:\n  millrace serve --dir ./data --listen 127.0.0.1:7070\n\
+    \x20 millrace serve --config /etc/millrace/millrace.toml\n\
     \x20 millrace serve --cluster cluster.toml --node 2 --dir ./node-2\n\
     \x20 millrace serve --join 10.0.0.1:7070 --dir ./node --listen 10.0.0.9:7070 --tls-ca ca.pem \
     --tls-cert node.pem --tls-key node.key\n\
     {EXAMPLES}\n\n\
-    Prints one line once it is serving, and shuts down gracefully on SIGTERM or SIGINT."))]
+    An option such as --quota-bytes can also be set by the variable MILLRACE_SERVE_QUOTA_BYTES, or by\n\
+    quota_bytes in the --config file. A flag overrides the variable, which overrides the file.\n\n\
+    Prints one line once it is serving, and shuts down gracefully on SIGTERM or SIGINT.\n\
+    SIGHUP reloads certificates, Kafka users and the policy."))]
 pub(crate) struct ServeArgs {
     /// Data directory; created if missing.
     #[arg(long, value_name = "DIR")]
@@ -67,7 +77,7 @@ pub(crate) struct ServeArgs {
     /// 127.0.0.1:7070).
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<SocketAddr>,
-    /// TOML file with a `[knobs]` table.
+    /// TOML file with any of these options and a `[knobs]` table; its paths are relative to it.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Sets a knob, overriding --config; see `millrace knobs`.
@@ -93,10 +103,13 @@ pub(crate) struct ServeArgs {
     /// Sync method (default: chosen by measurement).
     #[arg(long, value_enum)]
     barrier: Option<BarrierChoice>,
-    /// Serves /livez, /readyz, /status and /metrics here; port 0 picks a free one. No TLS or
-    /// authentication: use a trusted network.
+    /// Serves /livez, /readyz, /status and /metrics here; port 0 picks a free one.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
+    /// Serves --http over TLS, with the node's certificate. A client certificate is optional, and verified
+    /// if there is one.
+    #[arg(long, requires = "http")]
+    http_tls: bool,
     #[command(flatten)]
     kafka: KafkaArgs,
     #[command(flatten)]
@@ -110,7 +123,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
     /// Requires client certificates signed by this CA (PEM).
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(long, value_name = "FILE")]
     tls_client_ca: Option<PathBuf>,
     /// Seconds between retention passes; 0 disables automatic trimming and table compaction on this node.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
@@ -132,9 +145,6 @@ fn parse_knob(text: &str) -> Result<(String, u64), String> {
 impl ServeArgs {
     async fn options(&self, output: Output) -> Result<HostOptions> {
         let mut knobs = Knobs::default();
-        if let Some(path) = &self.config {
-            read_config(path, &mut knobs)?;
-        }
         for (name, value) in &self.knobs {
             if !knobs.set(name, *value) {
                 let what = format!("unknown knob {name:?}; see `millrace knobs`");
@@ -150,15 +160,9 @@ impl ServeArgs {
             );
             return Err(Failure::usage(what).into());
         }
-        let tls = match (&self.tls_cert, &self.tls_key) {
-            (Some(certificate), Some(key)) => Some(ServerTls {
-                identity: Identity { certificate: certificate.clone(), key: key.clone() },
-                client_ca: self.tls_client_ca.clone(),
-                node_ca: None,
-            }),
-            _ => None,
-        };
-        let (place, register) = match (self.defined()?, &tls) {
+        let defined = self.defined()?;
+        let tls = self.tls(defined.as_ref().map(|(_, place)| place))?;
+        let (place, register) = match (defined, &tls) {
             (Some((definition, place)), _) => {
                 (Some(place), Some(self.register.options_of(&definition)?))
             }
@@ -197,6 +201,27 @@ impl ServeArgs {
         })
     }
 
+    fn tls(&self, place: Option<&Place>) -> Result<Option<ServerTls>> {
+        let given = self.tls_cert.clone().zip(self.tls_key.clone());
+        let identity = given
+            .map(|(certificate, key)| Identity { certificate, key })
+            .or_else(|| place.and_then(|place| place.known(place.node)?.identity.clone()));
+        let client_ca = self.tls_client_ca.clone();
+        if identity.is_none() && client_ca.is_some() {
+            let what = "--tls-client-ca needs the node's own certificate: use --tls-cert and --tls-key, \
+                or set `certificate` in the --cluster file";
+            return Err(Failure::usage(what).into());
+        }
+        Ok(identity.map(|identity| ServerTls { identity, client_ca, node_ca: None }))
+    }
+
+    fn reload_options(&self, hangups: Option<Hangups>) -> ReloadOptions {
+        let others = Vec::from_iter(
+            self.config.as_deref().and_then(report_changes).map(|check| ("config", check)),
+        );
+        ReloadOptions { hangups, kafka_users: self.kafka.users_loader(), others }
+    }
+
     fn defined(&self) -> Result<Option<(Definition, Place)>> {
         let (Some(file), Some(node)) = (&self.cluster, self.node) else { return Ok(None) };
         let wrong = |error: DefinitionError| Failure::usage(error.to_string());
@@ -224,32 +249,27 @@ impl ServeArgs {
     }
 }
 
-fn read_config(path: &Path, knobs: &mut Knobs) -> Result<()> {
-    let wrong = |what: String| Failure::usage(format!("{}: {what}", path.display()));
-    let text = toml_file::read(path).map_err(|error| wrong(error.to_string()))?;
-    let config: toml::Table = toml_file::parse(&text).map_err(wrong)?;
-    for (section, value) in config {
-        let Some(table) = value.as_table().filter(|_| section == "knobs") else {
-            return Err(wrong(format!("unknown key {section:?}; expected a [knobs] table")).into());
-        };
-        for (name, value) in table {
-            let number = value.as_integer().and_then(|number| u64::try_from(number).ok());
-            let number = number
-                .ok_or_else(|| wrong(format!("{name} ({value}) must be a non-negative integer")))?;
-            if !knobs.set(name, number) {
-                return Err(wrong(format!("unknown knob {name:?}; see `millrace knobs`")).into());
-            }
-        }
-    }
-    Ok(())
+/// Options apply only at the start, so a reload fails while the file holds other ones. A pipe is not checked.
+fn report_changes(path: &Path) -> Option<Loader<()>> {
+    let read = |path: &Path| -> Result<toml::Table> {
+        toml_file::parse(&toml_file::read(path)?).map_err(anyhow::Error::msg)
+    };
+    let (path, at_start) = (path.to_owned(), path.is_file().then(|| read(path))?.ok()?);
+    Some(Arc::new(move || {
+        let is_same = read(&path).is_ok_and(|now| now == at_start);
+        ensure!(is_same, "{} has changed; restart the node to apply it", path.display());
+        Ok(())
+    }))
 }
 
 /// Runs a node in this process until SIGTERM, SIGINT, or a reason to halt.
 ///
 /// # Errors
 /// When the node can't be opened.
-pub(crate) fn run(args: &ServeArgs, output: Output) -> Result<Exit> {
+pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) -> Result<Exit> {
     let gateway = args.kafka.options()?;
+    let serve_options =
+        ServeOptions { http_tls: args.http_tls, reload: args.reload_options(hangups) };
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
@@ -265,7 +285,7 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Result<Exit> {
     let mut rejoins = 0;
     let halt = loop {
         let ended = runtime()?.block_on(async {
-            let mut host = Host::open(&options)?;
+            let mut host = Host::open_with(&options, &serve_options)?;
             let kafka =
                 gateway.clone().map(|gateway| host.bind_gateway(gateway, &options)).transpose()?;
             let halt = serve(&mut host, &options, kafka, stop.as_mut(), output).await?;
@@ -304,7 +324,8 @@ async fn serve(
     }
     let http = host.http_address();
     if let Some(http) = http {
-        output.say(&format!("http://{http}: /livez /readyz /status /metrics"));
+        let scheme = if host.has_http_tls() { "https" } else { "http" };
+        output.say(&format!("{scheme}://{http}: /livez /readyz /status /metrics"));
         tracing::info!(%http, "serving health and metrics");
     }
     let address_file = options.directory.join(ADDRESS_FILE);

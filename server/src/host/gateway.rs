@@ -61,6 +61,24 @@ impl Host {
         Ok(advertised)
     }
 
+    /// Has no effect on a gateway without TLS.
+    pub(super) fn replace_kafka_tls(&mut self, tls: Arc<rustls::ServerConfig>) {
+        if let Some((_, Options { tls: Some(current), .. })) = &mut self.bound_gateway {
+            *current = tls;
+        } else if let Some(gateway) = &self.gateway {
+            gateway.replace_tls(tls);
+        }
+    }
+
+    /// Has no effect on a gateway without SASL.
+    pub(super) fn replace_kafka_users(&mut self, users: Users) {
+        if let Some((_, Options { users: Some(current), .. })) = &mut self.bound_gateway {
+            *current = users;
+        } else if let Some(gateway) = &self.gateway {
+            gateway.replace_users(users);
+        }
+    }
+
     pub(super) fn start_gateway(&mut self) {
         let Some((socket, options)) = self.bound_gateway.take() else { return };
         match Listener::start(socket, options) {

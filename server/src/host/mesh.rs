@@ -166,6 +166,11 @@ impl Mesh {
         self.note_successors();
     }
 
+    /// Verifies further hellos against a reloaded CA.
+    pub(super) fn replace_voucher(&mut self, voucher: Voucher) {
+        self.voucher = voucher;
+    }
+
     /// Whether the certificates of a connection are those of who asks to join.
     pub(super) fn vouch_for(
         &self,

@@ -14,6 +14,7 @@
 mod ages;
 mod certificate;
 mod directory;
+mod expiry;
 mod gateway;
 mod identity;
 mod idle;
@@ -25,6 +26,7 @@ mod place;
 mod purge;
 mod register;
 mod rejoin;
+mod reload;
 mod report;
 mod tables;
 mod timers;
@@ -47,6 +49,8 @@ use sequencer::leader::Topology;
 use tokio::sync::{Notify, mpsc};
 
 use self::ages::AgesFile;
+use self::expiry::Expiries;
+pub(crate) use self::expiry::not_after;
 pub(crate) use self::gateway::GatewayOptions;
 use self::identity::Claim;
 pub(crate) use self::identity::{belong_to, check_format, identity_of};
@@ -57,6 +61,8 @@ use self::peers::Peers;
 pub use self::place::Place;
 use self::register::RegisterThread;
 pub(crate) use self::rejoin::Rejoin;
+use self::reload::Reloader;
+pub(crate) use self::reload::{Hangups, Loader, ReloadOptions};
 use self::report::Meters;
 use self::timers::Timers;
 use crate::http::{HttpThread, Question};
@@ -105,6 +111,14 @@ pub struct HostOptions {
     pub place: Option<Place>,
 }
 
+/// What `millrace serve` sets besides [`HostOptions`], whose fields are fixed.
+#[derive(Clone, Default)]
+pub(crate) struct ServeOptions {
+    /// Serves HTTP over TLS, with the node's certificate.
+    pub(crate) http_tls: bool,
+    pub(crate) reload: ReloadOptions,
+}
+
 /// A node with its hardware, open but not running yet.
 pub struct Host {
     node: Node,
@@ -138,6 +152,8 @@ pub struct Host {
     gateway: Option<kafka_listener::Listener>,
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
     tls: ServerTls,
+    reloader: Reloader,
+    expiries: Expiries,
     own_client: (Vec<String>, client::ConnectOptions),
     halt: Option<Halt>,
     idle: IdlePoll,
@@ -151,6 +167,10 @@ impl Host {
     /// # Errors
     /// What can't be opened, and why.
     pub fn open(options: &HostOptions) -> Result<Self> {
+        Self::open_with(options, &ServeOptions::default())
+    }
+
+    pub(crate) fn open_with(options: &HostOptions, serve: &ServeOptions) -> Result<Self> {
         // A newer format is refused before anything is changed.
         check_format(&options.directory)?;
         let ages = AgesFile::open(&options.directory)?;
@@ -186,10 +206,12 @@ impl Host {
         if place.is_some() {
             quic.attempt_deadline = NODE_DIAL_DEADLINE;
         }
+        let own_tls = keeper_tls(options, dialing.as_ref())?;
+        let reloader = Reloader::start(&serve.reload, &tls, &own_tls, place)?;
         let (endpoint, events) =
             QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic)?;
         let mut own_client = keeper::own_client(
-            keeper_tls(options, dialing.as_ref())?,
+            own_tls,
             endpoint.local_addr().unwrap_or(options.listen),
             place.map(Place::addresses).unwrap_or_default(),
         );
@@ -208,7 +230,12 @@ impl Host {
             None => Some(Topology::single(peer.node)),
             Some(place) => place.leads.clone(),
         };
-        let (http, questions) = match options.http.map(HttpThread::start).transpose()? {
+        let register_tls = options.register.as_ref().and_then(|register| register.tls.as_ref());
+        let expiries = Expiries::read(&tls, register_tls);
+        let http_tls = serve.http_tls.then(|| tls.tcp_config_with_optional_client_auth());
+        let http_tls = http_tls.transpose()?.map(Arc::new);
+        let http = options.http.map(|listen| HttpThread::start(listen, http_tls));
+        let (http, questions) = match http.transpose()? {
             Some((http, questions)) => (Some(http), questions),
             // Nobody asks.
             None => (None, mpsc::channel(1).1),
@@ -241,6 +268,8 @@ impl Host {
             gateway: None,
             bound_gateway: None,
             tls,
+            reloader,
+            expiries,
             own_client,
             keeper: None,
             keeping,
@@ -266,6 +295,10 @@ impl Host {
     #[must_use]
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http.as_ref().map(HttpThread::address)
+    }
+
+    pub(crate) fn has_http_tls(&self) -> bool {
+        self.http.as_ref().is_some_and(HttpThread::has_tls)
     }
 
     /// What the log disk runs on, for people.
@@ -326,6 +359,7 @@ impl Host {
                     let detail = "shutdown timed out".to_owned();
                     return Halt { reason: "stop_timed_out", detail };
                 }
+                Some(loaded) = self.reloader.next() => self.handle_reload(loaded),
                 // Few come of these two, and a flood of the third must not hold them up.
                 answer = next_answer(&mut self.register) => self.handle_register(answer),
                 Some(question) = self.questions.recv() => question.answer(self.report()),
@@ -344,6 +378,7 @@ impl Host {
             return;
         }
         self.next_tick = now + Readiness::INTERVAL;
+        self.expiries.warn(now);
         if now >= self.started + NODE_DIAL_DEADLINE {
             self.greet_waiting_clients();
         }

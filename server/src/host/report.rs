@@ -95,6 +95,8 @@ impl Host {
         report["cluster"] = self.mesh.as_ref().map_or(Value::Null, Mesh::report);
         report["retention"] = self.keeper.as_ref().map_or(Value::Null, KeeperThread::report);
         report["kafka"] = json!(self.gateway.as_ref().map(kafka_listener::Listener::status));
+        report["certificates"] = self.expiries.report();
+        report["reload"] = self.reloader.report();
         report["connections"] = json!(self.peers.count());
         report["answers_waiting_bytes"] = json!(self.peers.answer_bytes());
         report

@@ -11,9 +11,10 @@
 //!                                    <--its status, one JSON value-----'
 //! ```
 //!
-//! A scrape costs the loop what one `status` costs; the text is made on this thread. There is no TLS and no
-//! password: it is for loopback, or a network that is trusted with the names of streams and nodes.
+//! A scrape costs the loop what one `status` costs; the text is made on this thread. With `--http-tls`
+//! connections use TLS. A request's extensions hold its [`connection::Peer`].
 
+pub(crate) mod connection;
 mod metrics;
 mod table;
 
@@ -28,11 +29,10 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use rustls::ServerConfig;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use self::metrics::Metrics;
 
@@ -42,10 +42,11 @@ const CONNECTIONS_MAX: usize = 64;
 const QUESTIONS_MAX: usize = 16;
 /// How long the loop is given to answer.
 const LOOP_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a connection may take to ask, also the next time.
-const HEADER_PATIENCE: Duration = Duration::from_secs(10);
 /// The wait before another try to accept, when the system has no room for a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The TLS settings of new connections; `None` serves plain HTTP.
+type Tls = Option<Arc<ServerConfig>>;
 
 /// A question to the node's loop: its status.
 pub(crate) struct Question(oneshot::Sender<Value>);
@@ -60,6 +61,7 @@ impl Question {
 /// The thread that serves HTTP. Dropping it ends it and its connections.
 pub(crate) struct HttpThread {
     address: SocketAddr,
+    tls: watch::Sender<Tls>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -69,13 +71,14 @@ impl HttpThread {
     ///
     /// # Errors
     /// When the address can't be listened on.
-    pub(crate) fn start(listen: SocketAddr) -> Result<(Self, mpsc::Receiver<Question>)> {
+    pub(crate) fn start(listen: SocketAddr, tls: Tls) -> Result<(Self, mpsc::Receiver<Question>)> {
         let listener = TcpListener::bind(listen)
             .with_context(|| format!("http_address: cannot listen on {listen}"))?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (stop, stopped) = oneshot::channel();
+        let (tls, current_tls) = watch::channel(tls);
         let node = Arc::new(Desk { questions, metrics: Mutex::new(Metrics::default()) });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new()
@@ -85,18 +88,27 @@ impl HttpThread {
                     tokio::select! {
                         biased;
                         _ = stopped => {}
-                        () = accept(listener, router(node)) => {}
+                        () = accept_with(listener, router(node), current_tls) => {}
                     }
                 });
                 runtime.shutdown_background();
             })
             .context("starting the HTTP thread")?;
-        Ok((Self { address, stop: Some(stop), thread: Some(thread) }, asked))
+        Ok((Self { address, tls, stop: Some(stop), thread: Some(thread) }, asked))
     }
 
     /// Where it listens.
     pub(crate) const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.tls.borrow().is_some()
+    }
+
+    /// Applies to new connections. Plain HTTP stays plain.
+    pub(crate) fn replace_tls(&self, tls: Arc<ServerConfig>) {
+        self.tls.send_modify(|current| *current = current.take().and(Some(tls)));
     }
 }
 
@@ -185,6 +197,10 @@ async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
 }
 
 pub(crate) async fn accept(listener: TcpListener, router: Router) {
+    accept_with(listener, router, watch::channel(None).1).await;
+}
+
+async fn accept_with(listener: TcpListener, router: Router, tls: watch::Receiver<Tls>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the HTTP listener failed"),
@@ -192,22 +208,17 @@ pub(crate) async fn accept(listener: TcpListener, router: Router) {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let seat = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::info!(%error, "an HTTP connection was not accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
-        let service = TowerToHyperService::new(router.clone());
+        let served = connection::serve(stream, peer, tls.borrow().clone(), router.clone());
         tokio::spawn(async move {
-            let served = hyper::server::conn::http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_PATIENCE)
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
-            if let Err(error) = served {
+            if let Err(error) = served.await {
                 tracing::debug!(%error, "an HTTP connection ended");
             }
             drop(seat);
@@ -234,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_loop_that_hangs_or_ends_is_not_alive_and_questions_are_bounded() {
-        let (http, mut asked) = HttpThread::start(([127, 0, 0, 1], 0).into()).unwrap();
+        let (http, mut asked) = HttpThread::start(([127, 0, 0, 1], 0).into(), None).unwrap();
         let address = http.address();
         let askers: Vec<_> = (0..QUESTIONS_MAX + 4)
             .map(|_| std::thread::spawn(move || get(address, "/livez")))

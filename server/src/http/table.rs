@@ -50,6 +50,7 @@ pub(super) const NODE: &[Row] = &[
     row("millrace_node_serving", True, "/serving", "Whether clients are served"),
     row("millrace_node_epoch", Gauge, "/epoch", "The epoch of the node's roles"),
     row("millrace_node_connections", Gauge, "/connections", "Peers and clients connected"),
+    row("millrace_reload_errors", Length, "/reload/errors", "Parts that the last reload refused"),
     row("millrace_kafka_connections", Gauge, "/kafka/connections", "Kafka clients connected"),
     row("millrace_kafka_brokers", Gauge, "/kafka/brokers", "Live Kafka gateways"),
     row("millrace_kafka_state_bytes", Gauge, "/kafka/state_bytes", "Size of the gateway's state"),
@@ -243,6 +244,17 @@ pub(super) struct List {
 }
 
 pub(super) const LISTS: &[List] = &[
+    List {
+        list: "/certificates",
+        label: "name",
+        by: "/name",
+        rows: &[row(
+            "millrace_certificate_expires_in_seconds",
+            Gauge,
+            "/expires_in_seconds",
+            "Time until the certificate expires; negative afterwards",
+        )],
+    },
     List {
         list: "/proxies",
         label: "index",

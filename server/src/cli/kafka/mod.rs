@@ -26,7 +26,7 @@ pub(crate) enum KafkaVerb {
     /// Lists consumer groups with their offsets and lag.
     #[command(after_help = "Example:\n  millrace kafka groups --dir ./data")]
     Groups(ConnectArgs),
-    /// Edits the file for `serve --kafka-users`. Nodes read it when they start.
+    /// Edits the file for `serve --kafka-users`. Nodes read it when they start and on SIGHUP.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace kafka user add engine --file users <password"

@@ -2,13 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use kafka_listener::Users;
 
 use crate::cli::exit::Failure;
-use crate::host::GatewayOptions;
+use crate::host::{GatewayOptions, Loader};
 
 /// Of a node that is not part of a cluster.
 const BROKER_ID: i32 = 1;
@@ -64,6 +66,11 @@ impl KafkaArgs {
             users: self.kafka_users.as_deref().map(super::read_users).transpose()?,
             allows_insecure: self.kafka_insecure,
         }))
+    }
+
+    pub(crate) fn users_loader(&self) -> Option<Loader<Users>> {
+        let path = self.kafka_users.clone()?;
+        Some(Arc::new(move || super::read_users(&path)))
     }
 }
 

@@ -1,0 +1,49 @@
+//! The log on stderr: its filter and its format.
+
+use clap::{Args, ValueEnum};
+use cli_support::output::{Severity, log_stderr_with};
+use tracing_subscriber::EnvFilter;
+
+const FILTER: &str = "warn";
+const SERVE_FILTER: &str = "warn,millrace::events=info";
+/// The target of a command's own messages in a JSON log. As in text, no filter hides them.
+const MESSAGES: &str = "millrace::messages";
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum LogFormat {
+    /// Human-readable lines.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct LogArgs {
+    /// Log filter for stderr, such as warn, info or millrace=debug (default: warn; for `serve`,
+    /// warn,millrace::events=info).
+    #[arg(long, global = true, value_name = "FILTER")]
+    log: Option<String>,
+    /// Format of stderr.
+    #[arg(long, global = true, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
+    log_format: LogFormat,
+}
+
+impl LogArgs {
+    pub(super) fn init(&self, is_serve: bool) {
+        let filter = self.log.as_deref().unwrap_or(if is_serve { SERVE_FILTER } else { FILTER });
+        let logger = tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false);
+        // After a hangup stderr may be gone, and reporting that on stderr would panic.
+        let logger = logger.log_internal_errors(false);
+        match self.log_format {
+            LogFormat::Text => logger.with_env_filter(EnvFilter::new(filter)).init(),
+            LogFormat::Json => {
+                let filter = EnvFilter::new(format!("{filter},{MESSAGES}=info"));
+                logger.json().flatten_event(true).with_env_filter(filter).init();
+                log_stderr_with(|severity, line| match severity {
+                    Severity::Info => tracing::info!(target: MESSAGES, "{line}"),
+                    Severity::Error => tracing::error!(target: MESSAGES, "{line}"),
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Reloads a running node's files on SIGHUP, without closing connections.
+//!
+//! ```text
+//!  SIGHUP --> a thread reads and checks the files --Loaded--> the node's loop swaps the results in
+//! ```
+//!
+//! The TLS files change together or not at all. Every other part is independent, so that a bad certificate
+//! does not hold up the removal of a user.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use common::quic::tls::{
+    self, ClientTls, LoadedClientTls, LoadedServerTls, ServerTls, SharedClientTls, Voucher,
+};
+use kafka_listener::Users;
+use rustls::ServerConfig;
+use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::expiry::{self, Expiry};
+use super::{Host, Place};
+
+/// Reads a file again. It runs on its own thread and may block.
+pub(crate) type Loader<T> = Arc<dyn Fn() -> Result<T> + Send + Sync>;
+
+/// When a node reloads, and what besides its TLS files.
+#[derive(Clone, Default)]
+pub(crate) struct ReloadOptions {
+    /// Without it the node never reloads.
+    pub(crate) hangups: Option<Hangups>,
+    pub(crate) kafka_users: Option<Loader<Users>>,
+    /// Named parts that apply their own result, and keep their state on an error.
+    pub(crate) others: Vec<(&'static str, Loader<()>)>,
+}
+
+/// The SIGHUPs of this process. One that arrives before the node runs is kept for it.
+#[derive(Clone)]
+pub(crate) struct Hangups(watch::Receiver<()>);
+
+impl Hangups {
+    /// From now on SIGHUP does not end the process.
+    pub(crate) fn catch() -> Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let mut hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+        let (sender, receiver) = watch::channel(());
+        std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
+            while runtime.block_on(hangups.recv()).is_some() {
+                sender.send_replace(());
+            }
+        })?;
+        Ok(Self(receiver))
+    }
+}
+
+/// The loop's side of reloading.
+pub(super) struct Reloader {
+    results: mpsc::Receiver<Loaded>,
+    dialing: SharedClientTls,
+    count: u64,
+    /// Of the last reload.
+    errors: Vec<String>,
+}
+
+/// What one reload has read.
+pub(super) struct Loaded {
+    tls: Result<LoadedTls>,
+    kafka_users: Option<Result<Users>>,
+    others: Vec<(&'static str, Result<()>)>,
+}
+
+struct LoadedTls {
+    accepting: LoadedServerTls,
+    dialing: LoadedClientTls,
+    voucher: Option<Voucher>,
+    http: Arc<ServerConfig>,
+    kafka: Arc<ServerConfig>,
+    expiries: Vec<Expiry>,
+}
+
+#[derive(Clone)]
+struct TlsFiles {
+    accepting: ServerTls,
+    dialing: ClientTls,
+    /// The name under which peers know this node.
+    tls_name: Option<String>,
+}
+
+impl Reloader {
+    /// Call it before any endpoint is bound with `dialing`. Needs a running tokio runtime.
+    pub(super) fn start(
+        options: &ReloadOptions,
+        accepting: &ServerTls,
+        dialing: &ClientTls,
+        place: Option<&Place>,
+    ) -> Result<Self> {
+        let known = place.and_then(|place| place.known(place.node));
+        let files = TlsFiles {
+            accepting: accepting.clone(),
+            dialing: dialing.clone(),
+            tls_name: known.map(|node| node.tls_name.clone()),
+        };
+        let dialing = SharedClientTls::open(dialing)?;
+        let (sender, results) = mpsc::channel(1);
+        tokio::spawn(load_on_hangups(options.clone(), files, sender));
+        Ok(Self { results, dialing, count: 0, errors: Vec::new() })
+    }
+
+    pub(super) async fn next(&mut self) -> Option<Loaded> {
+        self.results.recv().await
+    }
+
+    /// The `reload` object of the status.
+    pub(super) fn report(&self) -> Value {
+        json!({"count": self.count, "errors": self.errors})
+    }
+}
+
+impl Host {
+    pub(super) fn handle_reload(&mut self, loaded: Loaded) {
+        let mut outcomes = vec![("tls", loaded.tls.map(|tls| self.replace_tls(tls)))];
+        if let Some(users) = loaded.kafka_users {
+            outcomes.push(("kafka_users", users.map(|users| self.replace_kafka_users(users))));
+        }
+        outcomes.extend(loaded.others);
+        self.reloader.count += 1;
+        self.reloader.errors.clear();
+        for (part, outcome) in outcomes {
+            match outcome {
+                Ok(()) => tracing::info!(target: "millrace::events", part, "reloaded"),
+                Err(error) => {
+                    let error = format!("{part}: {error:#}");
+                    tracing::warn!(code = "reload_failed", error, "keeping the previous settings");
+                    self.reloader.errors.push(error);
+                }
+            }
+        }
+    }
+
+    fn replace_tls(&mut self, tls: LoadedTls) {
+        self.endpoint.replace_tls(tls.accepting);
+        self.reloader.dialing.replace(tls.dialing);
+        if let (Some(mesh), Some(voucher)) = (&mut self.mesh, tls.voucher) {
+            mesh.replace_voucher(voucher);
+        }
+        if let Some(http) = &self.http {
+            http.replace_tls(tls.http);
+        }
+        self.replace_kafka_tls(tls.kafka);
+        self.expiries.replace(tls.expiries);
+    }
+}
+
+async fn load_on_hangups(options: ReloadOptions, files: TlsFiles, results: mpsc::Sender<Loaded>) {
+    let Some(Hangups(mut hangups)) = options.hangups.clone() else { return };
+    while hangups.changed().await.is_ok() {
+        let (options, files, (sender, loaded)) =
+            (options.clone(), files.clone(), oneshot::channel());
+        // Not `spawn_blocking`: a read that hangs would keep the runtime from shutting down.
+        let started = std::thread::Builder::new().name("reload".to_owned()).spawn(move || {
+            let _stopped = sender.send(Loaded {
+                tls: files.load(),
+                kafka_users: options.kafka_users.map(|load| load()),
+                others: options.others.iter().map(|(part, load)| (*part, load())).collect(),
+            });
+        });
+        let loaded = loaded.await.unwrap_or_else(|_| {
+            let error = started.err().map_or(anyhow!("the reload thread panicked"), Into::into);
+            Loaded { tls: Err(error), kafka_users: None, others: Vec::new() }
+        });
+        if results.send(loaded).await.is_err() {
+            return;
+        }
+    }
+}
+
+impl TlsFiles {
+    fn load(&self) -> Result<LoadedTls> {
+        let path = &self.accepting.identity.certificate;
+        let chain = tls::certificates(path)?;
+        let loaded = LoadedTls {
+            accepting: LoadedServerTls::load(&self.accepting)?,
+            dialing: LoadedClientTls::load(&self.dialing)?,
+            voucher: self.accepting.node_ca.as_deref().map(Voucher::open).transpose()?,
+            http: Arc::new(self.accepting.tcp_config_with_optional_client_auth()?),
+            kafka: Arc::new(self.accepting.tcp_config()?),
+            expiries: expiry::of_node(&self.accepting),
+        };
+        let at_file = || path.display().to_string();
+        // Each part above has read the file itself, and they must agree on the node's own certificate.
+        ensure!(tls::certificates(path)? == chain, "{} changed while it was read", at_file());
+        expiry::check_valid_now(&chain[0]).with_context(at_file)?;
+        if let (Some(voucher), Some(name)) = (&loaded.voucher, &self.tls_name) {
+            let vouched = voucher.vouch(&chain, name);
+            vouched.map_err(|why| anyhow!("peers would refuse it: {why}")).with_context(at_file)?;
+        }
+        Ok(loaded)
+    }
+}

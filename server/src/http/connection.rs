@@ -1,0 +1,57 @@
+//! One HTTP connection: TLS if it is configured, then requests.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::{Extension, Router};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+/// How long a connection may take to ask, also the next time.
+const HEADER_PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Who sent a request. It is in the extensions of every request.
+#[derive(Clone, Debug)]
+pub(crate) struct Peer {
+    pub(crate) address: SocketAddr,
+    /// The chain that TLS has verified, the client's own certificate first. Empty if it presented none.
+    pub(crate) certificates: Arc<[CertificateDer<'static>]>,
+}
+
+pub(super) async fn serve(
+    stream: TcpStream,
+    address: SocketAddr,
+    tls: Option<Arc<ServerConfig>>,
+    router: Router,
+) -> io::Result<()> {
+    let Some(tls) = tls else {
+        return serve_requests(stream, Peer { address, certificates: Arc::new([]) }, router).await;
+    };
+    let stream = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
+    serve_requests(stream, Peer { address, certificates }, router).await
+}
+
+async fn serve_requests(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: Peer,
+    router: Router,
+) -> io::Result<()> {
+    tracing::debug!(peer = %peer.address, certificates = peer.certificates.len(), "HTTP connection");
+    let service = TowerToHyperService::new(router.layer(Extension(peer)));
+    hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_PATIENCE)
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+        .map_err(io::Error::other)
+}
