@@ -1,7 +1,9 @@
 //! The command line: one module a verb, data on stdout, everything else on stderr.
 
 mod append;
+mod certificate;
 mod cluster;
+mod deployment;
 mod generate;
 mod import;
 mod ingest;
@@ -65,6 +67,12 @@ enum Verb {
         millrace node remove 2 --dir ./local --wait 600"
     )]
     Node(cluster::NodeVerb),
+    /// Issues and renews the certificates of a cluster from `cluster init`.
+    #[command(
+        subcommand,
+        after_help = "Example:\n  millrace certificate client billing --dir ./blue"
+    )]
+    Certificate(certificate::CertificateVerb),
     /// Ingests a PostgreSQL capture into a new node, kills the node, and verifies every row.
     Quickstart(quickstart::QuickstartArgs),
     /// Appends records to a stream, one commit per value or line of stdin.
@@ -173,6 +181,7 @@ fn dispatch(verb: &Verb, output: Output, hangups: Option<Hangups>) -> anyhow::Re
         Verb::Serve(args) => serve::run(args, output, hangups),
         Verb::Cluster(verb) => cluster::cluster(verb, output),
         Verb::Node(verb) => cluster::node(verb, output),
+        Verb::Certificate(verb) => certificate::run(verb, output),
         Verb::Quickstart(args) => quickstart::run(args, output),
         Verb::Append(args) => append::run(args, output),
         Verb::Pull(args) => pull::run(args, output),

@@ -1,1 +1,6 @@
 //! What an operator does, on real processes: permissions, certificates, growth, backups and monitoring.
+#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+
+mod config;
+mod deployment;
+mod reload;

@@ -1,5 +1,6 @@
 //! `millrace cluster` and `millrace node`: many nodes seen as one, and a few of them on one machine.
 
+mod init;
 pub(crate) mod local;
 mod members;
 mod recover;
@@ -16,6 +17,8 @@ use super::output::Output;
 /// What `cluster` does.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterVerb {
+    /// Writes the certificates, policy and configuration of a new cluster, with a directory for each node.
+    Init(init::InitArgs),
     /// Runs a cluster on this host until SIGINT or SIGTERM.
     StartLocal(local::StartLocalArgs),
     /// Shows the epoch, the role assignments and the cause of the last recovery.
@@ -75,6 +78,7 @@ fn node_id(text: &str) -> Result<u64, String> {
 /// The verb's own.
 pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
     match verb {
+        ClusterVerb::Init(args) => init::run(args, output),
         ClusterVerb::StartLocal(args) => local::run(args, output),
         ClusterVerb::Recover(args) => recover::run(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),

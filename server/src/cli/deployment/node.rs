@@ -1,0 +1,197 @@
+//! The directory of one node: its configuration, its certificate, and copies of the shared files.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use cli_support::layout::{DEFINITION_FILE, node_directory};
+use common::{NodeId, quic};
+use rcgen::KeyPair;
+use rustls::pki_types::ServerName;
+
+use super::{
+    Authority, CLIENT_CA_FILE, Files, NODE_CA_FILE, POLICY_FILE, REGISTER_FILES, Subject,
+    addresses, key_file, setting,
+};
+use crate::cli::exit::Failure;
+use crate::definition::{DefinedNode, Definition, NAME_BYTES_MAX};
+
+pub(in crate::cli) const CONFIG_FILE: &str = "millrace.toml";
+
+/// What goes into a node's configuration.
+#[derive(Args, Debug)]
+pub(in crate::cli) struct NodeArgs {
+    /// Data directory on the node's host; a relative one is inside the node's directory.
+    #[arg(long, value_name = "DIR", default_value = "data")]
+    pub(in crate::cli) data_dir: String,
+    /// Serves the Kafka protocol over TLS on this TCP port; further nodes on a host count up from it.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    kafka_port: Option<u16>,
+}
+
+/// `HOST:PORT` or `HOST:PORT=LABEL`.
+#[derive(Clone, Debug)]
+pub(in crate::cli) struct NodeSpec {
+    pub(in crate::cli) address: String,
+    pub(in crate::cli) label: String,
+}
+
+impl std::str::FromStr for NodeSpec {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (address, label) = text.split_once('=').unwrap_or((text, ""));
+        let host = quic::host(address);
+        let is_bracketed = !host.contains(':') || address.starts_with('[');
+        if port(address).is_none() || !is_bracketed || ServerName::try_from(host).is_err() {
+            return Err("expected HOST:PORT or HOST:PORT=LABEL, with a port above 0".to_owned());
+        }
+        if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+            return Err("give the address at which others reach the node".to_owned());
+        }
+        if label.len() > NAME_BYTES_MAX {
+            return Err(format!(
+                "the label has {} bytes; the limit is {NAME_BYTES_MAX}",
+                label.len()
+            ));
+        }
+        Ok(Self { address: address.to_owned(), label: label.to_owned() })
+    }
+}
+
+/// A node that gets a directory.
+pub(in crate::cli) struct NodePlan {
+    /// `None` if it is not in the cluster configuration, and joins.
+    pub(in crate::cli) id: Option<NodeId>,
+    pub(in crate::cli) address: String,
+    label: String,
+    tls_name: String,
+}
+
+impl NodePlan {
+    pub(in crate::cli) const CERTIFICATE_FILE: &str = "tls/node.pem";
+
+    pub(in crate::cli) fn defined(node: &DefinedNode) -> Self {
+        let DefinedNode { id, address, label, tls_name, .. } = node.clone();
+        Self { id: Some(id), address, label, tls_name }
+    }
+
+    pub(in crate::cli) fn joining(NodeSpec { address, label }: NodeSpec) -> Self {
+        // The leader assigns its id later, and a whole address may be too long for a name.
+        let tls_name = tls_name(&format!("join-{:08x}", crc32c::crc32c(address.as_bytes())));
+        Self { id: None, address, label, tls_name }
+    }
+
+    /// Relative to the directory of `cluster init`.
+    pub(in crate::cli) fn directory(&self) -> PathBuf {
+        match self.id {
+            Some(id) => node_directory("".as_ref(), id.0),
+            None => {
+                format!("join-{}", self.address.replace(['[', ']'], "").replace(':', "-")).into()
+            }
+        }
+    }
+
+    pub(in crate::cli) fn subject(&self) -> Subject<'_> {
+        Subject::Node { tls_name: &self.tls_name, host: quic::host(&self.address) }
+    }
+
+    /// The contents of its directory. `shared` holds the originals of the files that all nodes have.
+    pub(in crate::cli) fn files(
+        &self,
+        definition: &Definition,
+        shared: &Files,
+        args: &NodeArgs,
+        authority: &Authority,
+        days: u16,
+    ) -> Result<Files> {
+        let (mut files, key) = (Files::default(), KeyPair::generate()?);
+        files.add(Self::CERTIFICATE_FILE, authority.sign(&self.subject(), &key, days)?);
+        files.add_secret(key_file(Self::CERTIFICATE_FILE), key.serialize_pem());
+        let original = |path| shared.contents(path).with_context(|| format!("{path} is missing"));
+        for path in [NODE_CA_FILE, CLIENT_CA_FILE, POLICY_FILE] {
+            files.add(path, original(path)?);
+        }
+        let mut config = self.config(definition, args)?;
+        if self.id.is_some() {
+            // The register's URL may hold a password.
+            files.add_secret(DEFINITION_FILE, original(DEFINITION_FILE)?);
+            for (option, path) in REGISTER_FILES {
+                let Some(bytes) = shared.contents(path) else { continue };
+                files.add_secret(path, bytes);
+                config += &setting(option, path);
+            }
+        }
+        files.add(CONFIG_FILE, config);
+        Ok(files)
+    }
+
+    fn config(&self, definition: &Definition, args: &NodeArgs) -> Result<String> {
+        let host = quic::host(&self.address);
+        let port = port(&self.address).with_context(|| format!("{} has no port", self.address))?;
+        let listen = |port| SocketAddr::new(listen_ip(host), port).to_string();
+        let mut lines = vec![
+            "# Options of `millrace serve`. Paths are relative to this file.\n".to_owned(),
+            setting("dir", args.data_dir.as_str()),
+            setting("listen", listen(port)),
+        ];
+        lines.extend(match self.id {
+            Some(id) => vec![setting("cluster", DEFINITION_FILE), format!("node = {}\n", id.0)],
+            None => vec![
+                setting("join", addresses(definition)),
+                setting("advertise", self.address.as_str()),
+                setting("label", self.label.as_str()),
+                setting("tls_name", self.tls_name.as_str()),
+                setting("tls_ca", NODE_CA_FILE),
+            ],
+        });
+        lines.extend([
+            setting("tls_cert", Self::CERTIFICATE_FILE),
+            setting("tls_key", key_file(Self::CERTIFICATE_FILE).display().to_string()),
+            setting("tls_client_ca", CLIENT_CA_FILE),
+            setting("policy", POLICY_FILE),
+            setting("http", listen(port)),
+            setting("http_tls", true),
+        ]);
+        if let Some(first) = args.kafka_port {
+            let kafka = self.kafka_port(definition, first)?;
+            let (bracketed_host, _) = self.address.rsplit_once(':').unwrap_or_default();
+            lines.extend([
+                setting("kafka", listen(kafka)),
+                setting("kafka_advertise", format!("{bracketed_host}:{kafka}")),
+                setting("kafka_tls", true),
+            ]);
+        }
+        Ok(lines.concat())
+    }
+
+    fn kafka_port(&self, definition: &Definition, first: u16) -> Result<u16, Failure> {
+        let mut on_host = addresses(definition);
+        on_host.push(&self.address);
+        on_host.retain(|address| quic::host(address) == quic::host(&self.address));
+        let earlier = on_host.iter().take_while(|address| **address != self.address).count();
+        let kafka = u16::try_from(usize::from(first) + earlier).ok();
+        kafka.filter(|kafka| on_host.iter().all(|address| port(address) != Some(*kafka))).ok_or_else(|| {
+            Failure::usage(format!(
+                "kafka_address: --kafka-port ({first}) gives {} a port that serves HTTP or exceeds 65535",
+                self.address
+            ))
+        })
+    }
+}
+
+/// A name for one node's certificate. It differs from every host name, so that nodes can share a host.
+pub(in crate::cli) fn tls_name(node: &str) -> String {
+    format!("{node}.millrace.invalid")
+}
+
+/// Many hosts resolve their own name to a loopback address, so a name is not resolved.
+fn listen_ip(host: &str) -> IpAddr {
+    let for_name = if host == "localhost" { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    host.parse().unwrap_or(for_name.into())
+}
+
+fn port(address: &str) -> Option<u16> {
+    address.rsplit_once(':')?.1.parse().ok().filter(|port| *port != 0)
+}
