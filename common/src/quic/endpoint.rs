@@ -164,7 +164,7 @@ impl QuicEndpoint {
             // A host without IPv6.
             Err(BindError::Socket { .. }) => {
                 let only_v4 = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-                Self::bind(only_v4, None, dialing()?, options.clone())
+                Self::bind(only_v4, None, dialing()?, options)
             }
             other => other,
         }
