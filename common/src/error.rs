@@ -147,6 +147,9 @@ codes! {
     226 Aborted "aborted" FixRequest,
     /// The client's addresses, certificates or cluster file are missing or unusable. Correct them.
     227 BadConfig "bad_config" FixRequest,
+    /// The node's policy does not grant this to the principal named in the detail. Use another certificate,
+    /// or add the grant to the `--policy` file and send SIGHUP.
+    228 PermissionDenied "permission_denied" FixRequest,
     /// A setting of the source database prevents change capture. Change the setting named in the detail.
     230 SourceSetting "source_setting" FixRequest,
     /// The source database refused a login or a statement. Check the URL, password, TLS and privileges.

@@ -22,6 +22,10 @@ use crate::{
 /// The first key that only the system uses.
 pub const SYSTEM_KEYS: &[u8] = &[0xff];
 const APPEND_PREFIX: [u8; 2] = *b"\xffa";
+/// Starts the payload of a [`refused`] request.
+const REFUSED_PREFIX: &[u8] = b"refused";
+/// A longer payload is refused as malformed.
+const REFUSED_BYTES_MAX: usize = 4096;
 
 /// The conflict key of an idempotency id.
 #[must_use]
@@ -71,11 +75,41 @@ pub fn request_bytes(request: &CommitRequest) -> u64 {
     (keys + request.payload.len() + entries * ENTRY_BYTES) as u64
 }
 
+/// A replacement for `request` that [`validate`] refuses with `refusal`.
+///
+/// A node passes this to its proxy instead of answering itself. Only the proxy knows whether an earlier copy
+/// of the request was admitted, keeps the outcome for later copies (I15), and ends the request's lane.
+#[must_use]
+pub fn refused(request: &CommitRequest, refusal: &Refusal) -> CommitRequest {
+    let code = refusal.code().number().to_be_bytes();
+    let payload = [REFUSED_PREFIX, &code, refusal.detail.as_bytes()].concat();
+    CommitRequest {
+        answered_below: request.answered_below,
+        lane: request.lane,
+        payload: bytes::Bytes::from(payload).into(),
+        ..CommitRequest::empty(CommitKind::Fence, request.request)
+    }
+}
+
+/// The inverse of [`refused`]. No valid fence has a payload.
+fn carried_refusal(request: &CommitRequest) -> Option<Refusal> {
+    if request.kind != CommitKind::Fence || request.payload.len() > REFUSED_BYTES_MAX {
+        return None;
+    }
+    let payload = request.payload.contiguous();
+    let (code, detail) = payload.strip_prefix(REFUSED_PREFIX)?.split_first_chunk()?;
+    let code = Code::from_number(u16::from_be_bytes(*code));
+    Some(Refusal::new(code, String::from_utf8_lossy(detail)))
+}
+
 /// Checks everything about a request that needs no state.
 ///
 /// # Errors
 /// The refusal to answer with; the request has changed nothing.
 pub fn validate(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
+    if let Some(refusal) = carried_refusal(request) {
+        return Err(refusal);
+    }
     let bytes = request_bytes(request);
     if bytes > knobs.transaction_bytes_max {
         let detail = format!(
@@ -195,6 +229,18 @@ mod tests {
             payload: payload.freeze().into(),
             ..CommitRequest::empty(CommitKind::User, RequestId(1))
         }
+    }
+
+    #[test]
+    fn a_refused_request_keeps_its_number_and_lane_and_never_validates() {
+        let lane = Some(crate::message::LaneOrder { lane: 3, sequence: 4 });
+        let request = CommitRequest { lane, ..to_streams(16..17) };
+        let refusal = Refusal::new(Code::PermissionDenied, "no");
+        let replaced = refused(&request, &refusal);
+        assert_eq!((replaced.request, replaced.lane), (request.request, lane));
+        assert_eq!(validate(&replaced, &Knobs::default()), Err(refusal));
+        let long = refused(&request, &Refusal::new(Code::PermissionDenied, "x".repeat(5000)));
+        assert_eq!(validate(&long, &Knobs::default()).unwrap_err().code(), Code::Malformed);
     }
 
     #[test]

@@ -40,6 +40,7 @@ use sequencer::leader::{Leader, Topology};
 use sequencer::versions::Sequencer;
 
 pub use readiness::{NotReady, Readiness};
+pub use routing::request_of;
 
 /// A timer of one role of one epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

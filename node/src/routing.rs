@@ -261,7 +261,8 @@ const fn is_for_clients(message: &Message) -> bool {
 }
 
 /// The request that a refusal of this message answers; 0 when it is no request of a client.
-const fn request_of(message: &Message) -> RequestId {
+#[must_use]
+pub const fn request_of(message: &Message) -> RequestId {
     match message {
         Message::CommitRequest(request) => request.request,
         Message::ReadVersionRequest(request) => request.request,
