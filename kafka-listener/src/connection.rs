@@ -40,12 +40,16 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
             server.options.connections_max
         )));
     };
-    let socket = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(server, socket))).await??;
+    let (socket, authorizer) =
+        timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(server, socket, peer))).await??;
     let (reader, writer) = tokio::io::split(socket);
     // One connection that waits in a rebalance must not hold the memory of all.
     let own_bytes = Semaphore::new(REQUEST_BYTES_MAX);
     let (sender, queue) = mpsc::channel(QUEUED_MAX);
-    let connection = kafka::Connection::new(server.gateway.clone(), peer.ip().to_string());
+    let mut connection = kafka::Connection::new(server.gateway.clone(), peer.ip().to_string());
+    if let Some(authorizer) = authorizer {
+        connection.restrict(authorizer);
+    }
     let read = pin!(read_requests(server, &own_bytes, BufReader::new(reader), sender));
     match select(read, pin!(answer(connection, queue, writer))).await {
         // A producer with acks=0 may close right after its last request.
@@ -54,16 +58,26 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
     }
 }
 
-async fn handshake(server: &Server, socket: TcpStream) -> io::Result<Box<dyn Socket>> {
+async fn handshake(
+    server: &Server,
+    socket: TcpStream,
+    peer: SocketAddr,
+) -> io::Result<(Box<dyn Socket>, Option<Box<dyn kafka::Authorizer>>)> {
     let credentials = server.credentials.borrow().clone();
+    let (mut certificates, mut user) = (Vec::new(), None);
     let mut socket: Box<dyn Socket> = match &credentials.tls {
-        Some(config) => Box::new(TlsAcceptor::from(config.clone()).accept(socket).await?),
+        Some(config) => {
+            let socket = TlsAcceptor::from(config.clone()).accept(socket).await?;
+            certificates = socket.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            Box::new(socket)
+        }
         None => Box::new(socket),
     };
     if let Some(users) = &credentials.users {
-        sasl::authenticate(&mut socket, users).await?;
+        user = Some(sasl::authenticate(&mut socket, users).await?);
     }
-    Ok(socket)
+    let policy = server.policy.as_ref();
+    Ok((socket, policy.map(|policy| policy.authorizer(peer, &certificates, user.as_deref()))))
 }
 
 async fn read_requests<'a>(

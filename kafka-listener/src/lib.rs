@@ -17,6 +17,7 @@ use std::time::Duration;
 use client::{Client, ConnectOptions};
 use futures_util::future::join;
 use kafka::Gateway;
+use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use tokio::net::TcpListener;
@@ -48,6 +49,17 @@ pub struct Options {
     pub users: Option<Users>,
     /// Further connections are closed at once.
     pub connections_max: usize,
+}
+
+/// Decides what authenticated clients may do.
+pub trait Policy: Send + Sync {
+    /// The permissions of one connection. `certificates` were verified by TLS, and `user` by SASL.
+    fn authorizer(
+        &self,
+        peer: SocketAddr,
+        certificates: &[CertificateDer<'_>],
+        user: Option<&str>,
+    ) -> Box<dyn kafka::Authorizer>;
 }
 
 /// A socket that is bound, and refuses connections until a [`Listener`] takes it.
@@ -89,6 +101,7 @@ struct Server {
     gateway: Rc<Gateway>,
     options: Options,
     credentials: watch::Receiver<Credentials>,
+    policy: Option<Arc<dyn Policy>>,
     connections: Semaphore,
     request_bytes: Semaphore,
 }
@@ -113,7 +126,24 @@ impl Bound {
 
 impl Listener {
     /// Clients can connect as soon as this returns.
-    pub fn start(Bound(socket): Bound, options: Options) -> io::Result<Self> {
+    pub fn start(socket: Bound, options: Options) -> io::Result<Self> {
+        Self::spawn(socket, options, None)
+    }
+
+    /// Like [`Listener::start`], and refuses what `policy` does not allow.
+    pub fn start_with_policy(
+        socket: Bound,
+        options: Options,
+        policy: Arc<dyn Policy>,
+    ) -> io::Result<Self> {
+        Self::spawn(socket, options, Some(policy))
+    }
+
+    fn spawn(
+        Bound(socket): Bound,
+        options: Options,
+        policy: Option<Arc<dyn Policy>>,
+    ) -> io::Result<Self> {
         keep_freed_memory();
         socket.listen(CONNECTIONS_MAX as i32)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -127,7 +157,7 @@ impl Listener {
         let (credentials, current) = watch::channel(Credentials { tls, users });
         let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
             let _stopped = LocalSet::new().block_on(&runtime, async {
-                spawn_local(run(listener, options, current, report));
+                spawn_local(run(listener, options, current, policy, report));
                 stopped.await
             });
             runtime.shutdown_background();
@@ -165,6 +195,7 @@ async fn run(
     listener: TcpListener,
     options: Options,
     credentials: watch::Receiver<Credentials>,
+    policy: Option<Arc<dyn Policy>>,
     report: watch::Sender<Status>,
 ) {
     let client = loop {
@@ -185,6 +216,7 @@ async fn run(
         request_bytes: Semaphore::new(frames::ALL_BYTES_MAX),
         options,
         credentials,
+        policy,
     });
     join(accept(&listener, &server), publish_status(&server, &report)).await;
 }

@@ -29,13 +29,25 @@ const FAILED: &str = "authentication failed: wrong user name or password";
 enum Step {
     Plain,
     ScramFirst(Hash),
-    ScramFinal { verifier: Verifier, binding: String, nonce: String, transcript: String },
-    Done,
+    ScramFinal {
+        user: String,
+        verifier: Verifier,
+        binding: String,
+        nonce: String,
+        transcript: String,
+    },
+    Done {
+        user: String,
+    },
 }
 
-pub(crate) async fn authenticate(socket: &mut impl Socket, users: &Users) -> io::Result<()> {
+/// Returns the name of the user.
+pub(crate) async fn authenticate(socket: &mut impl Socket, users: &Users) -> io::Result<String> {
     let (mut step, version) = negotiate(socket).await?;
-    while !matches!(step, Step::Done) {
+    loop {
+        if let Step::Done { user } = step {
+            return Ok(user);
+        }
         let (mut token, mut out) = (read(socket).await?, BytesMut::new());
         // After a handshake of version 0, tokens are bare frames.
         let request =
@@ -62,7 +74,6 @@ pub(crate) async fn authenticate(socket: &mut impl Socket, users: &Users) -> io:
         frames::write(socket, &out).await?;
         step = next.ok_or_else(|| refuse(FAILED))?;
     }
-    Ok(())
 }
 
 /// The mechanism's first step, and the version of the handshake.
@@ -112,12 +123,11 @@ impl Step {
             Self::Plain => {
                 let [acts_as, name, password] =
                     Vec::from_iter(token.split('\0')).try_into().ok()?;
-                let is_valid =
-                    users.verifier(name, Hash::Sha256).matches_password(password.as_bytes());
-                (is_valid && ["", name].contains(&acts_as)).then_some((Self::Done, String::new()))
+                (users.has_password(name, password) && ["", name].contains(&acts_as))
+                    .then(|| (Self::Done { user: name.to_owned() }, String::new()))
             }
             Self::ScramFirst(hash) => scram_first(users, hash, token),
-            Self::ScramFinal { verifier, binding, nonce, transcript } => {
+            Self::ScramFinal { user, verifier, binding, nonce, transcript } => {
                 let (signed, proof) = token.rsplit_once(",p=")?;
                 let echoed = signed.strip_prefix(&format!("c={binding},r="))?.split(',').next()?;
                 let transcript = format!("{transcript},{signed}");
@@ -126,9 +136,9 @@ impl Step {
                 // librdkafka before 2.6.1 repeats its own nonce in front.
                 echoed
                     .ends_with(&nonce)
-                    .then(|| (Self::Done, format!("v={}", BASE64.encode(signature))))
+                    .then(|| (Self::Done { user }, format!("v={}", BASE64.encode(signature))))
             }
-            Self::Done => None,
+            Self::Done { .. } => None,
         }
     }
 }
@@ -141,13 +151,14 @@ fn scram_first(users: &Users, hash: Hash, token: &str) -> Option<(Step, String)>
     if !acts_as.is_empty() && acts_as.strip_prefix("a=") != Some(name) {
         return None;
     }
-    let verifier = users.verifier(&name.replace("=2C", ",").replace("=3D", "="), hash);
+    let user = name.replace("=2C", ",").replace("=3D", "=");
+    let verifier = users.verifier(&user, hash);
     let nonce = format!("{client_nonce}{:032x}", u128::from_le_bytes(random_bytes()));
     let challenge =
         format!("r={nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
     let (binding, transcript) =
         (BASE64.encode(token.strip_suffix(bare)?), format!("{bare},{challenge}"));
-    Some((Step::ScramFinal { verifier, binding, nonce, transcript }, challenge))
+    Some((Step::ScramFinal { user, verifier, binding, nonce, transcript }, challenge))
 }
 
 fn response(token: Option<String>) -> SaslAuthenticateResponse {

@@ -80,6 +80,12 @@ impl Users {
         self.verifiers.remove(name).map(drop).ok_or_else(|| format!("there is no user {name:?}"))
     }
 
+    /// Whether this is the user's password. An unknown name takes as long as a known one.
+    #[must_use]
+    pub fn has_password(&self, name: &str, password: &str) -> bool {
+        self.verifier(name, Hash::Sha256).matches_password(password.as_bytes())
+    }
+
     /// For an unknown name, a verifier that nothing matches.
     pub(crate) fn verifier(&self, name: &str, hash: Hash) -> Verifier {
         let salt = hash.sign(&self.decoy_key, name.as_bytes())[..SALT_BYTES].to_vec();

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
 
+use crate::authorize::{Authorizer, Guard};
 use crate::budget::Reservation;
 use crate::delayed::SentAfter;
 use crate::error::{Close, Kafka};
@@ -18,6 +19,7 @@ pub struct Connection {
     client_host: String,
     producer: produce::Progress,
     sent: SentAfter,
+    guard: Guard,
 }
 
 /// The result of [`Connection::handle`]. Keep it until it is sent: it counts against the limit for fetches.
@@ -40,7 +42,13 @@ impl Connection {
             gateway,
             client_host,
             producer: produce::Progress::default(),
+            guard: Guard::default(),
         }
+    }
+
+    /// From now on, refuses what `authorizer` does not allow.
+    pub fn restrict(&mut self, authorizer: Box<dyn Authorizer>) {
+        self.guard = Guard::new(authorizer);
     }
 
     /// Handles the first of the waiting `frames`, given without length prefixes. Consecutive Produce requests
@@ -62,7 +70,7 @@ impl Connection {
                 Some((next.decode().ok()?, next))
             }));
             frame_count = requests.len();
-            self.gateway.produce(&mut self.producer, requests, &mut out).await?;
+            self.gateway.produce(&mut self.producer, &self.guard, requests, &mut out).await?;
         } else {
             // A producer has one of these in flight; offset commits can be pipelined.
             let is_awaited = match request.key {
@@ -86,7 +94,10 @@ impl Connection {
         let (gateway, version) = (&self.gateway, request.version);
         macro_rules! answer {
             ($handler:ident $(, $argument:expr)*) => {
-                request.respond(out, &gateway.$handler(request.decode()? $(, $argument)*).await)
+                {
+                    let handle = |body| gateway.$handler(body $(, $argument)*);
+                    request.respond(out, &self.guard.handle(request.decode()?, handle).await)
+                }
             };
         }
         let error_code = Kafka::IllegalSaslState.code();
@@ -98,9 +109,8 @@ impl Connection {
             ApiKey::SaslAuthenticate => {
                 request.respond(out, &message!(SaslAuthenticateResponse { error_code }))
             }
-            ApiKey::Metadata => {
-                request.respond(out, &gateway.metadata(request.decode()?, version).await?)
-            }
+            ApiKey::Metadata => request
+                .respond(out, &gateway.metadata(request.decode()?, version, &self.guard).await?),
             ApiKey::InitProducerId => answer!(init_producer_id, version, self.sent),
             ApiKey::AddPartitionsToTxn => answer!(add_partitions_to_txn, version, self.sent),
             ApiKey::AddOffsetsToTxn => answer!(add_offsets_to_txn, version, self.sent),

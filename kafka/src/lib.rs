@@ -12,6 +12,7 @@
 //! rows that its decision depends on, so a gateway with outdated state cannot commit.
 #![forbid(unsafe_code)]
 
+mod authorize;
 mod brokers;
 mod budget;
 mod connection;
@@ -37,6 +38,7 @@ use std::rc::Rc;
 use client::handle::SessionHandle;
 use common::{GatewayPlant, Knobs};
 
+pub use authorize::{Authorizer, Permission};
 pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
 pub use kafka_protocol as protocol;

@@ -35,7 +35,7 @@ const ID_PREFIX_BYTES_MAX: usize = 255;
 const PROTOCOLS_MAX: usize = 64;
 const SESSION_TIMEOUT_MAX: Duration = Duration::from_mins(30);
 const GROUP_KEY: i8 = 0;
-const TRANSACTION_KEY: i8 = 1;
+pub(crate) const TRANSACTION_KEY: i8 = 1;
 
 impl Gateway {
     pub(crate) async fn find_coordinator(

@@ -19,6 +19,7 @@ use kafka_protocol::messages::produce_response::{PartitionProduceResponse, Topic
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 
 use self::plan::{Ends, Incoming, Plan, Planned, Producers};
+use crate::authorize::Guard;
 use crate::error::{Close, Failure, Kafka, Result, fail};
 use crate::records::{self, Sequence, Timestamps};
 use crate::state::READ_TIMEOUT;
@@ -60,9 +61,13 @@ impl Gateway {
     pub(crate) async fn produce(
         &self,
         progress: &mut Progress,
-        requests: Vec<(ProduceRequest, Request)>,
+        guard: &Guard,
+        mut requests: Vec<(ProduceRequest, Request)>,
         out: &mut BytesMut,
     ) -> Result<(), Close> {
+        let denied = Vec::from_iter(
+            requests.iter_mut().map(|(request, _)| guard.take_denied_batches(request)),
+        );
         let mut batches = Vec::new();
         for (request, frame) in &requests {
             for topic in &request.topic_data {
@@ -91,13 +96,14 @@ impl Gateway {
         }
 
         let mut results = results.into_iter();
-        for (request, frame) in requests {
+        for ((request, frame), denied) in requests.into_iter().zip(denied) {
             let responses = request.topic_data.into_iter().map(|topic| {
                 let partition_responses =
                     results.by_ref().take(topic.partition_data.len()).collect();
                 message!(TopicProduceResponse { name: topic.name, partition_responses })
             });
-            let response = message!(ProduceResponse { responses: responses.collect() });
+            let response =
+                message!(ProduceResponse { responses: responses.chain(denied).collect() });
             let mut partitions =
                 response.responses.iter().flat_map(|topic| &topic.partition_responses);
             if request.acks != 0 {

@@ -24,7 +24,7 @@ use crate::state::rows::TopicRow;
 use crate::wire::string;
 use crate::{Gateway, message, transactions};
 
-const RESOURCE_TOPIC: i8 = 2;
+pub(crate) const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_DEFAULT: i8 = 5;

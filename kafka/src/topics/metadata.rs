@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::admin::Mode;
 use super::{Topic, check_name};
+use crate::authorize::{Guard, Permission};
 use crate::brokers::Brokers;
 use crate::error::{Close, Kafka, Result};
 use crate::wire::string;
@@ -26,6 +27,7 @@ impl Gateway {
         &self,
         request: MetadataRequest,
         version: i16,
+        guard: &Guard,
     ) -> Result<MetadataResponse, Close> {
         self.refresh_brokers().await.map_err(|error| Close(format!("Metadata: {error}")))?;
         let mut unknown_ids = Vec::new();
@@ -36,18 +38,34 @@ impl Gateway {
                         if version < 12 || topic.topic_id.is_nil() {
                             return topic.name;
                         }
-                        let name = self.topic_name(topic.topic_id);
+                        let name =
+                            self.topic_name(topic.topic_id).filter(|name| guard.shows_topic(name));
                         unknown_ids.extend(name.is_none().then_some(topic.topic_id));
                         name
                     });
                     names.collect()
                 }
-                None => self.store.state().all_topics().map(|(name, _)| string(name)).collect(),
+                None => {
+                    let state = self.store.state();
+                    let all = state.all_topics().map(|(name, _)| name);
+                    all.filter(|name| guard.shows_topic(name)).map(string).collect()
+                }
             };
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
-        if request.allow_auto_topic_creation && self.config.creates_on_first_use {
-            self.create_missing(&names).await;
+        let creates = request.allow_auto_topic_creation && self.config.creates_on_first_use;
+        let is_allowed = |name: &str| {
+            let is_new =
+                creates && check_name(name).is_ok() && self.store.state().topic(name).is_err();
+            guard.check(Permission::DescribeTopic(name))
+                && (!is_new || guard.check(Permission::AdminTopic(name)))
+        };
+        let denied = Vec::from_iter(names.extract_if(.., |name| !is_allowed(name)).map(|name| {
+            let error_code = Kafka::TopicAuthorizationFailed.code();
+            message!(MetadataResponseTopic { name: Some(name), error_code })
+        }));
+        if creates {
+            self.create_missing(&names, guard).await;
         }
 
         let (state, brokers) = (self.store.state(), self.brokers());
@@ -76,7 +94,7 @@ impl Gateway {
             brokers: listed.collect(),
             cluster_id: Some(string(&self.config.cluster_id)),
             controller_id: brokers.controller().into(),
-            topics: names.into_iter().map(describe).chain(unknown).collect(),
+            topics: names.into_iter().map(describe).chain(unknown).chain(denied).collect(),
         }))
     }
 
@@ -91,10 +109,12 @@ impl Gateway {
         (index == 0 && self.topic_id(stream) == id).then(|| string(name))
     }
 
-    async fn create_missing(&self, names: &[TopicName]) {
+    async fn create_missing(&self, names: &[TopicName], guard: &Guard) {
         let is_missing =
             |name: &&TopicName| check_name(name).is_ok() && self.store.state().topic(name).is_err();
-        for name in names.iter().filter(is_missing).take(CREATIONS_MAX) {
+        // A topic can be deleted while an earlier one is created.
+        let is_allowed = |name: &&TopicName| guard.check(Permission::AdminTopic(name));
+        for name in names.iter().filter(is_missing).filter(is_allowed).take(CREATIONS_MAX) {
             match self
                 .create_topic(name, self.config.default_partitions, &BTreeMap::new(), Mode::Apply)
                 .await

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use common::StreamId;
 use common::catalog::Kind;
 
+pub(crate) use self::configs::RESOURCE_TOPIC;
 pub(crate) use self::settings::Settings;
 use crate::error::{Kafka, Result, fail};
 use crate::state::State;
