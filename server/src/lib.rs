@@ -6,6 +6,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod access;
 pub mod cli;
 pub mod definition;
 pub mod host;

@@ -23,6 +23,7 @@ use super::join::JoinArgs;
 use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
+use crate::access::{Access, warn_if_open};
 use crate::definition::{Definition, DefinitionError};
 use crate::host::{
     Hangups, Host, HostOptions, Loader, Place, Rejoin, ReloadOptions, ServeOptions, belong_to,
@@ -110,6 +111,9 @@ pub(crate) struct ServeArgs {
     /// if there is one.
     #[arg(long, requires = "http")]
     http_tls: bool,
+    /// Permissions (TOML): everything that it does not grant is refused. SIGHUP reloads it.
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
     #[command(flatten)]
     kafka: KafkaArgs,
     #[command(flatten)]
@@ -268,8 +272,12 @@ fn report_changes(path: &Path) -> Option<Loader<()>> {
 /// When the node can't be opened.
 pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) -> Result<Exit> {
     let gateway = args.kafka.options()?;
-    let serve_options =
-        ServeOptions { http_tls: args.http_tls, reload: args.reload_options(hangups) };
+    let access = Access::open(args.policy.as_deref(), args.kafka.users_file())?;
+    let mut reload = args.reload_options(hangups);
+    if let Some(access) = access.clone() {
+        reload.others.push(("policy", Arc::new(move || access.reload())));
+    }
+    let serve_options = ServeOptions { http_tls: args.http_tls, reload, access };
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
@@ -277,6 +285,9 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     // Each incarnation has its own runtime: dropping it releases the socket at once.
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     let options = runtime()?.block_on(args.options(output))?;
+    if serve_options.access.is_none() {
+        warn_if_open(options.listen, gateway.as_ref().map(|gateway| gateway.listen), options.http);
+    }
     let is_stopping = Cell::new(false);
     let mut stop = std::pin::pin!(async {
         stop_request(args.stop_with_stdin).await;

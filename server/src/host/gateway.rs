@@ -81,7 +81,11 @@ impl Host {
 
     pub(super) fn start_gateway(&mut self) {
         let Some((socket, options)) = self.bound_gateway.take() else { return };
-        match Listener::start(socket, options) {
+        let started = match self.access() {
+            Some(access) => Listener::start_with_policy(socket, options, Arc::new(access.clone())),
+            None => Listener::start(socket, options),
+        };
+        match started {
             Ok(listener) => self.gateway = Some(listener),
             Err(error) => {
                 self.halt = Some(Halt { reason: "kafka_address", detail: error.to_string() })

@@ -16,6 +16,7 @@ mod certificate;
 mod directory;
 mod expiry;
 mod gateway;
+mod guard;
 mod identity;
 mod idle;
 mod keeper;
@@ -52,6 +53,7 @@ use self::ages::AgesFile;
 use self::expiry::Expiries;
 pub(crate) use self::expiry::not_after;
 pub(crate) use self::gateway::GatewayOptions;
+use self::guard::Guard;
 use self::identity::Claim;
 pub(crate) use self::identity::{belong_to, check_format, identity_of};
 use self::idle::IdlePoll;
@@ -65,6 +67,7 @@ use self::reload::Reloader;
 pub(crate) use self::reload::{Hangups, Loader, ReloadOptions};
 use self::report::Meters;
 use self::timers::Timers;
+use crate::access::Access;
 use crate::http::{HttpThread, Question};
 use crate::register::{RegisterOptions, corruption};
 pub use cli_support::layout::development_tls;
@@ -117,6 +120,8 @@ pub(crate) struct ServeOptions {
     /// Serves HTTP over TLS, with the node's certificate.
     pub(crate) http_tls: bool,
     pub(crate) reload: ReloadOptions,
+    /// Without it, every client may do everything.
+    pub(crate) access: Option<Access>,
 }
 
 /// A node with its hardware, open but not running yet.
@@ -202,11 +207,17 @@ impl Host {
             (None, Some(tls)) => (tls.clone(), None),
             (None, None) => (certificate::open(&development_tls(directory), &options.names)?, None),
         };
+        let access = serve.access.as_ref();
+        let tls = access.map(|access| access.trust(&tls)).transpose()?.unwrap_or(tls);
         let mut quic = common::quic::Options::default();
         if place.is_some() {
             quic.attempt_deadline = NODE_DIAL_DEADLINE;
         }
-        let own_tls = keeper_tls(options, dialing.as_ref())?;
+        let mut own_tls = keeper_tls(options, dialing.as_ref())?;
+        if access.is_some() {
+            // The node's certificate exempts its own clients from the policy.
+            own_tls.identity = Some(tls.identity.clone());
+        }
         let reloader = Reloader::start(&serve.reload, &tls, &own_tls, place)?;
         let (endpoint, events) =
             QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic)?;
@@ -218,6 +229,7 @@ impl Host {
         // Snapshot chunks and lists of tables must fit the node's limits.
         own_client.1.knobs.transaction_bytes_max = options.knobs.transaction_bytes_max;
         own_client.1.knobs.pull_streams_max = options.knobs.pull_streams_max;
+        let guard = access.map(|access| Guard::start(access, own_client.clone())).transpose()?;
         let keeping = (!options.retention_pass.is_zero()).then(|| KeeperOptions {
             node: peer.node,
             cluster: own_client.clone(),
@@ -252,7 +264,7 @@ impl Host {
             rng,
             started: Instant::now(),
             timers: Timers::default(),
-            peers: Peers::new(peer, place.is_some_and(|place| place.nodes.len() > 1)),
+            peers: Peers::new(peer, place.is_some_and(|place| place.nodes.len() > 1), guard),
             endpoint,
             events,
             driver,
@@ -363,6 +375,7 @@ impl Host {
                 // Few come of these two, and a flood of the third must not hold them up.
                 answer = next_answer(&mut self.register) => self.handle_register(answer),
                 Some(question) = self.questions.recv() => question.answer(self.report()),
+                names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk_wake.notified() => {}
                 () = std::future::ready(()), if has_work => {}

@@ -28,6 +28,8 @@ use common::{
 use node::NodeEvent;
 
 use super::Host;
+use super::guard::Guard;
+use crate::access::Caller;
 
 /// Answers to pulls that wait to be sent, of all clients together: there may be many on slow links. The
 /// second half is for those that have nothing waiting, so that a few can't take all of it.
@@ -50,6 +52,8 @@ pub(super) struct Known {
     /// Who is there, once it has said so.
     pub(super) peer: Option<Peer>,
     pub(super) is_client: bool,
+    /// Who a client is to the policy. `None` without a policy, and for nodes and their own clients.
+    pub(super) caller: Option<Caller>,
     /// The negotiated protocol version.
     pub(super) protocol: u16,
     /// Frames that wait until it has.
@@ -66,6 +70,7 @@ impl Known {
             is_knock: false,
             peer: None,
             is_client: true,
+            caller: None,
             protocol: PROTOCOL_MIN,
             held: Vec::new(),
             pushed: BTreeMap::new(),
@@ -92,6 +97,8 @@ impl Known {
 /// Every open connection.
 pub(super) struct Peers {
     pub(super) me: Peer,
+    /// `None` without a policy.
+    pub(super) guard: Option<Guard>,
     connections: BTreeMap<ConnectionId, Known>,
     by_peer: BTreeMap<Peer, ConnectionId>,
     answers_refused: u64,
@@ -101,9 +108,10 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(me: Peer, has_other_nodes: bool) -> Self {
+    pub(super) fn new(me: Peer, has_other_nodes: bool, guard: Option<Guard>) -> Self {
         Self {
             me,
+            guard,
             connections: BTreeMap::new(),
             by_peer: BTreeMap::new(),
             answers_refused: 0,
@@ -212,6 +220,12 @@ impl Peers {
         let connection = known.connection.clone();
         match &envelope.message {
             Message::Pulled(pulled) if known.is_client => {
+                if let (Some(guard), Some(caller)) = (&self.guard, &known.caller)
+                    && let Err(refusal) = guard.check_pulled(caller, pulled)
+                {
+                    let message = Refused { request: pulled.request, refusal }.into();
+                    return send_on(&connection, &Envelope { message, ..*envelope });
+                }
                 if let Err(detail) = self.send_pulled(&connection, envelope, pulled) {
                     self.answers_refused += 1;
                     let refusal = Refusal::new(Code::Overloaded, detail);
@@ -349,6 +363,9 @@ impl Host {
         tracing::trace!(?from, ?to, %epoch, message = message.name(), "in");
         match &envelope.message {
             Message::Hello(hello) => return self.handle_hello(id, *hello),
+            Message::NodeHello(_) if self.caller_on(&known.connection).is_some() => {
+                return self.refuse_node_hello(&known.connection);
+            }
             Message::NodeHello(hello) => return self.handle_node_hello(id, hello),
             _ => {}
         }
@@ -363,6 +380,15 @@ impl Host {
                 .connection
                 .close(CloseCode::IDENTITY, &format!("a client cannot send as {role:?}"));
         }
+        if known.caller.is_some() {
+            return self.authorize(id, envelope);
+        }
+        self.dispatch(id, envelope);
+    }
+
+    /// Hands a message of a known peer to its receiver.
+    pub(super) fn dispatch(&mut self, id: ConnectionId, envelope: Envelope) {
+        let Some(known) = self.peers.get(id) else { return };
         if let Message::Join(join) = &envelope.message {
             let chain = known.connection.peer_certificates();
             let vouched = match &self.mesh {
@@ -391,7 +417,7 @@ impl Host {
         self.step(NodeEvent::Message(envelope));
     }
 
-    fn refuse(&mut self, to: Endpoint, request: RequestId, refusal: Refusal) {
+    pub(super) fn refuse(&mut self, to: Endpoint, request: RequestId, refusal: Refusal) {
         let from = self.peers.me.endpoint(Role::Node);
         let message = Refused { request, refusal }.into();
         self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
@@ -447,6 +473,8 @@ impl Host {
         // Nothing of an earlier life is heard from here on.
         self.end_lives_before(hello.peer);
         self.peers.name(id, hello.peer, true, protocol);
+        let caller = self.caller_on(&connection);
+        self.peers.get_mut(id).expect("it was just named").caller = caller;
     }
 }
 

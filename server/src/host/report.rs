@@ -97,6 +97,7 @@ impl Host {
         report["kafka"] = json!(self.gateway.as_ref().map(kafka_listener::Listener::status));
         report["certificates"] = self.expiries.report();
         report["reload"] = self.reloader.report();
+        report["permissions"] = json!(self.access().map(crate::access::Access::report));
         report["connections"] = json!(self.peers.count());
         report["answers_waiting_bytes"] = json!(self.peers.answer_bytes());
         report

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use cli_support::{escape, toml_file};
+use cli_support::escape;
 use kafka::report::{GroupReport, PartitionLag};
 use kafka_listener::{TokioRuntime, Users};
 use serde_json::json;
@@ -18,6 +18,7 @@ pub(crate) use self::options::KafkaArgs;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
 use super::output::Output;
+use crate::access::{bad_users, read_users};
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 
@@ -90,12 +91,6 @@ fn describe(group: &GroupReport) -> String {
     text
 }
 
-fn read_users(path: &Path) -> Result<Users> {
-    let text = toml_file::read(path).map_err(|error| error.to_string());
-    text.and_then(|text| Users::parse(text.trim_start_matches('\u{feff}')))
-        .map_err(|why| bad_users(path, &why))
-}
-
 /// Replaces the file in one step. A new file is readable by its owner only.
 fn edit_users(path: &Path, edit: impl FnOnce(&mut Users) -> Result<(), String>) -> Result<()> {
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
@@ -131,8 +126,4 @@ fn read_password() -> Result<String> {
         return Err(Failure::usage(what).into());
     }
     Ok(password.to_owned())
-}
-
-fn bad_users(path: &Path, why: &str) -> anyhow::Error {
-    Failure::usage(format!("kafka_users: {}: {why}", path.display())).into()
 }

@@ -1,7 +1,7 @@
 //! The `--kafka*` options of `millrace serve`.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use anyhow::Result;
 use clap::Args;
 use kafka_listener::Users;
 
+use crate::access::read_users;
 use crate::cli::exit::Failure;
 use crate::host::{GatewayOptions, Loader};
 
@@ -45,6 +46,10 @@ pub(crate) struct KafkaArgs {
 }
 
 impl KafkaArgs {
+    pub(crate) fn users_file(&self) -> Option<&Path> {
+        self.kafka_users.as_deref()
+    }
+
     pub(crate) fn options(&self) -> Result<Option<GatewayOptions>> {
         let Some(listen) = self.kafka else { return Ok(None) };
         if listen.ip().is_unspecified() && self.kafka_advertise.is_none() {
@@ -63,14 +68,14 @@ impl KafkaArgs {
             listen,
             config,
             uses_tls: self.kafka_tls,
-            users: self.kafka_users.as_deref().map(super::read_users).transpose()?,
+            users: self.kafka_users.as_deref().map(read_users).transpose()?,
             allows_insecure: self.kafka_insecure,
         }))
     }
 
     pub(crate) fn users_loader(&self) -> Option<Loader<Users>> {
         let path = self.kafka_users.clone()?;
-        Some(Arc::new(move || super::read_users(&path)))
+        Some(Arc::new(move || read_users(&path)))
     }
 }
 

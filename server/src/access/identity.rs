@@ -1,0 +1,159 @@
+//! Who is at the other end of a connection.
+//!
+//! | certificate | principal |
+//! |---|---|
+//! | the node's own | a node |
+//! | signed by the client CA | its subject's common name, and never a node |
+//! | signed by the nodes' CA, with a host name or address | a node |
+//! | any other, or none | anonymous |
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use common::quic::tls::{ServerTls, certificates, roots};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::spki::ObjectIdentifier;
+
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+const SUBJECT_ALT_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.17");
+/// Earlier certificates of this node that are remembered.
+const OWN_CERTIFICATES_MAX: usize = 64;
+
+/// Whose grants apply.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Principal {
+    /// A node of the cluster, or one of its own clients.
+    Node,
+    /// A common name or a SASL user. Empty if a certificate has no single common name.
+    Named(String),
+    Anonymous,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Protocol {
+    Native,
+    Kafka,
+}
+
+/// A connection's principal, and where it comes from.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) principal: Principal,
+    pub(crate) protocol: Protocol,
+    pub(crate) remote: SocketAddr,
+}
+
+/// The certificates by which principals are told apart.
+pub(super) struct Trust {
+    files: ServerTls,
+    /// The first and the latest ones: the node's own clients may keep theirs after a renewal.
+    own: Vec<CertificateDer<'static>>,
+    clients: Option<Arc<dyn ClientCertVerifier>>,
+    nodes: Option<Arc<dyn ClientCertVerifier>>,
+}
+
+impl Trust {
+    pub(super) fn open(files: &ServerTls) -> Result<Self, String> {
+        let chain = certificates(&files.identity.certificate).map_err(|error| error.to_string())?;
+        let clients = files.client_ca.as_deref().map(verifier).transpose()?;
+        let nodes = files.node_ca.as_deref().map(verifier).transpose()?;
+        if let (Some(client_ca), Some(node_ca)) = (&files.client_ca, &files.node_ca)
+            && (is_signed(clients.as_deref(), &chain) || share_a_root(client_ca, node_ca))
+        {
+            return Err(format!(
+                "--tls-client-ca ({}) also signs nodes, so a client could pass for one; use a separate CA \
+                 for clients",
+                client_ca.display()
+            ));
+        }
+        let own = chain.into_iter().take(1).collect();
+        Ok(Self { files: files.clone(), own, clients, nodes })
+    }
+
+    /// Reads the same files again.
+    pub(super) fn reopen(&self) -> Result<Self, String> {
+        let mut renewed = Self::open(&self.files)?;
+        renewed.own.retain(|certificate| !self.own.contains(certificate));
+        renewed.own.splice(..0, self.own.iter().cloned());
+        if renewed.own.len() > OWN_CERTIFICATES_MAX {
+            renewed.own.remove(1);
+        }
+        Ok(renewed)
+    }
+
+    pub(super) fn identify(&self, chain: &[CertificateDer<'_>]) -> Principal {
+        let Some(leaf) = chain.first() else { return Principal::Anonymous };
+        if self.own.iter().any(|own| own[..] == leaf[..]) {
+            return Principal::Node;
+        }
+        let parsed = Certificate::from_der(leaf).ok();
+        if is_signed(self.clients.as_deref(), chain) {
+            Principal::Named(parsed.as_ref().and_then(common_name).unwrap_or_default())
+        } else if is_signed(self.nodes.as_deref(), chain)
+            && parsed.as_ref().is_none_or(names_a_host)
+        {
+            Principal::Node
+        } else {
+            Principal::Anonymous
+        }
+    }
+
+    pub(super) const fn has_client_ca(&self) -> bool {
+        self.clients.is_some()
+    }
+}
+
+impl Principal {
+    /// The name in the policy and in logs.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Node => "node",
+            Self::Named(name) => name,
+            Self::Anonymous => "anonymous",
+        }
+    }
+}
+
+impl Protocol {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Native => "native",
+            Self::Kafka => "kafka",
+        }
+    }
+}
+
+fn verifier(ca: &Path) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let roots = roots(ca).map_err(|error| error.to_string())?;
+    let provider = rustls::crypto::ring::default_provider();
+    let built = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.into()).build();
+    built.map_err(|error| format!("{}: {error}", ca.display()))
+}
+
+fn is_signed(by: Option<&dyn ClientCertVerifier>, chain: &[CertificateDer<'_>]) -> bool {
+    by.zip(chain.split_first()).is_some_and(|(ca, (leaf, rest))| {
+        ca.verify_client_cert(leaf, rest, UnixTime::now()).is_ok()
+    })
+}
+
+fn share_a_root(one: &Path, other: &Path) -> bool {
+    let (Ok(one), Ok(other)) = (roots(one), roots(other)) else { return false };
+    one.roots.iter().any(|root| other.roots.contains(root))
+}
+
+fn common_name(certificate: &Certificate) -> Option<String> {
+    let attributes = certificate.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut names = attributes.filter(|attribute| attribute.oid == COMMON_NAME);
+    let name = names.next().filter(|_| names.next().is_none())?;
+    String::from_utf8(name.value.value().to_vec()).ok()
+}
+
+fn names_a_host(certificate: &Certificate) -> bool {
+    let mut extensions = certificate.tbs_certificate.extensions.iter().flatten();
+    extensions.any(|extension| extension.extn_id == SUBJECT_ALT_NAME)
+}

@@ -1,0 +1,115 @@
+//! The names of streams. Native messages carry ids, and a node may have no proxy and no copy of the catalog.
+//!
+//! An id keeps its name forever, so names are cached. Missing ones are read from the catalog as of a new
+//! read version, which includes every stream whose creation was acknowledged before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result};
+use client::face::{Client, ConnectOptions};
+use common::StreamId;
+use common::catalog::{Catalog, Kind, import_name, snapshot_name};
+use tokio::sync::mpsc;
+
+/// What is known of the catalog. It has at most one entry for each stream that was ever created.
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    pub(super) streams: BTreeMap<StreamId, (String, Kind)>,
+    /// At most the catalog's next id.
+    pub(super) next_id: StreamId,
+}
+
+/// An internal stream that has the permissions of another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Companion {
+    Snapshot(StreamId),
+    Import(StreamId),
+}
+
+/// The thread that reads the catalog, one lookup at a time. It ends after this is dropped.
+pub(crate) struct Lookups {
+    requests: mpsc::Sender<BTreeSet<StreamId>>,
+    responses: mpsc::Receiver<Result<Names, String>>,
+}
+
+impl Names {
+    pub(crate) fn merge(&mut self, newer: Self) {
+        self.streams.extend(newer.streams);
+        self.next_id = self.next_id.max(newer.next_id);
+    }
+
+    /// The wanted streams, live or deleted, and those whose companions they are.
+    pub(super) fn read(catalog: &Catalog, mut wanted: BTreeSet<StreamId>) -> Self {
+        let (mut streams, mut deleted) = (BTreeMap::new(), None);
+        while let Some(stream) = wanted.pop_first() {
+            let name = catalog.name(stream).or_else(|| {
+                let all = || BTreeMap::from_iter(catalog.deleted().map(|(name, id)| (id, name)));
+                deleted.get_or_insert_with(all).get(&stream).copied()
+            });
+            let Some(name) = name else { continue };
+            streams.insert(stream, (name.to_owned(), catalog.kind(stream).unwrap_or_default()));
+            if let Some(Companion::Snapshot(owner) | Companion::Import(owner)) = Companion::of(name)
+                && !streams.contains_key(&owner)
+            {
+                wanted.insert(owner);
+            }
+        }
+        Self { streams, next_id: catalog.next_id() }
+    }
+}
+
+impl Companion {
+    pub(super) fn of(name: &str) -> Option<Self> {
+        let owner = StreamId(name.strip_prefix("__")?.split_once('/')?.1.parse().ok()?);
+        if name == snapshot_name(owner) {
+            Some(Self::Snapshot(owner))
+        } else {
+            (name == import_name(owner)).then_some(Self::Import(owner))
+        }
+    }
+}
+
+impl Lookups {
+    /// `cluster` must connect as a node. It is first used by the first lookup.
+    pub(crate) fn start(cluster: (Vec<String>, ConnectOptions)) -> Result<Self> {
+        let ((requests, mut asked), (found, responses)) = (mpsc::channel(1), mpsc::channel(1));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let serve = async move {
+            let mut client = None;
+            while let Some(wanted) = asked.recv().await {
+                let _dropped = found.send(look_up(&mut client, &cluster, wanted).await).await;
+            }
+        };
+        let thread = std::thread::Builder::new().name("stream-names".to_owned());
+        thread
+            .spawn(move || runtime.block_on(serve))
+            .context("starting the stream-names thread")?;
+        Ok(Self { requests, responses })
+    }
+
+    /// The previous lookup must have been answered.
+    pub(crate) fn ask(&self, wanted: BTreeSet<StreamId>) {
+        // Only a panic, which has been printed, ends the thread early. Held requests then time out.
+        let _ended = self.requests.try_send(wanted);
+    }
+
+    pub(crate) async fn response(&mut self) -> Option<Result<Names, String>> {
+        self.responses.recv().await
+    }
+}
+
+async fn look_up(
+    client: &mut Option<Client>,
+    cluster: &(Vec<String>, ConnectOptions),
+    wanted: BTreeSet<StreamId>,
+) -> Result<Names, String> {
+    let client = match client {
+        Some(client) => client,
+        None => {
+            let connected = Client::connect(cluster.0.clone(), cluster.1.clone()).await;
+            client.insert(connected.map_err(|error| error.to_string())?)
+        }
+    };
+    let read = client.handle().catalog(move |catalog| Names::read(catalog, wanted));
+    read.await.map_err(|error| error.to_string())
+}

@@ -1,0 +1,197 @@
+//! Enforces the policy on the messages of native clients, on the node that receives them.
+//!
+//! ```text
+//! message --all streams have known names--> allowed: dispatched     denied: refused
+//!    `--else--> held --a lookup that began after it came--> judged again; still unknown: refused
+//! ```
+//!
+//! A held message can be overtaken, as on a network. The protocol allows for that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use client::face::ConnectOptions;
+use common::message::Pulled;
+use common::quic::{CloseCode, Connection, ConnectionId};
+use common::transaction::{self, request_bytes};
+use common::wire::Envelope;
+use common::{Code, Message, Refusal, StreamId};
+
+use super::Host;
+use crate::access::{self, Access, Caller, Denied, Lookups, Names, Principal, Protocol, Verdict};
+
+/// Once this many bytes are held, further messages are refused as `overloaded`.
+const HELD_BYTES_MAX: usize = 256 << 20;
+/// So that one connection cannot take them all.
+const HELD_BYTES_OF_CONNECTION_MAX: usize = 32 << 20;
+/// What a held message, and each stream that it names, counts for beside keys and records.
+const MESSAGE_BYTES: usize = 1024;
+const STREAM_BYTES: usize = 32;
+const RETRY_AFTER_MS: u32 = 100;
+
+pub(super) struct Guard {
+    access: Access,
+    names: Names,
+    lookups: Lookups,
+    /// In the order of arrival.
+    held: Vec<(ConnectionId, Envelope)>,
+    held_bytes: usize,
+    held_bytes_by_connection: BTreeMap<ConnectionId, usize>,
+    /// For the next lookup.
+    wanted: BTreeSet<StreamId>,
+    /// How many of the held messages came before the running lookup began.
+    covered_count: Option<usize>,
+}
+
+impl Guard {
+    pub(super) fn start(access: &Access, own_client: (Vec<String>, ConnectOptions)) -> Result<Self> {
+        Ok(Self {
+            access: access.clone(),
+            names: Names::default(),
+            lookups: Lookups::start(own_client)?,
+            held: Vec::new(),
+            held_bytes: 0,
+            held_bytes_by_connection: BTreeMap::new(),
+            wanted: BTreeSet::new(),
+            covered_count: None,
+        })
+    }
+
+    pub(super) fn check_pulled(&self, caller: &Caller, pulled: &Pulled) -> Result<(), Refusal> {
+        match access::check_pulled(&self.access.grants(&caller.principal), &self.names, pulled) {
+            Verdict::Allowed => Ok(()),
+            Verdict::Denied(denied) => Err(self.access.deny(caller, &denied)),
+            // A former cluster admin's pull needed no names. Its next one is judged in full.
+            Verdict::Invalid(_) | Verdict::NeedsNames(_) => {
+                Err(Refusal::new(Code::Overloaded, "the policy has changed"))
+            }
+        }
+    }
+
+    /// Counts a message against the limits, if there is room.
+    fn reserve(&mut self, id: ConnectionId, bytes: usize) -> Result<(), Refusal> {
+        let own = self.held_bytes_by_connection.entry(id).or_default();
+        if *own >= HELD_BYTES_OF_CONNECTION_MAX || self.held_bytes >= HELD_BYTES_MAX {
+            let detail = format!(
+                "requests of {own} bytes on this connection (limit {HELD_BYTES_OF_CONNECTION_MAX}) and {} \
+                 in all (limit {HELD_BYTES_MAX}) wait for the names of their streams",
+                self.held_bytes
+            );
+            return Err(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS));
+        }
+        *own += bytes;
+        self.held_bytes += bytes;
+        Ok(())
+    }
+
+    fn start_lookup(&mut self) {
+        if self.covered_count.is_none() && !self.held.is_empty() {
+            self.covered_count = Some(self.held.len());
+            self.lookups.ask(std::mem::take(&mut self.wanted));
+        }
+    }
+}
+
+/// The result of the running lookup; never, if there is none.
+pub(super) async fn next_names(guard: &mut Option<Guard>) -> Result<Names, String> {
+    if let Some(guard) = guard
+        && let Some(names) = guard.lookups.response().await
+    {
+        return names;
+    }
+    std::future::pending().await
+}
+
+impl Host {
+    pub(super) fn access(&self) -> Option<&Access> {
+        self.peers.guard.as_ref().map(|guard| &guard.access)
+    }
+
+    /// `None` if the connection is exempt: there is no policy, or its certificate is a node's.
+    pub(super) fn caller_on(&self, connection: &Connection) -> Option<Caller> {
+        let principal = self.access()?.identify(&connection.peer_certificates());
+        let caller = Caller { principal, protocol: Protocol::Native, remote: connection.remote() };
+        Some(caller).filter(|caller| caller.principal != Principal::Node)
+    }
+
+    pub(super) fn refuse_node_hello(&self, connection: &Connection) {
+        let Some((access, caller)) = self.access().zip(self.caller_on(connection)) else { return };
+        let refusal = access.deny(&caller, &Denied::of("connect", "as a node"));
+        connection.close(CloseCode::refusal(Code::NotVouched), &refusal.detail);
+    }
+
+    /// Dispatches, refuses or holds a message of a connection that has a [`Caller`].
+    pub(super) fn authorize(&mut self, id: ConnectionId, envelope: Envelope) {
+        self.judge(id, envelope, None);
+        if let Some(guard) = &mut self.peers.guard {
+            guard.start_lookup();
+        }
+    }
+
+    pub(super) fn handle_names(&mut self, found: Result<Names, String>) {
+        let guard = self.peers.guard.as_mut().expect("only a guard looks names up");
+        let failure = found.map(|names| guard.names.merge(names));
+        let covered_count = guard.covered_count.take().expect("a lookup was running");
+        guard.held_bytes = 0;
+        guard.held_bytes_by_connection.clear();
+        guard.wanted.clear();
+        for (index, (id, envelope)) in std::mem::take(&mut guard.held).into_iter().enumerate() {
+            self.judge(id, envelope, (index < covered_count).then_some(&failure));
+        }
+        if let Some(guard) = &mut self.peers.guard {
+            guard.start_lookup();
+        }
+    }
+
+    /// `lookup` is the result of one that began after the message came.
+    fn judge(&mut self, id: ConnectionId, envelope: Envelope, lookup: Option<&Result<(), String>>) {
+        // The connection may have closed while the message was held.
+        let Some(caller) = self.peers.get(id).and_then(|known| known.caller.as_ref()) else {
+            return;
+        };
+        let guard = self.peers.guard.as_ref().expect("only a policy makes callers");
+        let grants = guard.access.grants(&caller.principal);
+        let refusal =
+            match (access::check_message(&grants, &guard.names, &envelope.message), lookup) {
+                (Verdict::Allowed, _) => return self.dispatch(id, envelope),
+                (Verdict::Denied(denied), _) => guard.access.deny(caller, &denied),
+                (Verdict::Invalid(refusal), _) => refusal,
+                (Verdict::NeedsNames(streams), Some(Ok(()))) => {
+                    let stream = streams.first().expect("at least one is missing");
+                    Refusal::new(Code::UnknownStream, format!("stream {stream} does not exist"))
+                }
+                (Verdict::NeedsNames(_), Some(Err(why))) => {
+                    let detail = format!("cannot read the catalog to check permissions: {why}");
+                    Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
+                }
+                (Verdict::NeedsNames(streams), None) => {
+                    let guard = self.peers.guard.as_mut().expect("it was just used");
+                    match guard.reserve(id, held_bytes(&envelope.message, streams.len())) {
+                        Ok(()) => {
+                            guard.wanted.extend(streams);
+                            return guard.held.push((id, envelope));
+                        }
+                        Err(refusal) => refusal,
+                    }
+                }
+            };
+        match &envelope.message {
+            Message::CommitRequest(request) => {
+                let message = transaction::refused(request, &refusal).into();
+                self.dispatch(id, Envelope { message, ..envelope });
+            }
+            Message::Refused(_) => {}
+            other => self.refuse(envelope.from, node::request_of(other), refusal),
+        }
+    }
+}
+
+fn held_bytes(message: &Message, missing_count: usize) -> usize {
+    let content = match message {
+        Message::CommitRequest(request) => request_bytes(request) as usize,
+        Message::Pull(pull) => common::FILTER_BYTES_MAX + size_of_val(&pull.streams[..]),
+        Message::Describe(describe) => size_of_val(&describe.streams[..]),
+        _ => 0,
+    };
+    MESSAGE_BYTES + content + missing_count * STREAM_BYTES
+}
