@@ -31,7 +31,7 @@ use tests::{HANG, Node};
 
 const RESOURCE_TOPIC: i8 = 2;
 
-pub(crate) struct Wire(pub(crate) TcpStream);
+pub(crate) struct Wire<S = TcpStream>(pub(crate) S);
 
 impl Wire {
     pub(crate) fn connect(node: &Node) -> Self {
@@ -43,7 +43,9 @@ impl Wire {
         socket.set_read_timeout(Some(HANG)).unwrap();
         Self(socket)
     }
+}
 
+impl<S: Read + Write> Wire<S> {
     pub(crate) fn call<R: Request>(&mut self, request: &R) -> R::Response {
         let version = self.send(request);
         let mut response = self.receive().expect("the connection stays open");

@@ -3,4 +3,5 @@
 
 mod config;
 mod deployment;
+mod permissions;
 mod reload;
