@@ -142,6 +142,14 @@ impl Node {
         self.child.wait().unwrap();
     }
 
+    /// Sends SIGHUP.
+    ///
+    /// # Panics
+    /// If the process is gone.
+    pub fn hang_up(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::HUP).unwrap();
+    }
+
     /// Starts it again where it was, after [`Node::kill`]; how long it took until it served.
     ///
     /// # Panics

@@ -38,6 +38,7 @@ pub(crate) enum Principal {
 pub(crate) enum Protocol {
     Native,
     Kafka,
+    Http,
 }
 
 /// A connection's principal, and where it comes from.
@@ -124,6 +125,7 @@ impl Protocol {
         match self {
             Self::Native => "native",
             Self::Kafka => "kafka",
+            Self::Http => "http",
         }
     }
 }

@@ -9,6 +9,7 @@
 //! connections.
 
 mod denials;
+mod http;
 mod identity;
 mod kafka;
 mod keys;

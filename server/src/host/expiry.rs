@@ -101,7 +101,8 @@ impl Expiry {
 pub(super) fn of_node(tls: &ServerTls) -> Vec<Expiry> {
     read_all([
         ("node", Some(&tls.identity.certificate)),
-        ("node_ca", tls.node_ca.as_ref()),
+        // A single node with a policy is its own CA.
+        ("node_ca", tls.node_ca.as_ref().filter(|ca| **ca != tls.identity.certificate)),
         ("client_ca", tls.client_ca.as_ref()),
     ])
 }

@@ -44,7 +44,10 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    pub(super) fn start(access: &Access, own_client: (Vec<String>, ConnectOptions)) -> Result<Self> {
+    pub(super) fn start(
+        access: &Access,
+        own_client: (Vec<String>, ConnectOptions),
+    ) -> Result<Self> {
         Ok(Self {
             access: access.clone(),
             names: Names::default(),

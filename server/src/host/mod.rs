@@ -246,7 +246,7 @@ impl Host {
         let expiries = Expiries::read(&tls, register_tls);
         let http_tls = serve.http_tls.then(|| tls.tcp_config_with_optional_client_auth());
         let http_tls = http_tls.transpose()?.map(Arc::new);
-        let http = options.http.map(|listen| HttpThread::start(listen, http_tls));
+        let http = options.http.map(|listen| HttpThread::start(listen, http_tls, access));
         let (http, questions) = match http.transpose()? {
             Some((http, questions)) => (Some(http), questions),
             // Nobody asks.

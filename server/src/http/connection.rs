@@ -23,6 +23,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
+    pub(crate) has_tls: bool,
     /// The chain that TLS has verified, the client's own certificate first. Empty if it presented none.
     pub(crate) certificates: Arc<[CertificateDer<'static>]>,
 }
@@ -34,11 +35,16 @@ pub(super) async fn serve(
     router: Router,
 ) -> io::Result<()> {
     let Some(tls) = tls else {
-        return serve_requests(stream, Peer { address, certificates: Arc::new([]) }, router).await;
+        return serve_requests(
+            stream,
+            Peer { address, has_tls: false, certificates: Arc::new([]) },
+            router,
+        )
+        .await;
     };
     let stream = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
-    serve_requests(stream, Peer { address, certificates }, router).await
+    serve_requests(stream, Peer { address, has_tls: true, certificates }, router).await
 }
 
 async fn serve_requests(

@@ -35,6 +35,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use self::metrics::Metrics;
+use crate::access::Access;
 
 /// Connections at a time; the next ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -71,7 +72,11 @@ impl HttpThread {
     ///
     /// # Errors
     /// When the address can't be listened on.
-    pub(crate) fn start(listen: SocketAddr, tls: Tls) -> Result<(Self, mpsc::Receiver<Question>)> {
+    pub(crate) fn start(
+        listen: SocketAddr,
+        tls: Tls,
+        access: Option<&Access>,
+    ) -> Result<(Self, mpsc::Receiver<Question>)> {
         let listener = TcpListener::bind(listen)
             .with_context(|| format!("http_address: cannot listen on {listen}"))?;
         listener.set_nonblocking(true)?;
@@ -80,6 +85,7 @@ impl HttpThread {
         let (stop, stopped) = oneshot::channel();
         let (tls, current_tls) = watch::channel(tls);
         let node = Arc::new(Desk { questions, metrics: Mutex::new(Metrics::default()) });
+        let routes = Access::protect(access, router(node));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new()
             .name("http".to_owned())
@@ -88,7 +94,7 @@ impl HttpThread {
                     tokio::select! {
                         biased;
                         _ = stopped => {}
-                        () = accept_with(listener, router(node), current_tls) => {}
+                        () = accept_with(listener, routes, current_tls) => {}
                     }
                 });
                 runtime.shutdown_background();
@@ -245,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_loop_that_hangs_or_ends_is_not_alive_and_questions_are_bounded() {
-        let (http, mut asked) = HttpThread::start(([127, 0, 0, 1], 0).into(), None).unwrap();
+        let (http, mut asked) = HttpThread::start(([127, 0, 0, 1], 0).into(), None, None).unwrap();
         let address = http.address();
         let askers: Vec<_> = (0..QUESTIONS_MAX + 4)
             .map(|_| std::thread::spawn(move || get(address, "/livez")))

@@ -8,7 +8,7 @@ use common::Version;
 use tests::run;
 
 use super::rig::{Login, Rig};
-use super::{kafka_cells, native_cells};
+use super::{http_cells, kafka_cells, native_cells};
 
 /// Each principal's letter in the tables, its name, and its grants. The policy does not list `stranger`.
 const PRINCIPALS: [(char, &str, &str); 8] = [
@@ -120,6 +120,9 @@ fn check(login: Login, principals: &[(char, &str, &str)]) {
         };
         assert_eq!(written.join(" "), expected);
     });
+    for &(letter, name, _) in principals {
+        http_cells::check(&mut Row { name, letter, protocol: "http", counts: &mut counts }, &rig);
+    }
     for (protocol, [refused, allowed]) in counts {
         #[expect(clippy::print_stdout, reason = "the size of the matrix, with --nocapture")]
         {

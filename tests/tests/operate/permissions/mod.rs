@@ -1,9 +1,11 @@
 //! `serve --policy`. `scripts/interop permissions` has the check with a third-party Kafka client.
 
 mod cluster;
+mod http_cells;
 mod kafka_cells;
 mod matrix;
 mod native_cells;
+mod reload;
 mod rig;
 mod start;
 #[expect(dead_code, reason = "the Kafka tests use the rest")]

@@ -25,6 +25,7 @@ impl Streams {
         let handle = node.handle();
         let log = node.create_stream("a.log").await.unwrap();
         node.set_policy(log, Policy::UNLIMITED).await.unwrap();
+        node.create_cursor(cursor(log, "first".to_owned())).await.unwrap();
         let table = handle.create_of_kind("a.table".to_owned(), Kind::Table).await.unwrap();
         commit(node, |new| new.append(log, "first").put(table, "k", "v")).await.unwrap();
         Self {
@@ -44,13 +45,6 @@ pub(super) async fn check(row: &mut Row<'_>, client: &Client, streams: &Streams,
             $(row.cell($operation, $allowed, is_allowed($operation, $call.await));)*
         };
     }
-    let cursor = |stream, name: String| NewCursor {
-        stream,
-        name,
-        start: CursorStart::Oldest,
-        lease_ms: 0,
-        expiry: Expiry::Hold,
-    };
     let (key, end) = (conflict_key(table, b"k"), conflict_key_end(table));
     let (own, foreign) = (format!("a-{name}"), format!("z-{name}"));
     let id = IdempotencyId(std::array::from_fn(|index| *name.as_bytes().get(index).unwrap_or(&0)));
@@ -104,6 +98,10 @@ pub(super) async fn check(row: &mut Row<'_>, client: &Client, streams: &Streams,
         "create elsewhere", "C", client.create_stream(&format!("z.new-{name}"));
         "delete", "CA", client.delete_stream(doomed);
     }
+}
+
+const fn cursor(stream: StreamId, name: String) -> NewCursor {
+    NewCursor { stream, name, start: CursorStart::Oldest, lease_ms: 0, expiry: Expiry::Hold }
 }
 
 /// Declared reads are at a new version, if the client gets one.

@@ -123,7 +123,7 @@ impl Rig {
         let files = Files::new(policy);
         let (clients, users_file) = (files.path("clients.pem"), files.path("users"));
         let mut options = vec!["--kafka", "127.0.0.1:0", "--kafka-tls", "--retention-seconds", "1"];
-        options.extend(["--kafka-rebalance-delay-ms", "0", "--http", "127.0.0.1:0"]);
+        options.extend(["--kafka-rebalance-delay-ms", "0", "--http", "127.0.0.1:0", "--http-tls"]);
         match login {
             Login::Certificate => options.extend(["--tls-client-ca", &clients]),
             Login::Password => {
@@ -138,7 +138,7 @@ impl Rig {
     }
 
     /// `node` has the node's own certificate, whatever the login.
-    fn certified<'a>(&self, name: &'a str) -> Option<&'a str> {
+    pub(super) fn certified<'a>(&self, name: &'a str) -> Option<&'a str> {
         Some(name).filter(|name| self.login == Login::Certificate || *name == "node")
     }
 

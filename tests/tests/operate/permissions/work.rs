@@ -64,7 +64,8 @@ fn tables_subscriptions_imports_and_ingestion_need_only_their_own_grants() {
     let _done = rig.cli("owner", &["stream", "create", "shop.history"], "").with_code(0);
     let rows = rig.files.write("rows.csv", "id,name\n1,a\n2,b\n");
     for _ in 0..2 {
-        let _done = rig.cli("importer", &["import", &rows, "--stream", "shop.history"], "").with_code(0);
+        let _done =
+            rig.cli("importer", &["import", &rows, "--stream", "shop.history"], "").with_code(0);
     }
     assert_eq!(rig.cli("app", &["pull", "shop.history"], "").with_code(0).json().len(), 2);
     // A deletion takes the import positions with it, and the name can be used again.
@@ -104,7 +105,10 @@ fn a_refusal_ends_its_lane_and_is_logged_once() {
             Vec::from_iter(outcomes.iter().map(|of| of.as_ref().err().map(client::Error::code)));
         assert_eq!(codes, [None, None, Some(Code::PermissionDenied), Some(Code::LaneBroken)]);
         for _ in 0..50 {
-            assert_eq!(commit(&app, |new| new.append(secret, "x")).await.unwrap_err().code(), Code::PermissionDenied);
+            assert_eq!(
+                commit(&app, |new| new.append(secret, "x")).await.unwrap_err().code(),
+                Code::PermissionDenied
+            );
         }
         commit(&app, |new| new.append(own, "x")).await.unwrap();
         let states =

@@ -1,0 +1,113 @@
+//! The policy for HTTP, as a layer over all routes. A route without a rule here is for cluster admins.
+
+use std::time::Duration;
+
+use axum::extract::{Query, Request, State};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json, Router};
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
+use common::Code;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::policy::Operation;
+use super::{Access, Caller, Denied, Grants, Principal, Protocol};
+use crate::http::connection::Peer;
+
+/// Probes have no credentials.
+const OPEN_ROUTES: [&str; 2] = ["/livez", "/readyz"];
+/// Slows down password guessing.
+const FAILURE_DELAY: Duration = Duration::from_millis(100);
+const CHALLENGE: &str = r#"Basic realm="Millrace", charset="UTF-8""#;
+
+#[derive(Deserialize)]
+struct RecordsQuery {
+    stream: String,
+}
+
+impl Access {
+    /// Covers the routes that `router` has now, and its fallback.
+    pub(crate) fn protect(access: Option<&Self>, router: Router) -> Router {
+        let Some(access) = access else { return router };
+        router.layer(from_fn_with_state(access.clone(), authorize))
+    }
+
+    /// The user of an `Authorization` header, or why it has none.
+    fn log_in(&self, peer: &Peer, authorization: &HeaderValue) -> Result<String, Denied> {
+        if !peer.has_tls {
+            return Err(Denied::of("log in", "with a password without --http-tls"));
+        }
+        let credentials = basic_credentials(authorization).unwrap_or_default();
+        let (user, password) = credentials.split_once(':').unwrap_or_default();
+        if self.users().is_some_and(|users| users.has_password(user, password)) {
+            return Ok(user.to_owned());
+        }
+        Err(Denied::named("log in", "with these credentials as", user))
+    }
+}
+
+async fn authorize(
+    State(access): State<Access>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if OPEN_ROUTES.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    let refuse = |principal, denied| {
+        let caller = Caller { principal, protocol: Protocol::Http, remote: peer.address };
+        let detail = access.deny(&caller, &denied).detail;
+        let body = Json(json!({"code": Code::PermissionDenied.name(), "detail": detail}));
+        match caller.principal {
+            Principal::Anonymous if peer.has_tls && access.users().is_some() => {
+                (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, CHALLENGE)], body)
+                    .into_response()
+            }
+            _ => (StatusCode::FORBIDDEN, body).into_response(),
+        }
+    };
+    let login = request.headers().get(header::AUTHORIZATION).map(|of| access.log_in(&peer, of));
+    let principal = match login {
+        None => access.identify(&peer.certificates),
+        Some(Ok(user)) => Principal::Named(user),
+        Some(Err(denied)) => {
+            tokio::time::sleep(FAILURE_DELAY).await;
+            return refuse(Principal::Anonymous, denied);
+        }
+    };
+    let grants = access.grants(&principal);
+    if let Err(denied) = check_route(&grants, request.uri()) {
+        return refuse(principal, denied);
+    }
+    next.run(request).await
+}
+
+fn check_route(grants: &Grants, uri: &Uri) -> Result<(), Denied> {
+    let is_allowed = match uri.path() {
+        // The files hold no data, and every listed principal may know the names of streams.
+        "/" | "/page.css" | "/page.js" | "/page.svg" | "/api/streams" | "/api/consumers" => {
+            grants.is_listed
+        }
+        "/status" | "/metrics" | "/api/overview" => grants.monitors(),
+        "/api/records" => match Query::try_from_uri(uri) {
+            Ok(Query(RecordsQuery { stream })) if grants.allows(Operation::Read, &stream) => true,
+            Ok(Query(RecordsQuery { stream })) => {
+                return Err(Denied::named("read", "stream", &stream));
+            }
+            Err(_) => grants.cluster_admin,
+        },
+        _ => grants.cluster_admin,
+    };
+    if is_allowed { Ok(()) } else { Err(Denied::named("get", "route", uri.path())) }
+}
+
+/// `USER:PASSWORD` (RFC 7617).
+fn basic_credentials(authorization: &HeaderValue) -> Option<String> {
+    let (scheme, encoded) = authorization.to_str().ok()?.split_once(' ')?;
+    let decoded =
+        BASE64.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
+    String::from_utf8(decoded?).ok()
+}

@@ -1,0 +1,68 @@
+//! The routes of `--http`, and its logins.
+
+use std::net::TcpStream;
+
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
+use tests::wait_until;
+
+use super::matrix::Row;
+use super::rig::{Files, Login, PASSWORD, Rig, Socket};
+
+pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
+    let name = row.name;
+    let ask = |path: &str| {
+        let login = (rig.login == Login::Password).then_some((name, PASSWORD));
+        get(rig.tls(rig.node.http(), rig.certified(name)), path, login)
+    };
+    wait_until(|| ask("/readyz").0 == 200);
+    for (path, allowed, outcome) in [
+        ("/livez", "CMAWROIS", 200),
+        ("/readyz", "CMAWROIS", 200),
+        ("/status", "CM", 200),
+        ("/metrics", "CM", 200),
+        ("/livez/../status", "C", 404),
+        ("/unknown", "C", 404),
+    ] {
+        let (status, response) = ask(path);
+        let is_denied = status == 403 && response.contains(r#""code":"permission_denied""#);
+        assert!(is_denied || status == outcome, "{name} x {path}: {response}");
+        row.cell(path, allowed, !is_denied);
+    }
+}
+
+#[test]
+fn a_password_must_be_right_and_travel_over_tls() {
+    let policy = "[principals.chief]\ncluster_admin = true";
+    let rig = Rig::start(Login::Password, policy, &["chief"]);
+    for login in [None, Some(("chief", "wrong")), Some(("nobody", PASSWORD)), Some(("", ""))] {
+        let (status, response) = get(rig.tls(rig.node.http(), None), "/status", login);
+        assert!(status == 401 && response.contains("www-authenticate: Basic"), "{response}");
+    }
+    assert!(!rig.node.stderr().contains("wrong"), "{}", rig.node.stderr());
+
+    let (files, users) = (Files::new(policy), rig.files.path("users"));
+    let options = ["--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0", "--kafka-users", &users];
+    let plain = files.try_start(&options).unwrap();
+    let ask = |path, login| get(TcpStream::connect(plain.http()).unwrap(), path, login);
+    let (status, response) = ask("/status", Some(("chief", PASSWORD)));
+    assert!(status == 403 && response.contains("without --http-tls"), "{response}");
+    assert_eq!([ask("/status", None).0, ask("/livez", None).0], [403, 200]);
+}
+
+/// The status code and the whole response.
+pub(super) fn get(
+    mut socket: impl Socket,
+    path: &str,
+    login: Option<(&str, &str)>,
+) -> (u16, String) {
+    let login = login.map(|(user, password)| {
+        format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:{password}")))
+    });
+    let login = login.unwrap_or_default();
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{login}\r\n");
+    socket.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
+}
