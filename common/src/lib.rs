@@ -23,6 +23,7 @@
 pub mod ages;
 mod backoff;
 pub mod catalog;
+pub mod configuration;
 mod cover;
 pub mod disk;
 pub mod durable;

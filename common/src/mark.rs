@@ -221,6 +221,20 @@ marks! {
     CatchUpThrottled "logserver.catch_up_throttled" Uncommon,
     /// The heir of a lost or leaving log server sits in its seat.
     SeatInherited "leader.seat_inherited" Uncommon,
+    /// An epoch that switches to another placement is in the register.
+    PlacementChanged "leader.placement_changed" Common,
+    /// A log server was left out in order to rebuild its log for another placement.
+    RebuildPlanned "leader.rebuild_planned" Uncommon,
+    /// A planned rebuild was called off, because the other replicas were not enough.
+    RebuildWithdrawn "leader.rebuild_withdrawn" Uncommon,
+    /// A log server that stayed slow or full was left out.
+    DegradedLogLeftOut "leader.degraded_log_left_out" Uncommon,
+    /// A log from before a change of placement was discarded.
+    ObsoleteLogDiscarded "logserver.obsolete_log_discarded" Uncommon,
+    /// A log server released a stream that it no longer holds.
+    StreamReleased "logserver.stream_released" Uncommon,
+    /// A request for a stream that has moved away was refused.
+    StreamMoved "logserver.stream_moved" Uncommon,
     /// A node that no definition names got its number.
     NodeJoined "leader.node_joined" Uncommon,
     /// The seat of a log server that was silent for long was given to a spare node.

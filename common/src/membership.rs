@@ -13,10 +13,16 @@
 //!   plays other roles, and gets no seat again.
 //! - A removed node does not come back under its number.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::configuration::Configuration;
 use crate::joined::{JoinedNodes, NodeCard};
+use crate::placement::Domain;
 
 /// Heirs of seats that the register remembers, and nodes that were removed, of each at most.
 pub const MEMBERS_PAST_MAX: usize = 1024;
@@ -37,14 +43,17 @@ pub struct Sitting {
 }
 
 /// The seats that are not their first node's any more; everybody else sits in its own.
+///
+/// It also holds the [`Configuration`], which is needed wherever placement is computed. That is no part of the
+/// frozen encoding: messages and the register append it.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
-pub struct Seats(Vec<Sitting>);
+pub struct Seats(Vec<Sitting>, #[rkyv(with = rkyv::with::Skip)] Option<Arc<Configuration>>);
 
 impl Seats {
     /// Everybody sits in its own.
     #[must_use]
     pub const fn new() -> Self {
-        Self(Vec::new())
+        Self(Vec::new(), None)
     }
 
     /// Where a log server sits, or will.
@@ -71,7 +80,55 @@ impl Seats {
     /// What those need to know who look only at `nodes`.
     #[must_use]
     pub fn among(&self, nodes: &[NodeId]) -> Self {
-        Self(self.0.iter().filter(|sitting| nodes.contains(&sitting.node)).copied().collect())
+        let sittings = self.0.iter().filter(|sitting| nodes.contains(&sitting.node));
+        Self(sittings.copied().collect(), self.1.clone())
+    }
+
+    /// What a client needs in order to find streams. Only failure domains require protocol 3 of it.
+    #[must_use]
+    pub fn for_clients(&self) -> Self {
+        let domains = self.configuration().domains.clone();
+        let mut seats = Self(self.0.clone(), None);
+        seats.configure(Configuration { domains, ..Configuration::DEFAULT });
+        seats
+    }
+
+    /// What was changed while the cluster ran.
+    #[must_use]
+    pub fn configuration(&self) -> &Configuration {
+        static DEFAULT: Configuration = Configuration::DEFAULT;
+        self.1.as_deref().unwrap_or(&DEFAULT)
+    }
+
+    /// Replaces the configuration.
+    pub fn configure(&mut self, configuration: Configuration) {
+        self.1 = (configuration != Configuration::DEFAULT).then(|| Arc::new(configuration));
+    }
+
+    /// Whether the configuration is not the default.
+    #[must_use]
+    pub const fn is_configured(&self) -> bool {
+        self.1.is_some()
+    }
+
+    /// Empty for the default.
+    pub(crate) fn encode_configuration(&self) -> Bytes {
+        self.1.as_ref().map(|configuration| configuration.encode()).unwrap_or_default()
+    }
+
+    /// The failure domain of a log server; `None` if it shares one with no other.
+    #[must_use]
+    pub fn domain_of(&self, node: NodeId) -> Option<Domain> {
+        let seat = self.seat_of(node);
+        let slot = self.configuration().domains.iter().find(|slot| slot.seat == seat);
+        slot.map(|slot| slot.domain)
+    }
+
+    /// How many failures it takes to lose all of `nodes`: their failure domains.
+    #[must_use]
+    pub fn domain_count(&self, nodes: impl IntoIterator<Item = NodeId>) -> usize {
+        let domains = nodes.into_iter().map(|node| self.domain_of(node).ok_or(node));
+        domains.collect::<BTreeSet<_>>().len()
     }
 
     /// The seats that are not their first node's, in the order in which they were given.
@@ -187,8 +244,7 @@ impl Membership {
     /// # Errors
     /// What is wrong with it.
     pub fn check(&self) -> Result<(), String> {
-        let nodes: std::collections::BTreeSet<NodeId> =
-            self.seats.0.iter().map(|sitting| sitting.node).collect();
+        let nodes: BTreeSet<NodeId> = self.seats.0.iter().map(|sitting| sitting.node).collect();
         if nodes.len() != self.seats.0.len() {
             return Err(format!("a node holds two placement slots: {:?}", self.seats.0));
         }

@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::configuration::Configuration;
 use crate::membership::Membership;
 use crate::{Epoch, NodeId, Version};
 
@@ -113,6 +114,8 @@ impl Generation {
 
 const MAGIC: [u8; 4] = *b"MRRG";
 const FORMAT: u16 = 4;
+/// Written only if there is a configuration, so that earlier releases read the other values.
+const FORMAT_WITH_CONFIGURATION: u16 = 5;
 const HEADER_BYTES: usize = 12;
 
 impl RegisterState {
@@ -128,13 +131,21 @@ impl RegisterState {
         }
     }
 
-    /// The bytes: `MRRG`, u16 format, u16 zero, u32 crc32c of the rest, then the rkyv body.
+    /// The bytes: `MRRG`, u16 format, u16 zero, u32 crc32c of the rest, then the rkyv body. In format 5 the
+    /// body is followed by the rkyv configuration and its length as a u32.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let body = rkyv::to_bytes::<rkyv::rancor::Error>(self).expect("plain data encodes");
+        let mut body = rkyv::to_bytes::<rkyv::rancor::Error>(self).expect("plain data encodes");
+        let configuration = self.membership.seats.encode_configuration();
+        let format = if configuration.is_empty() { FORMAT } else { FORMAT_WITH_CONFIGURATION };
+        if !configuration.is_empty() {
+            let length = u32::try_from(configuration.len()).expect("a few kilobytes");
+            body.extend_from_slice(&configuration);
+            body.extend_from_slice(&length.to_le_bytes());
+        }
         let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&FORMAT.to_le_bytes());
+        out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&[0; 2]);
         out.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
         out.extend_from_slice(&body);
@@ -146,7 +157,7 @@ impl RegisterState {
     pub fn has_newer_format(bytes: &[u8]) -> bool {
         bytes.split_at_checked(HEADER_BYTES).is_some_and(|(head, body)| {
             head[..4] == MAGIC
-                && u16::from_le_bytes([head[4], head[5]]) > FORMAT
+                && u16::from_le_bytes([head[4], head[5]]) > FORMAT_WITH_CONFIGURATION
                 && head[8..] == crc32c::crc32c(body).to_le_bytes()
         })
     }
@@ -163,8 +174,10 @@ impl RegisterState {
             return Err("not a Millrace register".to_owned());
         }
         let format = u16::from_le_bytes([bytes[4], bytes[5]]);
-        if format != FORMAT {
-            return Err(format!("register format {format}; this build knows {FORMAT}"));
+        if !(FORMAT..=FORMAT_WITH_CONFIGURATION).contains(&format) {
+            return Err(format!(
+                "register format {format}; this build knows {FORMAT} to {FORMAT_WITH_CONFIGURATION}"
+            ));
         }
         let body = &bytes[HEADER_BYTES..];
         let stored = u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]);
@@ -172,8 +185,14 @@ impl RegisterState {
         if stored != computed {
             return Err(format!("register checksum {stored:08x}, computed {computed:08x}"));
         }
-        let state: Self =
+        let (body, configuration) = match format {
+            FORMAT => (body, &[][..]),
+            _ => split_configuration(body).ok_or("the register's configuration is cut off")?,
+        };
+        let mut state: Self =
             rkyv::from_bytes::<_, rkyv::rancor::Error>(body).map_err(|error| error.to_string())?;
+        let configuration = Configuration::decode(configuration).map_err(|of| of.to_string())?;
+        state.membership.seats.configure(configuration);
         state.check()?;
         Ok(state)
     }
@@ -203,6 +222,12 @@ impl RegisterState {
             _ => Ok(()),
         }
     }
+}
+
+fn split_configuration(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (rest, length) = body.split_last_chunk()?;
+    let length = Some(u32::from_le_bytes(*length) as usize).filter(|length| *length > 0)?;
+    rest.split_at_checked(rest.len().checked_sub(length)?)
 }
 
 #[cfg(test)]

@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 2;
-/// The highest version that a client announces: protocol 2 only adds messages between nodes.
-pub const CLIENT_PROTOCOL: u16 = 1;
+pub const PROTOCOL: u16 = 3;
+/// The highest version that a client announces.
+pub const CLIENT_PROTOCOL: u16 = 3;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -47,6 +47,8 @@ const HEAD_BYTES_USUAL: usize = 256;
 
 /// Message types from this number on belong to protocol 2.
 const PROTOCOL_2_FIRST_NUMBER: u16 = 100;
+/// Message types from this number on belong to protocol 3.
+const PROTOCOL_3_FIRST_NUMBER: u16 = 110;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -56,15 +58,28 @@ pub fn negotiate(peer_min: u16, peer_max: u16) -> Option<u16> {
 }
 
 impl Message {
-    /// The protocol version that introduced this type. A link with a lower version does not carry it.
+    /// The protocol version that introduced this type, or its payload. A link with a lower version does not
+    /// carry it.
     #[must_use]
     pub const fn protocol(&self) -> u16 {
-        protocol_of(self.number())
+        let is_configured = match self {
+            Self::Recruit(recruit) => recruit.plan.seats.is_configured(),
+            Self::Serve(serve) => serve.plan.seats.is_configured(),
+            Self::CatchUp(catch_up) => catch_up.plan.seats.is_configured(),
+            Self::Copy(copy) => copy.seats.is_configured(),
+            Self::ClusterView(view) => view.seats.is_configured(),
+            _ => false,
+        };
+        if is_configured { 3 } else { protocol_of(self.number()) }
     }
 }
 
 const fn protocol_of(number: u16) -> u16 {
-    if number >= PROTOCOL_2_FIRST_NUMBER { 2 } else { 1 }
+    match number {
+        PROTOCOL_3_FIRST_NUMBER.. => 3,
+        PROTOCOL_2_FIRST_NUMBER.. => 2,
+        _ => 1,
+    }
 }
 
 /// A frame to be written: the pieces one after the other.
@@ -337,10 +352,10 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (2, 9), (3, 9), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (2, 9), (4, 9), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(2), None, None, None]);
-        assert_eq!([1, 99, 100, 101].map(protocol_of), [1, 1, 2, 2]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), None, None, None]);
+        assert_eq!([1, 99, 100, 101, 110].map(protocol_of), [1, 1, 2, 2, 3]);
     }
 
     #[test]

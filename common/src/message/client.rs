@@ -528,7 +528,6 @@ impl Body for Located {}
 impl Body for FindId {}
 impl Body for IdFound {}
 impl Body for FindCluster {}
-impl Body for ClusterView {}
 impl Body for Status {}
 impl Body for StatusReply {}
 impl Body for ChangeMember {}

@@ -88,9 +88,7 @@ pub struct CopiedTrim {
     pub first_offset: Offset,
 }
 
-impl Body for CatchUp {}
 impl Body for CaughtUp {}
-impl Body for Copy {}
 
 impl Body for Copied {
     const HAS_CHECKSUMS: bool = true;

@@ -12,11 +12,11 @@
 //! absent  --Copy--> log server                --Copied--> absent
 //! log     --FetchBlock--> log server          --FetchedBlock--> log
 //! leader  --Beat, HandOver--> candidate
-//! proxy   --Stalled--> leader
+//! proxy   --Stalled, Degraded--> leader
 //! log     --LockSource, LogDamaged--> leader
 //! leader  --Lock--> log, --Recruit, Serve--> node --Locked, Recruited--> leader
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
-//! client  --ChangeMember--> leader            --MemberChanged--> client
+//! client  --ChangeMember, Configure--> leader --MemberChanged--> client
 //! newcomer --Join--> leader                   --Joined--> newcomer
 //! leader  --Members--> node
 //! any     --Refused--> any
@@ -28,6 +28,7 @@
 
 mod balance;
 mod client;
+mod configure;
 mod copy;
 mod damage;
 mod mend;
@@ -42,6 +43,7 @@ pub use client::{
     Pulling, ReadVersionReply, ReadVersionRequest, Refused, SectionEntry, Status, StatusReply,
     StreamState, Trim, Trimmed,
 };
+pub use configure::{Configure, Degraded, DegradedReason};
 pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy};
 pub use damage::{LockSource, LogDamaged};
 pub use mend::{FetchBlock, FetchedBlock};
@@ -69,6 +71,12 @@ pub(crate) trait Body: Sized {
     }
 
     fn set_payload(&mut self, _payload: Payload) {}
+
+    /// For a payload that can be malformed.
+    fn take_payload(&mut self, payload: Bytes) -> Result<(), Error> {
+        self.set_payload(payload.into());
+        Ok(())
+    }
 }
 
 /// How a message holds its body: a large one in a box, so that the others are moved cheaply.
@@ -140,9 +148,9 @@ macro_rules! messages {
                 payload: Bytes,
             ) -> Option<Result<Self, Error>> {
                 Some(match number {
-                    $($number => rkyv::from_bytes::<$name, Error>(body).map(|mut message| {
-                        message.set_payload(payload.into());
-                        message.into()
+                    $($number => rkyv::from_bytes::<$name, Error>(body).and_then(|mut message| {
+                        message.take_payload(payload)?;
+                        Ok(message.into())
                     }),)*
                     _ => return None,
                 })
@@ -226,6 +234,8 @@ messages! {
     91 NodeHello Control,
     100 LockSource Control,
     101 LogDamaged Control,
+    110 Configure Control boxed,
+    111 Degraded Control,
 }
 
 impl Message {

@@ -6,6 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::Body;
 use crate::joined::JoinedNodes;
 use crate::membership::Seats;
+use crate::placement::Placement;
 use crate::{Endpoint, Epoch, NodeId, Peer, Role, StreamId, Version, placement};
 
 /// Leader to candidate: this epoch's leader lives. Who hears it leaves the register alone.
@@ -83,6 +84,68 @@ impl EpochPlan {
         placement::holders(stream, &self.seats, &present, &self.absent, self.replication)
     }
 
+    /// The places of those that get the blocks of `stream`: its holders, and those prepared to hold it.
+    #[must_use]
+    pub fn receivers(&self, stream: StreamId) -> Vec<usize> {
+        let (mut places, configuration) = (self.holders(stream), self.seats.configuration());
+        if configuration.change.is_some() {
+            for (place, server) in self.log_servers.iter().enumerate() {
+                let seat = self.seats.seat_of(server.node);
+                if !places.contains(&place) && configuration.will_hold(seat, stream) {
+                    places.push(place);
+                }
+            }
+        }
+        places
+    }
+
+    /// All log servers, present and absent.
+    #[must_use]
+    pub fn placed(&self) -> Vec<NodeId> {
+        let present = self.log_servers.iter().map(|server| server.node);
+        present.chain(self.absent.iter().copied()).collect()
+    }
+
+    /// The placement that clients see.
+    #[must_use]
+    pub fn placement(&self) -> Placement {
+        Placement::of(&self.seats, &self.placed(), self.replication)
+    }
+
+    /// Whether `node` copies streams in order to become a log server at the switch.
+    #[must_use]
+    pub fn is_being_added(&self, node: NodeId) -> bool {
+        self.seats.configuration().is_prepared(self.seats.seat_of(node))
+            && !self.placed().contains(&node)
+    }
+
+    /// Whether every stream keeps a replica without the absent log servers and `node`.
+    #[must_use]
+    pub fn can_do_without(&self, node: NodeId) -> bool {
+        let missing = self.absent.iter().copied().chain([node]);
+        self.seats.domain_count(missing) < usize::from(self.replication)
+    }
+
+    /// One more than the log servers that a recovery can leave unlocked (I4).
+    #[must_use]
+    pub fn confirmations_needed(&self) -> usize {
+        let spare = usize::from(self.replication) - 1;
+        let spare = spare - self.seats.domain_count(self.absent.iter().copied());
+        if self.seats.configuration().domains.is_empty() {
+            return spare + 1;
+        }
+        let absent: Vec<_> = self.absent.iter().map(|node| self.seats.domain_of(*node)).collect();
+        let mut present: Vec<_> =
+            self.log_servers.iter().map(|server| self.seats.domain_of(server.node)).collect();
+        // The rest of an absent log server's domain can fail too, at no further cost.
+        present.retain(|domain| !absent.contains(domain));
+        let free = self.log_servers.len() - present.len();
+        present.sort_unstable();
+        let mut sizes: Vec<usize> = present.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
+        sizes.sort_unstable();
+        free + sizes.iter().rev().take(spare).sum::<usize>() + 1
+    }
+
     /// The ordering that every plan keeps; stops the process when it doesn't.
     pub fn check(&self) {
         assert!(
@@ -98,15 +161,20 @@ impl EpochPlan {
             "the shares cover the key space in order"
         );
         let replication = usize::from(self.replication);
-        let (present, absent) = (self.log_servers.len(), self.absent.len());
+        let domain_count = |nodes: &[NodeId]| self.seats.domain_count(nodes.iter().copied());
+        let (present, absent) = (self.log_servers.len(), domain_count(&self.absent));
         assert!(
-            (1..=present + absent).contains(&replication) && absent < replication,
+            (1..=domain_count(&self.placed())).contains(&replication) && absent < replication,
             "I9: {replication} copies on {present} log servers, {absent} more are absent"
         );
+        let has_sources = match &self.seats.configuration().previous {
+            Some(previous) => absent == 0 && !previous.whole.is_empty(),
+            None => domain_count(&[&self.absent[..], &self.returning].concat()) < replication,
+        };
         let is_whole = |server: &&Endpoint| !self.returning.contains(&server.node);
         assert!(
             self.log_servers.iter().filter(is_whole).count() + self.returning.len() == present
-                && absent + self.returning.len() < replication,
+                && has_sources,
             "I9: {:?} return to {:?}, {absent} are absent of {replication} copies",
             self.returning,
             self.log_servers
@@ -193,9 +261,7 @@ impl Body for Beat {}
 impl Body for HandOver {}
 impl Body for Lock {}
 impl Body for Locked {}
-impl Body for Recruit {}
 impl Body for Recruited {}
-impl Body for Serve {}
 impl Body for Serving {}
 impl Body for Stalled {}
 impl Body for Members {}
