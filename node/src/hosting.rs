@@ -124,7 +124,7 @@ impl Node {
             view.log_servers.clone_from(&hosted.plan.log_servers);
             view.absent.clone_from(&hosted.plan.absent);
             view.replication = hosted.plan.replication;
-            view.seats.clone_from(&hosted.plan.seats);
+            view.seats = hosted.plan.seats.for_clients();
         }
         view
     }

@@ -31,7 +31,8 @@ use common::message::{EpochPlan, NodeAddress};
 use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
 use common::{
-    Endpoint, Epoch, Halt, Knobs, Mark, Note, Output, Peer, Prng, Role, Time, Timer, WallTime,
+    Endpoint, Epoch, Halt, Knobs, Mark, NodeId, Note, Output, Peer, Prng, Role, Time, Timer,
+    WallTime,
 };
 use logserver::LogServer;
 use proxy::Proxy;
@@ -171,6 +172,13 @@ impl Node {
             is_stopping: false,
             started: Time::ZERO,
         }
+    }
+
+    /// The same for a node of a cluster, whose replication can grow whatever its topology says. The files of
+    /// its log name `owner`, which is another id if the log was once a standalone node's.
+    #[must_use]
+    pub fn with_cluster_log(self, owner: NodeId) -> Self {
+        Self { log_server: LogServer::replicated(owner), ..self }
     }
 
     /// The same, that tells clients where the nodes of this cluster's definition are.

@@ -255,6 +255,7 @@ const fn is_for_clients(message: &Message) -> bool {
             | Message::FindCluster(_)
             | Message::Status(_)
             | Message::ChangeMember(_)
+            | Message::Configure(_)
             | Message::Join(_)
             | Message::Refused(_)
     )
@@ -274,6 +275,7 @@ pub const fn request_of(message: &Message) -> RequestId {
         Message::FindCluster(request) => request.request,
         Message::Status(request) => request.request,
         Message::ChangeMember(request) => request.request,
+        Message::Configure(request) => request.request,
         Message::Join(request) => request.request,
         _ => RequestId::ZERO,
     }

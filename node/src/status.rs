@@ -69,6 +69,8 @@ impl Node {
             "log_servers": names(&plan.log_servers),
             "absent": plan.absent.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "replication": plan.replication,
+            "failure_domains": plan.placement().domain_count(),
+            "absent_domains": plan.seats.domain_count(plan.absent.iter().copied()),
         })
     }
 
@@ -83,6 +85,13 @@ impl Node {
             "cause": status.cause,
             "generations": status.generations,
             "members": members(&status),
+            "warnings": leader.warnings(),
+            "change": leader.change_status().map(|change| json!({
+                "log_servers": change.log_servers.iter().map(ToString::to_string).collect::<Vec<_>>(),
+                "replication": change.replication,
+                "progress": change.progress,
+            })),
+            "candidates": leader.candidates().iter().map(ToString::to_string).collect::<Vec<_>>(),
             "recoveries": status.recoveries.iter().map(|recovery| recovery_value(now, recovery))
                 .collect::<Vec<_>>(),
         })

@@ -49,6 +49,7 @@ impl Proxy {
             }
         }
         self.tell_stall(cx);
+        self.tell_degraded(cx);
         self.settle_again(cx);
         self.retry_round(cx);
         self.retry_catalog(cx);

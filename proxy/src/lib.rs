@@ -42,6 +42,7 @@ mod batch;
 mod blocks;
 mod catalog;
 mod cut;
+mod degraded;
 mod door;
 mod ends;
 mod heartbeat;
@@ -114,6 +115,7 @@ pub struct Proxy {
     reads: ReadVersions,
     /// When the leader was last told that the pipeline stalls; zero before the first time.
     stall_told_at: Time,
+    degraded: degraded::Window,
     catalog: CatalogView,
 }
 
@@ -146,6 +148,7 @@ impl Proxy {
             known_committed: plan.recovery_version,
             reads: ReadVersions::default(),
             stall_told_at: Time::ZERO,
+            degraded: degraded::Window::default(),
             catalog: CatalogView::new(plan),
         }
     }

@@ -55,6 +55,8 @@ pub(crate) struct Pushed {
     /// For each block, from the first acknowledgement on.
     base_offsets: Vec<Option<Offset>>,
     servers: Vec<ServerShare>,
+    /// When the latest log server acknowledged.
+    acknowledged_at: Option<Time>,
 }
 
 /// One log server's part of a push.
@@ -119,7 +121,8 @@ impl Proxy {
             }
         }
         let base_offsets = vec![None; blocks.len()];
-        batch.pushed = Some(Pushed { blocks, bodies, base_offsets, servers });
+        batch.pushed =
+            Some(Pushed { blocks, bodies, base_offsets, servers, acknowledged_at: None });
         batch.since = cx.now;
         batch.sent_at = cx.now;
         assert!(pair.version > self.known_committed, "{} is pushed twice", pair.version);
@@ -206,7 +209,7 @@ impl Proxy {
         };
         let share = &mut pushed.servers[server];
         assert_eq!(ack.base_offsets.len(), share.blocks.len(), "{ack:?} for {:?}", share.blocks);
-        share.is_acknowledged = true;
+        let is_first = !core::mem::replace(&mut share.is_acknowledged, true);
         for (block, offset) in share.blocks.iter().zip(ack.base_offsets) {
             let known = pushed.base_offsets[*block].replace(offset);
             if known.is_some_and(|known| known != offset) {
@@ -217,6 +220,12 @@ impl Proxy {
                 );
                 cx.halt("offset_divergence", detail);
             }
+        }
+        if is_first
+            && let Some(before) = pushed.acknowledged_at.replace(cx.now)
+            && pushed.servers.iter().all(|share| share.is_acknowledged)
+        {
+            self.degraded.note_last(cx, server, cx.now.since(before));
         }
     }
 
@@ -261,5 +270,5 @@ fn holders(cx: &Cx<'_>, plan: &EpochPlan, stream: StreamId) -> Vec<usize> {
         let all: Vec<_> = plan.log_servers.iter().map(|server| server.node).collect();
         return placement::holders(stream, &plan.seats, &all, &[], plan.replication);
     }
-    plan.holders(stream)
+    if cx.planted(Plant::PreparedNotPushed) { plan.holders(stream) } else { plan.receivers(stream) }
 }

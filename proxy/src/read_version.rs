@@ -147,7 +147,7 @@ impl Proxy {
         }
         let server_count = self.log_servers.len();
         // The next recovery locks all but fewer than this of them.
-        let enough = usize::from(self.plan.replication) - self.plan.absent.len();
+        let enough = self.plan.confirmations_needed();
         let enough = if cx.planted(Plant::ConfirmedByOne) { 1 } else { enough };
         self.reads.number += 1;
         self.reads.round = Some(Round {

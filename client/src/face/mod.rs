@@ -32,6 +32,7 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use std::path::PathBuf;
 
+use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{ClusterView, NodeAddress, StreamState};
@@ -345,6 +346,19 @@ impl Client {
             session.change_member(cx, call, node, change);
         };
         match self.call(call).await? {
+            Answer::MemberChanged => Ok(()),
+            other => Err(misfit(&other)),
+        }
+    }
+
+    /// Changes log servers, replication or the number of roles. Returns once the request is recorded; data
+    /// moves afterwards. Repeating a request has no further effect.
+    ///
+    /// # Errors
+    /// [`Code::InvalidConfiguration`], [`Code::UnknownNode`] or [`Code::NodeNeeded`] when it is refused;
+    /// [`Code::TimedOut`] when no leader has answered in time.
+    pub async fn configure(&self, wanted: Reconfiguration) -> Result<(), Error> {
+        match self.call(move |session, cx, call| session.configure(cx, call, wanted)).await? {
             Answer::MemberChanged => Ok(()),
             other => Err(misfit(&other)),
         }

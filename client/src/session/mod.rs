@@ -19,7 +19,7 @@
 //! | `Pull`, `Trim`, `Describe` | log servers that hold the stream | `Pulled`, `Trimmed`, `Described` |
 //! | `Locate`, `FindId` | one of them | `Located`, `IdFound` |
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
-//! | `ChangeMember`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
+//! | `ChangeMember`, `Configure`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
 //!
 //! Invariants kept here (numbers of the design):
 //!
@@ -50,6 +50,7 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, Refused, StreamState};
@@ -236,6 +237,7 @@ enum Task {
     Cluster,
     Status,
     ChangeMember(NodeId, MemberChange),
+    Configure(Box<Reconfiguration>),
     Join(Box<NodeCard>),
     Errand(Errand),
 }
@@ -435,6 +437,11 @@ impl Session {
         change: MemberChange,
     ) {
         self.submit(cx, call, Task::ChangeMember(node, change));
+    }
+
+    /// Changes log servers, replication or the number of roles; answered by [`Answer::MemberChanged`].
+    pub fn configure(&mut self, cx: &mut Cx<'_>, call: CallId, wanted: Reconfiguration) {
+        self.submit(cx, call, Task::Configure(Box::new(wanted)));
     }
 
     /// Asks for a node's number in the cluster; the connection must show the certificate that the card names.
@@ -649,6 +656,9 @@ impl Session {
             Task::ChangeMember(node, change) => {
                 let ask = question::Ask::ChangeMember { node, change };
                 self.ask(cx, owner, ask, Some(deadline));
+            }
+            Task::Configure(wanted) => {
+                self.ask(cx, owner, question::Ask::Configure(wanted), Some(deadline));
             }
             Task::Join(card) => {
                 self.ask(cx, owner, question::Ask::Join(card), Some(deadline));

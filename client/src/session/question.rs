@@ -14,10 +14,11 @@
 use core::time::Duration;
 use std::sync::Arc;
 
+use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
-    ChangeMember, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
+    ChangeMember, Configure, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
     ReadVersionRequest, Status, Trim,
 };
 use common::{
@@ -43,6 +44,8 @@ pub(super) enum Ask {
         node: NodeId,
         change: MemberChange,
     },
+    /// Whoever leads.
+    Configure(Box<Reconfiguration>),
     /// Any log server that holds the ids.
     FindId {
         id: IdempotencyId,
@@ -99,6 +102,7 @@ impl Ask {
             Self::Cluster => FindCluster { request }.into(),
             Self::Status => Status { request }.into(),
             Self::Join(card) => Join { request, card: (**card).clone() }.into(),
+            Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),
             Self::ChangeMember { node, change } => {
                 ChangeMember { request, node: *node, change: *change }.into()
             }
@@ -272,7 +276,7 @@ impl Session {
         let target = match &question.ask {
             Ask::ReadVersion => self.cluster.pick_proxy(cx.rng),
             Ask::Cluster | Ask::Status => self.cluster.any_node(cx.rng),
-            Ask::ChangeMember { .. } | Ask::Join(_) => {
+            Ask::ChangeMember { .. } | Ask::Configure(_) | Ask::Join(_) => {
                 self.cluster.nth_node(question.rotation).map(|node| node.with_role(Role::Leader))
             }
             Ask::FindId { .. } => {
@@ -391,7 +395,7 @@ impl Session {
             return self.deliver(cx, key, Reply::Refused(refusal));
         }
         let question = self.questions.get_mut(&key).expect("numbers lead to questions");
-        if matches!(question.ask, Ask::ChangeMember { .. } | Ask::Join(_)) {
+        if matches!(question.ask, Ask::ChangeMember { .. } | Ask::Configure(_) | Ask::Join(_)) {
             if refusal.code() == Code::NotHere {
                 return self.retarget(cx, key, ELSEWHERE_WAIT, false);
             }

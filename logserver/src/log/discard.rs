@@ -3,6 +3,7 @@
 //! ```text
 //! opening --corrupt--> damaged --discard--> remove files, write meta and witness --> opening
 //! open --close_damaged--> closing --the disk is idle--> opening, which stops at the damaged segment
+//! open --discard_all--> closing --the disk is idle, and listed--> as a damaged log of which nothing stays
 //! ```
 //!
 //! The segments before the damage stay, up to the version that they show to be committed. The result is the
@@ -43,6 +44,8 @@ pub(super) struct Closing {
     steps: VecDeque<DiskOp>,
     /// Opening stops at this segment.
     damaged: Option<SegmentId>,
+    /// All files are to be discarded in this epoch; with the highest meta generation among them.
+    emptied: Option<(Epoch, u64)>,
 }
 
 impl Damaged {
@@ -84,6 +87,34 @@ impl Log {
         self.progress_closing(cx);
     }
 
+    /// Counts all of a damaged log as damaged: whether that is news.
+    pub(crate) fn give_up_prefix(&mut self) -> bool {
+        let Phase::Damaged(damaged) = &mut self.phase else { return false };
+        damaged.prefix.take().is_some()
+    }
+
+    /// Closes an open log, removes all of it, and begins `epoch` with an empty one.
+    pub(crate) fn discard_all(&mut self, cx: &mut Cx<'_>, epoch: Epoch) {
+        let emptied = Some((epoch, self.meta.last_written()));
+        self.reset(Phase::Closing(Closing {
+            steps: [DiskOp::List].into(),
+            damaged: None,
+            emptied,
+        }));
+        self.progress_closing(cx);
+    }
+
+    pub(super) fn discard_listed(&mut self, cx: &mut Cx<'_>, files: &[(File, u64)]) {
+        let Phase::Closing(Closing { emptied: Some((epoch, meta_generation)), .. }) = self.phase
+        else {
+            panic!("only `discard_all` lists files while closing")
+        };
+        let files = files.iter().map(|(file, _)| *file).collect();
+        let damaged = Damaged { detail: String::new(), prefix: None, files, meta_generation };
+        self.phase = Phase::Damaged(Box::new(damaged));
+        self.discard(cx, epoch);
+    }
+
     /// Removes everything after the intact prefix, and begins `epoch` there.
     pub(crate) fn discard(&mut self, cx: &mut Cx<'_>, epoch: Epoch) {
         let damaged = self.damage().expect("only a damaged log is discarded").clone();
@@ -111,7 +142,7 @@ impl Log {
             steps.push_back(DiskOp::Create { file, bytes: 0 });
             steps.push_back(DiskOp::Write { file, offset: 0, data: data.into(), durable: true });
         }
-        self.reset(Phase::Closing(Closing { steps, damaged: None }));
+        self.reset(Phase::Closing(Closing { steps, ..Closing::default() }));
         self.progress_closing(cx);
     }
 

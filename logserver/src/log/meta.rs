@@ -102,6 +102,11 @@ impl MetaSlots {
         self.persisted
     }
 
+    /// The generation of the last write, durable or not.
+    pub(super) const fn last_written(&self) -> u64 {
+        self.written
+    }
+
     /// The slot of the newest generation, if there is one.
     pub(super) fn newest_slot(&self) -> Option<u8> {
         (self.written > 0).then(|| slot_of(self.written))

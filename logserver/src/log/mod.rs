@@ -295,6 +295,9 @@ impl Log {
             return Vec::new();
         }
         match (purpose, completion.result) {
+            (Purpose::Discard, Ok(DiskOutput::Listing { files, .. })) => {
+                self.discard_listed(cx, &files)
+            }
             (Purpose::Discard, Ok(_) | Err(DiskError::NotFound(_))) => self.progress_closing(cx),
             (Purpose::Discard, Err(error)) => self.fail(cx, &Purpose::Discard, &error),
             _ if matches!(self.phase, Phase::Damaged(_) | Phase::Closing(_)) => {

@@ -230,11 +230,13 @@ impl LogServer {
             );
             return cx.halt("forked_history", detail);
         }
+        self.learn_share(cx, &plan);
         self.begin_takeover(from, epoch, Aim::Recruit(plan));
     }
 
     /// The generation is in the register: what it claims to be committed is (I10, I11).
     pub(super) fn handle_serve(&mut self, cx: &mut Cx<'_>, serve: &Serve) {
+        self.learn_share(cx, &serve.plan);
         let Some(generation) = &mut self.generation else { return };
         if generation.epoch() != serve.plan.epoch || generation.confirmed {
             return;
@@ -249,6 +251,7 @@ impl LogServer {
         self.log.raise_known_committed(claimed);
         self.log.note_member_of(serve.plan.epoch);
         self.log.note_served(cx.wall);
+        self.release_streams(cx, &serve.plan);
         self.ask_for_trims(cx);
         if self.unreadable().is_some() {
             self.report_damage(cx);
@@ -297,6 +300,7 @@ impl LogServer {
         assert!(epoch >= self.locked, "{epoch} is older than {}", self.locked);
         // From here on nothing older is accepted or announced, whatever becomes of the disk.
         self.locked = epoch;
+        self.rebuild = None;
         if let Some(generation) = &mut self.generation {
             generation.end();
         }
@@ -355,6 +359,8 @@ impl LogServer {
         let is_returning = plan.returning.contains(&cx.me.node);
         let begin = match self.locked_end(plan.epoch) {
             _ if !is_returning => plan.recovery_version,
+            // A prepared log server at a switch, which lacks only trims.
+            Some(end) if end >= plan.recovery_version => plan.recovery_version,
             // A member of the last generation that ends below RV.
             Some(end) => {
                 cx.mark(Mark::LaggingLogCopied);

@@ -39,6 +39,7 @@ mod pull;
 mod push;
 mod repair;
 mod seek;
+mod share;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -52,8 +53,8 @@ use std::time::Duration;
 
 use common::message::{Lock, Message, Refused};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, Role, SegmentId, Timer,
-    Version,
+    Code, Cx, Endpoint, Epoch, Event, Mark, NodeId, Note, Refusal, RequestId, Role, SegmentId,
+    Timer, Version,
 };
 
 use crate::log::{CONDENSE, Log, LogEvent, SPARES, WITNESS};
@@ -67,6 +68,7 @@ use repair::rebuild::Rebuild;
 use repair::scrub::Scrub;
 use repair::trim_sync::TrimSync;
 use seek::Seeks;
+use share::Share;
 use trim::Trims;
 
 /// A waiting pull has waited long enough.
@@ -117,6 +119,8 @@ pub struct LogServer {
     /// The first segment whose index and frames are both damaged.
     unreadable: Option<SegmentId>,
     rebuild: Option<Rebuild>,
+    /// `None` while placement has never changed.
+    share: Option<Share>,
     trim_sync: TrimSync,
     copies: Copies,
     mends: Mends,
@@ -144,6 +148,7 @@ impl LogServer {
             answered_lock: None,
             unreadable: None,
             rebuild: None,
+            share: None,
             trim_sync: TrimSync::default(),
             copies: Copies::default(),
             mends: Mends::default(),
@@ -180,7 +185,7 @@ impl LogServer {
             Event::Timer(PULLS) => self.handle_pulls_timer(cx),
             Event::Timer(FINDS) => self.handle_finds_timer(cx),
             Event::Timer(WITNESS) => self.log.handle_witness_timer(cx),
-            Event::Timer(TRIM_SYNC) => self.ask_for_trims(cx),
+            Event::Timer(TRIM_SYNC) => self.handle_trim_sync_timer(cx),
             Event::Timer(COPIES) if self.rebuild.is_some() => self.progress_rebuild(cx),
             Event::Timer(COPIES) => self.handle_copies_timer(cx),
             Event::Timer(MENDS) => self.handle_mends_timer(cx),
@@ -284,6 +289,10 @@ impl LogServer {
             Message::Lock(lock) => self.handle_lock(cx, from, epoch, lock),
             Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, &catch_up),
             Message::Copy(copy) => self.handle_copy(cx, from, epoch, &copy),
+            Message::Copied(copied) if self.rebuild.is_some() => {
+                self.handle_dry_copy(cx, from, epoch, *copied)
+            }
+            Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
             Message::Copied(copied) => self.handle_copied(cx, from, epoch, *copied),
             Message::FetchBlock(fetch) => self.handle_fetch(cx, from, epoch, fetch),
             Message::FetchedBlock(fetched) => self.handle_fetched(cx, from, &fetched),
@@ -298,7 +307,7 @@ impl LogServer {
             Message::Refused(refused) if from.role == Role::Leader => {
                 self.handle_lock_refused(cx, epoch, refused.refusal)
             }
-            Message::Refused(_) | Message::Confirmed(_) => {}
+            Message::Refused(_) => {}
             other => {
                 let code = Code::NotHere;
                 self.refuse(cx, from, RequestId::ZERO, code, format!("no {} here", other.name()));
@@ -407,6 +416,9 @@ impl LogServer {
         detail: impl Into<String>,
     ) {
         cx.note(Note::Refused { code });
+        if code == Code::NotHere && self.share.is_some() {
+            cx.mark(Mark::StreamMoved);
+        }
         let retry_after_ms = if code == Code::Overloaded { OVERLOADED_RETRY_MS } else { 0 };
         let refusal = Refusal::later(code, detail, retry_after_ms);
         cx.send(to, self.epoch(), Refused { request, refusal });

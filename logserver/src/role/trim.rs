@@ -66,6 +66,9 @@ impl LogServer {
             let detail = "this log server catches up: others have its share";
             return self.refuse(cx, from, trim.request, Code::NotHere, detail);
         }
+        if let Err((code, detail)) = self.judge_share(&[trim.stream]) {
+            return self.refuse(cx, from, trim.request, code, detail);
+        }
         if self.trims.waiting.len() >= TRIMS_WAITING_MAX {
             let detail = format!("{} trims wait", self.trims.waiting.len());
             return self.refuse(cx, from, trim.request, Code::Overloaded, detail);
@@ -199,6 +202,9 @@ impl LogServer {
             let detail = format!("{count} streams; the limit is {}", cx.knobs.pull_streams_max);
             return self.refuse(cx, from, describe.request, Code::LimitExceeded, detail);
         }
+        if let Err((code, detail)) = self.judge_share(&describe.streams) {
+            return self.refuse(cx, from, describe.request, code, detail);
+        }
         if self.is_syncing_trims() && from.role != Role::LogServer {
             let detail = "trims are being compared with the other replicas";
             return self.refuse(cx, from, describe.request, Code::Recovering, detail);
@@ -235,6 +241,9 @@ impl LogServer {
 
     pub(super) fn handle_locate(&mut self, cx: &mut Cx<'_>, from: Endpoint, locate: Locate) {
         let Locate { request, stream, place } = locate;
+        if let Err((code, detail)) = self.judge_share(&[stream]) {
+            return self.refuse(cx, from, request, code, detail);
+        }
         let limit = self.served_limit();
         let last = match self.log.last_before(stream, place, limit) {
             Ok(last) => last,

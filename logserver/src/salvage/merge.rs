@@ -71,7 +71,9 @@ impl Reader<'_> {
             for (epoch, block) in segment.blocks() {
                 let version = block.version;
                 let is_in_range = after < version && version <= self.through;
-                if is_in_range && block.record_count > 0 && !self.log.is_dropped(epoch, version) {
+                let is_void = self.log.is_dropped(epoch, version)
+                    || self.log.released.binary_search(&block.stream).is_ok();
+                if is_in_range && block.record_count > 0 && !is_void {
                     let blocks = self.versions.entry(version).or_default();
                     blocks.entry(block.stream).or_insert_with(|| (*block, segment.body(block)));
                 }

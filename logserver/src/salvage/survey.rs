@@ -9,7 +9,7 @@ use common::{Epoch, Halt, NodeId, Offset, Sequence, StreamId, Version, WallTime}
 
 use super::segment::{self, Segment, SegmentFile, read_file};
 use crate::format::manifest::Manifest;
-use crate::format::meta::{Meta, StreamTrim};
+use crate::format::meta::{Meta, RELEASED, StreamTrim};
 use crate::format::witness::Witness;
 use crate::open_read_only;
 
@@ -51,6 +51,8 @@ pub struct Survey {
     pub(super) segment_bytes: u64,
     pub(super) files: Vec<SegmentFile>,
     pub(super) trims: Vec<StreamTrim>,
+    /// Streams that have moved to other logs: what is left of them here does not count.
+    pub(super) released: Vec<StreamId>,
     /// The last version and end offset of each stream according to the footers.
     pub(super) sealed_ends: BTreeMap<StreamId, (Version, Offset)>,
 }
@@ -120,6 +122,8 @@ impl Survey {
         if let Some((meta, found)) = slots.into_iter().max_by_key(|(meta, _)| meta.generation) {
             manifest = found.unwrap_or_default();
             (self.has_meta, self.locked, self.trims) = (true, meta.locked, meta.trims);
+            let released = self.trims.extract_if(.., |trim| trim.through == RELEASED);
+            self.released = released.map(|trim| trim.stream).collect();
             self.starts.extend(meta.epochs.iter().map(|of| (of.epoch, of.previous_version)));
         }
         let pages = read_file(&path.join(File::WITNESS.name()))?;
@@ -200,6 +204,10 @@ impl Survey {
         (self.witness_committed, self.witness_epoch) = (witness.known_committed, witness.epoch);
         if witness.sequence > walk.sequence && witness.version > walk.version {
             self.unreadable.push((walk.version, witness.version));
+        }
+        for stream in &self.released {
+            self.streams.remove(stream);
+            self.sealed_ends.remove(stream);
         }
         for trim in &self.trims {
             self.highest = self.highest.max(trim.through);

@@ -68,12 +68,16 @@ impl Leader {
         from: Endpoint,
         caught_up: CaughtUp,
     ) {
+        let is_serving = matches!(self.phase, Phase::Serving);
+        if is_serving && caught_up.is_near && self.is_being_added(from.node) {
+            return self.rebalance.note_near(from.peer());
+        }
         let is_absent = self.plan.as_ref().is_some_and(|plan| plan.absent.contains(&from.node));
         let inherits = self.inherits_from(from.node).is_some();
         if !matches!(self.phase, Phase::Serving) || !(is_absent || inherits) || !caught_up.is_near {
             return;
         }
-        if cx.now < self.returns.not_before {
+        if cx.now < self.returns.not_before || self.is_excluded(cx.now, from.node) {
             return;
         }
         self.recover(cx, if inherits { "seat_inherited" } else { "log_server_returns" });

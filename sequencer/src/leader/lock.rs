@@ -71,21 +71,26 @@ impl Leader {
             let mut silent = silent.filter(|node| self.topology.log_servers.contains(node));
             return if silent.next().is_none() { Silence::Bearable } else { Silence::Fatal };
         };
-        let silent_count = silent.filter(|node| last.log_servers.contains(node)).count();
-        if silent_count <= self.missing_count_max(cx) { Silence::Bearable } else { Silence::Fatal }
+        let silent: Vec<NodeId> = silent.filter(|node| last.log_servers.contains(node)).collect();
+        if self.can_do_without(cx, &silent) { Silence::Bearable } else { Silence::Fatal }
     }
 
-    /// How many log servers of the last generation a recovery can do without.
-    pub(super) fn missing_count_max(&self, cx: &Cx<'_>) -> usize {
-        let Some(last) = self.state.generations.last() else { return 0 };
-        let mut bearable_count = last.spare_copies();
-        if cx.planted(Plant::TooFewLocked) {
-            bearable_count += 1;
-        }
+    /// Whether a recovery can do without these log servers of the last generation.
+    pub(super) fn can_do_without(&self, cx: &Cx<'_>, missing: &[NodeId]) -> bool {
+        let Some(last) = self.state.generations.last() else { return missing.is_empty() };
+        let mut excused = usize::from(cx.planted(Plant::TooFewLocked));
         if cx.planted(Plant::AbsentNotCounted) {
-            bearable_count += last.absent.len();
+            excused += last.absent.len();
         }
-        bearable_count
+        self.leaves_a_replica(&missing[excused.min(missing.len())..])
+    }
+
+    /// Whether every stream has a replica outside `missing` and the absent log servers (I9).
+    pub(super) fn leaves_a_replica(&self, missing: &[NodeId]) -> bool {
+        self.state.generations.last().is_some_and(|last| {
+            let missing = last.absent.iter().chain(missing).copied();
+            self.state.membership.seats.domain_count(missing) < usize::from(last.replication)
+        })
     }
 
     /// From when on the phase may do without those that are silent.

@@ -19,8 +19,9 @@
 
 use core::time::Duration;
 
+use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
-use common::membership::{MEMBERS_PAST_MAX, MemberChange, Membership};
+use common::membership::{MEMBERS_PAST_MAX, MemberChange, Membership, Seat};
 use common::message::{CatchUp, ChangeMember, EpochPlan, HandOver, MemberChanged, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal, Role, Time, Version};
 
@@ -36,8 +37,14 @@ const YIELDS_MAX: u32 = 4;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Change {
     Member(NodeId, MemberChange),
-    Heir { of: NodeId, heir: NodeId },
+    Heir {
+        of: NodeId,
+        heir: NodeId,
+    },
     Join(Box<NodeCard>),
+    Configure(Box<Reconfiguration>),
+    /// Calls off the rebuild of a slot.
+    Unprepare(Seat),
 }
 
 /// What is to be done about a request.
@@ -129,7 +136,18 @@ impl Leader {
             return Judgement::No(Code::NodeNeeded, detail);
         }
         if replication < 2 && self.placed().contains(&node) {
-            let detail = format!("{node} holds the only replica of its streams: replication is 1");
+            let detail = format!(
+                "{node} holds the only replica of its streams: replication is 1; move them with \
+                 `millrace cluster configure`"
+            );
+            return Judgement::No(Code::NodeNeeded, detail);
+        }
+        if self.is_being_added(node) {
+            let detail = format!(
+                "{node} is becoming a log server; first run `millrace cluster configure \
+                 --remove-log-server {}`",
+                node.0
+            );
             return Judgement::No(Code::NodeNeeded, detail);
         }
         Judgement::New
@@ -142,12 +160,32 @@ impl Leader {
     }
 
     /// What the claim writes: what was decided, as far as it still can be.
-    pub(super) fn membership_to_claim(&self) -> Membership {
+    pub(super) fn membership_to_claim(&self, cx: &Cx<'_>) -> Membership {
         let mut membership = self.state.membership.clone();
         let placed = self.placed();
         for change in &self.changes {
             match change {
+                Change::Configure(wanted) => {
+                    if let Ok(configuration) = self.reconfigured(cx, &membership, wanted) {
+                        membership.seats.configure(configuration);
+                    }
+                }
+                Change::Unprepare(seat) => {
+                    let mut configuration = membership.seats.configuration().clone();
+                    // Another leader may have taken it back meanwhile: then its log is complete.
+                    let is_absent = !self.old_log_servers().contains(&self.node_in(*seat));
+                    if let Some(change) = &mut configuration.change
+                        && is_absent
+                        && placed.contains(&self.node_in(*seat))
+                    {
+                        change.prepared.retain(|(other, _)| other != seat);
+                    }
+                    membership.seats.configure(configuration);
+                }
                 _ if membership.is_full() => {}
+                // A stale decision must not take a node from a change of placement.
+                Change::Member(node, _) | Change::Heir { heir: node, .. }
+                    if self.is_being_added(*node) => {}
                 Change::Member(node, change) => membership.decide(*node, *change),
                 Change::Join(card) => self.take_in(&mut membership, card),
                 Change::Heir { of, heir } => {
@@ -227,7 +265,7 @@ impl Leader {
             if (heir.is_some() && !is_lost) || self.changes.len() >= CHANGES_MAX {
                 continue;
             }
-            if let Some(heir) = self.spare() {
+            if let Some(heir) = self.spare(of) {
                 if is_lost {
                     cx.mark(Mark::HeirReplaced);
                 }
@@ -239,8 +277,8 @@ impl Leader {
         }
     }
 
-    /// A node that lives and never sat; one whose failure domain no log server shares, if there is one.
-    fn spare(&self) -> Option<NodeId> {
+    /// A node that lives and never sat; for `of`, one whose failure domain keeps replicas apart, if there is one.
+    fn spare(&self, of: NodeId) -> Option<NodeId> {
         let membership = &self.state.membership;
         let placed = self.placed();
         if membership.is_full() {
@@ -252,7 +290,9 @@ impl Leader {
         let is_free = |node: &NodeId| {
             let is_alive = self.lives.contains_key(node)
                 && self.silent_ticks.get(node).is_some_and(|ticks| *ticks <= 1);
-            let has_sat = placed.contains(node) || membership.seats.has_moved(*node);
+            let has_sat = placed.contains(node)
+                || membership.seats.has_moved(*node)
+                || self.is_being_added(*node);
             is_alive && !has_sat && !membership.is_leaving(*node) && !is_named(*node)
         };
         let free: Vec<NodeId> = self.nodes().into_iter().filter(is_free).collect();
@@ -260,7 +300,9 @@ impl Leader {
         let is_apart = |node: &&NodeId| {
             domain(**node).is_some() && !placed.iter().any(|other| domain(*other) == domain(**node))
         };
-        free.iter().find(is_apart).or(free.first()).copied()
+        let is_alike = |node: &&NodeId| domain(**node).is_some() && domain(**node) == domain(of);
+        let (apart, alike) = (free.iter().find(is_apart), free.iter().find(is_alike));
+        apart.or(alike).or(free.first()).copied()
     }
 
     fn ask_heirs_to_catch_up(&self, cx: &mut Cx<'_>) {
@@ -293,7 +335,8 @@ impl Leader {
         }
         let present = plan.log_servers.iter().map(|server| server.node);
         plan.seats = seats.among(&present.chain(plan.absent.iter().copied()).collect::<Vec<_>>());
-        let can_copy = plan.absent.len() < usize::from(plan.replication);
+        let absent_count = plan.seats.domain_count(plan.absent.iter().copied());
+        let can_copy = absent_count < usize::from(plan.replication);
         can_copy.then_some(plan)
     }
 
@@ -321,8 +364,8 @@ impl Leader {
         // One that is back just as its heir is ready has lost its seat.
         let is_seated = |node: &NodeId| seated.contains(node);
         let ready: Vec<NodeId> = ready.into_iter().filter(is_seated).collect();
-        let incomplete = seated.iter().filter(|node| !whole.contains(node)).count();
-        if incomplete < usize::from(replication) {
+        let incomplete = seated.iter().copied().filter(|node| !whole.contains(node));
+        if self.state.membership.seats.domain_count(incomplete) < usize::from(replication) {
             return (seated, ready);
         }
         // Somebody else is missing: an heir of one that is whole would be one copy too few (I9).

@@ -19,8 +19,9 @@
 //! | CommitReply | proxy | CommitRequest | the first proxy, through the normal path |
 //! | CaughtUp | log server | CatchUp | log servers that the epoch is written without, and heirs |
 //! | Join | a new node | Joined, Members | the new node once the register holds it; every node |
-//! | ChangeMember | operator | MemberChanged | the operator, once the register holds it |
+//! | ChangeMember, Configure | operator | MemberChanged | the operator, once the register holds it |
 //! | Stalled | proxy | | a role of the epoch lives and does not do its part |
+//! | Degraded | proxy | | a log server stays slow or full |
 //! | Serving | node | Serve | every live node, only after the register holds the generation (I10) |
 //! | Refused | any | | a newer epoch exists: follow its leader, or start over where nobody else can lead |
 //!
@@ -32,16 +33,20 @@
 //! - I10: `Serve` is sent only after the compare-and-set of Publishing is known to have succeeded.
 
 mod absent;
+mod configure;
+mod degraded;
 mod follow;
 mod history;
 mod join;
 mod lock;
 mod members;
 mod prove;
+mod rebalance;
 mod recovery_version;
 mod recruit;
 mod register;
 mod replicas;
+mod settings;
 mod watch;
 
 use core::time::Duration;
@@ -61,6 +66,7 @@ use lock::Distance;
 use members::Change;
 use register::Published;
 use replicas::Replicas;
+pub use settings::ChangeStatus;
 
 /// What the leader must know before it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -211,6 +217,10 @@ pub struct Leader {
     /// Attempts in a row that a phase was too late for.
     late_count: u32,
     returns: Returns,
+    rebalance: rebalance::Rebalance,
+    exclusions: degraded::Exclusions,
+    /// Settings that were not in force when the last epoch began to serve.
+    warnings: Vec<String>,
     /// Decided, and to be written by the next claim.
     changes: Vec<Change>,
     /// Since this leader began to lead: when each node was last heard of.
@@ -283,6 +293,9 @@ impl Leader {
             late_count: 0,
             distance: Distance::default(),
             returns: Returns::default(),
+            rebalance: rebalance::Rebalance::default(),
+            exclusions: degraded::Exclusions::default(),
+            warnings: Vec::new(),
             changes: Vec::new(),
             heard_at: BTreeMap::new(),
             shunned: BTreeSet::new(),
@@ -329,6 +342,7 @@ impl Leader {
             Message::HandOver(_) => self.handle_hand_over(cx, from, epoch),
             Message::Join(asked) => self.handle_join(cx, from, epoch, *asked),
             Message::ChangeMember(asked) => self.handle_change_member(cx, from, epoch, asked),
+            Message::Configure(asked) => self.handle_configure(cx, from, epoch, *asked),
             // Answers to an older epoch's questions say nothing about this one; nor do its refusals, which
             // would make each recovery the cause of the next.
             _ if epoch != self.epoch => {}
@@ -340,6 +354,7 @@ impl Leader {
             Message::CommitReply(reply) => self.handle_proof(cx, reply),
             Message::CaughtUp(caught_up) => self.handle_caught_up(cx, from, caught_up),
             Message::Stalled(_) => self.handle_stalled(cx, from),
+            Message::Degraded(told) => self.handle_degraded(cx, from, told),
             Message::Serving(_) => self.handle_serving(cx, from),
             _ => {}
         }
@@ -350,6 +365,9 @@ impl Leader {
         if code == Code::NotHere && self.is_returning(from) {
             self.replicas.failed_to_copy.insert(from.node);
             return self.recover(cx, "return_refused");
+        }
+        if code == Code::NodeNeeded {
+            return self.handle_rebuild_refused(cx, from);
         }
         let has_asked = matches!(self.phase, Phase::Locking { .. } | Phase::Recruiting { .. });
         if code == Code::RegisterBehind && has_asked {
@@ -374,6 +392,7 @@ impl Leader {
         self.note_failed_return_if_unwritten(cx);
         self.last_cause = cause;
         self.returns.take_ready();
+        self.rebalance.forget_epoch();
         self.plan = None;
         self.read_register(cx, None);
     }

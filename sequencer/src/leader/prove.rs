@@ -72,5 +72,6 @@ impl Leader {
         self.silent_ticks.clear();
         self.late_count = 0;
         self.enter(cx, Phase::Serving);
+        self.warn_of_settings(cx);
     }
 }

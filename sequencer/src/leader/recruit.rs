@@ -7,7 +7,7 @@ use common::message::{EpochPlan, Recruit, ResolverShare};
 use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Note, Plant, Role, Version};
 
 use super::recovery_version::Start;
-use super::{Leader, Phase};
+use super::{Leader, Phase, Topology};
 
 impl Leader {
     /// Plans the epoch and asks for its roles.
@@ -24,6 +24,10 @@ impl Leader {
         let caught_up = ready.into_iter().filter(is_there).map(|(node, _)| node);
         let returning = caught_up.chain(start.lagging.iter().copied()).collect();
         let mut plan = self.plan_epoch(cx.me, &start, returning);
+        self.plan_step(cx, &mut plan, &start.whole);
+        if self.state.generations.is_empty() && cx.knobs.spread_replicas > 0 {
+            self.spread_first_epoch(&mut plan);
+        }
         if is_expected && !self.takes_back_absent(&plan) {
             self.note_failed_return(cx);
         }
@@ -59,8 +63,11 @@ impl Leader {
         placed.sort_by_key(|node| topology.log_servers.iter().position(|other| other == node));
         let is_present = |node: &NodeId| whole.contains(node) || returning.contains(node);
         let seats = self.state.membership.seats.among(&placed);
-        let proxies = self.place_roles(&topology.proxies, &self.shunned).into_iter().enumerate();
-        let homes: Vec<NodeId> = topology.resolvers.iter().map(|(node, _)| *node).collect();
+        let configuration = seats.configuration();
+        let homes = resized(topology.proxies.clone(), configuration.proxy_count);
+        let proxies = self.place_roles(&homes, &self.shunned).into_iter().enumerate();
+        let homes = topology.resolvers.iter().map(|(node, _)| *node).collect();
+        let homes = resized(homes, configuration.resolver_count);
         let resolvers = self.place_roles(&homes, &BTreeSet::new()).into_iter().enumerate();
         EpochPlan {
             epoch: self.epoch,
@@ -72,7 +79,7 @@ impl Leader {
             resolvers: resolvers
                 .map(|(i, node)| ResolverShare {
                     resolver: self.life(node, Role::Resolver(index(i))),
-                    begin: topology.resolvers[i].1.clone(),
+                    begin: first_key(topology, i, homes.len()),
                 })
                 .collect(),
             log_servers: placed
@@ -85,6 +92,17 @@ impl Leader {
             replication,
             seats,
         }
+    }
+
+    /// With too few failure domains, replicas are placed without them, and a warning says so.
+    fn spread_first_epoch(&self, plan: &mut EpochPlan) {
+        let spread = self.spread(&plan.placed(), plan.replication);
+        let mut configuration = plan.seats.configuration().clone();
+        configuration.is_spread = true;
+        if spread.is_valid() {
+            configuration.domains = spread.shared_domains();
+        }
+        plan.seats.configure(configuration);
     }
 
     /// Where the roles of one kind live: at home; or, where that is away, leaves or is shunned, with somebody
@@ -144,6 +162,20 @@ impl Leader {
             self.prove(cx);
         }
     }
+}
+
+/// The homes of `count` roles. Those beyond the cluster file have none, and go to the least loaded nodes.
+fn resized(mut homes: Vec<NodeId>, count: Option<u8>) -> Vec<NodeId> {
+    homes.resize(count.map_or(homes.len(), usize::from), NodeId::ZERO);
+    homes
+}
+
+/// Where a resolver's shard begins until balancing moves it: as in the file, or evenly by first byte.
+fn first_key(topology: &Topology, index: usize, count: usize) -> Vec<u8> {
+    if index == 0 || count <= topology.resolvers.len() {
+        return topology.resolvers[index].1.clone();
+    }
+    vec![u8::try_from(index * 256 / count).expect("the index is below the count")]
 }
 
 /// Everybody who plays a role, one for each role.

@@ -10,6 +10,8 @@ use common::register::{
 use common::{Cx, Epoch, Mark, Note, Plant};
 
 use super::absent::last_with;
+use super::members::Change;
+use super::rebalance::Rebalance;
 use super::replicas::Replicas;
 use super::{Checking, Leader, Phase, RETRY};
 
@@ -175,7 +177,7 @@ impl Leader {
             leader: cx.me.node,
             stamp: cx.rng.next(),
             generations: self.state.generations.clone(),
-            membership: self.membership_to_claim(),
+            membership: self.membership_to_claim(cx),
         };
         let value = wanted.encode();
         self.ask_register(cx, RegisterOp::Cas { expect: self.revision, value });
@@ -190,6 +192,9 @@ impl Leader {
         // Persisted: they are in the register.
         let changes = core::mem::take(&mut self.changes);
         self.expect_joined(cx, &changes);
+        if changes.iter().any(|change| matches!(change, Change::Configure(_))) {
+            self.rebalance = Rebalance::default();
+        }
         if !self.is_leading && self.has_rivals() {
             self.is_leading = true;
             self.handle_beat_timer(cx);
@@ -212,7 +217,10 @@ impl Leader {
                 replication: plan.replication,
             },
         );
-        let wanted = RegisterState { stamp: cx.rng.next(), generations, ..self.state.clone() };
+        let mut wanted = RegisterState { stamp: cx.rng.next(), generations, ..self.state.clone() };
+        let mut configuration = plan.seats.configuration().clone();
+        configuration.previous = None;
+        wanted.membership.seats.configure(configuration);
         wanted.check().expect("the generations stay in order");
         let value = wanted.encode();
         self.ask_register(cx, RegisterOp::Cas { expect: self.revision, value });
@@ -223,6 +231,9 @@ impl Leader {
         assert_eq!(self.state.epoch, self.epoch, "I10: no newer epoch was claimed meanwhile");
         cx.note(Note::GenerationWritten { epoch: self.epoch });
         self.note_returned(cx);
+        if self.plan.as_ref().is_some_and(|plan| plan.seats.configuration().previous.is_some()) {
+            cx.mark(Mark::PlacementChanged);
+        }
         self.published.learn(self.epoch);
         self.replicas = Replicas::default();
         self.announce(cx);

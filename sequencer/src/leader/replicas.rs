@@ -5,7 +5,7 @@
 //! | has everything through RV | present |
 //! | ends a little below RV | present, after it has copied the rest; absent if that failed once |
 //! | silent, does not open, or ends below a committed version | absent |
-//! | open, and reports damage | absent, if the others hold a replica of every stream |
+//! | open, and reports damage; or slow or full | absent, if the others hold a replica of every stream |
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +33,8 @@ pub(super) struct Replicas {
     enough_since: Option<Time>,
     /// Of the current attempt: members of the last generation that copy through RV.
     pub(super) lagging: Vec<NodeId>,
-    /// Open logs that have reported damage.
-    damaged: BTreeSet<NodeId>,
+    /// Open logs that have reported damage, or are degraded.
+    pub(super) unwanted: BTreeSet<NodeId>,
     /// Lagging logs that did not finish copying: a full or slow disk.
     pub(super) failed_to_copy: BTreeSet<NodeId>,
 }
@@ -70,22 +70,25 @@ impl Leader {
         let lost: Vec<NodeId> = lost.iter().map(|log| log.node).collect();
         let loss =
             || format!("the logs of {lost:?} are damaged, or end before committed {committed}");
-        if lost.len() > self.missing_count_max(cx) {
+        if !self.can_do_without(cx, &lost) {
             return self.halt_on_loss(cx, &lost, &loss());
         }
-        let missing_count = last.log_servers.len() - logs.len();
-        if missing_count > self.missing_count_max(cx) || logs.is_empty() {
+        let mut missing = last.log_servers.clone();
+        missing.retain(|node| logs.iter().all(|log| log.node != *node));
+        if !self.can_do_without(cx, &missing) || logs.is_empty() {
             return;
         }
         self.replicas.enough_since.get_or_insert(cx.now);
-        let mut spare_count = last.spare_copies().saturating_sub(missing_count);
+        let is_any_silent = missing.len() > lost.len();
         logs.retain(|log| {
-            let is_left_out = spare_count > 0 && self.replicas.damaged.contains(&log.node);
-            spare_count -= usize::from(is_left_out);
-            !is_left_out
+            !self.replicas.unwanted.contains(&log.node) || !self.add_missing(&mut missing, log.node)
         });
+        // As many of the shortest logs as may have lost their tail.
+        let mut shortest = logs.clone();
+        shortest.sort_by_key(|log| log.end);
+        let spare = shortest.iter().take_while(|log| self.add_missing(&mut missing, log.node));
+        let spare_count = spare.count();
         let version = choose(&logs, spare_count);
-        let is_any_silent = missing_count > lost.len();
         if spare_count == 0 && is_any_silent && self.waits_after_restart(cx, &logs, version) {
             return;
         }
@@ -123,14 +126,12 @@ impl Leader {
         let can_leave_out = match self.phase {
             // The damaged version may be unacknowledged and on no other log: RV must not depend on it.
             Phase::Recruiting { .. } => !self.replicas.lagging.is_empty(),
-            Phase::Announcing { .. } | Phase::Serving => {
-                plan.absent.len() + 1 < usize::from(plan.replication)
-            }
+            Phase::Announcing { .. } | Phase::Serving => plan.can_do_without(from.node),
             _ => false,
         };
         if can_leave_out {
             cx.mark(Mark::DamagedLogLeftOut);
-            self.replicas.damaged.insert(from.node);
+            self.replicas.unwanted.insert(from.node);
             self.recover(cx, "log_damaged");
         }
     }
@@ -140,6 +141,14 @@ impl Leader {
         let Phase::Recruiting { roles } = &self.phase else { return };
         let silent = roles.silent().filter(|role| role.role == Role::LogServer);
         self.replicas.failed_to_copy.extend(silent.map(|role| role.node));
+    }
+
+    /// Adds `node` to `missing` if every stream keeps a replica: whether it did.
+    fn add_missing(&self, missing: &mut Vec<NodeId>, node: NodeId) -> bool {
+        missing.push(node);
+        let is_bearable = self.leaves_a_replica(missing);
+        missing.pop_if(|_| !is_bearable);
+        is_bearable
     }
 
     /// After a power cut nodes start at different times. Without this wait the fastest disk would decide RV

@@ -43,6 +43,7 @@ impl Leader {
         self.ask_after_lives(cx);
         self.ask_to_catch_up(cx);
         self.tend_members(cx);
+        self.tend_placement(cx);
         if !matches!(self.phase, Phase::Serving) {
             return;
         }

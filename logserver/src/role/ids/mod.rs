@@ -204,6 +204,9 @@ impl LogServer {
 
     /// Answers, or reads first what the id stands for.
     fn answer_find(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId, through: Version) {
+        if let Err((code, detail)) = self.judge_share(&[StreamId::IDS]) {
+            return self.refuse(cx, from, find.request, code, detail);
+        }
         // What is above may still be replaced.
         let Some(version) = self.ids.known.find(find.id, through) else {
             return self.tell_found(cx, from, find.request, None, through);

@@ -353,6 +353,7 @@ impl LogServer {
     }
 
     pub(super) fn judge_trims(&self, pull: &Pull) -> Result<(), (Code, String)> {
+        self.judge_share(&pull.streams)?;
         let index = self.log.index();
         if pull.after >= index.newest_trim() {
             return Ok(());
@@ -461,6 +462,10 @@ impl LogServer {
         answer: Gathered,
         bodies: &BTreeMap<(StreamId, Version), Bytes>,
     ) {
+        // The streams may have moved while the answer was being read.
+        if let Err((code, detail)) = self.judge_share(&pull.streams) {
+            return self.refuse(cx, from, pull.request, code, detail);
+        }
         let (mut blocks, payload) = self.join(&answer, bodies);
         let looked_at = payload.len() as u64;
         let bytes_max = cx.knobs.pull_bytes_max.min(self.pulls.pace.answer_room(cx).bytes);

@@ -29,6 +29,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use common::configuration::{PlacementChange, Sources};
 use common::membership::Seats;
 use common::message::{
     CatchUp, CaughtUp, Copied, Copy, EpochPlan, LogState, PushBlock, Recruited, Refused,
@@ -105,11 +106,10 @@ impl Follower {
         at: Version,
         locked: Epoch,
     ) -> Self {
-        let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
-        let whole: Vec<Endpoint> = plan.log_servers.iter().copied().filter(is_whole).collect();
-        let others: Vec<NodeId> = plan.absent.iter().chain(&plan.returning).copied().collect();
+        let (Sources { whole, others, replication, .. }, seats) = sources_of(plan);
         assert!(
-            others.contains(&me) && others.len() < usize::from(plan.replication),
+            (others.contains(&me) || seats.configuration().is_prepared(seats.seat_of(me)))
+                && seats.domain_count(others.iter().copied()) < usize::from(replication),
             "{me} catches up among {others:?}"
         );
         Self {
@@ -118,8 +118,8 @@ impl Follower {
             aim,
             whole,
             others,
-            replication: plan.replication,
-            seats: plan.seats.clone(),
+            replication,
+            seats,
             at,
             round: 0,
             rounds: 0,
@@ -234,7 +234,8 @@ impl Follower {
     /// Who is asked in this round: one that could not read is passed over if the others have everything.
     fn sources(&self) -> (Vec<Endpoint>, Vec<NodeId>) {
         let mut others = self.others.clone();
-        let can_avoid = others.len() + 1 < usize::from(self.replication);
+        let unasked = self.seats.domain_count(others.iter().copied().chain(self.avoided));
+        let can_avoid = unasked < usize::from(self.replication);
         let avoided = self.avoided.filter(|_| can_avoid);
         others.extend(avoided);
         let whole = self.whole.iter().copied().filter(|server| Some(server.node) != avoided);
@@ -278,10 +279,11 @@ impl LogServer {
         let plan = &catch_up.plan;
         let newest = self.log.epoch().max(self.log.locked());
         let newest = newest.max(self.takeover.as_ref().map_or(Epoch::ZERO, |t| t.epoch()));
-        if epoch != plan.epoch || epoch < newest || !plan.absent.contains(&cx.me.node) {
+        if epoch != plan.epoch || epoch < newest || !is_asked_to_catch_up(plan, cx.me.node) {
             let detail = format!("{epoch} is older than {newest}, or has this log server");
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
+        self.learn_share(cx, plan);
         if let Some(segment) = self.unreadable().filter(|_| !self.log.is_stopping()) {
             return self.close_damaged(cx, segment);
         }
@@ -304,6 +306,10 @@ impl LogServer {
             return;
         }
         self.generation = None;
+        if self.log.epoch() != Epoch::ZERO && self.is_obsolete(cx, plan) {
+            return self.begin_planned_rebuild(cx, catch_up);
+        }
+        self.rebuild = None;
         let certain = self.certain(cx, catch_up);
         let (committed, member_of) = (self.log.known_committed(), self.log.member_of());
         if certain < committed || member_of > catch_up.present_in {
@@ -612,6 +618,36 @@ impl LogServer {
             cx.send(*asker, epoch, Recruited { role: Role::LogServer });
         }
     }
+}
+
+pub(super) fn is_asked_to_catch_up(plan: &EpochPlan, node: NodeId) -> bool {
+    plan.absent.contains(&node) || plan.is_being_added(node)
+}
+
+/// Whom to copy from under `plan`, and the placement to name in requests.
+fn sources_of(plan: &EpochPlan) -> (Sources, Seats) {
+    let mut configuration = plan.seats.configuration().clone();
+    let Some(previous) = configuration.previous.take() else {
+        let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
+        let sources = Sources {
+            whole: plan.log_servers.iter().copied().filter(is_whole).collect(),
+            others: plan.absent.iter().chain(&plan.returning).copied().collect(),
+            replication: plan.replication,
+            domains: configuration.domains,
+        };
+        return (sources, plan.seats.clone());
+    };
+    // At a switch, the request describes the moment before it.
+    configuration.domains.clone_from(&previous.domains);
+    configuration.change = Some(PlacementChange {
+        target: plan.placement(),
+        is_spread: configuration.is_spread,
+        prepared: plan.returning.iter().map(|of| (plan.seats.seat_of(*of), plan.epoch)).collect(),
+        allows_single_replica: false,
+    });
+    let mut seats = plan.seats.clone();
+    seats.configure(configuration);
+    (previous, seats)
 }
 
 /// How long copying so much may take.

@@ -15,6 +15,7 @@ use common::message::{Copied, CopiedTrim, Copy};
 use common::{Code, Cx, Endpoint, Epoch, Plant, RequestId, StreamId, Version, placement};
 
 use super::mend::Finder;
+use crate::format::meta::RELEASED;
 use crate::log::{ReadFailure, ReadId};
 use crate::role::LogServer;
 use crate::role::pull::gather::{Gathered, Room, gather};
@@ -59,9 +60,14 @@ impl LogServer {
         epoch: Epoch,
         copy: &Copy,
     ) {
+        // I18: this log may have stopped receiving streams that the asker expects here.
+        if self.is_before_change(epoch) {
+            return;
+        }
+        let is_prepared = copy.seats.configuration().is_prepared(copy.seats.seat_of(copy.node));
         let is_sound = copy.whole.contains(&cx.me.node)
-            && copy.others.contains(&copy.node)
-            && copy.others.len() < usize::from(copy.replication);
+            && (copy.others.contains(&copy.node) || is_prepared)
+            && copy.seats.domain_count(copy.others.iter().copied()) < usize::from(copy.replication);
         if !is_sound {
             let detail = format!("{copy:?} is not for {}", cx.me.node);
             return self.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
@@ -120,7 +126,8 @@ impl LogServer {
             let Copy { seats, whole, others, replication, .. } = copy;
             let first = placement::holders(stream, seats, whole, others, *replication);
             let count = if cx.planted(Plant::CopyLess) { 1 } else { holders.len() };
-            holders.iter().take(count).any(|place| all[*place] == copy.node)
+            (holders.iter().take(count).any(|place| all[*place] == copy.node)
+                || seats.configuration().will_hold(seats.seat_of(copy.node), stream))
                 && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
         };
         let streams = self.log.index().streams().map(|(stream, _)| stream);
@@ -132,7 +139,11 @@ impl LogServer {
         let entries = streams.iter().filter_map(|stream| {
             let entry = self.log.index().stream(*stream)?;
             let (through, first_offset) = (entry.trimmed_through(), entry.first_offset());
-            (through > after).then_some(CopiedTrim { stream: *stream, through, first_offset })
+            (through > after && through != RELEASED).then_some(CopiedTrim {
+                stream: *stream,
+                through,
+                first_offset,
+            })
         });
         entries.collect()
     }

@@ -27,6 +27,7 @@ use common::{
     SegmentId, StreamId, Time, Version,
 };
 
+use crate::format::meta::RELEASED;
 use crate::log::index::BlockRef;
 use crate::log::{MendId, MendOutcome, ReadFailure, ReadId};
 use crate::role::{LogServer, MENDS};
@@ -493,7 +494,8 @@ impl LogServer {
         }
         let Some(block) = block else {
             let here = self.log.index().trimmed_through(stream);
-            let trimmed_through = if here >= version { here } else { Version::ZERO };
+            let trimmed_through =
+                if (version..RELEASED).contains(&here) { here } else { Version::ZERO };
             let none = FetchedBlock { number, version, trimmed_through, ..nothing() };
             return cx.send(from, epoch, none);
         };

@@ -1,4 +1,4 @@
-//! Rebuilding a log whose damage block repair cannot fix.
+//! Rebuilding a log whose damage block repair cannot fix, or that lacks streams of a new placement (I18).
 //!
 //! ```text
 //! Lock    --> LogDamaged                   the next generation is written without this server
@@ -8,15 +8,16 @@
 //! ```
 //!
 //! Nothing is removed before the last step: if another replica is damaged too, this log may hold the only
-//! intact copy of a block. The node then halts with `corrupt_log`.
+//! intact copy of a block. The node then halts with `corrupt_log`. A planned rebuild keeps the log open until
+//! then, and asks the leader to call it off instead.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use common::message::{CatchUp, Confirm, Copied, Lock, LogDamaged, Message};
-use common::{Code, Cx, Endpoint, Epoch, Note, Role, SegmentId, Timer, Version};
+use common::message::{CatchUp, Confirm, Copied, EpochPlan, Lock, LogDamaged, Message};
+use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Plant, Role, SegmentId, Timer, Version};
 
-use super::catch_up::{Aim, Follower, Round};
+use super::catch_up::{Aim, Follower, Round, is_asked_to_catch_up};
 use crate::role::{COPIES, LogServer, TIMER_COUNT};
 
 /// Rounds in a row, `mend_retry_ms` apart, in which the sources may fail to read the next block.
@@ -28,6 +29,7 @@ pub(in crate::role) struct Rebuild {
     /// Copies without storing anything.
     reader: Follower,
     epoch: Epoch,
+    leader: Endpoint,
     /// The live epoch's RV. Later versions were written without this server.
     through: Version,
     failed_rounds: u32,
@@ -96,10 +98,60 @@ impl LogServer {
 
     /// Starts over as after a restart, with `segment` and all after it counted as damaged.
     pub(in crate::role) fn close_damaged(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+        self.forget_log(cx);
+        self.log.close_damaged(cx, segment);
+    }
+
+    /// Whether the log is from before its slot gained streams (I18).
+    pub(in crate::role) fn is_obsolete(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
+        let (node, seats) = (cx.me.node, &plan.seats);
+        self.log.epoch() < seats.configuration().obsolete_before(node, seats.seat_of(node))
+            && !cx.planted(Plant::KeepObsolete)
+    }
+
+    /// Begins to replace an open log that is obsolete. Asked again in the same epoch, it goes on.
+    pub(in crate::role) fn begin_planned_rebuild(&mut self, cx: &mut Cx<'_>, catch_up: &CatchUp) {
+        let plan = &catch_up.plan;
+        if self.rebuild.as_ref().is_some_and(|running| running.epoch >= plan.epoch) {
+            return;
+        }
+        self.follower = None;
+        let is_replica = catch_up.present_in > Epoch::ZERO;
+        if is_replica && self.has_forked(catch_up) {
+            let detail = format!(
+                "this log has commits after {} that the other replicas lack; see `millrace cluster \
+                 recover`",
+                catch_up.absent_from
+            );
+            return cx.halt("forked_history", detail);
+        }
+        let configuration = plan.seats.configuration();
+        let missing_count = plan.seats.domain_count(plan.absent.iter().copied());
+        let is_needed = configuration.change.as_ref().is_some_and(|change| {
+            configuration.is_prepared(plan.seats.seat_of(cx.me.node))
+                && missing_count > change.missing_max(plan.replication)
+        });
+        if is_replica && is_needed {
+            self.rebuild = None;
+            return self.refuse_rebuild(cx, plan.leader, plan.epoch, "another replica is missing");
+        }
+        // What a former log server holds is no replica, so nothing has to be checked before it goes.
+        let through = if is_replica { plan.recovery_version } else { Version::ZERO };
+        self.begin_dry_run(cx, plan, Version::ZERO, through);
+    }
+
+    fn refuse_rebuild(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, why: &str) {
+        let detail = format!("this log is not rebuilt for now, because {why}");
+        cx.note(Note::Warning { code: "rebuild_postponed", detail: detail.clone() });
+        self.refuse_role(cx, leader, epoch, Code::NodeNeeded, detail);
+    }
+
+    /// Drops all state that depends on the log's content.
+    fn forget_log(&mut self, cx: &mut Cx<'_>) {
         (0..TIMER_COUNT).for_each(|timer| cx.disarm(Timer(timer)));
         let old = core::mem::replace(self, Self::new(cx.me.node));
         (self.log, self.locked, self.last_round) = (old.log, old.locked, old.last_round);
-        self.log.close_damaged(cx, segment);
+        self.share = old.share;
     }
 
     fn answer_lock_damaged(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, lock: Lock) {
@@ -122,20 +174,41 @@ impl LogServer {
         let epoch = plan.epoch;
         let is_stale = epoch < self.log.epoch().max(self.log.locked()).max(self.log.member_of())
             || self.rebuild.as_ref().is_some_and(|running| running.epoch >= epoch);
-        if is_stale || !plan.absent.contains(&cx.me.node) {
+        if is_stale || !is_asked_to_catch_up(plan, cx.me.node) {
             return;
         }
-        let committed = self.committed_before(catch_up.absent_since);
-        if self.log.member_of() > catch_up.present_in || committed > catch_up.absent_from {
+        let is_obsolete = self.is_obsolete(cx, plan);
+        let is_former = is_obsolete && catch_up.present_in == Epoch::ZERO;
+        if !is_former && self.has_forked(catch_up) {
             let why = "it was not rebuilt, because it has commits that the other replicas lack";
             return self.log.halt_damaged(cx, why);
         }
+        if is_obsolete && self.log.give_up_prefix() {
+            self.rebuild = None;
+        }
         let intact = self.log.damage().expect("the log is damaged").intact_through();
-        let at = self.rebuild.as_ref().map_or(intact, |earlier| earlier.reader.at());
+        self.begin_dry_run(cx, plan, intact, plan.recovery_version);
+    }
+
+    fn has_forked(&self, catch_up: &CatchUp) -> bool {
+        self.log.member_of() > catch_up.present_in
+            || self.committed_before(catch_up.absent_since) > catch_up.absent_from
+    }
+
+    /// Reads `(after, through]` from the other replicas, or the rest of it if an earlier epoch has begun to.
+    fn begin_dry_run(
+        &mut self,
+        cx: &mut Cx<'_>,
+        plan: &EpochPlan,
+        after: Version,
+        through: Version,
+    ) {
+        let at = self.rebuild.as_ref().map_or(after, |earlier| earlier.reader.at());
         self.rebuild = Some(Rebuild {
-            reader: Follower::new(plan, cx.me.node, Aim::Live, at, epoch),
-            epoch,
-            through: plan.recovery_version,
+            reader: Follower::new(plan, cx.me.node, Aim::Live, at, plan.epoch),
+            epoch: plan.epoch,
+            leader: plan.leader,
+            through,
             failed_rounds: 0,
             unconfirmed: plan.log_servers.iter().copied().collect(),
         });
@@ -154,7 +227,13 @@ impl LogServer {
         cx.arm_after(COPIES, Duration::from_millis(cx.knobs.retransmit_ms));
     }
 
-    fn handle_dry_copy(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, copied: Copied) {
+    pub(in crate::role) fn handle_dry_copy(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+        copied: Copied,
+    ) {
         let Some(rebuild) = &mut self.rebuild else { return };
         let Some(Round { answers, damaged }) = rebuild.reader.take_answer(cx, from, epoch, copied)
         else {
@@ -170,6 +249,11 @@ impl LogServer {
             return cx.arm_after(COPIES, Duration::from_millis(cx.knobs.copy_ms));
         };
         rebuild.failed_rounds += 1;
+        if rebuild.failed_rounds >= FAILED_ROUNDS_MAX && self.log.damage().is_none() {
+            let (leader, why) = (rebuild.leader, format!("{source} is damaged after {before}"));
+            self.rebuild = None;
+            return self.refuse_rebuild(cx, leader, epoch, &why);
+        }
         if rebuild.failed_rounds >= FAILED_ROUNDS_MAX {
             let why = format!("it was not rebuilt, because {source} is damaged after {before} too");
             return self.log.halt_damaged(cx, &why);
@@ -177,7 +261,12 @@ impl LogServer {
         cx.arm_after(COPIES, Duration::from_millis(cx.knobs.mend_retry_ms));
     }
 
-    fn handle_confirmed(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
+    pub(in crate::role) fn handle_confirmed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+    ) {
         let Some(rebuild) = self.rebuild.as_mut().filter(|of| of.epoch == epoch) else { return };
         rebuild.unconfirmed.remove(&from);
         if !rebuild.unconfirmed.is_empty() || !rebuild.has_read_all() {
@@ -185,11 +274,23 @@ impl LogServer {
         }
         self.rebuild = None;
         cx.disarm(COPIES);
-        let intact = self.log.damage().expect("the log is damaged").intact_through();
-        let detail =
-            format!("discarding the versions after {intact} to copy them from other replicas");
+        if self.log.is_stopping() {
+            return;
+        }
+        let intact = self.log.damage().map(|damaged| damaged.intact_through());
+        let detail = match intact {
+            Some(intact) => {
+                format!("discarding the versions after {intact} to copy them from other replicas")
+            }
+            None => "discarding the log to copy the streams of a new placement".to_owned(),
+        };
         cx.note(Note::Warning { code: "log_rebuild", detail });
-        cx.note(Note::CatchingUp { epoch, from: intact });
-        self.log.discard(cx, epoch);
+        cx.note(Note::CatchingUp { epoch, from: intact.unwrap_or_default() });
+        if intact.is_some() {
+            return self.log.discard(cx, epoch);
+        }
+        cx.mark(Mark::ObsoleteLogDiscarded);
+        self.forget_log(cx);
+        self.log.discard_all(cx, epoch);
     }
 }

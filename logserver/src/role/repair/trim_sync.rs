@@ -2,6 +2,9 @@
 //!
 //! A trim is not a version. A disk that was rolled back a little can therefore lack an acknowledged trim
 //! while its log reaches the recovery version. Clients' `Describe` is refused as `recovering` meanwhile.
+//!
+//! A log server that is prepared for another placement repeats the comparison, because clients do not yet trim
+//! its new streams.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -9,7 +12,11 @@ use std::collections::BTreeMap;
 use common::message::{Describe, Described};
 use common::{Cx, Endpoint, Mark, RequestId, StreamId};
 
+use crate::format::meta::RELEASED;
 use crate::role::{LogServer, TRIM_SYNC};
+
+/// Between two comparisons of a prepared log server.
+const PREPARED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The comparison with the other replicas.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +26,8 @@ pub(in crate::role) struct TrimSync {
     /// Streams still to compare with each peer, and the request in flight for the first of them.
     pending: BTreeMap<Endpoint, (RequestId, Vec<StreamId>)>,
     last_request: RequestId,
+    /// The timer marks the end of [`PREPARED_INTERVAL`], not a retransmission.
+    is_resting: bool,
     /// The meta generation that holds the adopted trims.
     ticket: u64,
 }
@@ -33,7 +42,8 @@ impl LogServer {
             return;
         };
         sync.last_request = sync.last_request.plus(1);
-        let streams = self.log.index().streams().map(|(stream, _)| stream);
+        let streams = self.log.index().streams();
+        let streams = streams.filter(|(_, of)| of.trimmed_through() != RELEASED).map(|(id, _)| id);
         for stream in streams.filter(|stream| stream.is_trimmed_by_clients()) {
             for peer in generation.holders(stream).into_iter().filter(|peer| *peer != cx.me) {
                 sync.pending.entry(peer).or_insert((sync.last_request, Vec::new())).1.push(stream);
@@ -50,7 +60,24 @@ impl LogServer {
         if self.serves() && !self.trim_sync.pending.is_empty() {
             self.trim_sync.pending.keys().for_each(|peer| self.ask_peer_for_trims(cx, *peer));
             cx.arm_after(TRIM_SYNC, Duration::from_millis(cx.knobs.retransmit_ms));
+        } else if self.is_prepared(cx) {
+            cx.arm_after(TRIM_SYNC, PREPARED_INTERVAL);
         }
+    }
+
+    pub(in crate::role) fn handle_trim_sync_timer(&mut self, cx: &mut Cx<'_>) {
+        let is_rested = core::mem::replace(&mut self.trim_sync.is_resting, false);
+        if is_rested && self.is_prepared(cx) && self.trim_sync.pending.is_empty() {
+            self.trim_sync.is_due = true;
+            self.plan_trim_sync(cx);
+        }
+        self.trim_sync.is_resting = self.trim_sync.pending.is_empty();
+        self.ask_for_trims(cx);
+    }
+
+    fn is_prepared(&self, cx: &Cx<'_>) -> bool {
+        let seats = self.generation.as_ref().filter(|_| self.serves()).map(|of| &of.plan().seats);
+        seats.is_some_and(|seats| seats.configuration().is_prepared(seats.seat_of(cx.me.node)))
     }
 
     pub(in crate::role) fn handle_described(

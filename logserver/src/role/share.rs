@@ -1,0 +1,79 @@
+//! The streams that this log server holds, once placement has changed (I18).
+//!
+//! Until then a client cannot have a wrong idea of them, and nothing is checked. Afterwards a client with an
+//! old view could take the silence of a former holder for the absence of records, so it is refused.
+
+use common::membership::Seat;
+use common::message::{EpochPlan, StreamState};
+use common::placement::Placement;
+use common::{Code, Cx, Epoch, Mark, Plant, StreamId, Version};
+
+use super::LogServer;
+use crate::format::meta::RELEASED;
+
+/// From the newest plan that this process has seen.
+#[derive(Clone, Debug)]
+pub(super) struct Share {
+    epoch: Epoch,
+    changed_in: Epoch,
+    seat: Seat,
+    placement: Placement,
+}
+
+impl LogServer {
+    /// Called before anything of the plan's epoch becomes visible.
+    pub(super) fn learn_share(&mut self, cx: &Cx<'_>, plan: &EpochPlan) {
+        if self.share.as_ref().is_some_and(|share| share.epoch > plan.epoch) {
+            return;
+        }
+        let changed_in = plan.seats.configuration().changed_in;
+        let is_checked = changed_in > Epoch::ZERO || self.share.is_some();
+        self.share = (is_checked && !cx.planted(Plant::ServeMoved)).then(|| Share {
+            epoch: plan.epoch,
+            changed_in,
+            seat: plan.seats.seat_of(cx.me.node),
+            placement: plan.placement(),
+        });
+    }
+
+    /// Refuses streams that other log servers hold.
+    pub(super) fn judge_share(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
+        let Some(Share { seat, placement, epoch, .. }) = &self.share else { return Ok(()) };
+        match streams.iter().find(|stream| !placement.holds(*seat, **stream)) {
+            Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a log server that speaks for `epoch` assumes a placement that has been replaced.
+    pub(super) fn is_before_change(&self, epoch: Epoch) -> bool {
+        self.share.as_ref().is_some_and(|share| epoch < share.changed_in)
+    }
+
+    /// Frees the space of the streams that the published `plan` does not send here.
+    pub(super) fn release_streams(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
+        let configuration = plan.seats.configuration();
+        if configuration.changed_in == Epoch::ZERO || self.locked > plan.epoch {
+            return;
+        }
+        let (seat, placement) = (plan.seats.seat_of(cx.me.node), plan.placement());
+        let is_kept =
+            |stream| placement.holds(seat, stream) || configuration.will_hold(seat, stream);
+        let streams = self.log.index().streams();
+        let released: Vec<StreamState> = streams
+            .filter(|(stream, entry)| entry.trimmed_through() != RELEASED && !is_kept(*stream))
+            .map(|(stream, entry)| StreamState {
+                stream,
+                first_offset: entry.next_offset(),
+                next_offset: entry.next_offset(),
+                trimmed_through: RELEASED,
+                last_version: Version::ZERO,
+                bytes: 0,
+            })
+            .collect();
+        for state in &released {
+            cx.mark(Mark::StreamReleased);
+            self.adopt_trim(state);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! An operator's request to change log servers, replication or the number of roles: judging and recording it.
+//!
+//! ```text
+//! operator --Configure--> Serving --changes--> recover: the claim's CAS holds the new configuration
+//! ```
+//!
+//! Numbers of roles apply from that epoch on. `rebalance` carries out a change of placement.
+
+use common::configuration::{Configuration, PlacementChange, ROLE_COUNT_MAX, Reconfiguration};
+use common::membership::{Membership, Seat};
+use common::message::{Configure, MemberChanged, Refused};
+use common::placement::{Placement, SLOTS_MAX};
+use common::{Code, Cx, Endpoint, Epoch, NodeId, Refusal};
+
+use super::members::{Change, Judgement};
+use super::{Leader, list};
+
+impl Leader {
+    pub(super) fn handle_configure(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+        asked: Configure,
+    ) {
+        let Configure { request, wanted } = asked;
+        let membership = &self.state.membership;
+        let refusal = if let Some(Judgement::No(code, detail)) = self.judge_standing() {
+            Refusal::new(code, detail)
+        } else {
+            match self.reconfigured(cx, membership, &wanted) {
+                // Persisted: `state` is what the register holds.
+                Ok(new) if new == *membership.seats.configuration() => {
+                    return cx.send(from, epoch, MemberChanged { request });
+                }
+                Ok(_) => {
+                    self.changes.push(Change::Configure(Box::new(wanted)));
+                    self.recover(cx, "configured");
+                    Refusal::new(Code::Recovering, "the configuration is being changed")
+                }
+                Err(refusal) => refusal,
+            }
+        };
+        cx.send(from, epoch, Refused { request, refusal });
+    }
+
+    /// The configuration that the next claim writes for `wanted`.
+    pub(super) fn reconfigured(
+        &self,
+        cx: &Cx<'_>,
+        membership: &Membership,
+        wanted: &Reconfiguration,
+    ) -> Result<Configuration, Refusal> {
+        let mut new = membership.seats.configuration().clone();
+        let Some(current) = self.placement() else { return Ok(new) };
+        let epoch = self.state.epoch.plus(1);
+        new.proxy_count = role_count("proxies", wanted.proxy_count)?.or(new.proxy_count);
+        new.resolver_count = role_count("resolvers", wanted.resolver_count)?.or(new.resolver_count);
+        if wanted.concerns_placement() {
+            let base = new.change.as_ref().filter(|_| !wanted.cancels);
+            let change = self.plan_change(cx, membership, base, &current, wanted)?;
+            match &mut new.change {
+                _ if change.target == current => {
+                    new.cancel_change(&current, epoch);
+                    new.is_spread = change.is_spread;
+                }
+                Some(running) if running.target == change.target => {
+                    running.is_spread = change.is_spread;
+                    running.allows_single_replica = change.allows_single_replica;
+                }
+                _ => new.begin_change(&current, change, epoch),
+            }
+        } else if wanted.cancels {
+            new.cancel_change(&current, epoch);
+        }
+        if new != *membership.seats.configuration() {
+            new.file_checksum = Some(self.file_checksum());
+        }
+        Ok(new)
+    }
+
+    /// The placement of the last generation.
+    pub(super) fn placement(&self) -> Option<Placement> {
+        let replication = self.state.generations.last()?.replication;
+        Some(Placement::of(&self.state.membership.seats, &self.placed(), replication))
+    }
+
+    /// The log server in a slot, or the node that is being added in it.
+    pub(super) fn node_in(&self, seat: Seat) -> NodeId {
+        let seats = &self.state.membership.seats;
+        let mut placed = self.placed().into_iter();
+        placed.find(|node| seats.seat_of(*node) == seat).unwrap_or(NodeId(seat.0))
+    }
+
+    /// The placement that keeps the replicas of a stream on nodes with different labels.
+    pub(super) fn spread(&self, nodes: &[NodeId], replication: u8) -> Placement {
+        let seats = &self.state.membership.seats;
+        let slots = nodes.iter().map(|node| (seats.seat_of(*node), self.domain(*node)));
+        Placement::new(slots, replication)
+    }
+
+    fn plan_change(
+        &self,
+        cx: &Cx<'_>,
+        membership: &Membership,
+        base: Option<&PlacementChange>,
+        current: &Placement,
+        wanted: &Reconfiguration,
+    ) -> Result<PlacementChange, Refusal> {
+        let from = base.map_or(current, |change| &change.target);
+        let nodes = self.log_servers_after(membership, from, wanted)?;
+        let replication = wanted.replication.unwrap_or(from.replication());
+        if !(1..=nodes.len()).contains(&usize::from(replication)) {
+            return Err(invalid(format!(
+                "replication ({replication}) must be from 1 to the log server count ({})",
+                nodes.len()
+            )));
+        }
+        let configuration = membership.seats.configuration();
+        let was_spread = base.map_or(configuration.is_spread, |change| change.is_spread);
+        let is_spread = wanted.spread.unwrap_or(was_spread || cx.knobs.spread_replicas > 0);
+        let spread = self.spread(&nodes, replication);
+        let is_required = wanted.spread.unwrap_or(!from.shared_domains().is_empty());
+        if is_required && !spread.is_valid() {
+            return Err(invalid(format!(
+                "replication ({replication}) exceeds the number of failure domains ({}); add \
+                 nodes with other labels, or pass --spread false",
+                spread.domain_count()
+            )));
+        }
+        let target = if is_spread && spread.is_valid() {
+            spread
+        } else {
+            Placement::new(spread.seats().map(|seat| (seat, None::<()>)), replication)
+        };
+        let allows_single_replica =
+            wanted.allows_single_replica || base.is_some_and(|change| change.allows_single_replica);
+        let change =
+            PlacementChange { target, is_spread, prepared: Vec::new(), allows_single_replica };
+        self.judge_rebuilds(current, &change)?;
+        Ok(change)
+    }
+
+    fn log_servers_after(
+        &self,
+        membership: &Membership,
+        from: &Placement,
+        wanted: &Reconfiguration,
+    ) -> Result<Vec<NodeId>, Refusal> {
+        let (known, placed) = (self.nodes(), self.placed());
+        let mut nodes: Vec<NodeId> = from.seats().map(|seat| self.node_in(seat)).collect();
+        let mut named = wanted.add.iter().chain(&wanted.remove);
+        if let Some(node) = named.find(|node| !known.contains(node) && !placed.contains(node)) {
+            let detail = format!("{node} is not in the cluster configuration and has not joined");
+            return Err(Refusal::new(Code::UnknownNode, detail));
+        }
+        nodes.retain(|node| !wanted.remove.contains(node));
+        for node in &wanted.add {
+            if wanted.remove.contains(node) {
+                return Err(invalid(format!("{node} is both added and removed")));
+            }
+            if nodes.contains(node) {
+                continue;
+            }
+            if membership.is_leaving(*node) {
+                return Err(invalid(format!("{node} is drained or removed")));
+            }
+            if !placed.contains(node) && membership.seats.has_moved(*node) {
+                return Err(invalid(format!(
+                    "{node} took part in a replacement; join its host again with an empty directory"
+                )));
+            }
+            nodes.push(*node);
+        }
+        if nodes.len() > SLOTS_MAX {
+            let detail = format!("{} log servers; the limit is {SLOTS_MAX}", nodes.len());
+            return Err(Refusal::new(Code::LimitExceeded, detail));
+        }
+        Ok(nodes)
+    }
+
+    /// A rebuild takes a replica away for its duration.
+    fn judge_rebuilds(&self, current: &Placement, change: &PlacementChange) -> Result<(), Refusal> {
+        let rebuilt = current.seats().filter(|seat| current.gains(*seat, &change.target));
+        let rebuilt: Vec<NodeId> = rebuilt.map(|seat| self.node_in(seat)).collect();
+        let replication = current.replication();
+        if rebuilt.is_empty() || change.missing_max(replication) > 0 {
+            return Ok(());
+        }
+        let (left, remedy) = match replication {
+            1 => ("no replica", ""),
+            _ => ("a single replica", "pass --allow-single-replica, or "),
+        };
+        let detail = format!(
+            "{} would rebuild their logs in turn, which leaves {left} of some streams at replication \
+             {replication}; {remedy}replace them with new nodes in the same command",
+            list("log servers", rebuilt.into_iter())
+        );
+        Err(Refusal::new(Code::NodeNeeded, detail))
+    }
+}
+
+fn role_count(role: &str, count: Option<u8>) -> Result<Option<u8>, Refusal> {
+    match count.filter(|count| !(1..=ROLE_COUNT_MAX).contains(count)) {
+        Some(count) => Err(invalid(format!("{role} ({count}) must be from 1 to {ROLE_COUNT_MAX}"))),
+        None => Ok(count),
+    }
+}
+
+fn invalid(detail: String) -> Refusal {
+    Refusal::new(Code::InvalidConfiguration, detail)
+}

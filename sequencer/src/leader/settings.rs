@@ -1,0 +1,131 @@
+//! The configuration in force, and warnings about settings that are not.
+
+use std::collections::BTreeSet;
+
+use common::placement::Placement;
+use common::{Cx, NodeId, Note};
+
+use super::{Leader, Phase, list};
+
+/// A change of placement that is in progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeStatus {
+    /// After the change.
+    pub log_servers: Vec<NodeId>,
+    /// After the change.
+    pub replication: u8,
+    /// What it is doing or waiting for, for people.
+    pub progress: String,
+}
+
+impl Leader {
+    /// The change in progress, while this node leads.
+    #[must_use]
+    pub fn change_status(&self) -> Option<ChangeStatus> {
+        let change = self.change().filter(|_| !matches!(self.phase, Phase::Following))?;
+        Some(ChangeStatus {
+            log_servers: change.target.seats().map(|seat| self.node_in(seat)).collect(),
+            replication: change.target.replication(),
+            progress: self.progress(change),
+        })
+    }
+
+    /// The nodes that may lead.
+    #[must_use]
+    pub fn candidates(&self) -> &[NodeId] {
+        &self.topology.candidates
+    }
+
+    /// Settings that are not in force, while this node leads.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        if matches!(self.phase, Phase::Following) { &[] } else { &self.warnings }
+    }
+
+    /// An epoch begins to serve: logs the warnings that are new.
+    pub(super) fn warn_of_settings(&mut self, cx: &mut Cx<'_>) {
+        let Some(current) = self.placement() else { return };
+        let wanted = self.change().map_or(&current, |change| &change.target);
+        let mut warnings = self.file_warnings(wanted);
+        warnings.extend(self.label_warning(cx, wanted));
+        for detail in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            cx.note(Note::Warning { code: "setting_not_in_force", detail: detail.clone() });
+        }
+        self.warnings = warnings;
+    }
+
+    /// Of the values in the cluster file that `cluster configure` overrides.
+    pub(super) fn file_checksum(&self) -> u32 {
+        let topology = &self.topology;
+        let counts = [topology.proxies.len(), topology.resolvers.len()].map(|count| count as u64);
+        let nodes = topology.log_servers.iter().map(|node| node.0);
+        let values = [u64::from(topology.replication)].into_iter().chain(counts).chain(nodes);
+        crc32c::crc32c(&values.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
+    }
+
+    fn file_warnings(&self, wanted: &Placement) -> Vec<String> {
+        let (topology, seats) = (&self.topology, &self.state.membership.seats);
+        let configuration = seats.configuration();
+        // A command that came after the file's last edit is what the operator means.
+        if configuration.file_checksum == Some(self.file_checksum()) {
+            return Vec::new();
+        }
+        let numbers = [
+            ("replication", usize::from(topology.replication), Some(wanted.replication())),
+            ("proxies", topology.proxies.len(), configuration.proxy_count),
+            ("resolvers", topology.resolvers.len(), configuration.resolver_count),
+        ];
+        let mut warnings = Vec::new();
+        for (name, in_file, in_force) in numbers {
+            if let Some(in_force) = in_force.filter(|count| usize::from(*count) != in_file) {
+                warnings.push(format!(
+                    "{name} is {in_file} in the cluster file and {in_force} in the cluster; apply it \
+                     with `millrace cluster configure --{name} {in_file}`, or correct the file"
+                ));
+            }
+        }
+        let listed: BTreeSet<_> =
+            topology.log_servers.iter().map(|of| seats.seat_of(*of)).collect();
+        if !wanted.seats().eq(listed.iter().copied()) {
+            let added = listed.iter().copied().filter(|seat| !wanted.contains(*seat));
+            let removed = wanted.seats().filter(|seat| !listed.contains(seat));
+            let options = added.map(|seat| ("add", seat)).chain(removed.map(|of| ("remove", of)));
+            let options: String = options
+                .map(|(verb, seat)| format!(" --{verb}-log-server {}", self.node_in(seat).0))
+                .collect();
+            warnings.push(format!(
+                "the cluster file lists {} and the cluster {}; apply it with `millrace cluster \
+                 configure{options}`, or correct the file",
+                list("log_servers", topology.log_servers.iter().copied()),
+                list("has", wanted.seats().map(|seat| self.node_in(seat))),
+            ));
+        }
+        warnings
+    }
+
+    /// Whether two replicas of a stream can be on nodes with one label.
+    fn label_warning(&self, cx: &Cx<'_>, wanted: &Placement) -> Option<String> {
+        let nodes: Vec<NodeId> = wanted.seats().map(|seat| self.node_in(seat)).collect();
+        let (replication, configuration) =
+            (wanted.replication(), self.state.membership.seats.configuration());
+        let spread = self.spread(&nodes, replication);
+        if wanted.separates(&spread) {
+            return None;
+        }
+        if spread.is_valid() {
+            return Some(
+                "replicas of a stream can share a failure domain; separate them with `millrace \
+                 cluster configure --spread true`"
+                    .to_owned(),
+            );
+        }
+        (configuration.is_spread || cx.knobs.spread_replicas > 0).then(|| {
+            format!(
+                "replicas are not spread: replication ({replication}) exceeds the number of failure \
+                 domains ({})",
+                spread.domain_count()
+            )
+        })
+    }
+}
