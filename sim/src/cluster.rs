@@ -1,6 +1,7 @@
 //! The processes of a run: real nodes and real client machines behind one face.
 
-use common::{Knobs, Peer, Prng};
+use common::wire::Envelope;
+use common::{Endpoint, Epoch, Knobs, Message, Peer, Prng, Role, Time, WallTime};
 use node::{Node, NodeEvent, NodeOutput, Surroundings};
 use sequencer::leader::Topology;
 
@@ -31,13 +32,20 @@ pub struct Cluster {
     knobs: Knobs,
     writers: u64,
     shared: SharedHandle,
+    may_grow: bool,
 }
 
 impl Cluster {
     /// A cluster with static roles, but for the leader's: any candidate may have that.
     #[must_use]
     pub const fn new(topology: Topology, knobs: Knobs, writers: u64, shared: SharedHandle) -> Self {
-        Self { topology, knobs, writers, shared }
+        Self { topology, knobs, writers, shared, may_grow: false }
+    }
+
+    /// The same, whose only node may get company.
+    #[must_use]
+    pub(crate) fn growing(self) -> Self {
+        Self { may_grow: true, ..self }
     }
 }
 
@@ -50,6 +58,8 @@ impl Spawn for Cluster {
         }
         let may_lead = self.topology.candidates.contains(&me.node);
         let node = Node::new(me, may_lead.then(|| self.topology.clone()));
+        let is_standalone = self.topology.nodes().len() == 1 && !self.may_grow;
+        let node = if is_standalone { node } else { node.with_cluster_log(me.node) };
         Member::Node(NodeProcess { node, knobs: self.knobs.clone(), out: Vec::new() })
     }
 }
@@ -74,6 +84,21 @@ impl Process for Member {
             Self::Node(node) => node.line(),
             Self::Client(client) => client.line(),
         }
+    }
+}
+
+impl NodeProcess {
+    /// What the log server would answer at once. The node itself is not changed.
+    pub(crate) fn ask_log_server(&self, from: Endpoint, message: Message) -> Option<Message> {
+        let (mut node, mut rng, mut out) = (self.node.clone(), Prng::new(0), Vec::new());
+        let to = node.peer().endpoint(Role::LogServer);
+        let (now, wall, knobs) = (Time::ZERO, WallTime(0), &self.knobs);
+        let mut s = Surroundings { now, wall, knobs, rng: &mut rng, out: &mut out };
+        node.step(&mut s, NodeEvent::Message(Envelope { from, to, epoch: Epoch::ZERO, message }));
+        out.into_iter().find_map(|output| match output {
+            NodeOutput::Send(envelope) if envelope.to == from => Some(envelope.message),
+            _ => None,
+        })
     }
 }
 

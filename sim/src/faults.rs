@@ -225,6 +225,11 @@ pub enum Fault {
         /// What the backup is drawn from.
         draw: u64,
     },
+    /// An operator changes log servers, replication or the number of roles.
+    Configure {
+        /// What the request is drawn from.
+        draw: u64,
+    },
 }
 
 impl Fault {
@@ -235,6 +240,7 @@ impl Fault {
         "barrier_error",
         "bit_rot",
         "clog",
+        "configure",
         "cut",
         "decide",
         "disk_full",
@@ -287,6 +293,7 @@ impl Fault {
             Self::Lose { .. } => "lose",
             Self::Decide { .. } => "decide",
             Self::Join => "join",
+            Self::Configure { .. } => "configure",
             Self::Backup { .. } => "backup",
             Self::BadDisk { .. } => "bad_disk",
             Self::RegisterFailover => "register_failover",
@@ -427,6 +434,9 @@ pub fn plan(
                 Decision::Remove,
             ]),
         });
+    }
+    if nodes.len() > 1 || rates.join_ms > 0 {
+        planner.add("configure", rates.configure_ms, |prng| Fault::Configure { draw: prng.next() });
     }
     if rates.join_ms > 0 {
         planner.add("join", rates.join_ms, |_| Fault::Join);

@@ -11,6 +11,7 @@ mod async_clients;
 mod bad_disks;
 mod old_register;
 mod quorums;
+mod reconfigure;
 mod scrub_rate;
 #[cfg(test)]
 mod verify_tests;
@@ -24,10 +25,13 @@ use common::joined::{DiskId, NodeCard};
 use common::machine::Halt;
 use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
-use common::{Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role};
+use common::{
+    Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role, Version,
+};
 
 pub use self::async_clients::{run_kafka, run_tables};
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
+pub(crate) use self::reconfigure::may_leave_one_replica;
 use crate::atlas::Atlas;
 use crate::clock::Moment;
 use crate::cluster::Cluster;
@@ -184,6 +188,7 @@ struct Run {
     fault_count: usize,
     atlas: Atlas,
     bad_disks: BadDisks,
+    reconfigurations: reconfigure::Reconfigurations,
     /// Nodes that have begun to discard a damaged log: it is incomplete until they have opened it again.
     discarding: BTreeSet<NodeId>,
     /// The register after each recovery.
@@ -214,6 +219,8 @@ enum Turn {
     Asked(NodeId, Decision, u64),
     /// A new node has asked so often.
     Joining(u64),
+    /// An operator has sent the request of this number so often.
+    Configuring(u64, u64),
 }
 
 struct Eyes<'a>(&'a World<Cluster>);
@@ -250,6 +257,7 @@ impl Run {
         }
         let topology = config.layout.topology();
         let cluster = Cluster::new(topology, config.knobs.clone(), config.writers, shared.clone());
+        let cluster = if config.rates.configure_ms > 0 { cluster.growing() } else { cluster };
         let mut world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
         if config.rates.register_failover_ms > 0 {
             world.register_mut().lag_standby();
@@ -271,6 +279,7 @@ impl Run {
             fault_count,
             atlas,
             bad_disks: BadDisks::default(),
+            reconfigurations: reconfigure::Reconfigurations::default(),
             discarding: BTreeSet::new(),
             register_backups: Vec::new(),
             struck: BTreeMap::new(),
@@ -316,6 +325,7 @@ impl Run {
         self.until("open calls", LIVENESS_MS, |run| {
             run.shared.borrow().open_calls.values().all(|open| *open == 0)
         })?;
+        self.until_reconfigured()?;
         // Everybody is back and well: the log is whole on as many log servers as it should be, or as there
         // are nodes for.
         self.until("absent log servers", LIVENESS_MS, |run| {
@@ -339,6 +349,7 @@ impl Run {
         let acknowledged = self.oracles.acknowledged();
         self.shared.borrow_mut().want = acknowledged;
         self.until("consumers", LIVENESS_MS, |run| run.shared.borrow().consumed() >= acknowledged)?;
+        self.until_replicas_agree()?;
         self.oracles.finish()
     }
 
@@ -439,6 +450,15 @@ impl Run {
             self.watch_bad_disks(happened)?;
         }
         match happened {
+            Happened::Note(from, Note::Trimmed { stream, through: Version::MAX, .. }) => {
+                self.judge_release(from.node, *stream)?;
+            }
+            Happened::Note(_, Note::Accepted { blocks, .. })
+                if self.config.rates.configure_ms > 0 =>
+            {
+                let streams = blocks.iter().map(|block| block.0);
+                self.reconfigurations.streams.extend(streams.filter(|stream| !stream.is_system()));
+            }
             Happened::Mark(mark) => {
                 *self.marks.entry(*mark).or_default() += 1;
                 self.judge_stall(*mark)?;
@@ -607,6 +627,7 @@ impl Run {
                 self.damage_disk(NodeId(node), draw, down_ms)
             }
             Turn::Fault(Fault::RegisterRollback { draw }) => self.roll_register_back(draw),
+            Turn::Fault(Fault::Configure { draw }) => self.reconfigure(draw),
             Turn::Fault(fault) => {
                 let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
                 if struck != Struck::Missed {
@@ -619,6 +640,7 @@ impl Run {
             Turn::Later(later) => self.carry_out(later),
             Turn::Asked(node, what, tries) => self.ask(node, what, tries),
             Turn::Joining(tries) => self.join(tries),
+            Turn::Configuring(number, tries) => self.ask_to_configure(number, tries),
         }
     }
 
@@ -703,7 +725,7 @@ impl Run {
                 Turn::Later(later) => self.carry_out(later),
                 Turn::Asked(node, what, tries) => self.ask(node, what, tries),
                 Turn::Joining(tries) => self.join(tries),
-                Turn::Fault(_) => {}
+                Turn::Fault(_) | Turn::Configuring(..) => {}
             }
         }
         for node in self.nodes.iter().chain(&self.clients) {

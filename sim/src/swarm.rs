@@ -78,6 +78,8 @@ pub struct FaultRates {
     pub register_failover_ms: u64,
     /// The register is restored from an old backup.
     pub register_rollback_ms: u64,
+    /// An operator changes log servers, replication or the number of roles.
+    pub configure_ms: u64,
 }
 
 impl FaultRates {
@@ -270,6 +272,7 @@ fn rates(is_calm: bool, replication: u8, prng: &mut Prng) -> FaultRates {
         bad_disk_ms: sometimes(prng, if replication > 1 { 45 } else { 0 }, 150, 2_000),
         register_failover_ms: sometimes(prng, 30, 10, 500),
         register_rollback_ms: sometimes(prng, 25, 50, 1_000),
+        configure_ms: 0,
     };
     if rates.bad_disk_ms > 0 {
         // These would damage the disks that the promise needs intact.
@@ -299,6 +302,7 @@ fn rates(is_calm: bool, replication: u8, prng: &mut Prng) -> FaultRates {
         of_nodes.into_iter().chain(of_network).for_each(|mean_ms| *mean_ms *= factor);
         rates.down_ms_max /= factor;
     }
+    rates.configure_ms = sometimes(prng, 45, 100, 1_500);
     // A lost disk is a copy less of everything.
     let lose_ms = if rates.may_rot() { 0 } else { rates.lose_ms };
     if is_calm { FaultRates::default() } else { FaultRates { lose_ms, ..rates } }

@@ -73,7 +73,10 @@ pub fn strike<S: Spawn>(world: &mut World<S>, atlas: &mut Atlas, fault: Fault) -
         Fault::WallClock { node, us } => world.jump_wall_clock(NodeId(node), us),
         Fault::RegisterFailover => world.register_mut().fail_over(),
         // These need the history of the run, which brings them about itself.
-        Fault::Backup { .. } | Fault::BadDisk { .. } | Fault::RegisterRollback { .. } => {
+        Fault::Backup { .. }
+        | Fault::BadDisk { .. }
+        | Fault::RegisterRollback { .. }
+        | Fault::Configure { .. } => {
             return Struck::Missed;
         }
         Fault::RegisterOutage { ms } => {
@@ -135,6 +138,7 @@ fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let is_placed = last.log_servers.contains(&node) || last.absent.contains(&node);
     let others_have_it = last.replication > 1 && last.absent.iter().all(|of| *of == node);
     world.lost().is_none()
+        && !crate::run::may_leave_one_replica(&state)
         && world.live(node).is_some()
         && !world.is_on_foreign_disk(node)
         && (!is_placed || (others_have_it && has_heir(world, node)))
@@ -153,6 +157,7 @@ pub fn has_heir<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
             && !is_placed(&of)
             && !membership.seats.has_moved(of)
             && !membership.is_leaving(of)
+            && !membership.seats.configuration().is_prepared(membership.seats.seat_of(of))
     };
     let heir = membership.seats.heir(node);
     heir.is_some_and(|heir| !membership.is_leaving(heir))

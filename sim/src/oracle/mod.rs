@@ -90,6 +90,11 @@ impl Oracles {
         oracles
     }
 
+    /// The run may get several resolvers.
+    pub(crate) const fn expect_shards(&mut self) {
+        self.history.is_sharded = true;
+    }
+
     /// Judges one thing that happened.
     ///
     /// # Errors

@@ -54,6 +54,11 @@ impl Trims {
 
     pub(super) fn note(&mut self, from: Endpoint, note: &Note, facts: &Facts) -> Judged {
         match note {
+            // The stream has moved away; the run judges that by the register.
+            Note::Trimmed { stream, through: Version::MAX, .. } => {
+                self.persisted.insert((from.node, *stream), Version::MAX);
+                Ok(())
+            }
             Note::Trimmed { stream, through, first_offset } if !stream.is_system() => {
                 let asked = self.asked.get(stream).copied().unwrap_or_default();
                 demand!(

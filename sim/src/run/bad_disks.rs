@@ -196,7 +196,9 @@ impl Run {
             |node: &NodeId| disks.damaged.contains_key(node) || damaged_then.contains(node);
         let servers = || generation.log_servers.iter();
         let faulty = servers().filter(|node| is_damaged(node) || answer(node).is_none());
-        if faulty.count() <= generation.spare_copies() {
+        let seats = self.world.register_state().membership.seats;
+        let faulty = faulty.chain(&generation.absent).copied();
+        if seats.domain_count(faulty) < usize::from(generation.replication) {
             return Ok(());
         }
         disks.had_too_few = true;

@@ -9,20 +9,19 @@ use crate::oracle::Violation;
 
 impl Run {
     pub(super) fn judge_answers(&self, from: Endpoint, note: &Note) -> Result<(), Violation> {
-        let Some(last) = self.register_backups.last().and_then(|state| state.generations.last())
-        else {
-            return Ok(());
+        let Some(state) = self.register_backups.last() else { return Ok(()) };
+        let Some(last) = state.generations.last() else { return Ok(()) };
+        let heard = |name, epoch| {
+            let servers = last.log_servers.iter().copied();
+            servers.filter(move |server| self.world.may_have_heard(from.node, name, epoch, *server))
         };
-        let answer_count = |name, epoch| {
-            let servers = last.log_servers.iter();
-            servers
-                .filter(|server| self.world.may_have_heard(from.node, name, epoch, **server))
-                .count()
+        let domain_count = |name, epoch| {
+            state.membership.seats.domain_count(heard(name, epoch).chain(last.absent.clone()))
         };
         match *note {
             Note::ReadVersion { epoch, .. }
                 if epoch == last.epoch
-                    && answer_count("Confirmed", epoch) <= last.spare_copies() =>
+                    && domain_count("Confirmed", epoch) < usize::from(last.replication) =>
             {
                 let detail = format!("{from:?} answers before enough log servers confirm {epoch}");
                 Err(Violation { rule: "I4.quorum", detail })
@@ -30,7 +29,7 @@ impl Run {
             Note::RoleChanged { role: Role::LogServer, epoch, began: true }
                 if epoch == last.epoch.plus(1)
                     && last.absent.contains(&from.node)
-                    && answer_count("Copied", epoch) == 0 =>
+                    && heard("Copied", epoch).next().is_none() =>
             {
                 let detail =
                     format!("{from:?} returns in {epoch} without a locked replica's trims");

@@ -1,0 +1,144 @@
+//! Runs in which an operator changes log servers, replication and roles at random, without waiting for the
+//! previous change. The last change must finish, and every replica must then be complete (I18).
+
+use std::collections::BTreeSet;
+
+use common::configuration::Reconfiguration;
+use common::message::{Configure, Describe, Message};
+use common::placement::{self, Placement};
+use common::register::RegisterState;
+use common::{Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
+
+use super::{ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
+use crate::cluster::Member;
+use crate::oracle::Violation;
+
+/// A request that changes nothing, or is refused, is given up after so many tries.
+const TRIES_MAX: u64 = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Reconfigurations {
+    /// The latest request; earlier ones are no longer repeated.
+    latest: Reconfiguration,
+    count: u64,
+    /// Every user stream that a log server has taken a block of.
+    pub(super) streams: BTreeSet<StreamId>,
+}
+
+impl Run {
+    pub(super) fn reconfigure(&mut self, draw: u64) {
+        let wanted = self.draw_request(&mut Prng::new(draw));
+        self.world.say(|| format!("fault {wanted:?}"));
+        if wanted.resolver_count > Some(1) {
+            self.oracles.expect_shards();
+        }
+        self.count("configure");
+        self.reconfigurations.latest = wanted;
+        self.reconfigurations.count += 1;
+        self.ask_to_configure(self.reconfigurations.count, 0);
+    }
+
+    pub(super) fn ask_to_configure(&mut self, number: u64, tries: u64) {
+        if number != self.reconfigurations.count || tries >= TRIES_MAX {
+            return;
+        }
+        let operator = Peer { node: OPERATOR, incarnation: Incarnation(1) };
+        let (request, wanted) = (RequestId(tries + 1), &self.reconfigurations.latest);
+        for candidate in (1..=self.config.layout.candidates).map(NodeId) {
+            let message = Configure { request, wanted: wanted.clone() }.into();
+            self.world.tell(candidate, operator.endpoint(Role::Client), message);
+        }
+        let again = self.world.now().plus_ns(ASK_AGAIN_MS * MS);
+        self.at(again, Turn::Configuring(number, tries + 1));
+    }
+
+    /// A change can wait for ever only for a node that is lost.
+    pub(super) fn until_reconfigured(&mut self) -> Result<(), Violation> {
+        self.until("the change of placement", 4 * LIVENESS_MS, |run| {
+            let seats = run.world.register_state().membership.seats;
+            seats.configuration().change.is_none() || run.world.lost().is_some()
+        })
+    }
+
+    /// Consumers read one replica of a stream each. This asks all of them.
+    pub(super) fn until_replicas_agree(&mut self) -> Result<(), Violation> {
+        if self.reconfigurations.count == 0 {
+            return Ok(());
+        }
+        let agreed = self.until("replicas", LIVENESS_MS, |run| run.disagreement().is_none());
+        agreed.map_err(|violation| match self.disagreement() {
+            Some(detail) if violation.rule == "O16.liveness" => {
+                Violation { rule: "I18.replicas", detail }
+            }
+            _ => violation,
+        })
+    }
+
+    /// A log server may release only streams that the published placement keeps elsewhere.
+    pub(super) fn judge_release(&self, node: NodeId, stream: StreamId) -> Result<(), Violation> {
+        let Some(state) = self.register_backups.last() else { return Ok(()) };
+        if holders(state, stream).contains(&node) {
+            let detail = format!("{node} releases {stream}, which it holds in {state:?}");
+            return Err(Violation { rule: "I18.released", detail });
+        }
+        Ok(())
+    }
+
+    fn disagreement(&self) -> Option<String> {
+        let state = self.world.register_state();
+        self.reconfigurations.streams.iter().find_map(|stream| {
+            let ends = holders(&state, *stream).into_iter();
+            let ends: Vec<_> = ends.map(|node| (node, self.next_offset(node, *stream))).collect();
+            let agree = ends.iter().all(|(_, end)| end.is_some() && *end == ends[0].1);
+            (!agree).then(|| format!("{stream} ends at {ends:?}"))
+        })
+    }
+
+    fn next_offset(&self, node: NodeId, stream: StreamId) -> Option<Offset> {
+        let Member::Node(process) = self.world.process(node)? else { return None };
+        let describe = Describe { request: RequestId(1), streams: vec![stream] };
+        let operator = Peer { node: OPERATOR, incarnation: Incarnation(1) };
+        match process.ask_log_server(operator.endpoint(Role::Client), describe.into())? {
+            Message::Described(described) => Some(described.streams.first()?.next_offset),
+            _ => None,
+        }
+    }
+
+    fn draw_request(&self, prng: &mut Prng) -> Reconfiguration {
+        let state = self.world.register_state();
+        let last = state.generations.last();
+        let placed = last.map(|last| [&last.log_servers[..], &last.absent].concat());
+        let (placed, standbys): (Vec<NodeId>, Vec<NodeId>) =
+            self.nodes.iter().partition(|node| placed.iter().any(|of| of.contains(node)));
+        let mut wanted = Reconfiguration::default();
+        wanted.add = standbys.into_iter().filter(|_| prng.chance(1, 2)).collect();
+        wanted.remove = placed.iter().copied().filter(|_| prng.chance(1, 5)).collect();
+        let count = (placed.len() + wanted.add.len() - wanted.remove.len()) as u64;
+        // Damage is dealt out for the first replication; fewer replicas would not survive it.
+        let is_harmed = self.config.rates.may_rot() || self.config.rates.lose_ms > 0;
+        let least = if is_harmed { u64::from(self.config.layout.replication) } else { 1 };
+        let replication = prng.between(least, count.clamp(least, 3)) as u8;
+        wanted.replication = prng.chance(1, 2).then_some(replication);
+        wanted.spread = prng.chance(1, 4).then_some(prng.chance(3, 4));
+        wanted.proxy_count = prng.chance(1, 5).then_some(prng.between(1, 4) as u8);
+        wanted.resolver_count = prng.chance(1, 5).then_some(prng.between(1, 4) as u8);
+        wanted.allows_single_replica = prng.chance(3, 4);
+        wanted.cancels = prng.chance(1, 3);
+        wanted
+    }
+}
+
+/// Whether a change in progress can leave a single replica of some stream, now or at its switch.
+pub(crate) fn may_leave_one_replica(state: &RegisterState) -> bool {
+    let replication = state.generations.last().map_or(0, |last| last.replication);
+    let change = state.membership.seats.configuration().change.as_ref();
+    change.is_some_and(|change| replication < 3 || Placement::replication(&change.target) < 2)
+}
+
+fn holders(state: &RegisterState, stream: StreamId) -> Vec<NodeId> {
+    let Some(last) = state.generations.last() else { return Vec::new() };
+    let seats = &state.membership.seats;
+    let places =
+        placement::holders(stream, seats, &last.log_servers, &last.absent, last.replication);
+    places.into_iter().map(|place| last.log_servers[place]).collect()
+}
