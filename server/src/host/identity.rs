@@ -20,9 +20,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use common::disk::File;
+use common::joined::NODE_ID_MAX;
 use common::{Code, Incarnation, NodeId, Peer, Refusal};
 use logserver::format::meta::Meta;
 
+use super::adopted::Adopted;
 use crate::small_file::{self, Stored};
 
 const FILE: &str = "identity";
@@ -52,6 +54,14 @@ struct Identity {
 /// When the file can't be read or written, or can't be rebuilt; a refusal when it is another node's, or
 /// another cluster's.
 pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
+    if let Some(adopted) = Adopted::read(directory)? {
+        if matches!(claim, Claim::Fresh(_)) {
+            let (path, node) = (directory.display(), adopted.node);
+            let what = format!("{path} has become {node} of a cluster; start it with --cluster");
+            return Err(Refusal::new(Code::IdentityClash, what).into());
+        }
+        adopted.write(directory)?;
+    }
     let owner = log_owner(directory);
     let old = match (Identity::read(directory)?, claim) {
         // The log and the command line agree against the file.
@@ -74,9 +84,11 @@ pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
         if (old.peer.node, found) != (node, cluster) {
             let path = directory.join(FILE);
             let (path, is) = (path.display(), old.peer.node);
+            let is_standalone = old.cluster.is_none() && is.0 > 2 * NODE_ID_MAX;
+            let hint = if is_standalone { "; see `millrace cluster adopt`" } else { "" };
             let what = format!(
                 "{path} belongs to {is} of cluster {found:?}, not to {node} of cluster \
-                {cluster:?}"
+                {cluster:?}{hint}"
             );
             return Err(Refusal::new(Code::IdentityClash, what).into());
         }
@@ -112,7 +124,32 @@ pub(crate) fn identity_of(directory: &Path) -> Result<Option<(NodeId, Option<Str
 
 /// Refuses a directory whose identity has a newer format. Changes nothing.
 pub(crate) fn check_format(directory: &Path) -> Result<()> {
+    Adopted::read(directory)?;
     Identity::read(directory).map(drop)
+}
+
+/// Makes a standalone node's directory that of `node`. It can be repeated after a crash.
+///
+/// # Errors
+/// When a file can't be read or written.
+pub(crate) fn adopt_log(directory: &Path, node: NodeId) -> Result<()> {
+    let log = id_in_meta(directory).context("corrupt_log: no meta file names the node")?;
+    Adopted { node, log }.write(directory)?;
+    let incarnation = match Identity::read(directory)? {
+        Stored::Intact(old) => old.peer.incarnation,
+        _ => Incarnation(super::wall().0 / 1000),
+    };
+    Identity { peer: Peer { node, incarnation }, cluster: None }.write(directory)
+}
+
+/// The id that the log files of `node` carry.
+///
+/// # Errors
+/// When a file can't be read, or has a newer format.
+pub(crate) fn id_in_log(directory: &Path, node: NodeId) -> Result<NodeId> {
+    // A salvage writes the log anew, under the node's own id.
+    let is_in_force = |of: &Adopted| of.node == node && id_in_meta(directory) != Some(node);
+    Ok(Adopted::read(directory)?.filter(is_in_force).map_or(node, |adopted| adopted.log))
 }
 
 /// Makes the next incarnation follow `used`.
@@ -142,8 +179,15 @@ fn rebuild(directory: &Path, claim: Claim<'_>, owner: Option<NodeId>) -> Result<
     Ok(Identity { peer: Peer { node, incarnation }, cluster: None })
 }
 
-/// The node named by an intact meta slot of the log.
+/// The node that the log belongs to.
 fn log_owner(directory: &Path) -> Option<NodeId> {
+    let id = id_in_meta(directory)?;
+    let adopted = Adopted::read(directory).ok().flatten().filter(|adopted| adopted.log == id);
+    Some(adopted.map_or(id, |adopted| adopted.node))
+}
+
+/// The id in an intact meta slot of the log.
+fn id_in_meta(directory: &Path) -> Option<NodeId> {
     (0..2).find_map(|slot| {
         let bytes = fs::read(directory.join("log").join(File::Meta(slot).name())).ok()?;
         Some(Meta::decode(&bytes).ok()?.node)

@@ -396,6 +396,13 @@ impl Mesh {
         usize::try_from(bytes).unwrap_or(usize::MAX).saturating_add(FRAME_BYTES_MAX)
     }
 
+    /// There are at least `count` proxies now: whether that is more than before.
+    pub(super) fn raise_proxy_count(&mut self, count: usize) -> bool {
+        let is_more = count > self.place.proxies;
+        self.place.proxies = self.place.proxies.max(count);
+        is_more
+    }
+
     /// A peer that TLS has turned away.
     pub(super) const fn count_refused(&mut self) {
         self.refused += 1;

@@ -11,6 +11,7 @@
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
 //! one burst is in one batch. The outputs of a step are carried out in their order at once.
 
+mod adopted;
 mod ages;
 mod certificate;
 mod directory;
@@ -43,7 +44,7 @@ use common::disk::{DiskCompletion, DiskRequest};
 use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, ServerTls};
 use common::quic::{CloseCode, Event, QuicEndpoint};
 use common::register::RegisterAnswer;
-use common::{Halt, Knobs, Note, Prng, Time, WallTime};
+use common::{Halt, Knobs, Note, Prng, Role, Time, WallTime};
 use logserver::driver::{Driver, Options as DriverOptions};
 use node::{Node, NodeEvent, NodeOutput, Readiness, Surroundings};
 use sequencer::leader::Topology;
@@ -55,7 +56,7 @@ pub(crate) use self::expiry::not_after;
 pub(crate) use self::gateway::GatewayOptions;
 use self::guard::Guard;
 use self::identity::Claim;
-pub(crate) use self::identity::{belong_to, check_format, identity_of};
+pub(crate) use self::identity::{adopt_log, belong_to, check_format, id_in_log, identity_of};
 use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
@@ -256,8 +257,12 @@ impl Host {
         let address = address.map(|known| known.address.clone());
         let (cluster, addresses) =
             place.map(|place| (place.cluster.clone(), place.addresses())).unwrap_or_default();
+        let mut node = Node::new(peer, topology);
+        if place.is_some() {
+            node = node.with_cluster_log(id_in_log(directory, peer.node)?);
+        }
         Ok(Self {
-            node: Node::new(peer, topology).of_cluster(cluster, addresses),
+            node: node.of_cluster(cluster, addresses),
             mesh: mesh.transpose()?,
             address,
             knobs: options.knobs.clone(),
@@ -562,6 +567,9 @@ impl Host {
             NodeOutput::Note(by, note) => {
                 if let Note::Warning { code, detail } = &note {
                     tracing::warn!(?by, code, "{detail}");
+                }
+                if let Note::RoleChanged { role: Role::Proxy(index), began: true, .. } = note {
+                    self.make_room_for_proxy(index);
                 }
                 self.meters.count(by, &note);
             }

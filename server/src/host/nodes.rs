@@ -19,6 +19,15 @@ const KNOCK: u64 = 1 << 63;
 const HELD_FRAMES_MAX: usize = 1024;
 
 impl Host {
+    /// `cluster configure` can add proxies beyond those of the cluster file.
+    pub(super) fn make_room_for_proxy(&mut self, index: u8) {
+        let Some(mesh) = &mut self.mesh else { return };
+        if mesh.raise_proxy_count(usize::from(index) + 1) {
+            let bytes_max = mesh.link_queue_bytes_max(&self.knobs);
+            self.peers.nodes().for_each(|connection| connection.limit_queues(bytes_max));
+        }
+    }
+
     /// Dials the nodes that are due.
     pub(super) fn dial_nodes(&mut self) {
         let Some(mesh) = &mut self.mesh else { return };

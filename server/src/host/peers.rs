@@ -42,6 +42,9 @@ const CLIENTS_MAX: usize = CONNECTIONS_MAX - 2 * NAMELESS_MAX;
 /// Connections that were taken from somebody who has not said who it is; the oldest makes room.
 const NAMELESS_MAX: usize = 64;
 
+/// The first protocol that carries a configuration.
+const CONFIGURATION_PROTOCOL: u16 = 3;
+
 /// An open connection.
 pub(super) struct Known {
     pub(super) connection: Connection,
@@ -140,6 +143,12 @@ impl Peers {
         named.filter(|known| !known.is_client).map(|known| &known.connection)
     }
 
+    /// A linked node that would not understand a changed configuration.
+    fn old_node(&self) -> Option<NodeId> {
+        let old = |known: &&Known| !known.is_client && known.protocol < CONFIGURATION_PROTOCOL;
+        self.connections.values().filter(old).find_map(|known| Some(known.peer?.node))
+    }
+
     pub(super) fn insert(&mut self, known: Known) {
         let twin = self.connections.insert(known.connection.id(), known);
         assert!(twin.is_none(), "connections have names of their own");
@@ -212,6 +221,13 @@ impl Peers {
         if envelope.message.protocol() > known.protocol {
             let (name, protocol) = (envelope.message.name(), known.protocol);
             tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
+            if known.is_client {
+                let why = format!(
+                    "the cluster's configuration needs protocol {CONFIGURATION_PROTOCOL}, and the \
+                     peer supports {protocol}; upgrade it"
+                );
+                known.connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
+            }
             return;
         }
         if known.is_pushed_in_vain(envelope) {
@@ -399,6 +415,12 @@ impl Host {
                 let refusal = Refusal::new(Code::NotVouched, why);
                 return self.refuse(envelope.from, join.request, refusal);
             }
+        }
+        if let Message::Configure(asked) = &envelope.message
+            && let Some(old) = self.peers.old_node()
+        {
+            let why = format!("{old} runs a release that cannot be reconfigured; upgrade it first");
+            return self.refuse(envelope.from, asked.request, Refusal::new(Code::Unsupported, why));
         }
         if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
             return self.handle_status(envelope.from, status.request);

@@ -4,4 +4,5 @@
 mod config;
 mod deployment;
 mod permissions;
+mod growth;
 mod reload;

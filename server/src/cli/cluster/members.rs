@@ -12,22 +12,27 @@ use common::NodeId;
 use common::membership::MemberChange;
 use serde_json::{Value, json};
 
-use super::MemberArgs;
 use super::survey::description_of;
+use super::{MemberArgs, risks};
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::Output;
+use crate::cli::output::{Output, complain};
 
 /// Between two looks at the cluster.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// `node drain`, `node restore`, `node remove`.
 pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) -> Result<Exit> {
     block_on(async {
         let node = NodeId(args.node);
         let client = args.connect.open().await?;
+        let warnings = match change {
+            MemberChange::Restore => Vec::new(),
+            _ => risks::of_leaving(&description_of(&args.connect).await?, &node.to_string()),
+        };
         client.change_member(node, change).await?;
         client.close().await;
+        warnings.iter().for_each(|warning| complain(&format!("millrace: warning: {warning}")));
         let mut seats = Vec::new();
         if args.wait > 0 && change != MemberChange::Restore {
             seats = wait_for_seat(args, node).await?;
@@ -38,6 +43,7 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
             "decided": true,
             "seat_passed_on": args.wait > 0 && change != MemberChange::Restore,
             "log_servers": seats,
+            "warnings": warnings,
         });
         output.print(&line, || format!("{node}: {} is decided", change.word()))?;
         Ok(Exit::Done)

@@ -1,9 +1,11 @@
 //! `millrace cluster` and `millrace node`: many nodes seen as one, and a few of them on one machine.
 
+mod configure;
 mod init;
 pub(crate) mod local;
 mod members;
 mod recover;
+mod risks;
 mod survey;
 
 use anyhow::Result;
@@ -23,6 +25,10 @@ pub(crate) enum ClusterVerb {
     StartLocal(local::StartLocalArgs),
     /// Shows the epoch, the role assignments and the cause of the last recovery.
     Describe(ReachArgs),
+    /// Changes log servers, replication or the number of proxies and resolvers while serving.
+    Configure(configure::ConfigureArgs),
+    /// Makes a stopped standalone node, with its data, a node of a new cluster.
+    Adopt(recover::adopt::AdoptArgs),
     /// Rebuilds the register from the logs of stopped nodes, or accepts a loss and salvages the rest.
     Recover(recover::RecoverArgs),
 }
@@ -80,6 +86,8 @@ pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
     match verb {
         ClusterVerb::Init(args) => init::run(args, output),
         ClusterVerb::StartLocal(args) => local::run(args, output),
+        ClusterVerb::Configure(args) => configure::run(args, output),
+        ClusterVerb::Adopt(args) => recover::adopt::run(args, output),
         ClusterVerb::Recover(args) => recover::run(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),
     }

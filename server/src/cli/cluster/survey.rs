@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Result;
 use serde_json::{Value, json};
 
+use super::configure::change_text;
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::exit::Exit;
 use crate::cli::output::Output;
@@ -141,10 +142,11 @@ fn description(nodes: &[Surveyed]) -> Value {
     let answers = || nodes.iter().filter_map(|node| node.status.as_ref().ok());
     let newest = answers().max_by_key(|status| status["epoch"].as_u64());
     let newest = newest.cloned().unwrap_or_default();
-    let leading = answers().find(|status| {
+    let leading = answers().filter(|status| {
         let phase = status["recovery"]["phase"].as_str();
         phase.is_some_and(|phase| phase != "following" && phase != "idle")
     });
+    let leading = leading.max_by_key(|status| status["recovery"]["epoch"].as_u64());
     let leader = leading.map_or(&newest["plan"]["leader"], |status| &status["node"]);
     let recovery = leading.map(|status| status["recovery"].clone()).unwrap_or_default();
     json!({
@@ -152,12 +154,16 @@ fn description(nodes: &[Surveyed]) -> Value {
         "epoch": newest["epoch"],
         "serving": newest["serving"],
         "leader": leader,
+        "leader_epoch": recovery["epoch"],
+        "candidates": recovery["candidates"],
         "phase": recovery["phase"],
         "phase_ms": recovery["since_ms"],
         "waiting_for": recovery["waiting_for"],
         "cause": recovery["cause"],
         "generations": recovery["generations"],
         "members": recovery["members"],
+        "change": recovery["change"],
+        "warnings": recovery["warnings"],
         "register": newest["register"],
         "plan": newest["plan"],
         "nodes": nodes.iter().map(Surveyed::json).collect::<Vec<_>>(),
@@ -165,10 +171,7 @@ fn description(nodes: &[Surveyed]) -> Value {
 }
 
 fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
-    let names = |role: &str| {
-        let all = json["plan"][role].as_array().into_iter().flatten();
-        all.filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
-    };
+    let hosts = |role: &str| names(&json["plan"][role]).join(", ");
     let word = |value: &Value| value.as_str().unwrap_or("?").to_owned();
     let mut lines = vec![
         format!("cluster      {}", json["cluster"].as_str().unwrap_or("none: a node alone")),
@@ -189,12 +192,12 @@ fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
             word(&json["register"]["at"]),
             word(&json["register"]["state"])
         ),
-        format!("proxies      {}", names("proxies")),
-        format!("resolvers    {}", names("resolvers")),
-        format!("log servers  {}; {} copies", names("log_servers"), json["plan"]["replication"]),
+        format!("proxies      {}", hosts("proxies")),
+        format!("resolvers    {}", hosts("resolvers")),
+        format!("log servers  {}; {} copies", hosts("log_servers"), json["plan"]["replication"]),
     ];
-    if !names("absent").is_empty() {
-        lines.push(format!("absent       {}", names("absent")));
+    if !hosts("absent").is_empty() {
+        lines.push(format!("absent       {}", hosts("absent")));
     }
     for (key, what) in [("drained", "drained     "), ("removed", "removed     ")] {
         let nodes = json["members"][key].as_array().into_iter().flatten();
@@ -205,6 +208,15 @@ fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
     }
     let waiting = json["members"]["seats_waiting"].as_array().into_iter().flatten();
     lines.extend(waiting.filter_map(Value::as_str).map(|what| format!("seats        {what}")));
+    if !json["change"].is_null() {
+        lines.push(format!("changing     {}", change_text(&json["change"])));
+    }
+    lines.extend(names(&json["warnings"]).iter().map(|what| format!("warning      {what}")));
     lines.extend(nodes.iter().map(Surveyed::text));
     lines.join("\n")
+}
+
+/// The strings of a JSON array; none for anything else.
+pub(super) fn names(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }

@@ -14,7 +14,7 @@ use super::switch;
 use crate::cli::cluster::node_id;
 use crate::cli::exit::Failure;
 use crate::definition::Definition;
-use crate::host::identity_of;
+use crate::host::{id_in_log, identity_of};
 use crate::member::Member;
 
 const SUMMARY_FORMAT: u32 = 1;
@@ -32,6 +32,7 @@ pub(super) struct Inputs {
 
 /// A data directory on this host.
 pub(super) struct Local {
+    pub(super) node: NodeId,
     pub(super) directory: PathBuf,
     pub(super) survey: Survey,
     /// `None` if there is no `log/`.
@@ -149,7 +150,8 @@ impl Inputs {
         }
         let log = directory.join("log");
         let lock = log.try_exists()?.then(|| lock(&log)).transpose()?;
-        let local = Local { directory: directory.to_owned(), survey: survey(&log, node)?, lock };
+        let local =
+            Local { node, directory: directory.to_owned(), survey: survey(directory, node)?, lock };
         self.logs.push(Summary::of(&local, cluster)?);
         self.locals.insert(node, local);
         Ok(())
@@ -169,7 +171,7 @@ impl Summary {
         let first = |version: &Version| (*version < Version::MAX).then_some(version.0);
         Ok(Self {
             format: SUMMARY_FORMAT,
-            node: survey.node.0,
+            node: local.node.0,
             cluster,
             member: Member::read(&local.directory)?,
             damage,
@@ -220,8 +222,9 @@ pub(super) fn lock(log: &Path) -> Result<File> {
 }
 
 /// Reads a log. Another node's files and newer formats are not damage, and are refused.
-pub(super) fn survey(log: &Path, node: NodeId) -> Result<Survey> {
-    let survey = match Survey::read(log, node) {
+pub(super) fn survey(directory: &Path, node: NodeId) -> Result<Survey> {
+    let log = directory.join("log");
+    let survey = match Survey::read(&log, id_in_log(directory, node)?) {
         Err(error) if error.kind() == ErrorKind::Unsupported => {
             return Err(Failure::refused(error.to_string()).into());
         }

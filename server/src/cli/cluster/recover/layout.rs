@@ -2,6 +2,7 @@
 
 use common::joined::NODE_ID_MAX;
 use common::membership::Membership;
+use common::placement::Placement;
 use common::register::RegisterState;
 use common::{NodeId, StreamId, placement};
 
@@ -61,8 +62,19 @@ impl Layout {
                 && !layout.membership.removed.contains(node)
                 && layout.membership.seats.heir(*node).is_none()
         });
-        layout.check_streams(logs)?;
+        // Without a register, only the logs tell whether replicas were spread over the labels.
+        if let Err(refusal) = layout.check_streams(logs) {
+            let Some(definition) = definition.filter(|_| old.generations.is_empty()) else {
+                return Err(refusal);
+            };
+            layout.spread(definition);
+            layout.check_streams(logs).map_err(|_| refusal)?;
+        }
         Ok(layout)
+    }
+
+    pub(super) fn placement(&self) -> Placement {
+        Placement::of(&self.membership.seats, &self.log_servers, self.replication)
     }
 
     pub(super) fn holders(&self, stream: StreamId) -> Vec<NodeId> {
@@ -81,6 +93,21 @@ impl Layout {
                  and give its directory too"
             )))
         })
+    }
+
+    fn spread(&mut self, definition: &Definition) {
+        let Membership { seats, joined, .. } = &mut self.membership;
+        let label = |node: NodeId| {
+            let defined = definition.node(node).map(|of| &of.label);
+            defined.or(joined.of_node(node).map(|of| &of.card.label)).filter(|of| !of.is_empty())
+        };
+        let slots = self.log_servers.iter().map(|node| (seats.seat_of(*node), label(*node)));
+        let spread = Placement::new(slots, self.replication);
+        if spread.is_valid() {
+            let mut configuration = seats.configuration().clone();
+            (configuration.domains, configuration.is_spread) = (spread.shared_domains(), true);
+            seats.configure(configuration);
+        }
     }
 
     fn restore_joined(&mut self, log: &Summary) -> Result<(), Failure> {
@@ -128,12 +155,19 @@ impl Layout {
         };
         for log in logs {
             let node = log.id();
-            if !self.log_servers.contains(&node) && self.membership.seats.has_moved(node) {
+            let (seats, configuration) =
+                (&self.membership.seats, self.membership.seats.configuration());
+            let is_former = seats.has_moved(node)
+                || log.epoch() < configuration.obsolete_before(node, seats.seat_of(node));
+            if !self.log_servers.contains(&node) && is_former {
                 continue;
             }
             for (id, first) in &log.streams {
                 let (stream, holders) = (StreamId(*id), self.holders(StreamId(*id)));
                 if !holders.contains(&node) {
+                    if configuration.will_hold(seats.seat_of(node), stream) {
+                        continue;
+                    }
                     return refuse(format!("{node} holds {stream}"));
                 }
                 let Some(first) = first.filter(|first| *first <= log.known_committed) else {

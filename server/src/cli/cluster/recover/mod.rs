@@ -7,6 +7,7 @@
 //! switch   write new logs and swap them in; the register is written last
 //! ```
 
+pub(super) mod adopt;
 mod boundary;
 mod input;
 mod layout;
@@ -142,11 +143,8 @@ fn recover(
     };
     report.epoch = Some(state.epoch.0);
     if !args.dry_run {
-        match runtime.block_on(replace(options, &home, state.encode())) {
-            Ok(replaced) => report.kept.extend(replaced.kept.map(|at| at.display().to_string())),
-            Err(ReplaceError::Setup(error)) => return Err(error.into()),
-            Err(error) => return Err(Failure::unavailable(error.to_string()).into()),
-        }
+        let kept = write_register(&runtime, options, &home, &state)?;
+        report.kept.extend(kept.map(|at| at.display().to_string()));
     }
     Ok(())
 }
@@ -234,6 +232,20 @@ fn read_register(
             Err(Failure::unavailable(format!("register_unavailable: {what}")).into())
         }
         Ok(other) => anyhow::bail!("a read of the register returned {other:?}"),
+    }
+}
+
+/// Where the previous file was kept, if there was one.
+fn write_register(
+    runtime: &Runtime,
+    options: &RegisterOptions,
+    home: &Path,
+    state: &RegisterState,
+) -> Result<Option<PathBuf>> {
+    match runtime.block_on(replace(options, home, state.encode())) {
+        Ok(replaced) => Ok(replaced.kept),
+        Err(ReplaceError::Setup(error)) => Err(error.into()),
+        Err(error) => Err(Failure::unavailable(error.to_string()).into()),
     }
 }
 

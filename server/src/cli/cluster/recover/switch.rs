@@ -40,7 +40,7 @@ pub(super) fn replace_logs(
         }
         create_like(&path, &log)?;
         locks.push(lock(&path)?);
-        targets.push(Target { node: local.survey.node, path });
+        targets.push(Target { node: local.node, path });
         logs.push(log);
     }
     let end = write(&targets).context("salvage_failed: no log was replaced")?;
@@ -79,7 +79,8 @@ pub(super) fn resume(inputs: &mut Inputs) -> Result<Vec<String>> {
         let directory = inputs.local(node)?.directory.clone();
         let log = fs::canonicalize(directory.join("log"))?;
         kept.push(exchange(&log)?);
-        let local = Local { directory, lock: Some(lock(&log)?), survey: survey(&log, node)? };
+        let local =
+            Local { node, lock: Some(lock(&log)?), survey: survey(&directory, node)?, directory };
         inputs.logs[index] = Summary::of(&local, cluster)?;
         inputs.locals.insert(node, local);
     }
@@ -92,7 +93,7 @@ pub(super) fn staged(local: &Local) -> Result<Option<(u64, u64)>> {
         return Ok(None);
     }
     let log = fs::canonicalize(local.directory.join("log"))?;
-    let found = open_read_only(&kept_path(&log, last_number(&log)?), local.survey.node).ok();
+    let found = open_read_only(&kept_path(&log, last_number(&log)?), local.node).ok();
     let newer = found.filter(|found| found.member_of > local.survey.published);
     Ok(newer.map(|found| (found.member_of.0, found.last.0)))
 }

@@ -144,10 +144,15 @@ impl Verdict {
             absent: Vec::new(),
             replication: layout.replication,
         });
+        // Logs that were prepared for another placement may have been rewritten without those streams.
+        let mut membership = layout.membership.clone();
+        let mut configuration = membership.seats.configuration().clone();
+        configuration.cancel_change(&layout.placement(), self.epoch);
+        membership.seats.configure(configuration);
         RegisterState {
             epoch: self.epoch,
             generations: Vec::from_iter(last),
-            membership: layout.membership.clone(),
+            membership,
             ..RegisterState::empty()
         }
     }
