@@ -133,6 +133,8 @@ impl Config {
         let mut knobs = Knobs::small();
         // A wait and the drift of two clocks over it must fit into a client's patience.
         knobs.pull_wait_ms_max = 500;
+        // Short enough for the slow and full disks of a run.
+        (knobs.degraded_after_ms, knobs.slow_log_ms) = (400, 60);
         let everyday = knobs.clone();
         if prng.chance(4, 5) {
             knobs.randomize(&mut randomness.stream("knobs", 0));
@@ -145,8 +147,18 @@ impl Config {
         let commit_versions = commit_ms * knobs.versions_per_second / 1000;
         knobs.client_timeout_ms = knobs.client_timeout_ms.max(commit_ms);
         knobs.life_versions = knobs.life_versions.max(commit_versions).min(LIFE_VERSIONS_MAX);
-        let layout = Layout::draw(&mut randomness.stream("swarm layout", 0));
-        let rates = rates(is_calm, layout.replication, &mut randomness.stream("swarm rates", 0));
+        let mut layout = Layout::draw(&mut randomness.stream("swarm layout", 0));
+        // Rebuilds and failure domains need more nodes and replicas than most layouts have.
+        let mut growth = randomness.stream("swarm growth", 0);
+        let is_growing = !is_calm && growth.chance(1, 8);
+        while is_growing && (layout.nodes < 5 || layout.replication < 2) {
+            layout = Layout::spread(5, &mut growth);
+        }
+        let mut rates =
+            rates(is_calm, layout.replication, &mut randomness.stream("swarm rates", 0));
+        if is_growing {
+            rates.configure_ms = log_uniform(&mut growth, 100, 1_000);
+        }
         if rates.bad_disk_ms > 0 {
             // So that there are condensed segments to damage.
             knobs.condense_ms = knobs.condense_ms.min(30);
