@@ -164,6 +164,12 @@ impl Configuration {
         self.changed_in = epoch;
     }
 
+    /// Makes the logs of `seat` from before `epoch` obsolete.
+    pub fn note_rebuilt(&mut self, seat: Seat, epoch: Epoch) {
+        self.rebuilt.retain(|(other, _)| *other != seat);
+        self.rebuilt.push((seat, epoch));
+    }
+
     /// The bytes that follow a message body or a register value.
     pub(crate) fn encode(&self) -> Bytes {
         let bytes = rkyv::to_bytes::<Error>(self).expect("plain data encodes");
@@ -183,11 +189,6 @@ impl Configuration {
             return Err(Error::new(std::io::Error::other("a count is out of range")));
         }
         Ok(configuration)
-    }
-
-    fn note_rebuilt(&mut self, seat: Seat, epoch: Epoch) {
-        self.rebuilt.retain(|(other, _)| *other != seat);
-        self.rebuilt.push((seat, epoch));
     }
 }
 

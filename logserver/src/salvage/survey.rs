@@ -52,7 +52,7 @@ pub struct Survey {
     pub(super) files: Vec<SegmentFile>,
     pub(super) trims: Vec<StreamTrim>,
     /// Streams that have moved to other logs: what is left of them here does not count.
-    pub(super) released: Vec<StreamId>,
+    pub released: Vec<StreamId>,
     /// The last version and end offset of each stream according to the footers.
     pub(super) sealed_ends: BTreeMap<StreamId, (Version, Offset)>,
 }

@@ -60,6 +60,8 @@ pub(super) struct Summary {
     #[serde(default)]
     pub(super) witness_epoch: u64,
     pub(super) streams: BTreeMap<u64, Option<u64>>,
+    #[serde(default)]
+    pub(super) released: Vec<u64>,
     /// Epoch and last version of a salvaged log that has not been swapped in.
     pub(super) staged: Option<(u64, u64)>,
 }
@@ -185,6 +187,7 @@ impl Summary {
             witness_committed: survey.witness_committed.0,
             witness_epoch: survey.witness_epoch.0,
             streams: survey.streams.iter().map(|(id, version)| (id.0, first(version))).collect(),
+            released: survey.released.iter().map(|stream| stream.0).collect(),
             staged: switch::staged(local)?,
         })
     }

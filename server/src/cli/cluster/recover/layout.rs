@@ -6,6 +6,7 @@ use common::placement::Placement;
 use common::register::RegisterState;
 use common::{NodeId, StreamId, placement};
 
+use super::RecoverArgs;
 use super::input::Summary;
 use crate::cli::exit::Failure;
 use crate::definition::Definition;
@@ -17,8 +18,12 @@ pub(super) struct Layout {
     pub(super) log_servers: Vec<NodeId>,
     /// Other nodes that could have become log servers.
     pub(super) standbys: Vec<NodeId>,
+    /// Standbys that may have copied streams for a slot that nobody knows of any more.
+    pub(super) doubtful: Vec<NodeId>,
     pub(super) replication: u8,
     pub(super) membership: Membership,
+    /// Logs may hold streams of a placement that never came into force.
+    pub(super) has_extra_streams: bool,
 }
 
 impl Layout {
@@ -28,7 +33,7 @@ impl Layout {
         old: &RegisterState,
         is_current: bool,
         logs: &[Summary],
-        replacements: &[(NodeId, NodeId)],
+        args: &RecoverArgs,
     ) -> Result<Self, Failure> {
         let (log_servers, replication) = match (old.generations.last(), definition) {
             (Some(last), _) => ([&last.log_servers[..], &last.absent].concat(), last.replication),
@@ -42,7 +47,9 @@ impl Layout {
             return Err(Failure::refused(what));
         }
         let membership = old.membership.clone();
-        let mut layout = Self { log_servers, replication, membership, standbys: Vec::new() };
+        let has_extra_streams = args.unfinished_change;
+        let mut layout =
+            Self { log_servers, replication, membership, has_extra_streams, ..Self::default() };
         if is_current {
             return Ok(layout);
         }
@@ -56,12 +63,14 @@ impl Layout {
             let log = logs.iter().find(|log| Some(log.id()) == next && log.member_of > 0);
             *node = log.map_or(*node, Summary::id);
         }
-        replacements.iter().try_for_each(|(old, new)| layout.replace(*old, *new))?;
+        args.replacements.iter().try_for_each(|(old, new)| layout.replace(*old, *new))?;
         layout.standbys.retain(|node| {
             !layout.log_servers.contains(node)
                 && !layout.membership.removed.contains(node)
                 && layout.membership.seats.heir(*node).is_none()
         });
+        let is_empty = |node| logs.iter().any(|log| log.id() == node && log.starts.is_empty());
+        layout.doubtful = layout.standbys.iter().copied().filter(|of| !is_empty(*of)).collect();
         // Without a register, only the logs tell whether replicas were spread over the labels.
         if let Err(refusal) = layout.check_streams(logs) {
             let Some(definition) = definition.filter(|_| old.generations.is_empty()) else {
@@ -149,10 +158,12 @@ impl Layout {
         let refuse = |what: String| {
             Err(Failure::refused(format!(
                 "recover_placement: {what}, which does not fit log servers {:?} with replication {}; \
-                 check the cluster file, and state each replacement with --replaced OLD=NEW",
+                 check the cluster file, move a register from before a `cluster configure` away, and \
+                 state each replacement with --replaced OLD=NEW or a change with --unfinished-change",
                 self.log_servers, self.replication
             )))
         };
+        let newest_generation = logs.iter().map(|log| log.member_of).max().unwrap_or(0);
         for log in logs {
             let node = log.id();
             let (seats, configuration) =
@@ -162,12 +173,18 @@ impl Layout {
             if !self.log_servers.contains(&node) && is_former {
                 continue;
             }
+            let is_member = self.log_servers.contains(&node);
+            // Extra streams come from a change that was not published, and this node took part in none.
+            let may_have_extra = is_member || log.member_of < newest_generation;
+            let mut released = log.released.iter().copied().map(StreamId);
+            if let Some(stream) = released.find(|of| self.holders(*of).contains(&node)) {
+                return refuse(format!("{node} has given up {stream}"));
+            }
             for (id, first) in &log.streams {
                 let (stream, holders) = (StreamId(*id), self.holders(StreamId(*id)));
-                if !holders.contains(&node) {
-                    if configuration.will_hold(seats.seat_of(node), stream) {
-                        continue;
-                    }
+                let is_extra =
+                    self.has_extra_streams || configuration.will_hold(seats.seat_of(node), stream);
+                if !(holders.contains(&node) || (is_extra && may_have_extra)) {
                     return refuse(format!("{node} holds {stream}"));
                 }
                 let Some(first) = first.filter(|first| *first <= log.known_committed) else {

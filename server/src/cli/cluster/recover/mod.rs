@@ -60,6 +60,9 @@ pub(crate) struct RecoverArgs {
     /// States that node NEW has replaced log server OLD, if the register no longer says so. Oldest first.
     #[arg(long = "replaced", value_name = "OLD=NEW", value_parser = replacement, requires = "cluster")]
     replacements: Vec<(NodeId, NodeId)>,
+    /// States that a `cluster configure` had not finished: logs may hold more streams than --cluster gives them.
+    #[arg(long, requires = "cluster")]
+    unfinished_change: bool,
     #[command(flatten)]
     register: RegisterArgs,
 }
@@ -113,7 +116,7 @@ fn recover(
         Some(state) if state.generations.is_empty() => "empty",
         Some(_) => "outdated",
     };
-    let layout = Layout::establish(definition, &old, is_current, &inputs.logs, &args.replacements)?;
+    let layout = Layout::establish(definition, &old, is_current, &inputs.logs, args)?;
     let verdict = Verdict::of(&layout, &old, is_current, &inputs.logs);
     report.incomplete.clone_from(&verdict.incomplete);
     report.risk.clone_from(&verdict.risk);

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use common::membership::Seat;
 use common::register::{Generation, RegisterState};
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version};
 
@@ -108,9 +109,15 @@ impl Verdict {
         let unknown: Vec<&NodeId> = nodes.filter(is_unknown).collect();
         let later_count = logs.iter().filter(|log| log.epoch() > generation).count();
         let possible_count = unknown.len() + later_count;
+        let is_witness = |node: &&NodeId| {
+            !unknown.contains(node) && find(node).is_some_and(|log| log.epoch() <= generation)
+        };
+        let witnesses = layout.log_servers.iter().filter(is_witness).copied();
+        // With failure domains, any number of log servers can have been absent together.
+        let are_spare = layout.membership.seats.domain_count(witnesses) <= spare_count;
         let may_hide_generation = !is_current
             && !unknown.is_empty()
-            && possible_count + spare_count >= layout.log_servers.len();
+            && (are_spare || possible_count + spare_count >= layout.log_servers.len());
         let risk = match end {
             None => Some(format!(
                 "{committed} or later was committed, and some streams may have no complete replica"
@@ -148,6 +155,12 @@ impl Verdict {
         let mut membership = layout.membership.clone();
         let mut configuration = membership.seats.configuration().clone();
         configuration.cancel_change(&layout.placement(), self.epoch);
+        if layout.has_extra_streams {
+            configuration.changed_in = self.epoch;
+        }
+        for node in &layout.doubtful {
+            configuration.note_rebuilt(Seat(node.0), self.epoch);
+        }
         membership.seats.configure(configuration);
         RegisterState {
             epoch: self.epoch,
