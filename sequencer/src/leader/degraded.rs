@@ -35,7 +35,7 @@ impl Leader {
         let detail = format!("{node} is {state}: its streams continue with one replica fewer");
         cx.note(Note::Warning { code: cause, detail });
         cx.mark(Mark::DegradedLogLeftOut);
-        self.replicas.unwanted.insert(node);
+        self.replicas.degraded.insert(node);
         self.recover(cx, cause);
     }
 

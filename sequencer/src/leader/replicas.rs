@@ -5,7 +5,8 @@
 //! | has everything through RV | present |
 //! | ends a little below RV | present, after it has copied the rest; absent if that failed once |
 //! | silent, does not open, or ends below a committed version | absent |
-//! | open, and reports damage; or slow or full | absent, if the others hold a replica of every stream |
+//! | open, and reports damage | absent, if the others hold a replica of every stream |
+//! | slow or full | the same, but its answer counts for RV |
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +34,10 @@ pub(super) struct Replicas {
     enough_since: Option<Time>,
     /// Of the current attempt: members of the last generation that copy through RV.
     pub(super) lagging: Vec<NodeId>,
-    /// Open logs that have reported damage, or are degraded.
-    pub(super) unwanted: BTreeSet<NodeId>,
+    /// Open logs that have reported damage.
+    damaged: BTreeSet<NodeId>,
+    /// Slow or full logs that are to be left out.
+    pub(super) degraded: BTreeSet<NodeId>,
     /// Lagging logs that did not finish copying: a full or slow disk.
     pub(super) failed_to_copy: BTreeSet<NodeId>,
 }
@@ -81,7 +84,7 @@ impl Leader {
         self.replicas.enough_since.get_or_insert(cx.now);
         let is_any_silent = missing.len() > lost.len();
         logs.retain(|log| {
-            !self.replicas.unwanted.contains(&log.node) || !self.add_missing(&mut missing, log.node)
+            !self.replicas.damaged.contains(&log.node) || !self.add_missing(&mut missing, log.node)
         });
         // As many of the shortest logs as may have lost their tail.
         let mut shortest = logs.clone();
@@ -99,6 +102,7 @@ impl Leader {
         let mut start =
             planted_start(cx, &logs, &known).unwrap_or_else(|| Start::at(version, &logs));
         start.lagging.retain(|node| !self.replicas.failed_to_copy.contains(node));
+        self.leave_out_degraded(&mut start);
         self.replicas.lagging.clone_from(&start.lagging);
         self.recruit(cx, start);
     }
@@ -131,7 +135,7 @@ impl Leader {
         };
         if can_leave_out {
             cx.mark(Mark::DamagedLogLeftOut);
-            self.replicas.unwanted.insert(from.node);
+            self.replicas.damaged.insert(from.node);
             self.recover(cx, "log_damaged");
         }
     }
@@ -141,6 +145,16 @@ impl Leader {
         let Phase::Recruiting { roles } = &self.phase else { return };
         let silent = roles.silent().filter(|role| role.role == Role::LogServer);
         self.replicas.failed_to_copy.extend(silent.map(|role| role.node));
+    }
+
+    fn leave_out_degraded(&self, start: &mut Start) {
+        let mut incomplete = self.old_log_servers();
+        incomplete.retain(|node| !start.whole.contains(node));
+        let degraded = &self.replicas.degraded;
+        start.lagging.retain(|node| !degraded.contains(node));
+        start
+            .whole
+            .retain(|node| !degraded.contains(node) || !self.add_missing(&mut incomplete, *node));
     }
 
     /// Adds `node` to `missing` if every stream keeps a replica: whether it did.

@@ -31,6 +31,12 @@ impl Leader {
         })
     }
 
+    /// Whether its plans carry a configuration, which nodes of earlier releases cannot take.
+    #[must_use]
+    pub const fn is_configured(&self) -> bool {
+        self.state.membership.seats.is_configured()
+    }
+
     /// The nodes that may lead.
     #[must_use]
     pub fn candidates(&self) -> &[NodeId] {
