@@ -24,7 +24,7 @@ use common::{
 use super::filed::Found;
 use super::{Log, Purpose};
 use crate::format::manifest::Manifest;
-use crate::format::meta::{Meta, SegmentEnd, StreamTrim, slot_of};
+use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
 use crate::format::witness::Witness;
 
@@ -188,6 +188,9 @@ impl MetaSlots {
     /// and its follower may be gone before it comes there.
     fn trim(&mut self, trim: StreamTrim) -> u64 {
         let old = self.trims.get(&trim.stream).copied().unwrap_or(trim);
+        if old.through == RELEASED && self.trims.contains_key(&trim.stream) {
+            return self.touch(false);
+        }
         let is_further = old.through <= trim.through;
         let (first, second) = if is_further { (old, trim) } else { (trim, old) };
         assert!(
@@ -339,6 +342,11 @@ impl Log {
     ) -> u64 {
         let last_gone = self.index.last_gone_behind(stream, through, first_offset);
         self.meta.trim(StreamTrim { stream, through, first_offset, last_gone })
+    }
+
+    /// The first offset of `stream` by the meta, which may be ahead of the index.
+    pub(crate) fn persisted_first_offset(&self, stream: StreamId) -> Offset {
+        self.meta.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset)
     }
 
     /// The latest epoch that this server was recruited for or caught up under, and what it began at.

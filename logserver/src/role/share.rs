@@ -50,10 +50,11 @@ impl LogServer {
         self.share.as_ref().is_some_and(|share| epoch < share.changed_in)
     }
 
-    /// Frees the space of the streams that the published `plan` does not send here.
+    /// Frees the space of the streams that the published `plan` does not send here. A later plan that
+    /// needs one of them again makes this log obsolete, so a stale plan does no harm.
     pub(super) fn release_streams(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         let configuration = plan.seats.configuration();
-        if configuration.changed_in == Epoch::ZERO || self.locked > plan.epoch {
+        if !plan.seats.is_configured() {
             return;
         }
         let (seat, placement) = (plan.seats.seat_of(cx.me.node), plan.placement());
@@ -64,7 +65,7 @@ impl LogServer {
             .filter(|(stream, entry)| entry.trimmed_through() != RELEASED && !is_kept(*stream))
             .map(|(stream, entry)| StreamState {
                 stream,
-                first_offset: entry.next_offset(),
+                first_offset: entry.next_offset().max(self.log.persisted_first_offset(stream)),
                 next_offset: entry.next_offset(),
                 trimmed_through: RELEASED,
                 last_version: Version::ZERO,

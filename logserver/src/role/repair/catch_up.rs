@@ -331,6 +331,8 @@ impl LogServer {
         }
         cx.mark(if is_resumed { Mark::CatchUpResumed } else { Mark::CatchUpBegan });
         cx.note(Note::CatchingUp { epoch, from: certain });
+        // The streams of an abandoned change may be what fills the disk.
+        self.release_streams(cx, plan);
         let follower = Follower::new(plan, cx.me.node, Aim::Live, certain, self.locked);
         // Persisted before a frame of the epoch is written: the log writes meta and frames in order.
         let ticket = self.log.persist_lock(epoch);
