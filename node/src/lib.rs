@@ -245,6 +245,12 @@ impl Node {
         self.hosted.as_ref().filter(|hosted| hosted.is_serving).map(|hosted| hosted.plan.epoch)
     }
 
+    /// Whether this node's leader has no use for nodes below protocol 3.
+    #[must_use]
+    pub fn leads_configured_cluster(&self) -> bool {
+        self.leader.as_ref().is_some_and(Leader::is_configured)
+    }
+
     /// The invariants of every role.
     pub fn check(&self) {
         self.log_server.check();

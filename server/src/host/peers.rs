@@ -428,6 +428,12 @@ impl Host {
         if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
             return self.readiness.handle_reply(self.now(), reply);
         }
+        let is_too_old = !known.is_client && known.protocol < CONFIGURATION_PROTOCOL;
+        if is_too_old && envelope.to.role == Role::Leader && self.node.leads_configured_cluster() {
+            // If the leader heard of it, it would be given roles that it cannot be told of.
+            let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
+            return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
+        }
         let is_old_node = !known.is_client && known.protocol == 1;
         if !known.is_client {
             self.greet_waiting_clients();

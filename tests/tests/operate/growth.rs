@@ -36,7 +36,7 @@ fn one_node_grows_to_five_and_shrinks_to_four_under_load_and_kills() {
         cluster.start_joining(id);
         cluster.wait_until_serving(id);
     }
-    configure(&cluster, "--add-log-server 4,5 --proxies 3 --resolvers 2").with_code(0);
+    let _ = configure(&cluster, "--add-log-server 4,5 --proxies 3 --resolvers 2").with_code(0);
     restart(&mut cluster, 4);
     restart(&mut cluster, 1);
     load.wait_for_more();
@@ -45,13 +45,13 @@ fn one_node_grows_to_five_and_shrinks_to_four_under_load_and_kills() {
     let counts = ["proxies", "resolvers"].map(|role| shown[role].as_array().unwrap().len());
     assert_eq!(counts, [3, 2], "{shown}");
 
-    configure(&cluster, "--remove-log-server 3").with_code(0);
+    let _ = configure(&cluster, "--remove-log-server 3").with_code(0);
     for id in [1, 5, 2] {
         load.wait_for_more();
         restart(&mut cluster, id);
     }
     assert_eq!(settled(&cluster), (json!(["n1", "n2", "n4", "n5"]), json!(3)));
-    cluster.cli(&["node", "remove", "3", "--wait", "60"]).with_code(0);
+    let _ = cluster.cli(&["node", "remove", "3", "--wait", "60"]).with_code(0);
     cluster.kill(3);
     fs::remove_dir_all(cluster.node_directory(3)).unwrap();
     load.wait_for_more();
@@ -92,10 +92,10 @@ fn an_adopted_cluster_is_recovered_after_its_register_is_lost() {
         (cluster.definition(), [1, 2, 3].map(|id| cluster.node_directory(id)));
     let mut recover = vec!["cluster", "recover", "--cluster", text(&definition)];
     recover.extend(nodes.iter().flat_map(|node| ["--dir", text(node)]));
-    millrace(&recover).with_code(0);
+    let _ = millrace(&recover).with_code(0);
     (1..=3).for_each(|id| cluster.start(id));
     check(&read_all(&cluster, &streams), &streams, &acknowledged);
-    millrace(&["inspect", "verify", text(&nodes[0])]).with_code(0);
+    let _ = millrace(&["inspect", "verify", text(&nodes[0])]).with_code(0);
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn adopt_standalone(cluster: &Cluster) -> (Vec<StreamId>, u64) {
     let running = adopt(cluster).with_code(4);
     assert!(running.stderr.contains("node_running"), "{running:?}");
     node.kill();
-    adopt(cluster).with_code(0);
+    let _ = adopt(cluster).with_code(0);
     (streams, count)
 }
 

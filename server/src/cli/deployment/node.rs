@@ -163,6 +163,7 @@ impl NodePlan {
                 setting("kafka_tls", true),
             ]);
         }
+        lines.push("\n[knobs]\nspread_replicas = 1\n".to_owned());
         Ok(lines.concat())
     }
 
