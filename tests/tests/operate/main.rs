@@ -3,6 +3,7 @@
 
 mod config;
 mod deployment;
-mod permissions;
+mod formats;
 mod growth;
+mod permissions;
 mod reload;

@@ -2,6 +2,7 @@
 
 use client::{Client, CursorStart, Error, NewCursor, Transaction, conflict_key, conflict_key_end};
 use common::catalog::{Kind, snapshot_name};
+use common::configuration::Reconfiguration;
 use common::joined::{DiskId, NodeCard};
 use common::membership::MemberChange;
 use common::message::Place;
@@ -60,6 +61,7 @@ pub(super) async fn check(row: &mut Row<'_>, client: &Client, streams: &Streams,
         "list cursors", LISTED, client.list_retention();
         "status", "CM", client.status();
         "change a member", "C", tolerate(Code::UnknownNode, client.change_member(NodeId(9), MemberChange::Remove));
+        "configure the cluster", "C", client.configure(Reconfiguration::default());
         "join", "", client.join(card);
         "describe", "CMAWR", client.describe_streams([log]);
         "locate", "CMAWR", client.locate(log, Place::Offset(Offset::ZERO));

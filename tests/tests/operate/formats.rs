@@ -1,0 +1,85 @@
+//! Stored bytes of register format 5 and of protocol 3.
+
+use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
+use common::membership::Seat;
+use common::message::{Configure, Copy, Degraded, DegradedReason};
+use common::placement::Placement;
+use common::register::RegisterState;
+use common::wire::{self, Envelope};
+use common::{Epoch, Incarnation, Message, NodeId, Peer, RequestId, Role, Version};
+
+const REGISTER: &[u8] = include_bytes!("../../data/formats/register-5");
+const FRAMES: &[u8] = include_bytes!("../../data/formats/protocol-3");
+const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
+
+#[test]
+fn register_format_5_is_frozen_and_used_only_with_a_configuration() {
+    let mut state = RegisterState { epoch: Epoch(9), ..RegisterState::empty() };
+    assert_eq!(state.encode()[4], 4, "earlier releases can read it");
+    state.membership.seats.configure(configuration());
+    assert_eq!(RegisterState::decode(REGISTER).unwrap(), state);
+    assert_eq!(state.encode(), REGISTER);
+    for length in 1..REGISTER.len() {
+        assert!(RegisterState::decode(&REGISTER[..length]).is_err(), "{length} bytes");
+    }
+}
+
+#[test]
+fn the_frames_of_protocol_3_are_frozen() {
+    let mut wanted = Reconfiguration::default();
+    (wanted.add, wanted.remove) = (vec![NodeId(4)], vec![NodeId(2)]);
+    (wanted.replication, wanted.spread, wanted.proxy_count) = (Some(3), Some(true), Some(5));
+    wanted.cancels = true;
+    let mut seats = common::membership::Seats::new();
+    seats.configure(configuration());
+    let server = PEER.endpoint(Role::LogServer);
+    let messages: [Message; 3] = [
+        Configure { request: RequestId(7), wanted }.into(),
+        Degraded { server, reason: DegradedReason::Full }.into(),
+        Copy {
+            round: 1,
+            node: NodeId(4),
+            whole: vec![NodeId(1)],
+            others: Vec::new(),
+            replication: 2,
+            seats,
+            wants_all_trims: true,
+            after: Version(5),
+            through: Version(6),
+        }
+        .into(),
+    ];
+    let mut written = Vec::new();
+    for message in messages {
+        assert_eq!(message.protocol(), 3);
+        let envelope = Envelope { from: server, to: server, epoch: Epoch(9), message };
+        let frame = wire::encode(&envelope).to_bytes();
+        assert_eq!(wire::decode(&frame, PEER, PEER.node).unwrap(), envelope);
+        written.extend(frame);
+    }
+    assert_eq!(written, FRAMES);
+}
+
+/// Every field is set.
+fn configuration() -> Configuration {
+    let racks = |count| Placement::new((1..=count).map(|seat| (Seat(seat), Some(seat % 2))), 2);
+    let change_to = |target| PlacementChange {
+        target,
+        is_spread: true,
+        prepared: Vec::new(),
+        allows_single_replica: true,
+    };
+    let mut configuration = Configuration::default();
+    configuration.begin_change(&racks(2), change_to(racks(3)), Epoch(3));
+    configuration.complete_change(&racks(2), Epoch(5));
+    configuration.begin_change(&racks(3), change_to(racks(4)), Epoch(8));
+    configuration.previous = Some(Sources {
+        whole: vec![PEER.endpoint(Role::LogServer)],
+        others: vec![NodeId(2)],
+        replication: 2,
+        domains: racks(3).shared_domains(),
+    });
+    (configuration.proxy_count, configuration.resolver_count) = (Some(3), Some(2));
+    configuration.file_checksum = Some(0x0102_0304);
+    configuration
+}
