@@ -91,17 +91,20 @@ impl Access {
         Ok(ServerTls { node_ca: tls.node_ca.clone().or(own), ..tls.clone() })
     }
 
-    /// Reads the certificates, the SASL users and the policy again, each whether or not the others fail.
-    /// Call it before the listeners use new certificates.
+    /// Reads the SASL users and the policy again, each whether or not the other fails.
     ///
     /// # Errors
     /// If a file is unreadable or wrong. Its previous content then stays in force.
     pub(crate) fn reload(&self) -> Result<()> {
-        let (trust, users) = (self.reload_trust(), self.reload_users());
-        self.reload_policy().and(trust).and(users)
+        let users = self.reload_users();
+        self.reload_policy().and(users)
     }
 
-    fn reload_trust(&self) -> Result<()> {
+    /// Reads the certificates again. Call it only when the listeners are about to use the same ones.
+    ///
+    /// # Errors
+    /// If a file is unreadable or wrong. The previous certificates then stay in force.
+    pub(crate) fn reload_trust(&self) -> Result<()> {
         let Some(previous) = self.read().trust.clone() else { return Ok(()) };
         let trust = previous.reopen().map_err(|why| self.bad_policy(&why))?;
         self.write().trust = Some(Arc::new(trust));

@@ -219,7 +219,7 @@ impl Host {
             // The node's certificate exempts its own clients from the policy.
             own_tls.identity = Some(tls.identity.clone());
         }
-        let reloader = Reloader::start(&serve.reload, &tls, &own_tls, place)?;
+        let reloader = Reloader::start(serve, &tls, &own_tls, place)?;
         let (endpoint, events) =
             QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic)?;
         let mut own_client = keeper::own_client(

@@ -20,7 +20,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::expiry::{self, Expiry};
-use super::{Host, Place};
+use super::{Host, Place, ServeOptions};
+use crate::access::Access;
 
 /// Reads a file again. It runs on its own thread and may block.
 pub(crate) type Loader<T> = Arc<dyn Fn() -> Result<T> + Send + Sync>;
@@ -85,12 +86,13 @@ struct TlsFiles {
     dialing: ClientTls,
     /// The name under which peers know this node.
     tls_name: Option<String>,
+    access: Option<Access>,
 }
 
 impl Reloader {
     /// Call it before any endpoint is bound with `dialing`. Needs a running tokio runtime.
     pub(super) fn start(
-        options: &ReloadOptions,
+        options: &ServeOptions,
         accepting: &ServerTls,
         dialing: &ClientTls,
         place: Option<&Place>,
@@ -100,10 +102,11 @@ impl Reloader {
             accepting: accepting.clone(),
             dialing: dialing.clone(),
             tls_name: known.map(|node| node.tls_name.clone()),
+            access: options.access.clone(),
         };
         let dialing = SharedClientTls::open(dialing)?;
         let (sender, results) = mpsc::channel(1);
-        tokio::spawn(load_on_hangups(options.clone(), files, sender));
+        tokio::spawn(load_on_hangups(options.reload.clone(), files, sender));
         Ok(Self { results, dialing, count: 0, errors: Vec::new() })
     }
 
@@ -195,6 +198,8 @@ impl TlsFiles {
             let vouched = voucher.vouch(&chain, name);
             vouched.map_err(|why| anyhow!("peers would refuse it: {why}")).with_context(at_file)?;
         }
+        // Last, because it takes effect at once: principals must come from the CAs that the listeners use.
+        self.access.as_ref().map(Access::reload_trust).transpose()?;
         Ok(loaded)
     }
 }
