@@ -5,5 +5,6 @@ mod config;
 mod deployment;
 mod formats;
 mod growth;
+mod init;
 mod permissions;
 mod reload;

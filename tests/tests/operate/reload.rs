@@ -10,7 +10,7 @@ use client::face::Client;
 use serde_json::Value;
 use tests::{HANG, millrace, millrace_with_stdin, run, wait_until};
 
-use crate::deployment::{Deployment, Process, get, tls_stream};
+use crate::deployment::{Deployment, Process, get, tls_stream, unused_address};
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -25,14 +25,12 @@ fn standalone(deployment: &Deployment, options: &[&str]) -> Process {
     deployment.serve("node-1", options)
 }
 
-/// Other CAs for the same addresses.
+/// Other CAs for a deployment of one node.
 fn successor(of: &Deployment) -> Deployment {
-    let mut next = Deployment::init(of.addresses.len(), &[]);
+    let mut next = Deployment::init(1, &[]);
     next.addresses.clone_from(&of.addresses);
     fs::copy(of.path("cluster.toml"), next.path("cluster.toml")).unwrap();
-    for address in &of.addresses {
-        let _ = next.cli(&["certificate", "node", address, "--renew"]).with_code(0);
-    }
+    let _ = next.cli(&["certificate", "node", &of.addresses[0], "--renew"]).with_code(0);
     for path in ["millrace-client.toml", "clients/admin/millrace-client.toml"] {
         fs::copy(of.path(path), next.path(path)).unwrap();
     }
@@ -212,4 +210,57 @@ fn expiry_shows_in_log_status_and_metrics_until_the_certificate_is_renewed() {
         deployment.cli(&["certificate", "node", address, "--renew", "--days", "90"]).with_code(0);
     node.reload();
     assert_eq!(days_left()[0], "\"node\" 89");
+}
+
+#[test]
+fn a_cluster_changes_its_cas_without_a_restart() {
+    let mut old = Deployment::init(1, &[]);
+    let mut new = successor(&old);
+    let address = unused_address();
+    let standby = format!("join-{}", address.replace(':', "-"));
+    for deployment in [&mut old, &mut new] {
+        let _ = deployment.cli(&["certificate", "node", &address]).with_code(0);
+        deployment.addresses.push(address.clone());
+    }
+    let serve = |name| {
+        let mut node = old.serve(name, &["--retention-seconds", "1"]);
+        node.serving();
+        node
+    };
+    let (first, second) = (serve("node-1"), serve(&standby));
+    let _ = old.cli(&["stream", "create", "orders"]).with_code(0);
+
+    // No file of a refused set applies, not even the intact CA of the clients.
+    install(&new, &old, "node-1", &["node.pem", "node.key", "client-ca.pem"]);
+    first.reload();
+    let errors = status(&old, 1)["reload"]["errors"].to_string();
+    assert!(errors.contains("peers would refuse it"), "{errors}");
+    let _ = old.cli(&["append", "orders", "x"]).with_code(0);
+
+    for (name, node) in [("node-1", &first), (&standby, &second)] {
+        install(&new, &old, name, &["node.pem", "node.key", "ca.pem", "client-ca.pem"]);
+        node.reload();
+    }
+    let _ = new.cli(&["append", "orders", "y"]).with_code(0);
+
+    // The standby must accept a new link, and its own client must dial a node that never knew the old CA.
+    drop(first);
+    let first = serve("node-1");
+    let is_linked = |status: Value| status["cluster"]["nodes"][0]["state"] == "up";
+    wait_until(|| is_linked(status(&new, 1)));
+    let passes = || status(&new, 2)["retention"]["passes"].as_u64().unwrap();
+    let before = passes();
+    wait_until(|| passes() > before + 1);
+    assert_eq!(new.cli(&["pull", "orders"]).with_code(0).json().len(), 2);
+
+    // The first node dials the link, and must do so with what it has reloaded.
+    let third = successor(&new);
+    let _ = third.cli(&["certificate", "node", &address]).with_code(0);
+    drop(second);
+    for name in ["node-1", &standby] {
+        install(&third, &old, name, &["node.pem", "node.key", "ca.pem", "client-ca.pem"]);
+    }
+    first.reload();
+    let _second = serve(&standby);
+    wait_until(|| is_linked(status(&third, 2)));
 }
