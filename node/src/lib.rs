@@ -40,6 +40,7 @@ use resolver::role::Resolver;
 use sequencer::leader::{Leader, Topology};
 use sequencer::versions::Sequencer;
 
+pub use proxy::LATENCY_BOUNDS_US;
 pub use readiness::{NotReady, Readiness};
 pub use routing::request_of;
 

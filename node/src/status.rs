@@ -6,6 +6,7 @@ use common::joined::JoinedNode;
 use common::membership::Membership;
 use common::{Endpoint, NodeId, Role, Time};
 use logserver::ScrubPass;
+use proxy::{CommitStats, Histogram, LATENCY_BOUNDS_US};
 use sequencer::leader::{LeaderStatus, Recovery};
 use sequencer::versions::BalanceStatus;
 use serde_json::{Value, json};
@@ -142,6 +143,9 @@ impl Node {
                     "known_committed": status.known_committed.0,
                     "read_versions_waiting": status.read_versions_waiting,
                     "batches": batches,
+                    "committed": committed(proxy.commit_stats()),
+                    "latency": latency(proxy.commit_stats()),
+                    "latency_bounds_us": LATENCY_BOUNDS_US,
                     "log_servers": status.log_servers.iter().map(|server| json!({
                         "node": server.endpoint.node.to_string(),
                         "durable": server.durable.0,
@@ -244,6 +248,21 @@ fn joined(membership: &Membership) -> Value {
         json!({"node": node, "address": address, "label": label})
     };
     json!(all.map(value).collect::<Vec<_>>())
+}
+
+fn committed(stats: &CommitStats) -> Value {
+    json!({"transactions": stats.transactions, "records": stats.records, "bytes": stats.bytes})
+}
+
+fn latency(stats: &CommitStats) -> Value {
+    let value = |of: &Histogram| json!({"buckets": of.buckets(), "sum_us": of.sum_us()});
+    json!({
+        "batching": value(&stats.batching),
+        "versioning": value(&stats.versioning),
+        "resolving": value(&stats.resolving),
+        "pushing": value(&stats.pushing),
+        "total": value(&stats.total),
+    })
 }
 
 fn pass_value(now: Time, pass: &ScrubPass) -> Value {

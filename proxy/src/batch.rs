@@ -52,6 +52,7 @@ impl Phase {
 pub(crate) struct Transaction {
     pub(crate) client: Endpoint,
     pub(crate) request: CommitRequest,
+    pub(crate) arrived: Time,
     /// What it takes of the proxy's bytes.
     pub(crate) charge: Charge,
     /// The streams that it creates or deletes.
@@ -79,6 +80,8 @@ pub(crate) struct Batch {
     pub(crate) phase: Phase,
     /// When the phase began.
     pub(crate) since: Time,
+    /// When each phase up to this one began.
+    pub(crate) entered: [Time; Phase::Replying as usize + 1],
     /// When something was last asked for it.
     pub(crate) sent_at: Time,
     pub(crate) transactions: Vec<Transaction>,
@@ -103,6 +106,7 @@ impl Batch {
         assert!(phase > self.phase, "batch {}: {:?} -> {phase:?}", self.number, self.phase);
         self.phase = phase;
         self.since = now;
+        self.entered[phase as usize] = now;
         self.sent_at = now;
     }
 }
@@ -202,6 +206,7 @@ impl Proxy {
             number,
             phase: Phase::Versioning,
             since: cx.now,
+            entered: [cx.now; _],
             sent_at: cx.now,
             transactions,
             pair: None,

@@ -286,6 +286,7 @@ impl Proxy {
         let transaction = Transaction {
             client,
             request,
+            arrived: cx.now,
             charge: self.door.take(bytes),
             definitions: Vec::new(),
             changes: Vec::new(),

@@ -21,6 +21,7 @@
 //! | `settle` | what the resolvers are told of it |
 //! | `blocks`, `push` | Pushing: the bytes of the blocks; the log servers' durable versions |
 //! | `reply` | Replying: what each client hears, and what is given back |
+//! | `timing` | latency histograms by phase |
 //! | `read_version` | rounds of proof |
 //! | `heartbeat` | the empty batch of an idle proxy; what goes unanswered is sent again |
 //!
@@ -57,6 +58,7 @@ mod status;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod version;
 
 use std::collections::VecDeque;
@@ -68,6 +70,7 @@ use common::{
 
 pub use batch::Phase;
 pub use status::{BatchStatus, LogServerStatus, ProxyStatus};
+pub use timing::{CommitStats, Histogram, LATENCY_BOUNDS_US};
 
 use batch::{Batch, Gathering};
 use catalog::CatalogView;
@@ -116,6 +119,7 @@ pub struct Proxy {
     /// When the leader was last told that the pipeline stalls; zero before the first time.
     stall_told_at: Time,
     degraded: degraded::Window,
+    stats: CommitStats,
     catalog: CatalogView,
 }
 
@@ -149,6 +153,7 @@ impl Proxy {
             reads: ReadVersions::default(),
             stall_told_at: Time::ZERO,
             degraded: degraded::Window::default(),
+            stats: CommitStats::default(),
             catalog: CatalogView::new(plan),
         }
     }

@@ -17,6 +17,7 @@ impl Proxy {
         {
             let mut batch = self.batches.pop_front().expect("just seen");
             batch.enter(Phase::Replying, cx.now);
+            self.stats.count(&batch, cx.now);
             self.reply(cx, batch);
             has_replied = true;
         }
