@@ -9,6 +9,7 @@
 mod access;
 pub mod cli;
 pub mod definition;
+mod health;
 pub mod host;
 mod http;
 mod member;

@@ -88,6 +88,9 @@ fn metrics_are_well_formed() {
         let name = series.split('{').next().unwrap();
         let is_name = name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         assert!(is_name && name.starts_with("millrace_"), "{line}");
+        let histogram = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
+        let family = histogram.filter(|name| text.contains(&format!("# TYPE {name} histogram")));
+        let name = family.unwrap_or(name);
         assert!(types.contains(name) && helps.contains(name), "{line}");
         assert!(value.parse::<f64>().unwrap().is_finite(), "{line}");
         count += 1;

@@ -14,7 +14,7 @@ mod lines;
 mod logging;
 mod pull;
 mod quickstart;
-mod record_json;
+pub(crate) mod record_json;
 mod register;
 mod retention;
 mod serve;

@@ -72,7 +72,7 @@ pub(super) fn decode(line: &[u8]) -> Result<Option<Record>> {
     Ok(Some(Record { op, event_time_us, key, value, headers }))
 }
 
-pub(super) const fn op_name(op: Op) -> &'static str {
+pub(crate) const fn op_name(op: Op) -> &'static str {
     match op {
         Op::Append => "append",
         Op::Put => "put",

@@ -104,7 +104,7 @@ pub(crate) struct ServeArgs {
     /// Sync method (default: chosen by measurement).
     #[arg(long, value_enum)]
     barrier: Option<BarrierChoice>,
-    /// Serves /livez, /readyz, /status and /metrics here; port 0 picks a free one.
+    /// Serves a web page, /livez, /readyz, /status and /metrics here; port 0 picks a free one.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     /// Serves --http over TLS, with the node's certificate. A client certificate is optional, and verified
@@ -114,6 +114,10 @@ pub(crate) struct ServeArgs {
     /// Permissions (TOML): everything that it does not grant is refused. SIGHUP reloads it.
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
+    /// Shows the contents of records to everyone who can reach --http (default: only on loopback, and not
+    /// with --tls-client-ca). With --policy, the policy decides.
+    #[arg(long, requires = "http")]
+    http_records: bool,
     #[command(flatten)]
     kafka: KafkaArgs,
     #[command(flatten)]
@@ -277,7 +281,8 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     if let Some(access) = access.clone() {
         reload.others.push(("policy", Arc::new(move || access.reload())));
     }
-    let serve_options = ServeOptions { http_tls: args.http_tls, reload, access };
+    let serve_options =
+        ServeOptions { http_tls: args.http_tls, http_records: args.http_records, reload, access };
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
@@ -336,7 +341,7 @@ async fn serve(
     let http = host.http_address();
     if let Some(http) = http {
         let scheme = if host.has_http_tls() { "https" } else { "http" };
-        output.say(&format!("{scheme}://{http}: /livez /readyz /status /metrics"));
+        output.say(&format!("{scheme}://{http}: / /livez /readyz /status /metrics"));
         tracing::info!(%http, "serving health and metrics");
     }
     let address_file = options.directory.join(ADDRESS_FILE);

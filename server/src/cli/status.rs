@@ -2,13 +2,14 @@
 
 use anyhow::Result;
 use clap::Args;
+use cli_support::escape;
 use serde_json::Value;
 
 use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::Output;
 
-/// Tells how a node stands, and what waits for what.
+/// Shows the cluster's health, and the state of one node.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  millrace status --dir ./data -o json")]
 pub(crate) struct StatusArgs {
@@ -30,13 +31,14 @@ pub(crate) fn run(args: &StatusArgs, output: Output) -> Result<Exit> {
 }
 
 fn status_text(report: &Value) -> String {
-    let mut lines = vec![
+    let mut lines = health_lines(&report["health"]);
+    lines.extend([
         format!(
             "node      {} (life {}), up {} ms",
             report["node"], report["incarnation"], report["up_ms"]
         ),
         format!("epoch     {}, serving: {}", report["epoch"], report["serving"]),
-    ];
+    ]);
     let recovery = &report["recovery"];
     lines.push(match recovery["phase"].as_str() {
         None => "recovery  not by this node: it is none of the leaders".to_owned(),
@@ -82,6 +84,30 @@ fn status_text(report: &Value) -> String {
     let waits = log["waiting_for"].as_array().into_iter().flatten();
     lines.extend(waits.map(|what| format!("waits     {what}")));
     lines.join("\n")
+}
+
+/// The verdict, the failures that the cluster tolerates, and each problem with its remedy.
+fn health_lines(health: &Value) -> Vec<String> {
+    let text = |value: &Value| escape::bytes(value.as_str().unwrap_or_default().as_bytes());
+    let Some(verdict) = health["verdict"].as_str() else {
+        return vec!["verdict   unknown: this node's release reports none".to_owned()];
+    };
+    let tolerates = &health["tolerates"];
+    let mut lines = vec![
+        format!("verdict   {}: {}", verdict.to_uppercase(), text(&health["summary"])),
+        format!(
+            "may fail  log servers: {}, leader candidates: {}, register: {}",
+            tolerates["log_servers"],
+            tolerates["leader_candidates"],
+            if tolerates["register"] == 0 { "no" } else { "yes" }
+        ),
+    ];
+    for problem in health["problems"].as_array().into_iter().flatten() {
+        lines.push(format!("{:<9} {}", text(&problem["level"]), text(&problem["what"])));
+        lines.push(format!("          {}", text(&problem["action"])));
+    }
+    lines.push(String::new());
+    lines
 }
 
 fn cluster_lines(cluster: &Value) -> Vec<String> {

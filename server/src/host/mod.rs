@@ -22,6 +22,7 @@ mod identity;
 mod idle;
 mod keeper;
 mod mesh;
+mod monitor;
 mod nodes;
 mod peers;
 mod place;
@@ -60,6 +61,7 @@ pub(crate) use self::identity::{adopt_log, belong_to, check_format, id_in_log, i
 use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
+use self::monitor::Monitor;
 use self::peers::Peers;
 pub use self::place::Place;
 use self::register::RegisterThread;
@@ -120,6 +122,8 @@ pub struct HostOptions {
 pub(crate) struct ServeOptions {
     /// Serves HTTP over TLS, with the node's certificate.
     pub(crate) http_tls: bool,
+    /// Shows records to everyone who reaches the HTTP listener.
+    pub(crate) http_records: bool,
     pub(crate) reload: ReloadOptions,
     /// Without it, every client may do everything.
     pub(crate) access: Option<Access>,
@@ -149,6 +153,7 @@ pub struct Host {
     /// Something was sent in this turn.
     has_sent: bool,
     meters: Meters,
+    monitor: Monitor,
     /// Ends with the host.
     http: Option<HttpThread>,
     questions: mpsc::Receiver<Question>,
@@ -247,7 +252,10 @@ impl Host {
         let expiries = Expiries::read(&tls, register_tls);
         let http_tls = serve.http_tls.then(|| tls.tcp_config_with_optional_client_auth());
         let http_tls = http_tls.transpose()?.map(Arc::new);
-        let http = options.http.map(|listen| HttpThread::start(listen, http_tls, access));
+        let monitor = Monitor::new(options, serve, &own_client);
+        let http = options
+            .http
+            .map(|listen| HttpThread::start(listen, http_tls, access, monitor.routes()));
         let (http, questions) = match http.transpose()? {
             Some((http, questions)) => (Some(http), questions),
             // Nobody asks.
@@ -280,6 +288,7 @@ impl Host {
             outputs: Vec::new(),
             has_sent: false,
             meters: Meters::default(),
+            monitor,
             http,
             questions,
             gateway: None,
@@ -403,6 +412,7 @@ impl Host {
         if let Some(request) = self.readiness.poll(&self.node, self.now()) {
             self.peers.send(&request);
         }
+        self.monitor_tick(now);
     }
 
     /// Lets the connections send, if they have anything.
@@ -572,6 +582,7 @@ impl Host {
                     self.make_room_for_proxy(index);
                 }
                 self.meters.count(by, &note);
+                self.monitor.note(&note);
             }
             NodeOutput::Members(joined) => {
                 if let Some(mesh) = &mut self.mesh {
@@ -603,7 +614,7 @@ fn keeper_tls(options: &HostOptions, dialing: Option<&ClientTls>) -> Result<Clie
     })
 }
 
-fn wall() -> WallTime {
+pub(crate) fn wall() -> WallTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_micros()).expect("less than 584,542 years"))
 }

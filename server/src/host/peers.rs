@@ -426,7 +426,7 @@ impl Host {
             return self.handle_status(envelope.from, status.request);
         }
         if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
-            return self.readiness.handle_reply(self.now(), reply);
+            return self.handle_status_reply(envelope.from.node, reply);
         }
         let is_too_old = !known.is_client && known.protocol < CONFIGURATION_PROTOCOL;
         if is_too_old && envelope.to.role == Role::Leader && self.node.leads_configured_cluster() {

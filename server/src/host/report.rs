@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::Host;
 use super::keeper::KeeperThread;
 use super::mesh::Mesh;
+use super::monitor::SUMMARY_REQUEST;
 use super::process;
 use super::register::RegisterThread;
 
@@ -54,7 +55,9 @@ impl Meters {
 
 impl Host {
     pub(super) fn handle_status(&mut self, to: Endpoint, request: RequestId) {
-        let json = self.report().to_string();
+        let wants_summary = to.role == Role::Node && request == SUMMARY_REQUEST;
+        let summary = wants_summary.then(|| self.monitor.encoded_summary()).flatten();
+        let json = summary.unwrap_or_else(|| self.report().to_string());
         let from = self.node.peer().endpoint(Role::Node);
         let message = StatusReply { request, json }.into();
         self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
@@ -62,6 +65,14 @@ impl Host {
 
     /// The node's status.
     pub(super) fn report(&self) -> Value {
+        let mut report = self.local_report();
+        report["health"] = json!(self.monitor.overview(&report).map(|cluster| cluster.health()));
+        report["process"] = process::report();
+        report
+    }
+
+    /// The part of it that needs neither other nodes nor `/proc`.
+    pub(super) fn local_report(&self) -> Value {
         let mut report = self.node.status_json(self.now());
         let verdict = self.readiness.verdict(&self.node, self.now(), &self.knobs);
         report["serving"] = json!(verdict.is_ok());
@@ -82,7 +93,6 @@ impl Host {
                 "bytes_written": stats.log.bytes_written,
             },
         });
-        report["process"] = process::report();
         report["counters"] = json!({
             "commits": self.meters.commits,
             "conflicts": self.meters.conflicts,

@@ -5,87 +5,138 @@
 //!  TABLE:   /disk/flushes -> millrace_disk_flushes_total     a counter that is set to what the node counted
 //!           /proxies      -> millrace_proxy_clients{index="0"}                    a gauge for each of a list
 //! ```
+//!
+//! Each scrape starts from an empty recorder, so a series ends when its role, node or group leaves the status.
 
-use ::metrics::{Key, KeyName, Label, Level, Metadata, Recorder, SharedString, Unit};
+use std::collections::BTreeMap;
+
+use ::metrics::{Key, KeyName, Label, Level, Metadata, Recorder, SharedString};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use serde_json::Value;
 
+use super::histograms;
 use super::table::Kind::{Counter, Gauge, Is, Length, Microseconds, Milliseconds, True};
-use super::table::{GROUP, LISTS, List, NODE, Row};
+use super::table::{LEADER, LISTS, LOG_SERVER, List, NODE, Row};
+use crate::health::Verdict;
 
 const RECOVERIES: &str = "millrace_leader_recoveries_total";
 const TOOK: &str = "millrace_leader_last_recovery_seconds";
 const PHASES: &str = "millrace_leader_last_recovery_phase_seconds";
 const BUILD: &str = "millrace_build_info";
+const HEALTH: &str = "millrace_cluster_health";
+const TOLERATED: &str = "millrace_cluster_failures_tolerated";
 
 const METADATA: Metadata<'static> =
     Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
-/// What has been measured so far.
+/// What must be remembered between scrapes: the status keeps only the last recoveries.
+#[derive(Default)]
 pub(super) struct Metrics {
-    recorder: PrometheusRecorder,
+    /// By cause.
+    recoveries: BTreeMap<String, u64>,
     /// The epoch of the newest recovery that was counted.
     counted_epoch: u64,
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
-        let recorder = PrometheusBuilder::new().build_recorder();
-        let describe =
-            |name: &'static str, unit: Option<Unit>, is_counter: bool, help: &'static str| {
-                let (name, help) = (KeyName::from(name), SharedString::from(help));
-                if is_counter {
-                    recorder.describe_counter(name, unit, help);
-                } else {
-                    recorder.describe_gauge(name, unit, help);
-                }
-            };
-        for row in NODE.iter().chain(GROUP).chain(LISTS.iter().flat_map(|list| list.rows)) {
-            describe(row.name, None, row.kind == Counter, row.help);
+impl Metrics {
+    /// The status in Prometheus' text format.
+    pub(super) fn render(&mut self, status: &Value) -> String {
+        let scrape = Scrape::new();
+        scrape.gauge(BUILD, vec![Label::new("version", env!("CARGO_PKG_VERSION"))], 1.0);
+        scrape.take_all(NODE, status, &[]);
+        scrape.take_lists(status);
+        scrape.take_health(&status["health"]);
+        let has_slot = |list: &str| items(&status["plan"][list]).contains(&status["node"]);
+        if status["plan"].is_null() || has_slot("log_servers") || has_slot("absent") {
+            scrape.take_all(LOG_SERVER, status, &[]);
         }
-        describe(BUILD, None, false, "The version, as a label");
-        describe(
-            RECOVERIES,
-            None,
-            true,
-            "Recoveries that this node led, by why the epoch before ended",
-        );
-        describe(TOOK, None, false, "How long the last recovery took until clients were served");
-        describe(PHASES, None, false, "How long each phase of the last recovery took");
-        Self { recorder, counted_epoch: 0 }
+        let recoveries = items(&status["recovery"]["recoveries"]).iter();
+        let finished: Vec<_> = recoveries.filter(|one| !one["took_ms"].is_null()).collect();
+        if !matches!(status["recovery"]["phase"].as_str(), Some("following" | "idle")) {
+            scrape.take_all(LEADER, status, &[]);
+            finished.last().into_iter().for_each(|last| scrape.take_last_recovery(last));
+        }
+        self.count_recoveries(&finished);
+        for (cause, count) in &self.recoveries {
+            scrape.counter(RECOVERIES, vec![Label::new("cause", cause.clone())], *count);
+        }
+        scrape.recorder.handle().render() + &histograms::render(items(&status["proxies"]))
+    }
+
+    fn count_recoveries(&mut self, finished: &[&Value]) {
+        for recovery in finished {
+            if let (Some(epoch), Some(cause)) =
+                (recovery["epoch"].as_u64(), recovery["cause"].as_str())
+                && epoch > self.counted_epoch
+            {
+                self.counted_epoch = epoch;
+                *self.recoveries.entry(cause.to_owned()).or_default() += 1;
+            }
+        }
     }
 }
 
-impl Metrics {
-    /// Takes a status in and writes everything down, as Prometheus reads it.
-    pub(super) fn render(&mut self, status: &Value) -> String {
-        self.gauge(BUILD, vec![Label::new("version", env!("CARGO_PKG_VERSION"))], 1.0);
-        for row in NODE {
-            self.take(row, status, &[]);
-        }
-        for List { list, label, by, rows } in LISTS {
-            for object in status.pointer(list).and_then(Value::as_array).into_iter().flatten() {
-                let Some(value) = object.pointer(by) else { continue };
-                let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                let labels = [Label::new(*label, value)];
-                rows.iter().for_each(|row| self.take(row, object, &labels));
+/// The series of one scrape.
+struct Scrape {
+    recorder: PrometheusRecorder,
+}
+
+impl Scrape {
+    fn new() -> Self {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let others = [
+            (BUILD, "The version, as a label"),
+            (RECOVERIES, "Recoveries that this node led, by why the epoch before ended"),
+            (TOOK, "How long the last recovery took until clients were served"),
+            (PHASES, "How long each phase of the last recovery took"),
+            (HEALTH, "1 for this node's verdict on the cluster, 0 for the other verdicts"),
+            (TOLERATED, "How many more failures of this kind leave the cluster serving"),
+        ];
+        for (name, help) in rows().map(|row| (row.name, row.help)).chain(others) {
+            let (key, help) = (KeyName::from(name), SharedString::from(help));
+            if name.ends_with("_total") {
+                recorder.describe_counter(key, None, help);
+            } else {
+                recorder.describe_gauge(key, None, help);
             }
         }
-        self.take_recoveries(status);
-        self.recorder.handle().render() + &Self::render_groups(status)
+        Self { recorder }
     }
 
-    /// A new recorder each time, so that a group's series end when it is deleted or changes coordinator.
-    fn render_groups(status: &Value) -> String {
-        let metrics = Self::default();
-        for group in status["kafka"]["groups"].as_array().into_iter().flatten() {
-            let labels = [Label::new(
-                "group",
-                group["group"].as_str().unwrap_or_default().replace('\\', "\\\\"),
-            )];
-            GROUP.iter().for_each(|row| metrics.take(row, group, &labels));
+    fn take_lists(&self, status: &Value) {
+        for List { list, label, by, rows } in LISTS {
+            for object in status.pointer(list).map(items).unwrap_or_default() {
+                let Some(value) = object.pointer(by) else { continue };
+                // The exporter takes a backslash for the start of an escape.
+                let escaped = |text: &str| text.replace('\\', "\\\\");
+                let value = value.as_str().map_or_else(|| value.to_string(), escaped);
+                self.take_all(rows, object, &[Label::new(*label, value)]);
+            }
         }
-        metrics.recorder.handle().render()
+    }
+
+    fn take_health(&self, health: &Value) {
+        let Some(tolerates) = health["tolerates"].as_object() else { return };
+        for verdict in Verdict::ALL.map(Verdict::name) {
+            let is_so = f64::from(u8::from(health["verdict"] == verdict));
+            self.gauge(HEALTH, vec![Label::new("verdict", verdict)], is_so);
+        }
+        for (kind, count) in tolerates {
+            let labels = vec![Label::new("kind", kind.clone())];
+            self.gauge(TOLERATED, labels, count.as_f64().unwrap_or(0.0));
+        }
+    }
+
+    fn take_last_recovery(&self, recovery: &Value) {
+        let seconds = |ms: &Value| ms.as_f64().unwrap_or(0.0) / 1000.0;
+        self.gauge(TOOK, Vec::new(), seconds(&recovery["took_ms"]));
+        for (phase, ms) in recovery["phases_ms"].as_object().into_iter().flatten() {
+            self.gauge(PHASES, vec![Label::new("phase", phase.clone())], seconds(ms));
+        }
+    }
+
+    fn take_all(&self, rows: &[Row], of: &Value, labels: &[Label]) {
+        rows.iter().for_each(|row| self.take(row, of, labels));
     }
 
     fn take(&self, row: &Row, of: &Value, labels: &[Label]) {
@@ -109,31 +160,6 @@ impl Metrics {
         }
     }
 
-    /// The status keeps the last recoveries: each is counted once.
-    fn take_recoveries(&mut self, status: &Value) {
-        let recoveries = status.pointer("/recovery/recoveries").and_then(Value::as_array);
-        for recovery in recoveries.into_iter().flatten() {
-            let (Some(epoch), Some(cause), Some(took_ms)) = (
-                recovery["epoch"].as_u64(),
-                recovery["cause"].as_str(),
-                recovery["took_ms"].as_f64(),
-            ) else {
-                continue;
-            };
-            if epoch <= self.counted_epoch {
-                continue;
-            }
-            self.counted_epoch = epoch;
-            let key = Key::from_parts(RECOVERIES, vec![Label::new("cause", cause.to_owned())]);
-            self.recorder.register_counter(&key, &METADATA).increment(1);
-            self.gauge(TOOK, Vec::new(), took_ms / 1000.0);
-            for (phase, ms) in recovery["phases_ms"].as_object().into_iter().flatten() {
-                let labels = vec![Label::new("phase", phase.clone())];
-                self.gauge(PHASES, labels, ms.as_f64().unwrap_or(0.0) / 1000.0);
-            }
-        }
-    }
-
     fn gauge(&self, name: &'static str, labels: Vec<Label>, value: f64) {
         self.recorder.register_gauge(&Key::from_parts(name, labels), &METADATA).set(value);
     }
@@ -141,6 +167,15 @@ impl Metrics {
     fn counter(&self, name: &'static str, labels: Vec<Label>, value: u64) {
         self.recorder.register_counter(&Key::from_parts(name, labels), &METADATA).absolute(value);
     }
+}
+
+fn rows() -> impl Iterator<Item = &'static Row> {
+    let lists = LISTS.iter().flat_map(|list| list.rows);
+    NODE.iter().chain(LEADER).chain(LOG_SERVER).chain(lists)
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]
@@ -193,7 +228,6 @@ mod tests {
 
     #[test]
     fn names_tell_their_unit() {
-        let rows = || NODE.iter().chain(GROUP).chain(LISTS.iter().flat_map(|list| list.rows));
         for row in rows() {
             assert_eq!(row.name.ends_with("_total"), row.kind == Counter, "{}", row.name);
             let is_time = matches!(row.kind, Milliseconds | Microseconds);

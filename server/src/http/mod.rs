@@ -5,6 +5,7 @@
 //!  GET /readyz   200: the node's epoch commits                     503: why not, as JSON
 //!  GET /status   what `millrace status -o json` prints
 //!  GET /metrics  the same numbers, for Prometheus
+//!  GET /         the read-only page: see `page`
 //!
 //!  connections, CONNECTIONS_MAX --> a thread and runtime of their own
 //!                                    --question--> [QUESTIONS_MAX] --> the node's loop
@@ -15,7 +16,9 @@
 //! connections use TLS. A request's extensions hold its [`connection::Peer`].
 
 pub(crate) mod connection;
+mod histograms;
 mod metrics;
+pub(crate) mod page;
 mod table;
 
 use std::net::{SocketAddr, TcpListener};
@@ -76,6 +79,7 @@ impl HttpThread {
         listen: SocketAddr,
         tls: Tls,
         access: Option<&Access>,
+        page: Router,
     ) -> Result<(Self, mpsc::Receiver<Question>)> {
         let listener = TcpListener::bind(listen)
             .with_context(|| format!("http_address: cannot listen on {listen}"))?;
@@ -85,7 +89,7 @@ impl HttpThread {
         let (stop, stopped) = oneshot::channel();
         let (tls, current_tls) = watch::channel(tls);
         let node = Arc::new(Desk { questions, metrics: Mutex::new(Metrics::default()) });
-        let routes = Access::protect(access, router(node));
+        let routes = Access::protect(access, router(node).merge(page));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new()
             .name("http".to_owned())
@@ -251,7 +255,8 @@ mod tests {
 
     #[test]
     fn a_loop_that_hangs_or_ends_is_not_alive_and_questions_are_bounded() {
-        let (http, mut asked) = HttpThread::start(([127, 0, 0, 1], 0).into(), None, None).unwrap();
+        let (http, mut asked) =
+            HttpThread::start(([127, 0, 0, 1], 0).into(), None, None, Router::new()).unwrap();
         let address = http.address();
         let askers: Vec<_> = (0..QUESTIONS_MAX + 4)
             .map(|_| std::thread::spawn(move || get(address, "/livez")))

@@ -37,10 +37,37 @@ const fn row(name: &'static str, kind: Kind, field: &'static str, help: &'static
     Row { name, kind, field, help }
 }
 
-/// Of each consumer group in `/kafka/groups`, which is limited to 1,000.
-pub(super) const GROUP: &[Row] = &[
-    row("millrace_kafka_group_lag", Gauge, "/lag", "Records after the group's committed offsets"),
-    row("millrace_kafka_group_members", Gauge, "/members", "Members of the group"),
+/// Of the node that leads.
+pub(super) const LEADER: &[Row] = &[
+    row(
+        "millrace_leader_generations",
+        Gauge,
+        "/recovery/generations",
+        "Generations that the register holds",
+    ),
+    row(
+        "millrace_leader_seats_waiting",
+        Length,
+        "/recovery/members/seats_waiting",
+        "Seats that should pass on and do not yet",
+    ),
+    row(
+        "millrace_leader_warnings",
+        Length,
+        "/recovery/warnings",
+        "Settings that are not in force yet",
+    ),
+];
+
+/// Of a node that holds a placement slot.
+pub(super) const LOG_SERVER: &[Row] = &[
+    row("millrace_logserver_durable_version", Gauge, "/log/durable", "Fsynced up to here"),
+    row(
+        "millrace_logserver_known_committed_version",
+        Gauge,
+        "/log/known_committed",
+        "Known durable on all log servers",
+    ),
 ];
 
 /// Fields that are there once.
@@ -75,13 +102,6 @@ pub(super) const NODE: &[Row] = &[
         Gauge,
         "/sequencer/requests_waiting",
         "Requests that wait for an earlier one",
-    ),
-    row("millrace_logserver_durable_version", Gauge, "/log/durable", "Fsynced up to here"),
-    row(
-        "millrace_logserver_known_committed_version",
-        Gauge,
-        "/log/known_committed",
-        "Known durable on all log servers",
     ),
     row(
         "millrace_logserver_full",
@@ -182,23 +202,12 @@ pub(super) const NODE: &[Row] = &[
         "Whether this node leads the epoch that serves",
     ),
     row(
-        "millrace_leader_generations",
-        Gauge,
-        "/recovery/generations",
-        "Generations that the register holds",
-    ),
-    row(
         "millrace_leader_absent_log_servers",
         Length,
         "/plan/absent",
         "Log servers that the epoch is written without",
     ),
-    row(
-        "millrace_leader_seats_waiting",
-        Length,
-        "/recovery/members/seats_waiting",
-        "Seats that should pass on and do not yet",
-    ),
+    row("millrace_cluster_replication", Gauge, "/plan/replication", "Replicas of each stream"),
     row("millrace_cluster_peers_refused_total", Counter, "/cluster/refused", "Peers turned away"),
     row(
         "millrace_process_cpu_seconds",
@@ -270,6 +279,18 @@ pub(super) const LISTS: &[List] = &[
                 "/known_committed",
                 "Durable on all log servers",
             ),
+            row(
+                "millrace_proxy_committed_records_total",
+                Counter,
+                "/committed/records",
+                "Records committed in this epoch",
+            ),
+            row(
+                "millrace_proxy_committed_bytes_total",
+                Counter,
+                "/committed/bytes",
+                "Bytes of records committed in this epoch",
+            ),
             row("millrace_proxy_fenced", True, "/fenced", "Whether its epoch is over"),
         ],
     },
@@ -304,6 +325,31 @@ pub(super) const LISTS: &[List] = &[
                 "Whether old reads are refused early",
             ),
         ],
+    },
+    List {
+        list: "/kafka/groups",
+        label: "group",
+        by: "/group",
+        rows: &[
+            row(
+                "millrace_kafka_group_lag",
+                Gauge,
+                "/lag",
+                "Records after the group's committed offsets",
+            ),
+            row("millrace_kafka_group_members", Gauge, "/members", "Members of the group"),
+        ],
+    },
+    List {
+        list: "/health/nodes",
+        label: "node",
+        by: "/node",
+        rows: &[row(
+            "millrace_cluster_node_up",
+            True,
+            "/up",
+            "Whether this node reaches that member",
+        )],
     },
     List {
         list: "/cluster/nodes",

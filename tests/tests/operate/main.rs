@@ -6,5 +6,6 @@ mod deployment;
 mod formats;
 mod growth;
 mod init;
+mod monitoring;
 mod permissions;
 mod reload;

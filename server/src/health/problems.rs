@@ -1,0 +1,250 @@
+//! What is wrong with the cluster, and what the operator should do about it.
+
+use serde::Serialize;
+
+use super::summary::{LastError, Summary};
+use super::{Overview, reaches_register};
+
+/// The problem that makes a serving cluster read-only.
+pub(super) const DISK_FULL: &str = "disk_full";
+/// Problems in one status; the most severe are kept.
+const PROBLEMS_MAX: usize = 100;
+/// A certificate is a problem from this long before it expires.
+const CERTIFICATE_WARNING_SECONDS: i64 = 14 * DAY_SECONDS;
+const DAY_SECONDS: i64 = 86_400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Level {
+    /// Commits fail or wait.
+    Critical,
+    /// Redundancy is reduced, or an outage lies ahead.
+    Warning,
+    /// Does not affect the verdict.
+    Notice,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Problem {
+    pub(super) level: Level,
+    pub(super) code: &'static str,
+    pub(super) what: String,
+    action: String,
+}
+
+/// The most severe first; within a level, causes come before their effects.
+pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
+    let mut found = Problems { cluster, all: Vec::new() };
+    found.check_required_nodes();
+    found.check_register();
+    found.check_serving();
+    found.check_links();
+    found.check_replicas();
+    cluster.live().for_each(|node| found.check_node(node));
+    found.check_leader();
+    found.check_cursors();
+    found.check_configuration();
+    found.all.sort_by_key(|problem| problem.level);
+    found.all.truncate(PROBLEMS_MAX);
+    found.all
+}
+
+struct Problems<'a> {
+    cluster: &'a Overview,
+    all: Vec<Problem>,
+}
+
+impl Problems<'_> {
+    fn check_required_nodes(&mut self) {
+        let cluster = self.cluster;
+        if let Some(plan) = cluster.plan() {
+            let down = cluster.down(&plan.log_servers);
+            let missing = down.len() + plan.absent.len();
+            if !down.is_empty() && missing >= plan.replication {
+                let what = format!(
+                    "too many log servers are missing: {missing}, and replication {} allows {}",
+                    plan.replication,
+                    plan.replication.saturating_sub(1)
+                );
+                let action = format!(
+                    "Start {}, or repair the network. If the data is lost for good, see \
+                     `millrace cluster recover --help`.",
+                    down.join(", ")
+                );
+                self.add(Level::Critical, "log_servers_missing", what, &action);
+            }
+        }
+        if cluster.is_complete() && cluster.candidates().next().is_none() {
+            let action = "Start a node that is in `leaders` of the cluster configuration.";
+            let what = "no leader candidate is reachable".to_owned();
+            self.add(Level::Critical, "no_leader_candidate", what, action);
+        }
+    }
+
+    fn check_register(&mut self) {
+        let cut_off: Vec<_> =
+            self.cluster.candidates().filter(|node| !reaches_register(node)).collect();
+        let Some(register) = cut_off.iter().find_map(|node| node.register.as_ref()) else { return };
+        let names: Vec<&str> = cut_off.iter().map(|node| node.node.as_str()).collect();
+        let error = reason(register.last_error.as_ref());
+        let what = format!("{} cannot reach the register{error}", names.join(", "));
+        let is_cause =
+            !self.cluster.own.serving && cut_off.len() == self.cluster.candidates().count();
+        let level = if is_cause { Level::Critical } else { Level::Warning };
+        let action = "Restore the register or the network to it. Every recovery needs it.";
+        self.add(level, "register_unreachable", what, action);
+    }
+
+    fn check_serving(&mut self) {
+        let own = &self.cluster.own;
+        if own.serving {
+            return;
+        }
+        let recovery = self.cluster.leader().filter(|(_, state)| state.phase != "serving");
+        let (what, action) = match (own.not_serving_reason.as_deref(), recovery) {
+            (Some("stopping"), _) => {
+                (format!("{} is shutting down", own.node), "Ask another node.")
+            }
+            (_, Some((leader, state))) => (
+                format!(
+                    "{} is recovering the cluster: phase {}, waiting for {}",
+                    leader.node, state.phase, state.waiting_for
+                ),
+                "If this lasts, restore what the recovery waits for.",
+            ),
+            (Some("no_epoch"), None) => (
+                format!("{} knows of no serving epoch", own.node),
+                "Start the other nodes. If they run, ask one of them: this node may be cut off.",
+            ),
+            _ => (
+                format!("{} sees no commits", own.node),
+                "Ask another node: this one may be cut off. Otherwise see `waiting_for` in \
+                 `millrace status -o json`.",
+            ),
+        };
+        self.add(Level::Critical, "not_serving", what, action);
+    }
+
+    fn check_links(&mut self) {
+        let cluster = self.cluster;
+        let down = cluster.expected_links().filter(|link| !link.is_up());
+        for link in down.filter(|link| !cluster.is_removed(&link.node)) {
+            let (node, error) = (&link.node, reason(link.last_error.as_ref()));
+            let what = format!("{node} at {} is unreachable{error}", link.address);
+            let action = format!(
+                "Start it or repair the network. If it is gone for good, run `millrace node remove {}`.",
+                node.trim_start_matches('n')
+            );
+            self.add(Level::Warning, "node_down", what, &action);
+        }
+    }
+
+    fn check_replicas(&mut self) {
+        for node in self.cluster.plan().iter().flat_map(|plan| &plan.absent) {
+            let action = if self.cluster.is_up(node) {
+                "Wait while it catches up. If this lasts, check its disk and its log."
+            } else {
+                "Bring it back, or join a standby node to replace it."
+            };
+            let what = format!("log server {node} is absent: its streams have one replica less");
+            self.add(Level::Warning, "log_server_absent", what, action);
+        }
+    }
+
+    fn check_node(&mut self, summary: &Summary) {
+        let node = &summary.node;
+        if summary.log.state == "full" {
+            let action = "Trim streams, free disk space or raise --quota-bytes.";
+            if self.cluster.plan().is_some_and(|plan| plan.log_servers.contains(node)) {
+                let what = format!("the log of {node} is full, so writes are refused");
+                self.add(Level::Critical, DISK_FULL, what, action);
+            } else {
+                let what = format!("the log of {node} is full");
+                self.add(Level::Warning, "standby_full", what, action);
+            }
+        }
+        if summary.log.damage.damaged > 0 {
+            let what = format!("corrupt blocks on {node}: {}", summary.log.damage.damaged);
+            let action = "They are repaired from a replica if there is one. See `log.damage` in that \
+                node's status, and check its disk.";
+            self.add(Level::Warning, "corrupt_blocks", what, action);
+        }
+        if !summary.reload.errors.is_empty() {
+            let what = format!("{node} refused changed files at its last reload");
+            let action = "Fix the files in `reload.errors` of its status, and send SIGHUP again.";
+            self.add(Level::Warning, "reload_failed", what, action);
+        }
+        for certificate in &summary.certificates {
+            let when = match certificate.expires_in_seconds {
+                ..=0 => "has expired".to_owned(),
+                left @ 1..DAY_SECONDS => format!("expires in {} h", left / 3600),
+                left @ DAY_SECONDS..CERTIFICATE_WARNING_SECONDS => {
+                    format!("expires in {} d", left / DAY_SECONDS)
+                }
+                _ => continue,
+            };
+            let what = format!("certificate {:?} of {node} {when}", certificate.name);
+            let action = match certificate.name.starts_with("register_") {
+                true => "Replace its files and restart the node.",
+                false => "Replace its files and send SIGHUP to the node.",
+            };
+            self.add(Level::Warning, "certificate_expiring", what, action);
+        }
+    }
+
+    fn check_leader(&mut self) {
+        let Some((_, state)) = self.cluster.leader() else { return };
+        for what in &state.members.seats_waiting {
+            let action = "Wait for the copy. If no standby is live, add one with `serve --join`.";
+            self.add(Level::Warning, "replacement_pending", what.clone(), action);
+        }
+        for what in &state.warnings {
+            let action = "Compare `millrace cluster describe` with the intended configuration.";
+            self.add(Level::Warning, "configuration_pending", what.clone(), action);
+        }
+    }
+
+    fn check_cursors(&mut self) {
+        let passes = self.cluster.live().filter_map(|node| node.retention.as_ref());
+        if let Some(count @ 1..) = passes.map(|retention| retention.overdue_cursors).max() {
+            let what = format!("cursors that retain data after their lease expired: {count}");
+            let action = "Restart their consumers or drop them; see `millrace cursor list`.";
+            self.add(Level::Warning, "cursors_overdue", what, action);
+        }
+    }
+
+    /// Explains why a cluster without other problems tolerates no failure.
+    fn check_configuration(&mut self) {
+        let cluster = self.cluster;
+        if cluster.plan().is_some_and(|plan| plan.replication == 1) {
+            let action = "To survive the loss of a disk, run several log servers with replication 2 \
+                or more.";
+            self.add(
+                Level::Notice,
+                "single_replica",
+                "each stream has one replica".to_owned(),
+                action,
+            );
+        }
+        let links = cluster.own.links();
+        let are_all_up = cluster.expected_links().all(|link| link.is_up()) && cluster.is_complete();
+        if !links.is_empty() && are_all_up && cluster.candidates().count() == 1 {
+            let action =
+                "For failover, list several nodes in `leaders` of the cluster configuration.";
+            self.add(
+                Level::Notice,
+                "single_candidate",
+                "only one node can lead".to_owned(),
+                action,
+            );
+        }
+    }
+
+    fn add(&mut self, level: Level, code: &'static str, what: String, action: &str) {
+        self.all.push(Problem { level, code, what, action: action.to_owned() });
+    }
+}
+
+fn reason(error: Option<&LastError>) -> String {
+    error.map(|error| format!(" ({}: {})", error.code, error.what)).unwrap_or_default()
+}

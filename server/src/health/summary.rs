@@ -1,0 +1,220 @@
+//! The part of a node's status that other nodes need for the verdict and the page.
+//!
+//! It has the layout of the status, so the full status that an older release sends is a valid summary.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The Kafka groups in one summary: those with the highest lag.
+const GROUPS_MAX: usize = 100;
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Summary {
+    pub(crate) node: String,
+    pub(crate) incarnation: u64,
+    pub(crate) up_ms: u64,
+    pub(crate) epoch: Option<u64>,
+    pub(crate) serving: bool,
+    pub(crate) not_serving_reason: Option<String>,
+    pub(crate) roles: Vec<String>,
+    pub(crate) plan: Option<Plan>,
+    /// Present on leader candidates.
+    pub(crate) recovery: Option<Leadership>,
+    pub(crate) proxies: Vec<Proxy>,
+    pub(crate) log: Log,
+    pub(crate) register: Option<Register>,
+    pub(crate) cluster: Option<Cluster>,
+    pub(crate) retention: Option<Retention>,
+    pub(crate) kafka: Option<Kafka>,
+    pub(crate) certificates: Vec<Certificate>,
+    pub(crate) reload: Reload,
+}
+
+impl Summary {
+    /// Extracts it from this node's status.
+    pub(crate) fn of(status: &Value) -> serde_json::Result<Self> {
+        let mut summary = Self::deserialize(status)?;
+        if let Some(kafka) = &mut summary.kafka {
+            kafka.groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
+            kafka.groups.truncate(GROUPS_MAX);
+        }
+        Ok(summary)
+    }
+
+    pub(crate) fn links(&self) -> &[Link] {
+        self.cluster.as_ref().map_or(&[], |cluster| &cluster.nodes)
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Plan {
+    pub(crate) leader: String,
+    pub(crate) log_servers: Vec<String>,
+    pub(crate) absent: Vec<String>,
+    pub(crate) replication: usize,
+}
+
+impl Plan {
+    /// The log servers, including absent ones.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &String> {
+        self.log_servers.iter().chain(&self.absent)
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Leadership {
+    pub(crate) phase: String,
+    pub(crate) waiting_for: String,
+    pub(crate) epoch: u64,
+    pub(crate) members: Members,
+    pub(crate) recoveries: Vec<Recovery>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Leadership {
+    pub(crate) fn is_leading(&self) -> bool {
+        !matches!(self.phase.as_str(), "following" | "idle")
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Members {
+    pub(crate) drained: Vec<String>,
+    pub(crate) removed: Vec<String>,
+    pub(crate) joined: Vec<Joined>,
+    pub(crate) seats_waiting: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Joined {
+    pub(crate) node: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Recovery {
+    pub(crate) epoch: u64,
+    pub(crate) cause: String,
+    pub(crate) ago_ms: u64,
+    pub(crate) took_ms: Option<u64>,
+    pub(crate) attempts: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Proxy {
+    pub(crate) committed: Committed,
+    /// By phase, and `total`.
+    pub(crate) latency: BTreeMap<String, Histogram>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Committed {
+    pub(crate) transactions: u64,
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Histogram {
+    pub(crate) buckets: Vec<u64>,
+    pub(crate) sum_us: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Log {
+    pub(crate) state: String,
+    pub(crate) damage: Damage,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Damage {
+    pub(crate) damaged: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Register {
+    pub(crate) state: String,
+    pub(crate) last_error: Option<LastError>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct LastError {
+    pub(crate) code: String,
+    pub(crate) what: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Cluster {
+    pub(crate) name: String,
+    pub(crate) address: Option<String>,
+    pub(crate) label: Option<String>,
+    /// Not sent to peers, which judge by their own links.
+    #[serde(skip_serializing)]
+    pub(crate) nodes: Vec<Link>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Link {
+    pub(crate) node: String,
+    pub(crate) address: String,
+    pub(crate) label: String,
+    pub(crate) state: String,
+    pub(crate) incarnation: Option<u64>,
+    pub(crate) breaks: u64,
+    pub(crate) last_error: Option<LastError>,
+}
+
+impl Link {
+    pub(crate) fn is_up(&self) -> bool {
+        self.state == "up"
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Retention {
+    pub(crate) overdue_cursors: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Kafka {
+    pub(crate) groups: Vec<Group>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Group {
+    pub(crate) group: String,
+    pub(crate) members: u64,
+    pub(crate) lag: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Certificate {
+    pub(crate) name: String,
+    pub(crate) expires_in_seconds: i64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Reload {
+    pub(crate) errors: Vec<String>,
+}
