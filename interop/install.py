@@ -1,13 +1,14 @@
 """Installs peers under target/interop on first use."""
 
 import hashlib
+import os
 import re
 import shutil
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
 
-from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, run
+from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, Failure, run
 
 KCAT_VERSION = "1.7.1"
 COPY_JARS = (
@@ -54,18 +55,40 @@ def kcat() -> list[Argument]:
     """The host's kcat, or else Debian's, unpacked with the libraries that the host lacks."""
     if shutil.which("kcat"):
         return ["kcat"]
-
-    def unpack(directory: Path) -> None:
-        if not run("apt-cache", "policy", "^kcat$"):
-            slowly("apt-get", "update")
-        plan = run("apt-get", "install", "--simulate", "--no-install-recommends", f"kcat={KCAT_VERSION}*")
-        slowly("apt-get", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE), cwd=directory)
-        for package in directory.glob("*.deb"):
-            run("dpkg-deb", "--extract", package, directory)
-
-    directory = once("kcat", KCAT_VERSION, unpack)
+    directory = once("kcat", KCAT_VERSION, partial(unpack_debian, "kcat", KCAT_VERSION))
     libraries = ":".join({str(library.parent) for library in directory.rglob("lib*.so.*")})
     return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/bin/kcat"]
+
+
+@cache
+def prometheus_program(name: str) -> str | Path:
+    """The host's prometheus or promtool, or else Debian's. Installing the package would start a service."""
+    if found := shutil.which(name):
+        return found
+    return once("prometheus", "debian", partial(unpack_debian, "prometheus", "")) / "usr/bin" / name
+
+
+@cache
+def chromedriver() -> str:
+    """The host's ChromeDriver. As root, Debian's is installed with Chromium if it is missing."""
+    if not shutil.which("chromedriver") and os.geteuid() == 0:
+        slowly("apt-get", "update")
+        packages = ("chromium", "chromium-driver", "fonts-dejavu-core")
+        slowly("apt-get", "install", "-y", "--no-install-recommends", *packages)
+    if found := shutil.which("chromedriver"):
+        return found
+    raise Failure("chromedriver is not on PATH: install the packages chromium and chromium-driver")
+
+
+def unpack_debian(name: str, version: str, directory: Path) -> None:
+    """Unpacks a package and those of its dependencies that the host lacks."""
+    if not run("apt-cache", "policy", f"^{name}$"):
+        slowly("apt-get", "update")
+    wanted = f"{name}={version}*" if version else name
+    plan = run("apt-get", "install", "--simulate", "--no-install-recommends", wanted)
+    slowly("apt-get", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE), cwd=directory)
+    for package in directory.glob("*.deb"):
+        run("dpkg-deb", "--extract", package, directory)
 
 
 def build(name: str, *command: Argument) -> Path:

@@ -34,12 +34,16 @@ class Millrace:
         users: Mapping[str, str] | None = None,
         options: Sequence[Argument] = (),
         profile: str = "dev",
+        http: bool = False,
+        register: str | None = None,
     ) -> None:
         self.binary = binary(profile)
         self.directory = context.subdirectory("millrace")
         self.authority = Authority(self.directory)
         self.ports = {node: free_port() for node in range(1, nodes + 1)}
         self.native = {node: f"{HOST}:{free_port()}" for node in self.ports}
+        self.http = {node: f"{HOST}:{free_port()}" for node in self.ports if http}
+        self.register = register or f"file://{self.directory}/register"
         self.bootstrap = ",".join(f"{HOST}:{port}" for port in self.ports.values())
 
         shared = [*options]
@@ -64,6 +68,7 @@ class Millrace:
                 *(self.binary, "serve", "--dir", self.directory / f"node-{node}", *shared),
                 *(("--node", node) if nodes > 1 else ("--listen", self.native[node])),
                 *("--tls-cert", certificate, "--tls-key", key, "--kafka", f"{HOST}:{port}"),
+                *(("--http", self.http[node]) if http else ()),
             )
         for node in self.ports:
             self._wait_until_serving(node)
@@ -107,7 +112,7 @@ class Millrace:
     def _write_configuration(self) -> Path:
         nodes = list(self.native)
         text = (
-            f'cluster = "interop"\nregister = "file://{self.directory}/register"\nca = "ca.pem"\n'
+            f'cluster = "interop"\nregister = "{self.register}"\nca = "ca.pem"\n'
             f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = 2\n"
             "proxies = [1, 2]\nresolvers = [{ node = 1 }]\n"
         )

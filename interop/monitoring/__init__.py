@@ -1,0 +1,1 @@
+"""Prometheus, Chromium and load for the checks `rules`, `alerts` and `page`."""
