@@ -20,7 +20,7 @@ MARKUP = (
 )
 # Names are limited to A-Za-z0-9._/-.
 ODD_NAMES = ("__proto__", "../../status", "//example.invalid/x", "W" * 200)
-WIDTH, HEIGHT = 1280, 800
+WIDTH, HEIGHT = 1280, 860
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -48,7 +48,8 @@ def check(context: Context) -> str:
     expect(all(name.startswith(url) for name in loaded), f"outside resources: {loaded}")
     check_hostile_link(browser, url)
     check_failures(browser, cluster)
-    return f"{len(MARKUP)} injections and {len(ODD_NAMES)} odd names stay text; 4 states shown"
+    check_policy(browser, context)
+    return f"{len(MARKUP)} injections and {len(ODD_NAMES)} odd names stay text; 5 states shown"
 
 
 def check_healthy(browser: Browser) -> None:
@@ -115,6 +116,18 @@ def check_failures(browser: Browser, cluster: Millrace) -> None:
     browser.wait_for("#verdict", "Unavailable")
     cluster.kill(2)
     browser.wait_for("#verdict", "No response")
+
+
+def check_policy(browser: Browser, context: Context) -> None:
+    """A principal without `monitor` gets no verdict, but its own streams."""
+    policy = context.directory / "policy.toml"
+    policy.write_text('[principals.anonymous]\nadmin = ["orders"]\n')
+    node = start_nodes(context, 1, ("--policy", policy))
+    node.cli("stream", "create", "orders")
+    node.cli("append", "orders", "hello")
+    browser.open(f"http://{node.http[1]}/#stream=orders")
+    browser.wait_for("#verdict", "Health hidden")
+    browser.wait_for("#records td", "hello")
 
 
 def click_stream(browser: Browser, name: str) -> None:

@@ -49,10 +49,12 @@ def writing(cluster: Millrace, *topics: str, pause: float = 0.02) -> Iterator[No
 
 
 def produce(cluster: Millrace, topic: str, values: Sequence[bytes]) -> None:
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "queue.buffering.max.messages": 0})
+    limits = {"queue.buffering.max.messages": 0, "batch.size": 200_000}
+    producer, errors = Producer({"bootstrap.servers": cluster.bootstrap, **limits}), set()
     for value in values:
-        producer.produce(topic, value)
-    expect(producer.flush(HANG_SECONDS) == 0, f"not all records reached {topic}")
+        producer.produce(topic, value, on_delivery=lambda error, _: errors.add(error and error.str()))
+    is_flushed = producer.flush(HANG_SECONDS) == 0
+    expect(is_flushed and errors == {None}, f"not all records reached {topic}: {errors}")
 
 
 def commit_offset(cluster: Millrace, group: str, topic: str, offset: int) -> None:
