@@ -51,7 +51,7 @@ impl Access {
 async fn authorize(
     State(access): State<Access>,
     Extension(peer): Extension<Peer>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     if OPEN_ROUTES.contains(&request.uri().path()) {
@@ -82,12 +82,14 @@ async fn authorize(
     if let Err(denied) = check_route(&grants, request.uri()) {
         return refuse(principal, denied);
     }
+    // The page's lists show only what these grants describe.
+    request.extensions_mut().insert(grants);
     next.run(request).await
 }
 
 fn check_route(grants: &Grants, uri: &Uri) -> Result<(), Denied> {
     let is_allowed = match uri.path() {
-        // The files hold no data, and every listed principal may know the names of streams.
+        // The files hold no data, and the lists are filtered.
         "/" | "/page.css" | "/page.js" | "/page.svg" | "/api/streams" | "/api/consumers" => {
             grants.is_listed
         }

@@ -130,6 +130,16 @@ impl Grants {
         self.monitor || self.cluster_admin
     }
 
+    /// Whether it may see a stream's offsets and size.
+    pub(crate) fn describes(&self, stream: &str) -> bool {
+        self.allows(Operation::Describe, stream)
+    }
+
+    /// Whether it may see a Kafka group's members and lag.
+    pub(crate) fn describes_group(&self, name: &str) -> bool {
+        self.monitors() || self.uses_group(name)
+    }
+
     /// Whether it may commit anything at all.
     pub(super) fn commits(&self) -> bool {
         self.writes() || [&self.cursors, &self.locks, &self.keys].iter().any(|all| !all.is_empty())

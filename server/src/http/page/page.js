@@ -49,10 +49,10 @@ function poll(intervalMs, url, show, fail) {
       try {
         const response = await fetch(asked, { signal: AbortSignal.timeout(TIMEOUT_MS) });
         const body = await response.json();
-        if (!response.ok) throw new Error(body.detail);
+        if (!response.ok) throw new Error(body.detail, { cause: body.code });
         if (asked === url()) show(body);
       } catch (error) {
-        if (asked === url()) fail(error.message);
+        if (asked === url()) fail(error.message, error.cause);
       }
       isBusy = false;
     }
@@ -87,11 +87,14 @@ function showOverview(overview) {
   showPlots(overview);
 }
 
-function showDisconnected(why) {
-  showVerdict("No response", "critical", `This node does not respond (${why}). Try another node.`);
+function showDisconnected(why, code) {
+  // A principal without `monitor` can still browse its own streams.
+  const isDenied = code === "permission_denied";
+  if (isDenied) showVerdict("Health hidden", "notice", why);
+  else showVerdict("No response", "critical", `This node does not respond (${why}). Try another node.`);
   fill("tolerates");
   fill("problems");
-  document.body.classList.add("stale");
+  document.body.classList.toggle("stale", !isDenied);
 }
 
 function showVerdict(verdict, tone, summary) {

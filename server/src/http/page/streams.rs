@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
+use axum::{Extension, Json};
 use cli_support::escape;
 use client::PullFrom;
 use client::face::Client;
@@ -17,6 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Failure, Page};
+use crate::access::Grants;
 use crate::health::Overview;
 
 /// Rows of each list. `total` tells how many there are, and a prefix finds the others.
@@ -25,35 +26,59 @@ const ROWS_MAX: usize = 100;
 const LAG_READS_MAX: usize = 4;
 
 #[derive(Deserialize)]
-pub(super) struct Selection {
+pub(super) struct Parameters {
     /// Of the names of streams and groups.
     #[serde(default)]
     prefix: String,
 }
 
+/// What the request asks for and its sender may see.
+struct Selection {
+    prefix: String,
+    /// `None` without a policy.
+    grants: Option<Arc<Grants>>,
+}
+
+impl Selection {
+    fn new(parameters: Parameters, grants: Option<Extension<Arc<Grants>>>) -> Self {
+        Self { prefix: parameters.prefix, grants: grants.map(|grants| grants.0) }
+    }
+
+    fn has_stream(&self, name: &str) -> bool {
+        name.starts_with(&self.prefix) && self.grants.as_ref().is_none_or(|of| of.describes(name))
+    }
+
+    fn has_group(&self, name: &str) -> bool {
+        name.starts_with(&self.prefix)
+            && self.grants.as_ref().is_none_or(|of| of.describes_group(name))
+    }
+}
+
 /// `GET /api/streams`.
 pub(super) async fn list(
     State(page): State<Arc<Page>>,
-    query: Result<Query<Selection>, QueryRejection>,
+    grants: Option<Extension<Arc<Grants>>>,
+    query: Result<Query<Parameters>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
-    let Query(Selection { prefix }) = query?;
-    Ok(Json(page.read(|client| read_streams(client, prefix)).await?))
+    let selection = Selection::new(query?.0, grants);
+    Ok(Json(page.read(|client| read_streams(client, selection)).await?))
 }
 
 /// `GET /api/consumers`.
 pub(super) async fn consumers(
     State(page): State<Arc<Page>>,
-    query: Result<Query<Selection>, QueryRejection>,
+    grants: Option<Extension<Arc<Grants>>>,
+    query: Result<Query<Parameters>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
-    let Query(Selection { prefix }) = query?;
-    let groups = groups(&page.snapshot()?.cluster, &prefix);
-    let mut consumers = page.read(|client| read_cursors(client, prefix)).await?;
+    let selection = Selection::new(query?.0, grants);
+    let groups = groups(&page.snapshot()?.cluster, &selection);
+    let mut consumers = page.read(|client| read_cursors(client, selection)).await?;
     consumers["groups"] = groups;
     Ok(Json(consumers))
 }
 
-async fn read_streams(client: Client, prefix: String) -> Result<Value, Failure> {
-    let mut streams = select(&client, prefix).await?;
+async fn read_streams(client: Client, selection: Selection) -> Result<Value, Failure> {
+    let mut streams = select(&client, selection).await?;
     let total = streams.len();
     streams.truncate(ROWS_MAX);
     let states = describe(&client, streams.iter().map(|stream| stream.id).collect()).await?;
@@ -70,9 +95,9 @@ async fn read_streams(client: Client, prefix: String) -> Result<Value, Failure> 
 }
 
 /// The cursors that are furthest back.
-async fn read_cursors(client: Client, prefix: String) -> Result<Value, Failure> {
+async fn read_cursors(client: Client, selection: Selection) -> Result<Value, Failure> {
     let ledger = client.list_retention().await?;
-    let streams = select(&client, prefix).await?;
+    let streams = select(&client, selection).await?;
     let names: BTreeMap<_, _> = streams.iter().map(|stream| (stream.id, &stream.name)).collect();
     let mut cursors: Vec<(StreamId, &String, &Cursor)> = Vec::new();
     for (stream, retention) in ledger.iter().filter(|(stream, _)| names.contains_key(stream)) {
@@ -126,10 +151,10 @@ async fn lag(client: &Client, stream: StreamId, through: Version) -> Result<u64,
 }
 
 /// The groups with the highest lag, over all gateways.
-fn groups(cluster: &Overview, prefix: &str) -> Value {
+fn groups(cluster: &Overview, selection: &Selection) -> Value {
     let gateways = cluster.live().filter_map(|node| node.kafka.as_ref());
     let all = gateways.flat_map(|kafka| &kafka.groups);
-    let mut groups: Vec<_> = all.filter(|group| group.group.starts_with(prefix)).collect();
+    let mut groups: Vec<_> = all.filter(|group| selection.has_group(&group.group)).collect();
     groups.sort_by_key(|group| (std::cmp::Reverse(group.lag), &group.group));
     let rows = groups.into_iter().take(ROWS_MAX).map(|group| {
         let name = escape::bytes(group.group.as_bytes());
@@ -145,9 +170,9 @@ struct Stream {
 }
 
 /// Users' streams, by name.
-async fn select(client: &Client, prefix: String) -> Result<Vec<Stream>, Failure> {
+async fn select(client: &Client, selection: Selection) -> Result<Vec<Stream>, Failure> {
     let select = move |catalog: &Catalog| {
-        let named = catalog.iter().filter(|(name, _)| name.starts_with(&prefix));
+        let named = catalog.iter().filter(|(name, _)| selection.has_stream(name));
         let streams = named.filter_map(|(name, id)| {
             let kind = catalog.kind(id).filter(|kind| *kind != Kind::Internal)?;
             Some(Stream { name: name.to_owned(), id, kind })

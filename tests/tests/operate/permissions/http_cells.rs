@@ -12,7 +12,13 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
     let name = row.name;
     let ask = |path: &str| {
         let login = (rig.login == Login::Password).then_some((name, PASSWORD));
-        get(rig.tls(rig.node.http(), rig.certified(name)), path, login)
+        let mut response = (503, String::new());
+        // On a busy host, a read of the page may time out.
+        wait_until(|| {
+            response = get(rig.tls(rig.node.http(), rig.certified(name)), path, login);
+            response.0 != 503
+        });
+        response
     };
     wait_until(|| ask("/readyz").0 == 200);
     for (path, allowed, outcome) in [
@@ -20,6 +26,13 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
         ("/readyz", "CMAWROIS", 200),
         ("/status", "CM", 200),
         ("/metrics", "CM", 200),
+        ("/", "CMAWROI", 200),
+        ("/api/overview", "CM", 200),
+        ("/api/streams", "CMAWROI", 200),
+        ("/api/consumers", "CMAWROI", 200),
+        ("/api/records?stream=a.log", "CAR", 200),
+        ("/api/records?stream=b.none&stream=a.log", "C", 400),
+        ("/api/records?stream=__kafka/state", "C", 404),
         ("/livez/../status", "C", 404),
         ("/unknown", "C", 404),
     ] {
@@ -28,6 +41,7 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
         assert!(is_denied || status == outcome, "{name} x {path}: {response}");
         row.cell(path, allowed, !is_denied);
     }
+    row.cell("see a stream in the list", "CMAWR", ask("/api/streams").1.contains("a.log"));
 }
 
 #[test]
