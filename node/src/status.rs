@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use common::joined::JoinedNode;
 use common::membership::Membership;
+use common::message::EpochPlan;
 use common::{Endpoint, NodeId, Role, Time};
 use logserver::ScrubPass;
 use proxy::{CommitStats, Histogram, LATENCY_BOUNDS_US};
@@ -71,6 +72,7 @@ impl Node {
             "absent": plan.absent.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "replication": plan.replication,
             "failure_domains": plan.placement().domain_count(),
+            "domains": domains(plan),
             "absent_domains": plan.seats.domain_count(plan.absent.iter().copied()),
         })
     }
@@ -248,6 +250,15 @@ fn joined(membership: &Membership) -> Value {
         json!({"node": node, "address": address, "label": label})
     };
     json!(all.map(value).collect::<Vec<_>>())
+}
+
+/// The number of each log server's failure domain, if replicas are spread over shared domains.
+fn domains(plan: &EpochPlan) -> serde_json::Map<String, Value> {
+    let nodes =
+        plan.log_servers.iter().map(|server| server.node).chain(plan.absent.iter().copied());
+    nodes
+        .filter_map(|node| Some((node.to_string(), json!(plan.seats.domain_of(node)?.0))))
+        .collect()
 }
 
 fn committed(stats: &CommitStats) -> Value {

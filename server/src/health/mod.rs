@@ -130,7 +130,7 @@ impl Overview {
 
     fn tolerance(&self) -> Tolerance {
         let log_servers = self.plan().map_or(0, |plan| {
-            let missing = plan.absent.len() + self.down(&plan.log_servers).len();
+            let missing = plan.missing_replicas(&self.down(&plan.log_servers));
             plan.replication.saturating_sub(1 + missing)
         });
         // A candidate can take over only if it reaches the register.

@@ -59,12 +59,14 @@ impl Problems<'_> {
         let cluster = self.cluster;
         if let Some(plan) = cluster.plan() {
             let down = cluster.down(&plan.log_servers);
-            let missing = down.len() + plan.absent.len();
+            let missing = plan.missing_replicas(&down);
             if !down.is_empty() && missing >= plan.replication {
+                let absent = plan.absent.iter().map(String::as_str);
+                let names: Vec<_> = down.iter().copied().chain(absent).collect();
                 let what = format!(
-                    "too many log servers are missing: {missing}, and replication {} allows {}",
+                    "too many log servers are missing for replication {}: {}",
                     plan.replication,
-                    plan.replication.saturating_sub(1)
+                    names.join(", ")
                 );
                 let action = format!(
                     "Start {}, or repair the network. If the data is lost for good, see \
@@ -142,7 +144,7 @@ impl Problems<'_> {
     fn check_replicas(&mut self) {
         for node in self.cluster.plan().iter().flat_map(|plan| &plan.absent) {
             let action = if self.cluster.is_up(node) {
-                "Wait while it catches up. If this lasts, check its disk and its log."
+                "Wait while it catches up. If this lasts, check whether its disk is slow or full."
             } else {
                 "Bring it back, or join a standby node to replace it."
             };
@@ -160,7 +162,7 @@ impl Problems<'_> {
                 self.add(Level::Critical, DISK_FULL, what, action);
             } else {
                 let what = format!("the log of {node} is full");
-                self.add(Level::Warning, "standby_full", what, action);
+                self.add(Level::Warning, "log_full", what, action);
             }
         }
         if summary.log.damage.damaged > 0 {
@@ -199,8 +201,13 @@ impl Problems<'_> {
             self.add(Level::Warning, "replacement_pending", what.clone(), action);
         }
         for what in &state.warnings {
-            let action = "Compare `millrace cluster describe` with the intended configuration.";
-            self.add(Level::Warning, "configuration_pending", what.clone(), action);
+            let action = "`millrace cluster configure` shows the configuration in force.";
+            self.add(Level::Warning, "setting_not_in_force", what.clone(), action);
+        }
+        if let Some(change) = &state.change {
+            let what = format!("a reconfiguration is in progress: {}", change.progress);
+            let action = "Wait, or abandon it with `millrace cluster configure --cancel`.";
+            self.add(Level::Notice, "reconfiguring", what, action);
         }
     }
 
@@ -217,8 +224,8 @@ impl Problems<'_> {
     fn check_configuration(&mut self) {
         let cluster = self.cluster;
         if cluster.plan().is_some_and(|plan| plan.replication == 1) {
-            let action = "To survive the loss of a disk, run several log servers with replication 2 \
-                or more.";
+            let action = "To survive the loss of a disk, use a cluster with replication 2 or more; see \
+                `millrace cluster --help`.";
             self.add(
                 Level::Notice,
                 "single_replica",

@@ -2,7 +2,7 @@
 //!
 //! It has the layout of the status, so the full status that an older release sends is a valid summary.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -56,12 +56,20 @@ pub(crate) struct Plan {
     pub(crate) log_servers: Vec<String>,
     pub(crate) absent: Vec<String>,
     pub(crate) replication: usize,
+    /// A log server without an entry is a failure domain of its own.
+    pub(crate) domains: BTreeMap<String, u64>,
 }
 
 impl Plan {
     /// The log servers, including absent ones.
     pub(crate) fn slots(&self) -> impl Iterator<Item = &String> {
         self.log_servers.iter().chain(&self.absent)
+    }
+
+    /// The most replicas that a stream can lack without `down` and the absent log servers.
+    pub(crate) fn missing_replicas(&self, down: &[&str]) -> usize {
+        let missing = self.absent.iter().map(String::as_str).chain(down.iter().copied());
+        missing.map(|node| self.domains.get(node).ok_or(node)).collect::<BTreeSet<_>>().len()
     }
 }
 
@@ -74,6 +82,13 @@ pub(crate) struct Leadership {
     pub(crate) members: Members,
     pub(crate) recoveries: Vec<Recovery>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) change: Option<Change>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Change {
+    pub(crate) progress: String,
 }
 
 impl Leadership {

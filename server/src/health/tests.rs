@@ -80,7 +80,7 @@ fn the_problems_of_other_nodes_count() {
         ]);
     });
     assert_eq!(verdict, Verdict::Degraded);
-    assert_eq!(codes, ["corrupt_blocks", "certificate_expiring", "configuration_pending"]);
+    assert_eq!(codes, ["corrupt_blocks", "certificate_expiring", "setting_not_in_force"]);
 }
 
 #[test]

@@ -51,12 +51,7 @@ pub(super) const LEADER: &[Row] = &[
         "/recovery/members/seats_waiting",
         "Seats that should pass on and do not yet",
     ),
-    row(
-        "millrace_leader_warnings",
-        Length,
-        "/recovery/warnings",
-        "Settings that are not in force yet",
-    ),
+    row("millrace_leader_warnings", Length, "/recovery/warnings", "Settings that are not in force"),
 ];
 
 /// Of a node that holds a placement slot.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use client::Transaction;
 use serde_json::{Value, json};
-use tests::{Cluster, Node, Roles, SMALL_FILES, millrace, run, wait_until};
+use tests::{Cluster, Node, Roles, SMALL_FILES, Site, millrace, run, wait_until};
 
 use super::get;
 
@@ -85,6 +85,22 @@ fn a_node_that_never_leads_follows_the_cluster_into_an_outage_and_back() {
 }
 
 #[test]
+fn the_log_servers_of_one_failure_domain_count_as_one_failure() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut site = Site::loopback(directory.path(), 4);
+    site.options = vec!["--knob=spread_replicas=1".to_owned()];
+    let mut cluster = Cluster::at(directory.path(), Roles::all(4), site);
+    let text = cluster.definition_text("test", "tls");
+    let text = text.replace("rack 2", "rack 1").replace("rack 4", "rack 3");
+    std::fs::write(cluster.definition(), text).unwrap();
+    (1..=4).for_each(|id| start(&mut cluster, id));
+    wait_for_health(&cluster, 1, "healthy", &[]);
+    (3..=4).for_each(|id| cluster.kill(id));
+    let codes = ["node_down", "node_down", "log_server_absent", "log_server_absent"];
+    assert_eq!(wait_for_health(&cluster, 1, "degraded", &codes)["tolerates"]["log_servers"], 0);
+}
+
+#[test]
 fn a_node_without_an_epoch_says_what_it_waits_for() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(directory.path(), Roles::all(3));
@@ -112,6 +128,11 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     cluster.wait_until_serving(4);
     wait_for_event(&cluster, &[1], &[r#"event="node_joined" node="n4""#]);
     wait_for_health(&cluster, 4, "healthy", &["single_candidate"]);
+
+    let grow = ["cluster", "configure", "--add-log-server", "4", "--replication", "3"];
+    let _ = cluster.cli(&grow).with_code(0);
+    wait_for_event(&cluster, &[1], &[r#"event="log_server_added" node="n4""#]);
+    wait_for_event(&cluster, &[1], &["replication changed from 2 to 3"]);
 
     let _ = cluster.cli(&["node", "drain", "3"]).with_code(0);
     wait_for_event(&cluster, &[1], &[r#"event="node_drained" node="n3""#]);
