@@ -6,7 +6,7 @@
 //!           /proxies      -> millrace_proxy_clients{index="0"}                    a gauge for each of a list
 //! ```
 //!
-//! Each scrape starts from an empty recorder, so a series ends when its role, node or group leaves the status.
+//! Each scrape starts from an empty recorder, so a series ends when its subject leaves the status.
 
 use std::collections::BTreeMap;
 
