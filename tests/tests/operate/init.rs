@@ -161,6 +161,9 @@ fn the_registers_password_reaches_defined_nodes_only() {
     let expected = ["blue/node-1/register/password", "blue/register/password"]
         .map(|name| PathBuf::from(path(name)));
     assert_eq!(Vec::from_iter(files.map(|(path, _)| path)), expected);
-    let config = fs::read_to_string(path("blue/node-1/millrace.toml")).unwrap();
-    assert!(config.contains("register_password_file = \"register/password\""), "{config}");
+    // `serve` accepts the file, and looks for the password where it was copied.
+    fs::remove_file(&expected[0]).unwrap();
+    let config = path("blue/node-1/millrace.toml");
+    let said = millrace(&["serve", "--config", &config]).with_code(2).stderr;
+    assert!(said.contains(&format!("register_password: {}", expected[0].display())), "{said}");
 }

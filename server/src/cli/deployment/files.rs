@@ -41,7 +41,7 @@ impl Files {
         self.0.get(Path::new(path)).map(|(bytes, _)| &bytes[..])
     }
 
-    /// Writes the files durably. `directory` must be missing or empty; otherwise the error ends with `advice`.
+    /// Writes the files durably. If `directory` is not empty, the error ends with `advice`.
     pub(in crate::cli) fn create(&self, directory: &Path, advice: &str) -> Result<()> {
         if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
             let what = format!("directory_exists: {} is not empty; {advice}", directory.display());

@@ -123,7 +123,8 @@ impl NodePlan {
                 config += &setting(option, path);
             }
         }
-        files.add(CONFIG_FILE, config);
+        // Last, because every key after a table's header belongs to the table.
+        files.add(CONFIG_FILE, config + "\n[knobs]\nspread_replicas = 1\n");
         Ok(files)
     }
 
@@ -163,7 +164,6 @@ impl NodePlan {
                 setting("kafka_tls", true),
             ]);
         }
-        lines.push("\n[knobs]\nspread_replicas = 1\n".to_owned());
         Ok(lines.concat())
     }
 
