@@ -109,6 +109,8 @@ pub struct Block {
     pub record_count: u32,
     /// Empty when the log server has left them out.
     sections: Vec<Section>,
+    /// The body and its checksum, in a raw pull.
+    raw: Option<(Bytes, u32)>,
     commit_time: WallTime,
     filter: Arc<Filter>,
 }
@@ -135,29 +137,14 @@ impl Block {
         body: &Bytes,
         filter: &Arc<Filter>,
     ) -> Result<Self, Error> {
-        let PulledBlock { stream, base_offset, record_count, .. } = *entry;
-        let filter = filter.clone();
+        let PulledBlock { stream, record_count, .. } = *entry;
+        let block = Self::without_records(version, commit_time, entry, filter);
         let corrupt =
             |what: String| Error::new(Code::Corrupt, format!("{stream} {version}: {what}"));
         if body.is_empty() && !filter.is_empty() && record_count > 0 {
-            let sections = Vec::new();
-            return Ok(Self {
-                stream,
-                version,
-                base_offset,
-                record_count,
-                sections,
-                commit_time,
-                filter,
-            });
+            return Ok(block);
         }
-        let computed = crc32c::crc32c(body);
-        if computed != entry.checksum {
-            return Err(corrupt(format!(
-                "checksum {:08x}, computed {computed:08x}",
-                entry.checksum
-            )));
-        }
+        check_body(version, entry, body)?;
         let sections = sections(body).map_err(|error| corrupt(error.to_string()))?;
         let counted: u64 = sections.iter().map(|section| u64::from(section.record_count)).sum();
         if counted != u64::from(record_count) || record_count == 0 {
@@ -168,7 +155,37 @@ impl Block {
         if !sections.windows(2).all(|pair| pair[0].index < pair[1].index) {
             return Err(corrupt("sections out of order".to_owned()));
         }
-        Ok(Self { stream, version, base_offset, record_count, sections, commit_time, filter })
+        Ok(Self { sections, ..block })
+    }
+
+    /// Checks only the checksum, and keeps the body as it is.
+    pub(crate) fn check_raw(
+        version: Version,
+        commit_time: WallTime,
+        entry: &PulledBlock,
+        body: &Bytes,
+        filter: &Arc<Filter>,
+    ) -> Result<Self, Error> {
+        check_body(version, entry, body)?;
+        let raw = Some((body.clone(), entry.checksum));
+        Ok(Self { raw, ..Self::without_records(version, commit_time, entry, filter) })
+    }
+
+    fn without_records(
+        version: Version,
+        commit_time: WallTime,
+        entry: &PulledBlock,
+        filter: &Arc<Filter>,
+    ) -> Self {
+        let PulledBlock { stream, base_offset, record_count, .. } = *entry;
+        let (sections, raw, filter) = (Vec::new(), None, filter.clone());
+        Self { stream, version, base_offset, record_count, sections, raw, commit_time, filter }
+    }
+
+    /// The stored body and its crc32c, if the pull is [raw](crate::PullFrom::raw).
+    #[must_use]
+    pub fn raw(&self) -> Option<(&Bytes, u32)> {
+        self.raw.as_ref().map(|(body, checksum)| (body, *checksum))
     }
 
     /// The offset behind the last record.
@@ -222,6 +239,16 @@ impl Block {
         }
         Ok(delivered)
     }
+}
+
+fn check_body(version: Version, entry: &PulledBlock, body: &[u8]) -> Result<(), Error> {
+    let PulledBlock { stream, checksum, .. } = *entry;
+    let computed = crc32c::crc32c(body);
+    if computed == checksum {
+        return Ok(());
+    }
+    let detail = format!("{stream} {version}: checksum {checksum:08x}, computed {computed:08x}");
+    Err(Error::new(Code::Corrupt, detail))
 }
 
 #[cfg(test)]

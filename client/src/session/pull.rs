@@ -54,6 +54,7 @@ pub struct PullFrom {
     expected: BTreeMap<StreamId, Offset>,
     filter: Filter,
     bytes_max: Option<u64>,
+    is_raw: bool,
 }
 
 impl PullFrom {
@@ -86,6 +87,14 @@ impl PullFrom {
     #[must_use]
     pub fn filter(mut self, filter: Filter) -> Self {
         self.filter = filter;
+        self
+    }
+
+    /// Delivers blocks as they are stored, for copying: they have [`Block::raw`] instead of records, and
+    /// are not decompressed. A filter is ignored.
+    #[must_use]
+    pub const fn raw(mut self) -> Self {
+        self.is_raw = true;
         self
     }
 }
@@ -130,6 +139,7 @@ pub(super) struct Puller {
     filter: Arc<Filter>,
     /// See [`PullFrom::bytes_max`].
     bytes_max: Option<u64>,
+    is_raw: bool,
     position: Version,
     /// A progress mark through here will do: the consumer reads at this version.
     want: Version,
@@ -209,13 +219,15 @@ impl Session {
 
     pub(super) fn insert_puller(&mut self, cx: &mut Cx<'_>, from: PullFrom) -> PullerId {
         let puller = PullerId(self.key().0);
-        let PullFrom { streams, after, expected, filter, bytes_max } = from;
+        let PullFrom { streams, after, expected, filter, bytes_max, is_raw } = from;
+        let filter = if is_raw { Filter::default() } else { filter };
         self.pullers.insert(
             puller,
             Puller {
                 streams,
                 filter: Arc::new(filter),
                 bytes_max,
+                is_raw,
                 position: after,
                 want: Version::ZERO,
                 expected,
@@ -455,15 +467,17 @@ impl Session {
         let group = &mut found.groups[group as usize];
         let (source, is_late) = (group.source, matches!(reply, Reply::Late));
         let error = match reply {
-            Reply::Message(Message::Pulled(pulled)) => match group.take(&pulled, &found.filter) {
-                Ok(true) => {
-                    self.ready.insert(Item::Puller(puller));
-                    return;
+            Reply::Message(Message::Pulled(pulled)) => {
+                match group.take(&pulled, &found.filter, found.is_raw) {
+                    Ok(true) => {
+                        self.ready.insert(Item::Puller(puller));
+                        return;
+                    }
+                    // Nothing new, and perhaps without a wait: don't ask in a circle.
+                    Ok(false) => return self.rest_puller(cx, puller),
+                    Err(error) => error,
                 }
-                // Nothing new, and perhaps without a wait: don't ask in a circle.
-                Ok(false) => return self.rest_puller(cx, puller),
-                Err(error) => error,
-            },
+            }
             Reply::Refused(refusal) if is_final(&refusal) => refusal.into(),
             Reply::Refused(_) | Reply::Lost | Reply::Late => {
                 found.busy.insert(source);
@@ -587,7 +601,13 @@ impl Group {
     }
 
     /// Takes an answer in; says whether it brought the group forward.
-    fn take(&mut self, pulled: &PulledMessage, filter: &Arc<Filter>) -> Result<bool, Error> {
+    fn take(
+        &mut self,
+        pulled: &PulledMessage,
+        filter: &Arc<Filter>,
+        is_raw: bool,
+    ) -> Result<bool, Error> {
+        let check = if is_raw { Block::check_raw } else { Block::check };
         let corrupt = |what: String| {
             Error::new(Code::Corrupt, format!("{:?} after {}: {what}", self.source, self.through))
         };
@@ -615,13 +635,7 @@ impl Group {
                 if !in_order || self.streams.binary_search(&entry.stream).is_err() {
                     return Err(corrupt(format!("{} was not requested", entry.stream)));
                 }
-                blocks.push(Block::check(
-                    version.version,
-                    version.commit_time,
-                    entry,
-                    &body,
-                    filter,
-                )?);
+                blocks.push(check(version.version, version.commit_time, entry, &body, filter)?);
             }
             batches.push(Batch {
                 version: version.version,
