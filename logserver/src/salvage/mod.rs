@@ -7,11 +7,12 @@
 //! ```
 //!
 //! Source directories are only read. Memory holds one segment per log and a few numbers per stream. All new
-//! logs come from one plan, so their offsets agree.
+//! logs come from one plan, so their offsets agree. [`RestoredLog`] writes a log from a backup instead.
 
 mod catalog;
 mod merge;
 mod plan;
+mod restore;
 mod segment;
 mod survey;
 #[cfg(test)]
@@ -19,4 +20,5 @@ mod tests;
 mod writer;
 
 pub use plan::{Salvage, StreamLoss, Target};
+pub use restore::RestoredLog;
 pub use survey::Survey;

@@ -1,6 +1,7 @@
 //! Writes a new log directory: sealed segments of one epoch, the meta slots and the witness.
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::{fs, mem};
 
@@ -42,9 +43,16 @@ pub(super) struct Writer<'a> {
     sequence: Sequence,
     hash: u32,
     version: Version,
+    /// Versions that do not age idempotency ids.
+    pub(super) skipped: Vec<Range<Version>>,
 }
 
 impl Block {
+    /// A block whose checksum is known.
+    pub(super) const fn with_entry(entry: BlockEntry, body: Bytes) -> Self {
+        Self { entry, body }
+    }
+
     pub(super) fn new(
         stream: StreamId,
         base_offset: Offset,
@@ -79,6 +87,7 @@ impl<'a> Writer<'a> {
             sequence: Sequence::ZERO,
             hash: 0,
             version: Version::ZERO,
+            skipped: Vec::new(),
         }
     }
 
@@ -125,7 +134,8 @@ impl<'a> Writer<'a> {
     pub(super) fn finish(mut self, trims: Vec<StreamTrim>, served_at: WallTime) -> io::Result<()> {
         self.seal()?;
         let witness = Witness { served_at, ..self.witness() };
-        let manifest = Manifest { witness, ..Manifest::default() };
+        let manifest =
+            Manifest { witness, skipped: mem::take(&mut self.skipped), ..Manifest::default() };
         let mut meta = Meta {
             generation: 1,
             node: self.target.node,
