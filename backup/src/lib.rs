@@ -1,2 +1,32 @@
 //! Online backups to a directory or S3.
+//!
+//! ```text
+//! cluster --pull--> capture --> upload --> Store --> chain --> replay --> Restore, verify
+//! ```
+//!
+//! A target holds a chain of backups. Each has the blocks of all streams since the one before, in version
+//! order, and a manifest. Creating the manifest commits the backup. See `docs/src/backup.md` for the format.
 #![forbid(unsafe_code)]
+
+mod capture;
+mod chain;
+mod error;
+mod manifest;
+mod merge;
+mod object;
+mod replay;
+mod restore;
+mod source;
+mod store;
+mod upload;
+
+pub use capture::back_up;
+pub use chain::Chain;
+pub use error::{Error, ErrorKind};
+pub use manifest::{Gap, Manifest};
+pub use object::Batch;
+pub use replay::verify;
+pub use restore::{CutStream, RESTORE_MARKER, Restore, RestorePoint, Trim};
+pub use store::{S3Options, Store};
+
+type Result<T, E = Error> = std::result::Result<T, E>;

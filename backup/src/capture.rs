@@ -1,0 +1,331 @@
+//! Takes a backup. It only reads, so it holds no data back, and a trim can overtake it at any time.
+//!
+//! Each round notes all trims, *then* takes a read version, and copies through that version. Whatever allowed
+//! a trim (a floor, a snapshot, rewritten cursors, a deletion) was committed before it, so the backup holds
+//! that too. A pull that fails with `trimmed` starts another round, which keeps what was copied, records the
+//! missed records as a gap, and moves to a later version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use client::Client;
+use common::catalog::Catalog;
+use common::message::StreamState;
+use common::{Code, Offset, StreamId, Version};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ring::rand::{SystemRandom, generate};
+
+use crate::manifest::{DATA, FORMAT};
+use crate::merge::Merge;
+use crate::restore::restore_count;
+use crate::source::Source;
+use crate::store::Creation;
+use crate::upload::Uploader;
+use crate::{Batch, Chain, Error, ErrorKind, Gap, Manifest, Result, Store, chain};
+
+/// Consecutive rounds that may end no closer to their version than an earlier one did.
+const STALLED_ROUNDS_MAX: u32 = 64;
+/// After a round without progress: a trim may have reached only some replicas yet.
+const STALL_PAUSE: Duration = Duration::from_millis(250);
+const LOOKUPS_IN_FLIGHT_MAX: usize = 32;
+const SYSTEM_STREAMS: [(&str, StreamId); 3] = [
+    ("(idempotency ids)", StreamId::IDS),
+    ("(catalog)", StreamId::CATALOG),
+    ("(cursors and policies)", StreamId::RETENTION),
+];
+
+/// Adds a backup to `store`. It includes every commit that was acknowledged before this call.
+///
+/// # Errors
+/// See [`ErrorKind`]. `timeout` limits each wait for the cluster. Earlier backups stay as they are.
+pub async fn back_up(client: &Client, store: &Store, timeout: Duration) -> Result<Manifest> {
+    let (manifest, mut committed_folders) = continue_chain(store).await?;
+    let mut capture = Capture {
+        source: Source::new(client, timeout),
+        uploader: Uploader::new(store, &manifest),
+        position: Version(manifest.after),
+        open_gaps: BTreeMap::new(),
+        manifest,
+    };
+    let captured = capture.run().await;
+    let Capture { manifest, uploader, .. } = capture;
+    uploader.abandon().await;
+    let conflict = || {
+        let name = store.locate(&Manifest::name(manifest.number));
+        ErrorKind::Conflict.with(format!("a concurrent backup has written {name}"))
+    };
+    let error = match captured {
+        Ok(()) if chain::commit(store, &manifest).await? == Creation::Created => {
+            committed_folders.insert(manifest.folder());
+            if let Err(error) = delete_abandoned(store, manifest.number, &committed_folders).await {
+                tracing::warn!("objects of interrupted backups remain: {error}");
+            }
+            return Ok(manifest);
+        }
+        Ok(()) => conflict(),
+        // The winner deletes this backup's folder, which can fail an upload.
+        Err(error) if error.kind() == Some(ErrorKind::Store) => {
+            match store.read(&Manifest::name(manifest.number), u64::MAX).await {
+                Ok(_) => conflict(),
+                Err(_) => error,
+            }
+        }
+        Err(error) => error,
+    };
+    // The next backup deletes whatever remains.
+    let _ = store.delete_folder(&manifest.folder()).await;
+    Err(error)
+}
+
+/// Checks that the earlier backups have all their objects. Returns the start of the next manifest, and
+/// their folders.
+async fn continue_chain(store: &Store) -> Result<(Manifest, BTreeSet<String>)> {
+    let mut chain = Chain::open_for_writing(store).await?;
+    let sizes = store.list(DATA).await?;
+    let (mut last, mut folders) = (Manifest::default(), BTreeSet::new());
+    while let Some(manifest) = chain.next().await? {
+        for (index, object) in manifest.objects.iter().enumerate() {
+            let name = manifest.object_name(index);
+            let size = *sizes.get(&name).ok_or_else(|| Error::missing(&store.locate(&name)))?;
+            if size != object.bytes {
+                let what = format!("it has {size} bytes instead of {}", object.bytes);
+                return Err(Error::damaged(&store.locate(&name), what));
+            }
+        }
+        folders.insert(manifest.folder());
+        last = manifest;
+    }
+    let random = generate(&SystemRandom::new()).expect("the system has random numbers");
+    let next = Manifest {
+        format: FORMAT,
+        number: last.number + 1,
+        previous: chain.hash,
+        // JSON readers that use doubles keep 53 bits.
+        attempt: u64::from_le_bytes(random.expose()) >> 11,
+        after: last.version,
+        restores: last.restores,
+        streams: last.streams,
+        ..Manifest::default()
+    };
+    Ok((next, folders))
+}
+
+/// Deletes the objects of attempts that can no longer commit, because their number is taken.
+async fn delete_abandoned(store: &Store, last: u64, committed: &BTreeSet<String>) -> Result<()> {
+    for folder in store.folders(DATA).await? {
+        let is_decided = Manifest::number_of_folder(&folder).is_some_and(|number| number <= last);
+        if is_decided && !committed.contains(&folder) {
+            store.delete_folder(&folder).await?;
+        }
+    }
+    Ok(())
+}
+
+struct Capture<'a> {
+    source: Source<'a>,
+    uploader: Uploader,
+    manifest: Manifest,
+    /// Everything through here is copied or in a gap.
+    position: Version,
+    /// Each stream's last gap, by its index in the manifest.
+    open_gaps: BTreeMap<StreamId, usize>,
+}
+
+impl Capture<'_> {
+    async fn run(&mut self) -> Result<()> {
+        if self.manifest.number > 1 {
+            self.check_history().await?;
+        }
+        let (mut lag_min, mut stalled, mut pulls_ids_apart) = (u64::MAX, 0, false);
+        loop {
+            let (start, ends) = (self.position, self.begin_round().await?);
+            let trimmed = match self.copy(&ends, pulls_ids_apart).await {
+                Ok(()) => return self.finish(&ends).await,
+                Err(Error::Cluster(error)) if error.code() == Code::Trimmed => error,
+                Err(error) => return Err(error),
+            };
+            let lag = self.manifest.version - self.position.0;
+            stalled = if lag < lag_min { 0 } else { stalled + 1 };
+            lag_min = lag_min.min(lag);
+            if stalled >= STALLED_ROUNDS_MAX {
+                return Err(ErrorKind::Overtaken.with(format!(
+                    "trims overtook the backup {STALLED_ROUNDS_MAX} times and it is not catching up \
+                    ({trimmed}). Hold that stream with a cursor, or use a faster target"
+                )));
+            }
+            tracing::info!("a trim overtook the backup at {}: {trimmed}", self.position);
+            // Each replica trims the ids by itself. Alone, they are pulled from a random one.
+            pulls_ids_apart = self.position == start && stalled > 0;
+            if pulls_ids_apart {
+                tokio::time::sleep(STALL_PAUSE).await;
+            }
+        }
+    }
+
+    /// Checks that the cluster has the last block of each stream where the previous backup has it.
+    async fn check_history(&mut self) -> Result<()> {
+        let (after, now) = (self.position, self.source.read_version().await?);
+        if now < after {
+            return Err(Error::diverged(format!(
+                "the last backup is at {after}, the cluster at {now}"
+            )));
+        }
+        if restore_count(&self.source.catalog().await?) != self.manifest.restores {
+            return Err(Error::diverged("the cluster and the last backup differ by a restore"));
+        }
+        let known = &self.manifest.streams;
+        let streams: Vec<_> = known.keys().map(|id| StreamId(*id)).collect();
+        let states = self.source.describe(&streams, now).await?;
+        let source = &self.source;
+        let compare = |state: StreamState| async move {
+            let (stream, known) = (state.stream, &known[&state.stream.0]);
+            let end = Offset(known.next_offset);
+            let is_comparable = stream != StreamId::IDS && known.first_offset < known.next_offset;
+            let found = match state {
+                _ if !is_comparable || state.first_offset >= end => return Ok(None),
+                _ if state.next_offset <= end => state.last_version,
+                _ => source.version_before(stream, end).await?,
+            };
+            Ok::<_, Error>((found.0 != known.last_version).then_some(stream))
+        };
+        let differing = stream::iter(states).map(compare).buffer_unordered(LOOKUPS_IN_FLIGHT_MAX);
+        let differing: Vec<_> = differing.try_collect().await?;
+        let differing: Vec<_> = differing.into_iter().flatten().collect();
+        // A block may have been trimmed before its lookup.
+        for state in self.source.describe(&differing, now).await? {
+            let known = &known[&state.stream.0];
+            if state.first_offset.0 < known.next_offset {
+                let (name, version) = (&known.name, Version(known.last_version));
+                return Err(Error::diverged(format!("the cluster lacks {version} of {name}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the trims and then chooses the version. Returns all streams at that version or later.
+    async fn begin_round(&mut self) -> Result<Vec<StreamState>> {
+        let streams: Vec<_> = all_streams(&self.source.catalog().await?).into_keys().collect();
+        let mut version = self.position;
+        for state in self.source.describe(&streams, self.position).await? {
+            self.note_trim(&state)?;
+            version = version.max(state.trimmed_through);
+        }
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.manifest.time_us = now.as_micros() as u64;
+        version = version.max(self.source.read_version().await?);
+        self.manifest.version = self.manifest.version.max(version.0);
+        self.manifest.epoch = self.source.epoch().await?.0;
+
+        let catalog = self.source.catalog().await?;
+        self.manifest.restores = restore_count(&catalog);
+        self.manifest.next_stream = catalog.next_id().0;
+        let names = all_streams(&catalog);
+        for (stream, name) in &names {
+            (*name).clone_into(&mut self.manifest.streams.entry(stream.0).or_default().name);
+        }
+        let streams: Vec<_> = names.into_keys().collect();
+        self.source.describe(&streams, Version(self.manifest.version)).await
+    }
+
+    fn note_trim(&mut self, state: &StreamState) -> Result<()> {
+        let StreamState { stream, trimmed_through: through, first_offset, .. } = *state;
+        let known = self.manifest.streams.entry(stream.0).or_default();
+        if through.0 <= known.trimmed_through {
+            return Ok(());
+        }
+        let (start_offset, end_offset) = (known.next_offset, first_offset.0);
+        let fits = match through.cmp(&self.position) {
+            std::cmp::Ordering::Greater => end_offset >= start_offset,
+            _ => end_offset <= start_offset,
+        };
+        if !fits || end_offset < known.first_offset {
+            return Err(Error::diverged(format!(
+                "{stream} starts at {first_offset} after {through}"
+            )));
+        }
+        (known.trimmed_through, known.first_offset) = (through.0, end_offset);
+        if end_offset <= start_offset {
+            return Ok(());
+        }
+        (known.next_offset, known.last_version) = (end_offset, through.0);
+        let (gaps, after, through) = (&mut self.manifest.gaps, self.position.0, through.0);
+        match self.open_gaps.get(&stream).map(|index| &mut gaps[*index]) {
+            Some(gap) if gap.end_offset == start_offset => {
+                (gap.through, gap.end_offset) = (through, end_offset);
+            }
+            _ => {
+                self.open_gaps.insert(stream, gaps.len());
+                gaps.push(Gap { stream: stream.0, after, through, start_offset, end_offset });
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy(&mut self, ends: &[StreamState], pulls_ids_apart: bool) -> Result<()> {
+        let end = Version(self.manifest.version);
+        while self.position < end {
+            let mut groups: BTreeMap<(Version, bool), Vec<StreamId>> = BTreeMap::new();
+            for StreamState { stream, next_offset, .. } in ends {
+                let known = &self.manifest.streams[&stream.0];
+                if known.next_offset < next_offset.0 {
+                    let after = self.position.max(Version(known.trimmed_through));
+                    let is_apart = pulls_ids_apart && *stream == StreamId::IDS;
+                    groups.entry((after, is_apart)).or_default().push(*stream);
+                }
+            }
+            let groups = Vec::from_iter(groups.into_iter().map(|(key, streams)| (key.0, streams)));
+            let mut merge = Merge::open(&self.source, &groups, self.position, end).await?;
+            while let Some(batches) = merge.next(&self.source).await? {
+                for batch in batches {
+                    self.count(&batch)?;
+                    self.uploader.push(batch).await?;
+                }
+                self.position = merge.position;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the blocks continue their streams.
+    fn count(&mut self, batch: &Batch) -> Result<()> {
+        for (entry, _) in &batch.blocks {
+            let known = self.manifest.streams.entry(entry.stream.0).or_default();
+            if entry.base_offset.0 != known.next_offset {
+                return Err(offsets_differ(&known.name, entry.base_offset, known.next_offset));
+            }
+            known.next_offset += u64::from(entry.record_count);
+            known.last_version = batch.version.0;
+            if !entry.stream.is_system() {
+                self.manifest.records += u64::from(entry.record_count);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no stream ends early, and waits for the uploads.
+    async fn finish(&mut self, ends: &[StreamState]) -> Result<()> {
+        for state in ends {
+            let known = &self.manifest.streams[&state.stream.0];
+            let has_later_blocks = state.last_version.0 > self.manifest.version;
+            let end = state.next_offset;
+            if end.0 < known.next_offset || (end.0 > known.next_offset && !has_later_blocks) {
+                return Err(offsets_differ(&known.name, end, known.next_offset));
+            }
+        }
+        self.manifest.streams.retain(|_, stream| stream.next_offset > 0);
+        self.manifest.objects = self.uploader.finish().await?;
+        Ok(())
+    }
+}
+
+/// Deleted streams are included, so that a restore to an earlier version has their records.
+fn all_streams(catalog: &Catalog) -> BTreeMap<StreamId, &str> {
+    let all = SYSTEM_STREAMS.into_iter().chain(catalog.iter()).chain(catalog.deleted());
+    all.map(|(name, stream)| (stream, name)).collect()
+}
+
+fn offsets_differ(name: &str, found: Offset, expected: u64) -> Error {
+    Error::diverged(format!(
+        "{name} is at {found} in the cluster, and at o{expected} in the backup"
+    ))
+}

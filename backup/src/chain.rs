@@ -1,0 +1,152 @@
+//! The chain of manifests in a store, and the object `latest`, which shows that none is missing at its end.
+
+use std::ops::RangeInclusive;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use serde::Deserialize;
+
+use crate::manifest::{MANIFEST_BYTES_MAX, MANIFESTS, without_bom};
+use crate::store::Creation;
+use crate::{Error, ErrorKind, Manifest, Result, Store};
+
+const LATEST: &str = "latest";
+const LATEST_BYTES_MAX: u64 = 4096;
+const MANIFESTS_IN_FLIGHT_MAX: usize = 4;
+
+/// Reads the manifests in order, and checks that each follows the one before.
+pub struct Chain {
+    store: Store,
+    manifests: BoxStream<'static, Result<(Manifest, String)>>,
+    /// Reported after the last manifest, so that a restore to an earlier version does not need `latest`.
+    latest_error: Option<Error>,
+    /// Of the last manifest returned, as are the next two.
+    number: u64,
+    version: u64,
+    pub(crate) hash: String,
+}
+
+/// A lower bound: a backup may be interrupted between its manifest and this object.
+#[derive(Deserialize)]
+struct Latest {
+    backup: u64,
+}
+
+impl Chain {
+    /// Opens a store that has at least one backup.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if it has none.
+    pub async fn open(store: &Store) -> Result<Self> {
+        let (numbers, latest_error) = survey(store).await?;
+        if numbers.is_empty() {
+            let what = format!("{} has no complete backup", store.locate(""));
+            return Err(ErrorKind::NotFound.with(what));
+        }
+        Ok(Self::new(store, numbers, latest_error))
+    }
+
+    /// Opens a store that a backup will be added to, and checks that it honours conditional writes.
+    pub(crate) async fn open_for_writing(store: &Store) -> Result<Self> {
+        let (numbers, latest_error) = survey(store).await?;
+        match latest_error {
+            Some(error) if !numbers.is_empty() || error.kind() != Some(ErrorKind::Missing) => {
+                return Err(error);
+            }
+            _ => {}
+        }
+        for _ in 0..2 {
+            if store.write_new(LATEST, latest(*numbers.end()).into()).await? == Creation::Exists {
+                return Ok(Self::new(store, numbers, None));
+            }
+        }
+        Err(ErrorKind::Store.with(format!(
+            "{} was overwritten despite If-None-Match; backups need conditional writes",
+            store.locate(LATEST)
+        )))
+    }
+
+    fn new(store: &Store, numbers: RangeInclusive<u64>, latest_error: Option<Error>) -> Self {
+        let source = store.clone();
+        let read = move |number| {
+            let (store, name) = (source.clone(), Manifest::name(number));
+            async move {
+                Manifest::decode(
+                    &store.locate(&name),
+                    &store.read(&name, MANIFEST_BYTES_MAX).await?,
+                )
+            }
+        };
+        let manifests = stream::iter(numbers).map(read).buffered(MANIFESTS_IN_FLIGHT_MAX).boxed();
+        let (store, hash) = (store.clone(), String::new());
+        Self { store, manifests, latest_error, number: 0, version: 0, hash }
+    }
+
+    /// The next manifest.
+    ///
+    /// # Errors
+    /// If it is missing or damaged, or belongs to another chain.
+    pub async fn next(&mut self) -> Result<Option<Manifest>> {
+        let Some((manifest, hash)) = self.manifests.next().await.transpose()? else {
+            return self.latest_error.take().map_or(Ok(None), Err);
+        };
+        let object = self.store.locate(&Manifest::name(self.number + 1));
+        if manifest.number != self.number + 1 {
+            return Err(Error::damaged(&object, format!("it holds backup {}", manifest.number)));
+        }
+        if manifest.previous != self.hash || manifest.after != self.version {
+            let previous = Manifest::name(self.number);
+            let what = format!("it does not follow {previous}; one of them is from another chain");
+            return Err(Error::damaged(&object, what));
+        }
+        (self.number, self.version, self.hash) = (manifest.number, manifest.version, hash);
+        Ok(Some(manifest))
+    }
+}
+
+/// Adds a backup whose objects are durable. `Exists` means that another backup has taken its number.
+pub(crate) async fn commit(store: &Store, manifest: &Manifest) -> Result<Creation> {
+    let (name, bytes) = (Manifest::name(manifest.number), manifest.encode());
+    if bytes.len() as u64 > MANIFEST_BYTES_MAX {
+        let what = format!("{name} has {} bytes; the limit is {MANIFEST_BYTES_MAX}", bytes.len());
+        return Err(ErrorKind::Store.with(what));
+    }
+    // A retried request can find its own first attempt.
+    if store.write_new(&name, bytes.clone()).await? == Creation::Exists
+        && store.read(&name, MANIFEST_BYTES_MAX).await? != bytes
+    {
+        return Ok(Creation::Exists);
+    }
+    store.write(LATEST, latest(manifest.number).into()).await?;
+    Ok(Creation::Created)
+}
+
+/// The numbers of the backups that must exist, and what is wrong with `latest`.
+async fn survey(store: &Store) -> Result<(RangeInclusive<u64>, Option<Error>)> {
+    let mut latest = read_latest(store).await;
+    if matches!(&latest, Err(error) if !is_about_content(error)) {
+        return latest.map(|count| (1..=count, None));
+    }
+    let listed = store.list(MANIFESTS).await?;
+    let listed = listed.keys().filter_map(|name| Manifest::number_of(name)).max().unwrap_or(0);
+    if latest.is_err() && listed > 0 {
+        // The first backup may have run between the two requests.
+        latest = read_latest(store).await;
+    }
+    Ok((1..=listed.max(*latest.as_ref().unwrap_or(&0)), latest.err()))
+}
+
+async fn read_latest(store: &Store) -> Result<u64> {
+    let bytes = store.read(LATEST, LATEST_BYTES_MAX).await?;
+    let latest: Latest = serde_json::from_slice(without_bom(&bytes))
+        .map_err(|error| Error::damaged(&store.locate(LATEST), error))?;
+    Ok(latest.backup)
+}
+
+fn is_about_content(error: &Error) -> bool {
+    matches!(error.kind(), Some(ErrorKind::Missing | ErrorKind::Damaged))
+}
+
+fn latest(number: u64) -> String {
+    format!("{{\"backup\":{number}}}\n")
+}

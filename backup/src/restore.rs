@@ -1,0 +1,290 @@
+//! Chooses the blocks and trims of a restored log.
+//!
+//! At a backup's own version, its trims apply. At a version between two backups, the trims of the earlier one
+//! apply, because what allowed the later trims may not be committed yet. The later backup must then have no
+//! gap before that version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Bytes, BytesMut};
+use common::catalog::{self, Catalog, Entry, Kind};
+use common::message::PulledBlock;
+use common::record::{Record, Section, decode_records, sections};
+use common::{Epoch, Offset, StreamId, Version, WallTime};
+
+use crate::replay::Replay;
+use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
+
+/// A file in a data directory that keeps a node from starting until the restore is complete.
+pub const RESTORE_MARKER: &str = "restore.incomplete";
+
+/// A restore creates and deletes a stream with this prefix, so that the catalog shows the fork forever.
+const FORK_PREFIX: &str = "__restored/";
+/// Skipped in addition to the versions for the downtime. It covers a clock error of nine hours.
+const VERSION_MARGIN: u64 = 1 << 40;
+/// Epochs and stream ids that the lost cluster may have used after its last backup.
+const EPOCH_MARGIN: u64 = 1000;
+const STREAM_MARGIN: u64 = 1000;
+const NAMED_STREAMS_MAX: usize = 5;
+
+/// What a restore produces.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RestorePoint {
+    /// The last version that is restored.
+    pub version: Version,
+    /// The number of the backup that has it.
+    pub backup: u64,
+    /// An epoch above those of the lost cluster.
+    pub epoch: Epoch,
+    /// When the newest known backup was taken.
+    pub served_at: WallTime,
+    /// Streams that end before `version`.
+    pub cut: BTreeMap<StreamId, CutStream>,
+}
+
+/// A stream that is restored to an earlier version than the others.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct CutStream {
+    /// Its name.
+    pub name: String,
+    /// Its last restored version.
+    pub through: Version,
+}
+
+/// A trim of the restored log.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Trim {
+    /// Inclusive.
+    pub through: Version,
+    /// The first offset that is left.
+    pub first_offset: Offset,
+    /// The version of the last trimmed block, or `through` if no backup has that block.
+    pub last_trimmed: Version,
+}
+
+/// Yields the versions of a restored log.
+pub struct Restore {
+    /// What is restored.
+    pub point: RestorePoint,
+    /// Final once [`Restore::next`] has returned `None`.
+    pub trims: BTreeMap<StreamId, Trim>,
+    /// Records returned so far, without those of system streams.
+    pub records: u64,
+    /// Bytes of the blocks returned so far.
+    pub bytes: u64,
+    chain: Chain,
+    replay: Replay,
+    next_offsets: BTreeMap<StreamId, Offset>,
+    catalog: Catalog,
+    commit_time: WallTime,
+    /// The version and stream id that mark the fork, until they are returned.
+    fork: Option<(Version, StreamId)>,
+}
+
+impl Restore {
+    /// Reads the manifests, and plans a restore to `version` or to the last backup. With `accept_loss`, a
+    /// stream with a gap before `version` ends where its gap starts.
+    ///
+    /// # Errors
+    /// See [`ErrorKind`].
+    pub async fn open(store: &Store, version: Option<Version>, accept_loss: bool) -> Result<Self> {
+        let (previous, target, newest) = find(store, version).await?;
+        let version = version.unwrap_or(Version(target.version));
+        let is_between = version.0 < target.version;
+        let cut = if is_between { cut_streams(&target, version) } else { BTreeMap::new() };
+        if !cut.is_empty() && !accept_loss {
+            return Err(gap_error(&target, version));
+        }
+        let mut trims = trims_of(if is_between { &previous } else { &target });
+        let lost_ids = target.gaps.iter().filter(|gap| gap.stream == StreamId::IDS.0);
+        if let Some(gap) = lost_ids.rev().find(|gap| is_between && gap.after < version.0) {
+            // Lookups then report an unknown outcome, instead of "not committed".
+            trims.insert(StreamId::IDS, Trim::new(gap.through.min(version.0), gap.end_offset));
+        }
+        let (epoch, served_at) = (Epoch(newest.epoch + EPOCH_MARGIN), WallTime(newest.time_us));
+        let fork_stream =
+            newest.next_stream.checked_add(STREAM_MARGIN).unwrap_or(newest.next_stream);
+        Ok(Self {
+            point: RestorePoint { version, backup: target.number, epoch, served_at, cut },
+            trims,
+            records: 0,
+            bytes: 0,
+            chain: Chain::open(store).await?,
+            replay: Replay::new(store, version),
+            next_offsets: BTreeMap::new(),
+            catalog: Catalog::default(),
+            commit_time: WallTime(0),
+            fork: Some((Version(newest.version + VERSION_MARGIN), StreamId(fork_stream))),
+        })
+    }
+
+    /// The next versions, verified. The last ones mark the fork, above every version of the chain.
+    ///
+    /// # Errors
+    /// Names an object that is missing or damaged.
+    pub async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
+        while self.fork.is_some() {
+            if let Some(mut batches) = self.replay.next().await? {
+                batches.retain(|batch| batch.version <= self.point.version);
+                batches.iter_mut().try_for_each(|batch| self.select(batch))?;
+                batches.retain(|batch| !batch.blocks.is_empty());
+                return Ok(Some(batches));
+            }
+            if self.replay.manifest.number == self.point.backup {
+                return Ok(self
+                    .fork
+                    .take()
+                    .map(|(version, stream)| self.mark_fork(version, stream)));
+            }
+            let missing = || Error::missing(&Manifest::name(self.point.backup));
+            self.replay.begin(self.chain.next().await?.ok_or_else(missing)?);
+        }
+        Ok(None)
+    }
+
+    /// Drops the blocks that are trimmed or cut off.
+    fn select(&mut self, batch: &mut Batch) -> Result<()> {
+        let version = batch.version;
+        self.commit_time = self.commit_time.max(batch.commit_time);
+        batch.blocks.retain(|(entry, _)| match self.trims.get_mut(&entry.stream) {
+            Some(trim) if version <= trim.through => {
+                if entry.base_offset.plus(u64::from(entry.record_count)) == trim.first_offset {
+                    trim.last_trimmed = version;
+                }
+                false
+            }
+            _ => self.point.cut.get(&entry.stream).is_none_or(|cut| version <= cut.through),
+        });
+        let damaged = |what: String| Error::damaged(&Manifest::name(self.point.backup), what);
+        for (entry, body) in &batch.blocks {
+            let (stream, count) = (entry.stream, u64::from(entry.record_count));
+            let first = self.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset);
+            let next = self.next_offsets.entry(stream).or_insert(first);
+            if entry.base_offset != *next {
+                return Err(damaged(format!("{stream} lacks {next}, which is not trimmed")));
+            }
+            *next = next.plus(count);
+            self.records += if stream.is_system() { 0 } else { count };
+            self.bytes += body.len() as u64;
+            if stream == StreamId::CATALOG && apply(&mut self.catalog, body).is_none() {
+                return Err(damaged(format!("the catalog is invalid at {version}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
+        let stream = if stream > self.catalog.next_id() { stream } else { self.catalog.next_id() };
+        let name = format!("{FORK_PREFIX}{}", version.0);
+        let creation = self.catalog.creation_of_kind(&name, stream, Kind::Internal);
+        self.catalog.apply(&creation).expect("the key and the id are unused");
+        let deletion = self.catalog.deletion(stream).as_ref().map(Entry::to_record);
+        let first = self.next_offsets.get(&StreamId::CATALOG).copied().unwrap_or_default();
+        let batch = |(index, record): (u64, Record)| {
+            let mut body = BytesMut::from(&Section::header(0, 1, record.encoded_bytes())[..]);
+            record.encode(&mut body);
+            let entry = PulledBlock {
+                stream: StreamId::CATALOG,
+                base_offset: first.plus(index),
+                record_count: 1,
+                bytes: body.len() as u32,
+                checksum: crc32c::crc32c(&body),
+            };
+            let blocks = vec![(entry, body.freeze())];
+            Batch { version: version.plus(index), commit_time: self.commit_time, blocks }
+        };
+        (0..).zip([creation].into_iter().chain(deletion)).map(batch).collect()
+    }
+}
+
+impl Trim {
+    const fn new(through: u64, first_offset: u64) -> Self {
+        let last_trimmed = Version(if first_offset == 0 { 0 } else { through });
+        Self { through: Version(through), first_offset: Offset(first_offset), last_trimmed }
+    }
+}
+
+/// How many restores a cluster's history has.
+pub(crate) fn restore_count(catalog: &Catalog) -> u64 {
+    catalog.deleted().filter(|(name, _)| name.starts_with(FORK_PREFIX)).count() as u64
+}
+
+/// The backup before the one with `version`, that backup, and the newest readable one.
+async fn find(store: &Store, version: Option<Version>) -> Result<(Manifest, Manifest, Manifest)> {
+    let mut chain = Chain::open(store).await?;
+    let (mut previous, mut target) = (Manifest::default(), Manifest::default());
+    while let Some(manifest) = chain.next().await? {
+        previous = std::mem::replace(&mut target, manifest);
+        if version.is_some_and(|version| version.0 <= target.version) {
+            break;
+        }
+    }
+    if let Some(version) = version.filter(|version| version.0 > target.version) {
+        let what = format!("cannot restore {version}: the last backup is at v{}", target.version);
+        return Err(ErrorKind::Version.with(what));
+    }
+    let mut newest = target.clone();
+    // Later backups only tighten the margins, so damage in them is no obstacle.
+    while let Ok(Some(manifest)) = chain.next().await {
+        newest = manifest;
+    }
+    Ok((previous, target, newest))
+}
+
+fn trims_of(manifest: &Manifest) -> BTreeMap<StreamId, Trim> {
+    let trimmed = manifest.streams.iter().filter(|(_, stream)| stream.trimmed_through > 0);
+    trimmed
+        .map(|(id, it)| (StreamId(*id), Trim::new(it.trimmed_through, it.first_offset)))
+        .collect()
+}
+
+/// Streams with a gap before `version`, and those that must not be ahead of them: their snapshots and import
+/// positions, and the retention stream, whose floors may rely on a missing snapshot.
+fn cut_streams(manifest: &Manifest, version: Version) -> BTreeMap<StreamId, CutStream> {
+    let mut by_name: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for (id, stream) in &manifest.streams {
+        by_name.entry(&stream.name).or_default().push(*id);
+    }
+    let mut cut: BTreeMap<StreamId, CutStream> = BTreeMap::new();
+    for gap in manifest.record_gaps().filter(|gap| gap.after < version.0) {
+        let (stream, through) = (StreamId(gap.stream), Version(gap.after));
+        let names = [catalog::snapshot_name(stream), catalog::import_name(stream)];
+        let companions = names.iter().filter_map(|name| by_name.get(name.as_str())).flatten();
+        for id in [gap.stream, StreamId::RETENTION.0].into_iter().chain(companions.copied()) {
+            let name = manifest.stream_name(id).to_owned();
+            let entry = cut.entry(StreamId(id)).or_insert(CutStream { name, through });
+            entry.through = entry.through.min(through);
+        }
+    }
+    cut
+}
+
+fn gap_error(manifest: &Manifest, version: Version) -> Error {
+    let gaps = manifest.record_gaps().filter(|gap| gap.after < version.0);
+    let names = BTreeSet::from_iter(gaps.map(|gap| manifest.stream_name(gap.stream)));
+    let mut listed = Vec::from_iter(names.iter().copied().take(NAMED_STREAMS_MAX)).join(", ");
+    if names.len() > NAMED_STREAMS_MAX {
+        listed += &format!(" and {} more", names.len() - NAMED_STREAMS_MAX);
+    }
+    let earlier = match manifest.complete_through() {
+        Version::ZERO => String::new(),
+        earlier => format!("{earlier} or "),
+    };
+    ErrorKind::Gap.with(format!(
+        "cannot restore {version}: records of {listed} were trimmed before backup {} copied them. \
+        Restore {earlier}v{}, or add --accept-loss",
+        manifest.number, manifest.version
+    ))
+}
+
+fn apply(catalog: &mut Catalog, body: &Bytes) -> Option<()> {
+    for section in sections(body).ok()? {
+        for record in decode_records(&section.records).ok()? {
+            catalog.apply(&record).ok()?;
+        }
+    }
+    Some(())
+}
