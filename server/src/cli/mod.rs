@@ -1,6 +1,7 @@
 //! The command line: one module a verb, data on stdout, everything else on stderr.
 
 mod append;
+mod backup;
 mod certificate;
 mod cluster;
 mod deployment;
@@ -109,6 +110,10 @@ enum Verb {
     Ingest(ingest::IngestVerb),
     /// Loads a CSV or JSON Lines file into a stream, exactly once.
     Import(import::ImportArgs),
+    /// Backs up a running cluster to a directory or S3.
+    Backup(backup::BackupArgs),
+    /// Restores a backup as the data directory of a standalone node.
+    Restore(backup::RestoreArgs),
     /// Runs benchmarks.
     #[command(subcommand, after_help = "Example:\n  millrace bench append --clients 1,64")]
     Bench(bench::BenchVerb),
@@ -194,6 +199,8 @@ fn dispatch(verb: &Verb, output: Output, hangups: Option<Hangups>) -> anyhow::Re
         Verb::Inspect(verb) => inspect::run(verb, output),
         Verb::Ingest(verb) => ingest::run(verb, output),
         Verb::Import(args) => import::run(args, output),
+        Verb::Backup(args) => backup::run(args, output),
+        Verb::Restore(args) => backup::restore(args, output),
         Verb::Bench(verb) => bench::run(verb, cluster::local::create, output),
         Verb::Knobs => knobs(output),
         Verb::Generate(verb) => generate::run(verb, command()),

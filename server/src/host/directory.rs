@@ -9,6 +9,10 @@ const VOLATILE: [(u32, &str); 2] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs
 /// Creates the directory durably, and warns if its contents would not survive a reboot.
 pub(super) fn prepare(directory: &Path) -> io::Result<()> {
     common::durable::create_dir_all(directory)?;
+    if directory.join(backup::RESTORE_MARKER).try_exists()? {
+        let what = "restore_incomplete: a restore into this directory has not finished; repeat it";
+        return Err(io::Error::other(what));
+    }
     // `log/` may be a mount point or a symbolic link.
     for path in [directory, &directory.join("log")] {
         if let Some(kind) = volatile_file_system(path) {

@@ -98,6 +98,11 @@ pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
     Ok(peer)
 }
 
+/// Gives a restored directory a new node id.
+pub(crate) fn create_identity(directory: &Path) -> Result<NodeId> {
+    Ok(begin_life(directory, Claim::Fresh(super::seed()))?.node)
+}
+
 /// An epoch of this cluster serves here: from now on the directory is of use nowhere else.
 ///
 /// # Errors

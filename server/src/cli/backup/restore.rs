@@ -1,0 +1,192 @@
+//! Writes the data directory of a standalone node from a backup.
+//!
+//! The marker file is created first and removed last. While it exists no node starts, and another restore
+//! starts over.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, Result, anyhow};
+use backup::{RESTORE_MARKER, Restore, RestorePoint};
+use clap::Args;
+use common::durable::{create_dir_all, sync_parent};
+use common::register::{Generation, RegisterState};
+use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version};
+use logserver::format::meta::StreamTrim;
+use logserver::open_read_only;
+use logserver::salvage::{RestoredLog, Target};
+use serde_json::json;
+use tokio::runtime::Handle;
+
+use super::{SourceArgs, with_costs, with_exit_code};
+use crate::cli::connect::block_on;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Output;
+use crate::host::create_identity;
+use crate::register::{RegisterOptions, replace};
+
+/// The backup to restore, and the new data directory.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  millrace restore ./backups --dir ./restored\n  \
+    millrace restore s3://backups/orders --dir ./restored --to-version 24041935")]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// The new data directory; it must be empty or missing.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Restores the commits through this version (default: that of the last backup).
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    to_version: Option<Version>,
+    /// Ends a stream early if records before --to-version were trimmed before they were copied.
+    #[arg(long, requires = "to_version")]
+    accept_loss: bool,
+}
+
+pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
+    let (began, directory) = (Instant::now(), &args.dir);
+    let _lock = claim(directory)?;
+    let restore = block_on(restore(args)).map_err(with_exit_code).inspect_err(|_| {
+        // Frees the space. The marker stays, so that no empty node starts here.
+        let _ = clear(directory);
+    })?;
+    let marker = directory.join(RESTORE_MARKER);
+    fs::remove_file(&marker).and_then(|()| sync_parent(&marker)).context("restore_failed")?;
+
+    let Restore { point: RestorePoint { version, backup, cut, .. }, records, bytes, .. } = restore;
+    let cut = Vec::from_iter(cut.iter().filter(|(_, cut)| !cut.name.is_empty()));
+    let json = json!({
+        "backup": backup,
+        "version": version.0,
+        "records": records,
+        "bytes": bytes,
+        "cut": Vec::from_iter(cut.iter().map(|(stream, cut)| {
+            json!({"stream": stream.0, "name": cut.name, "through": cut.through.0})
+        })),
+    });
+    output.print(&with_costs(json, began), || {
+        let cut = cut.iter().map(|(_, cut)| format!("\n  {} ends at {}", cut.name, cut.through));
+        format!(
+            "restored {version} of backup {backup} to {}: {records} records, {bytes} bytes{}",
+            directory.display(),
+            String::from_iter(cut)
+        )
+    })?;
+    Ok(Exit::Done)
+}
+
+async fn restore(args: &RestoreArgs) -> Result<Restore> {
+    let mut restore =
+        Restore::open(&args.source.open()?, args.to_version, args.accept_loss).await?;
+    let target = Target { node: create_identity(&args.dir)?, path: args.dir.join("log") };
+    let (node, runtime) = (target.node, Handle::current());
+    // On a thread of its own, so that downloads continue while a segment is written.
+    let write = move || write_log(&mut restore, &target, &runtime).map(|end| (restore, end));
+    let (restore, end) = tokio::task::spawn_blocking(write).await??;
+    let state = register(node, restore.point.epoch, end);
+    replace(&RegisterOptions::default(), &args.dir, state.encode())
+        .await
+        .context("restore_failed")?;
+    Ok(restore)
+}
+
+/// Returns the last version of the new log.
+fn write_log(restore: &mut Restore, target: &Target, runtime: &Handle) -> Result<Version> {
+    let failed = || format!("restore_failed: {}", target.path.display());
+    create_dir_all(&target.path).with_context(failed)?;
+    let mut log = RestoredLog::new(target, restore.point.epoch);
+    while let Some(batches) = runtime.block_on(restore.next())? {
+        for batch in batches {
+            log.append(batch.version, batch.commit_time, batch.blocks).with_context(failed)?;
+        }
+    }
+    let trims = restore.trims.iter().map(|(stream, trim)| StreamTrim {
+        stream: *stream,
+        through: trim.through,
+        first_offset: trim.first_offset,
+        last_gone: trim.last_trimmed,
+    });
+    let RestorePoint { version, served_at, .. } = restore.point;
+    let end = log.finish(trims.collect(), version, served_at).with_context(failed)?;
+    open_read_only(&target.path, target.node)
+        .map_err(|halt| anyhow!(halt.detail))
+        .with_context(failed)?;
+    Ok(end)
+}
+
+/// A register from which the first recovery keeps everything through `end`.
+fn register(node: NodeId, epoch: Epoch, end: Version) -> RegisterState {
+    let generation = Generation {
+        epoch,
+        first_epoch: epoch,
+        begin: end.minus_saturating(FENCE_JUMP_VERSIONS),
+        end: None,
+        log_servers: vec![node],
+        absent: Vec::new(),
+        replication: 1,
+    };
+    RegisterState { epoch, generations: vec![generation], ..RegisterState::empty() }
+}
+
+/// Marks the directory and locks it against another restore.
+fn claim(directory: &Path) -> Result<File> {
+    let refused = |what: &dyn std::fmt::Display| {
+        Failure::refused(format!("restore_directory: {}: {what}", directory.display()))
+    };
+    let marker = directory.join(RESTORE_MARKER);
+    create_dir_all(directory).map_err(|error| refused(&error))?;
+    let lock = File::open(directory).map_err(|error| refused(&error))?;
+    lock.try_lock().map_err(|error| refused(&format!("another restore is running ({error})")))?;
+    if marker.try_exists()? {
+        clear(directory).map_err(|error| refused(&error))?;
+    }
+    if let Some(found) = first_entry(directory).map_err(|error| refused(&error))? {
+        return Err(refused(&format!("it is not empty: found {}", found.display())).into());
+    }
+    let marked = File::create(&marker).and_then(|_| sync_parent(&marker));
+    marked.map_err(|error| refused(&error))?;
+    Ok(lock)
+}
+
+/// An empty `log` is allowed: it may be a mount point or a link to another disk.
+fn first_entry(directory: &Path) -> io::Result<Option<PathBuf>> {
+    for path in entries(directory)? {
+        if path.ends_with("log") && path.is_dir() {
+            if let Some(inner) = entries(&path)?.pop() {
+                return Ok(Some(inner));
+            }
+        } else if !path.ends_with(RESTORE_MARKER) {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
+/// Removes only what a restore writes.
+fn clear(directory: &Path) -> io::Result<()> {
+    let log = directory.join("log");
+    let inner = if log.is_dir() { entries(&log)? } else { Vec::new() };
+    for path in inner.into_iter().chain(entries(directory)?) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_ours = common::disk::File::parse(&name).is_some()
+            || matches!(name.split('.').next(), Some("identity" | "register"));
+        if is_ours {
+            fs::remove_file(&path)?;
+        }
+    }
+    Ok(())
+}
+
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    paths
+        .filter(|path| !matches!(path, Ok::<PathBuf, _>(path) if path.ends_with("lost+found")))
+        .collect()
+}
+
+fn version(text: &str) -> Result<Version, String> {
+    let number = text.strip_prefix('v').unwrap_or(text).parse();
+    number.map(Version).map_err(|_| "expected a version, such as 24041935".to_owned())
+}
