@@ -6,6 +6,7 @@
 
 mod accounts;
 mod append;
+mod backup;
 mod failover;
 mod fanout;
 mod pull;
@@ -135,6 +136,9 @@ pub enum BenchVerb {
         millrace bench pull --bytes 1073741824 --size 512 --cold -o json"
     )]
     Pull(pull::PullArgs),
+    /// Speed and memory of a backup and a restore, against a consumer that catches up.
+    #[command(after_help = "Example:\n  millrace bench backup --bytes 2147483648 -o json")]
+    Backup(backup::BackupArgs),
     /// Time and memory to open a table, as its history grows.
     #[command(after_help = "Example:\n  millrace bench table --keys 1000 --updates 2000000")]
     Table(table::TableArgs),
@@ -288,6 +292,7 @@ pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> R
             BenchVerb::Tail(args) => tail::run(args, output).await,
             BenchVerb::Txn { load, keys } => txn::run(load, *keys, output).await,
             BenchVerb::Pull(args) => pull::run(args, output).await,
+            BenchVerb::Backup(args) => backup::run(args, output).await,
             BenchVerb::Table(args) => table::run(args, output).await,
             BenchVerb::Fanout(args) => fanout::run(args, output).await,
             // They have nodes of their own, or none, and were run above.

@@ -83,7 +83,7 @@ pub(super) async fn run(args: &PullArgs, output: Output) -> Result<()> {
         .iter()
         .zip(streams.iter().cycle())
         .map(|(handle, stream)| {
-            tokio::task::spawn_local(consume(handle.clone(), *stream, start, until))
+            tokio::task::spawn_local(consume(handle.clone(), vec![*stream], start, until))
         })
         .collect();
     let mut read = Read::default();
@@ -164,9 +164,9 @@ async fn settle(client: &Client) -> Result<()> {
 
 /// What consumers got.
 #[derive(Default)]
-struct Read {
-    records: u64,
-    bytes: u64,
+pub(super) struct Read {
+    pub(super) records: u64,
+    pub(super) bytes: u64,
     answers: u64,
 }
 
@@ -178,8 +178,13 @@ impl Read {
     }
 }
 
-async fn consume(client: Client, stream: StreamId, start: Version, until: Version) -> Result<Read> {
-    let mut pull = client.pull([stream], start).await?;
+pub(super) async fn consume(
+    client: Client,
+    streams: Vec<StreamId>,
+    start: Version,
+    until: Version,
+) -> Result<Read> {
+    let mut pull = client.pull(streams, start).await?;
     let (mut through, mut read) = (start, Read::default());
     while through < until {
         let pulled = pull.next_until(until).await?;
