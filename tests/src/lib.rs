@@ -41,7 +41,7 @@ pub use network::{HUB, Inside, Network, inside};
 pub use node::{Node, SMALL_FILES, TINY_FILES};
 pub use peer::Peer;
 pub use records::{Found, Records};
-pub use servers::{POSTGRES_PASSWORD, RegisterServer};
+pub use servers::{POSTGRES_PASSWORD, RegisterServer, S3_KEY};
 
 /// No test needs as long as this for one step.
 pub const HANG: Duration = Duration::from_secs(60);

@@ -11,6 +11,7 @@
 //! it as the user `postgres`. A server ends with the thread that started it, at the latest.
 
 mod mysql;
+mod s3;
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -24,6 +25,8 @@ use std::time::Duration;
 use common::quic::tls::{ClientTls, Development, Identity};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+
+pub use self::s3::S3_KEY;
 
 /// The password of the user `millrace`, also in MySQL.
 pub const POSTGRES_PASSWORD: &str = "f3nce & JUMP";
@@ -478,8 +481,8 @@ impl Owner {
 /// A program where `scripts/setup` has put it, as in `/usr/lib/postgresql/15/bin`, or on the path.
 fn program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let others = [concat!(env!("CARGO_MANIFEST_DIR"), "/../target/mysql/bin"), "/usr/sbin"]
-        .map(PathBuf::from);
+    let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
+    let others = [target.join("mysql/bin"), target.join("seaweedfs/bin"), "/usr/sbin".into()];
     let on_path = others
         .into_iter()
         .chain(std::env::split_paths(&path))

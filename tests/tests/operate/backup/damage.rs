@@ -1,0 +1,120 @@
+//! The stored backup of format 1, intact and damaged.
+//!
+//! `format-1` has two backups of a node with these changes:
+//!
+//! 1. `orders` gets a, b and c, and the cursor `engine` after a. `clicks` gets 1. The table `seats` gets 12A.
+//! 2. `orders` gets d. `clicks` gets 2 and 3, and is trimmed through 2. `seats` is compacted, then gets 12B.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use tests::{Node, SMALL_FILES, copy, millrace};
+
+use super::{Scratch, assert_refused, pull, sorted_entries, version_of};
+
+fn stored() -> Scratch {
+    let scratch = Scratch::new();
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operate/backup/format-1");
+    copy(&fixture, &scratch.path("backups"));
+    scratch
+}
+
+fn values(records: &[Value]) -> Vec<&str> {
+    records.iter().map(|record| record["value"].as_str().unwrap()).collect()
+}
+
+/// The two manifests, the two data objects and `latest`.
+fn objects(scratch: &Scratch) -> Vec<PathBuf> {
+    let data = sorted_entries(&scratch.path("backups/data"));
+    let mut objects = sorted_entries(&scratch.path("backups/manifests"));
+    objects.extend(data.iter().flat_map(|folder| sorted_entries(folder)));
+    objects.push(scratch.path("backups/latest"));
+    assert_eq!(objects.len(), 5);
+    objects
+}
+
+#[test]
+fn a_backup_of_format_1_is_restored() {
+    let scratch = stored();
+    let backups = scratch.verify().with_code(0).json();
+    let node = scratch.restore("end", None);
+    assert_eq!(values(&pull(&node, "orders")), ["a", "b", "c", "d"]);
+    assert_eq!(
+        values(&node.cli(&["pull", "orders", "--cursor", "engine"]).json()),
+        ["b", "c", "d"]
+    );
+    assert_eq!(values(&node.cli(&["table", "scan", "seats"]).json()), ["taken", "free"]);
+    assert_eq!(pull(&node, "clicks")[0]["offset"], 2);
+
+    // Damage in a later backup does not matter.
+    fs::write(&objects(&scratch)[1], "damaged").unwrap();
+    let node = scratch.restore("first", Some(version_of(&backups[0])));
+    assert_eq!(values(&pull(&node, "orders")), ["a", "b", "c"]);
+    assert_eq!(values(&pull(&node, "clicks")), ["1"]);
+}
+
+#[test]
+fn a_damaged_missing_or_swapped_object_is_refused_by_name() {
+    let scratch = stored();
+    let objects = objects(&scratch);
+    for (index, object) in objects.iter().enumerate() {
+        let intact = fs::read(object).unwrap();
+        let mut flipped = intact.clone();
+        flipped[intact.len() * 3 / 4] ^= 0x10;
+        let swapped = fs::read(&objects[(index ^ 1) % objects.len()]).unwrap();
+        let (short, long) = (intact[..intact.len() / 2].to_vec(), intact.repeat(2));
+        for content in [None, Some(flipped), Some(short), Some(long), Some(vec![]), Some(swapped)] {
+            match &content {
+                Some(bytes) => fs::write(object, bytes).unwrap(),
+                None => fs::remove_file(object).unwrap(),
+            }
+            let code = if content.is_some() { "backup_damaged" } else { "backup_missing" };
+            let expected = format!("{code}: {}", object.display());
+            assert_refused(scratch.verify(), 5, &[&expected]);
+            assert_refused(scratch.try_restore("new", &[]), 5, &[&expected]);
+        }
+        let ended = Node::try_start(&scratch.path("new"), SMALL_FILES).unwrap_err();
+        assert!(ended.stderr.contains("restore_incomplete"), "{ended:?}");
+        fs::write(object, intact).unwrap();
+    }
+    assert_eq!(pull(&scratch.restore("new", None), "orders").len(), 4);
+}
+
+#[test]
+fn a_chain_with_a_missing_object_is_not_extended() {
+    let scratch = stored();
+    let object = &objects(&scratch)[2];
+    fs::remove_file(object).unwrap();
+    let ended = scratch.start("node", &[]).try_cli(&["backup", &scratch.target()]);
+    assert_refused(ended, 5, &["backup_missing", object.to_str().unwrap()]);
+}
+
+#[test]
+fn manifests_may_have_a_byte_order_mark_and_crlf_but_no_newer_format() {
+    let scratch = stored();
+    let objects = objects(&scratch);
+    for object in [&objects[0], &objects[4]] {
+        let text = fs::read_to_string(object).unwrap();
+        fs::write(object, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    }
+    let _ = scratch.verify().with_code(0);
+    let hash = "0b0a51ca69f81b9b374767da7a28f0721a61251140339f82e3f9da3c55bb871b";
+    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":2}}}}"#)).unwrap();
+    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 2"]);
+}
+
+#[test]
+fn a_restore_needs_a_backup_and_an_empty_directory() {
+    let scratch = stored();
+    fs::create_dir_all(scratch.path("used/log")).unwrap();
+    fs::write(scratch.path("used/log/meta-0"), "precious").unwrap();
+    assert_refused(scratch.try_restore("used", &[]), 3, &["restore_directory", "meta-0"]);
+    assert_eq!(sorted_entries(&scratch.path("used")), [scratch.path("used/log")]);
+    assert_eq!(fs::read(scratch.path("used/log/meta-0")).unwrap(), b"precious");
+    for source in ["used", "absent"] {
+        let ended = millrace(&["restore", &scratch.text(source), "--dir", &scratch.text("new")]);
+        assert_refused(ended, 3, &["backup_not_found"]);
+    }
+    assert_refused(millrace(&["backup", "list", "gs://bucket"]), 2, &["backup_location"]);
+}

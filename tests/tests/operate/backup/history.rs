@@ -1,0 +1,130 @@
+//! Restores to a version, and backups that must not join a chain.
+
+use std::fs;
+use std::pin::pin;
+
+use backup::{ErrorKind, S3Options, Store};
+use client::Transaction;
+use common::IdempotencyId;
+use tests::{HANG, Node, copy, millrace, run};
+
+use super::trims::{POLLS_TO_MIDDLE, SLOW_PULLS, fill};
+use super::{Scratch, advance, append, assert_refused, pull, sorted_entries, version_of};
+
+#[test]
+fn a_restore_to_a_version_keeps_times_and_ids_and_reuses_no_version_or_stream_id() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", &["--knob", "packed_block_bytes_min=64"]);
+    run(async {
+        let client = node.client().await;
+        let stream = client.create_stream("orders").await.unwrap();
+        append(&client, stream, &"compressed".repeat(1000)).await;
+        assert!(scratch.back_up(&node)["bytes"].as_u64().unwrap() < 2000);
+        let transaction = || {
+            let mut transaction = Transaction::new();
+            transaction.append(stream, "once").idempotency_id(IdempotencyId([7; 16]));
+            transaction
+        };
+        let committed = client.commit(transaction()).await.unwrap();
+        append(&client, stream, "too late").await;
+        let expected = pull(&node, "orders");
+        client.delete_stream(stream).await.unwrap();
+        let second = scratch.back_up(&node);
+        assert_eq!(second["records"], 2);
+        let unknown = client.create_stream("later").await.unwrap();
+        let highest = append(&client, unknown, "lost").await;
+
+        let future = format!("--to-version={}", version_of(&second).plus(1));
+        assert_refused(scratch.try_restore("new", &[&future]), 3, &["restore_version"]);
+        let restored = scratch.restore("new", Some(committed.position.version));
+        let client = restored.client().await;
+        assert_eq!(client.commit(transaction()).await.unwrap().position, committed.position);
+        assert_eq!(pull(&restored, "orders"), expected[..2]);
+        assert!(append(&client, stream, "new").await > highest);
+        assert!(client.create_stream("other").await.unwrap() > unknown);
+    });
+}
+
+#[test]
+fn another_cluster_a_copy_and_a_restore_cannot_extend_the_chain() {
+    let scratch = Scratch::new();
+    let start_and_append = |name: &str| {
+        let node = scratch.start(name, &[]);
+        node.try_cli(&["stream", "create", "orders"]);
+        node.cli(&["append", "orders", name]);
+        node
+    };
+    start_and_append("old").stop();
+    copy(&scratch.path("old"), &scratch.path("copy"));
+    let node = start_and_append("old");
+    scratch.back_up(&node);
+
+    let refuse = |other: &Node| {
+        assert_refused(other.try_cli(&["backup", &scratch.target()]), 3, &["backup_diverged"]);
+    };
+    // The restarts take their versions past that of the backup.
+    for name in ["copy", "other"] {
+        let mut other = start_and_append(name);
+        refuse(&other);
+        for _ in 0..2 {
+            other.kill();
+            other.start_again();
+        }
+        other.cli(&["append", "orders", "more"]);
+        refuse(&other);
+    }
+    let restored = scratch.restore("restored", None);
+    refuse(&restored);
+    assert_eq!(scratch.back_up(&node)["backup"], 2);
+    assert_eq!(scratch.verify().with_code(0).json().len(), 2);
+
+    let next = Scratch::new();
+    restored.cli(&["append", "orders", "restored"]);
+    next.back_up(&restored);
+    next.back_up(&restored);
+    assert_eq!(pull(&next.restore("again", None), "orders"), pull(&restored, "orders"));
+}
+
+#[test]
+fn of_concurrent_backups_one_commits_and_abandoned_objects_are_deleted() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", SLOW_PULLS);
+    let data = scratch.path("backups/data");
+    run(async {
+        let client = node.client().await;
+        let stream = client.create_stream("orders").await.unwrap();
+        scratch.back_up(&node);
+        fill(&client, &[stream]).await;
+        // What a backup leaves that is killed before its manifest.
+        let killed = data.join("0000000002-0000000000000abc");
+        fs::create_dir(&killed).unwrap();
+        fs::write(killed.join("00000000#1"), "partial").unwrap();
+        assert_eq!(scratch.verify().with_code(0).json().len(), 1);
+
+        let store = Store::open(&scratch.target(), &S3Options::default()).unwrap();
+        let mut slow = pin!(backup::back_up(&client, &store, HANG));
+        advance(slow.as_mut(), POLLS_TO_MIDDLE).await;
+        assert_eq!(scratch.back_up(&node)["backup"], 2);
+        assert_eq!(slow.await.unwrap_err().kind(), Some(ErrorKind::Conflict));
+    });
+    assert_eq!(sorted_entries(&data).len(), 2);
+    assert_eq!(
+        millrace(&["backup", "list", &scratch.target()]).with_code(0).stdout.lines().count(),
+        2
+    );
+    assert_eq!(pull(&scratch.restore("new", None), "orders"), pull(&node, "orders"));
+}
+
+#[test]
+fn a_backup_fails_if_the_cluster_stays_down() {
+    let scratch = Scratch::new();
+    let mut node = scratch.start("old", &[]);
+    run(async {
+        let client = node.client().await;
+        node.kill();
+        let store = Store::create(&scratch.target(), &S3Options::default()).unwrap();
+        let error = backup::back_up(&client, &store, HANG / 600).await.unwrap_err();
+        assert!(error.to_string().contains("timed_out"), "{error}");
+    });
+    assert_refused(scratch.verify(), 3, &["backup_not_found"]);
+}
