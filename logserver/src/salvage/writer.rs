@@ -118,6 +118,10 @@ impl<'a> Writer<'a> {
             frame_bytes,
         };
         let head = encode_head(&header, &entries);
+        if self.frames.is_empty() {
+            // Growing step by step would copy the segment, and leave the smaller buffers in the heap.
+            self.frames.reserve(self.segment_bytes as usize);
+        }
         self.frames.extend_from_slice(&head);
         for block in blocks {
             let offset = PAGE_BYTES + self.frames.len() as u64;
