@@ -1,7 +1,7 @@
 //! Pulls streams that start at different versions, and merges them into whole versions.
 //!
 //! One pull has one start, and is refused if any of its streams is trimmed after that. So streams with a
-//! later start get small pulls of their own, until the caller opens a new merge that has them in the main one.
+//! later start get small pulls of their own, until the next merge has them in its main pull.
 
 use std::collections::{BTreeMap, VecDeque};
 

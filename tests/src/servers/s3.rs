@@ -45,7 +45,9 @@ impl RegisterServer {
                 -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
                 -s3 -s3.port={port} -s3.port.iceberg=0 -s3.iam=false"
             );
-            let mut arguments = vec![program("weed").display().to_string()];
+            // A new master takes 15 s to add a second volume.
+            let mut arguments = ["env", "WEED_MASTER_VOLUME_GROWTH_COPY_1=1"].map(str::to_owned).to_vec();
+            arguments.push(program("weed").display().to_string());
             arguments.extend(settings.split(' ').map(str::to_owned));
             arguments.extend([
                 format!("-dir={root}"),

@@ -18,8 +18,8 @@ use kafka_protocol::messages::OffsetFetchRequest;
 use serde_json::Value;
 use tests::{Cluster, Records, Roles, SMALL_FILES, Site, run, wait_until};
 
-use super::wire::{Wire, batch};
 use super::{Scratch, append, version_of};
+use crate::permissions::wire::{Wire, batch};
 
 const ROWS: u64 = 7;
 const COMMITS_BETWEEN_STEPS: u64 = 30;

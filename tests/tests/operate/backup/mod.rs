@@ -5,9 +5,6 @@ mod disaster;
 mod history;
 mod s3;
 mod trims;
-#[expect(dead_code, reason = "shared with the Kafka tests")]
-#[path = "../../kafka/wire.rs"]
-mod wire;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;

@@ -1,5 +1,6 @@
 //! `serve --policy`. `scripts/interop permissions` has the check with a third-party Kafka client.
 
+mod backup;
 mod cluster;
 mod http_cells;
 mod kafka_cells;
@@ -10,5 +11,5 @@ mod rig;
 mod start;
 #[expect(dead_code, reason = "the Kafka tests use the rest")]
 #[path = "../../kafka/wire.rs"]
-mod wire;
+pub(crate) mod wire;
 mod work;
