@@ -57,7 +57,9 @@ pub(crate) use self::expiry::not_after;
 pub(crate) use self::gateway::GatewayOptions;
 use self::guard::Guard;
 use self::identity::Claim;
-pub(crate) use self::identity::{adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of};
+pub(crate) use self::identity::{
+    adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of,
+};
 use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
