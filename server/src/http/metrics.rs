@@ -230,7 +230,8 @@ mod tests {
     fn names_tell_their_unit() {
         for row in rows() {
             assert_eq!(row.name.ends_with("_total"), row.kind == Counter, "{}", row.name);
-            let is_time = matches!(row.kind, Milliseconds | Microseconds);
+            let is_time =
+                matches!(row.kind, Milliseconds | Microseconds) || row.field.ends_with("_seconds");
             assert_eq!(row.name.ends_with("_seconds"), is_time, "{}", row.name);
         }
         let names: std::collections::BTreeSet<_> = rows().map(|row| row.name).collect();
