@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use kafka::{Authorizer, Permission};
 use rustls::pki_types::CertificateDer;
 
-use super::policy::{AUDIT_STREAM, Operation};
+use super::policy::{Operation, is_reserved};
 use super::{Access, Caller, Denied, Principal, Protocol};
 
 struct Connection {
@@ -34,8 +34,11 @@ impl Authorizer for Connection {
             Permission::DescribeTopic(topic) => grants.allows(Operation::Describe, topic),
             Permission::ReadTopic(topic) => grants.allows(Operation::Read, topic),
             Permission::WriteTopic(topic) => grants.allows(Operation::Write, topic),
+            // The partitions of `__snapshot` would take the names of other streams' snapshots.
             Permission::AdminTopic(topic) => {
-                topic != AUDIT_STREAM && grants.allows(Operation::Admin, topic)
+                !is_reserved(topic)
+                    && !is_reserved(&format!("{topic}/"))
+                    && grants.allows(Operation::Admin, topic)
             }
             Permission::DescribeGroup(group) => grants.monitors() || grants.uses_group(group),
             Permission::UseGroup(group) => grants.uses_group(group),

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::Principal;
 
 /// Read by cluster admins, and written by no client.
-pub(super) const AUDIT_STREAM: &str = "__audit";
+const AUDIT_STREAM: &str = "__audit";
 /// The gateways' state and staged transactions: read by cluster admins, and changed only by nodes.
 const GATEWAY_PREFIX: &str = "__kafka/";
 /// No pattern matches these. Snapshots and import positions have the permissions of their stream.
@@ -223,7 +223,7 @@ fn any_matches(patterns: &[Pattern], name: &str) -> bool {
     })
 }
 
-fn is_reserved(stream: &str) -> bool {
+pub(super) fn is_reserved(stream: &str) -> bool {
     stream == AUDIT_STREAM || has_reserved_prefix(stream)
 }
 

@@ -278,6 +278,9 @@ impl Cells<'_, '_> {
         self.cell(("Metadata", "CMAWR"), topic, metadata(TOPIC), |of| of.topics[0].error_code);
         let request = metadata(&format!("a.auto-{name}"));
         self.cell(("Metadata that creates", "CA"), topic, request, |of| of.topics[0].error_code);
+        self.cell(("Metadata that creates __snapshot", ""), topic, metadata("__snapshot"), |of| {
+            of.topics[0].error_code
+        });
         self.listing(
             ("Metadata of all", "CMAWR"),
             message!(MetadataRequest { topics: None }),

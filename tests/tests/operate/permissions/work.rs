@@ -1,6 +1,7 @@
 //! Applications work with only the grants that the manual names, and a refusal is final.
 
 use client::Transaction;
+use common::catalog::{StreamDefinition, snapshot_name};
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
 use common::quic::Lane;
 use common::{Code, KeyRange, Message, Ranges, RequestId, Role, StreamId, wire};
@@ -163,5 +164,63 @@ fn copies_of_a_commit_share_one_outcome() {
             matches!(&refused, CommitOutcome::Refused(why) if why.code() == Code::PermissionDenied)
         );
         assert_eq!(send(2, b"a").await, refused);
+    });
+}
+
+/// Finding out takes a fence and a lookup of the id, on a node that has yet to learn the stream's name.
+#[test]
+fn a_writer_learns_the_outcomes_that_a_kill_has_hidden() {
+    let mut rig = Rig::start(Login::Certificate, POLICY, &[]);
+    run(async {
+        let stream = rig.client("owner").await.create_stream("shop.history").await.unwrap();
+        let (writer, mut commits) = (rig.client("importer").await, Vec::new());
+        for _ in 0..200 {
+            let mut transaction = Transaction::new();
+            transaction.append(stream, "x");
+            commits.push(writer.submit(transaction).await);
+        }
+        commits.remove(0).await.unwrap();
+        rig.node.kill();
+        rig.node.start_again();
+        for commit in commits {
+            commit.await.unwrap();
+        }
+        let states = writer.describe_at([stream], writer.read_version().await.unwrap()).await;
+        assert_eq!(states.unwrap()[0].next_offset.0, 200);
+    });
+    assert!(!rig.node.stderr().contains("permission_denied"), "{}", rig.node.stderr());
+}
+
+/// Catalog records that no client of ours would write.
+#[test]
+fn a_creation_cannot_claim_another_streams_id_or_name() {
+    let rig = Rig::start(Login::Certificate, POLICY, &[]);
+    run(async {
+        let (node, owner) = (rig.client("node").await, rig.client("owner").await);
+        let secret = node.create_stream("secret").await.unwrap();
+        let creation =
+            |name: &str, stream| StreamDefinition { name: name.to_owned(), stream }.to_record();
+        let mut aliased = creation("unused", secret.plus(1));
+        aliased.headers.push(("millrace.name".into(), "shop.x".into()));
+        let mut deletion = creation("shop.x", secret);
+        deletion.headers.push(("millrace.deleted".into(), "".into()));
+        for (record, expected) in [
+            (creation("shop.x", secret), Code::StreamExists),
+            (creation("shop.x", StreamId(1 << 56)), Code::UnknownStream),
+            (creation(&snapshot_name(secret), secret.plus(1)), Code::PermissionDenied),
+            (aliased, Code::PermissionDenied),
+            (deletion, Code::UnknownStream),
+        ] {
+            let refused = commit(&owner, |new| {
+                if expected == Code::StreamExists {
+                    new.append(secret, "x");
+                }
+                new.record(StreamId::CATALOG, &record)
+            });
+            assert_eq!(refused.await.unwrap_err().code(), expected, "{record:?}");
+        }
+        assert_eq!(node.find_stream("secret").await.unwrap(), Some(secret));
+        assert_eq!(node.find_stream("shop.x").await.unwrap(), None);
+        assert_eq!(pull(&owner, &[secret]).await.unwrap_err().code(), Code::PermissionDenied);
     });
 }
