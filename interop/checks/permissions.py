@@ -5,7 +5,7 @@ from contextlib import closing
 from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic  # type: ignore[attr-defined]
 
 from interop.checks.security import PASSWORD, Login, expect_round_trip, librdkafka
 from interop.drivers import Confluent
