@@ -11,6 +11,7 @@ use common::{Code, IdempotencyId, NodeId, Offset, StreamId, Version};
 
 use super::matrix::Row;
 
+const AUDIT: StreamId = StreamId(3);
 const LISTED: &str = "CMAWROI";
 
 pub(super) struct Streams {
@@ -69,6 +70,8 @@ pub(super) async fn check(row: &mut Row<'_>, client: &Client, streams: &Streams,
         "pull a snapshot", "CAR", pull(client, &[snapshot]);
         "pull the gateway's state", "C", pull(client, &[log, gateway]);
         "pull idempotency ids", "C", pull(client, &[StreamId::IDS]);
+        "describe the audit stream", "CM", client.describe_streams([AUDIT]);
+        "pull the audit stream", "C", pull(client, &[AUDIT]);
         "append", "CAW", commit(client, |new| new.append(log, name.to_owned()));
         "put a row", "CAW", commit(client, |new| new.put(table, "k", "v").idempotency_id(id));
         "commit nothing", "CAWRO", commit(client, |new| new);
