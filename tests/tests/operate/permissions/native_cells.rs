@@ -61,7 +61,8 @@ pub(super) async fn check(row: &mut Row<'_>, client: &Client, streams: &Streams,
         "list streams", LISTED, client.list_streams();
         "list cursors", LISTED, client.list_retention();
         "status", "CM", client.status();
-        "change a member", "C", tolerate(Code::UnknownNode, client.change_member(NodeId(9), MemberChange::Remove));
+        "change a member", "C",
+            tolerate(Code::UnknownNode, client.change_member(NodeId(9), MemberChange::Remove));
         "configure the cluster", "C", client.configure(Reconfiguration::default());
         "join", "", client.join(card);
         "describe", "CMAWR", client.describe_streams([log]);
@@ -78,7 +79,8 @@ pub(super) async fn check(row: &mut Row<'_>, client: &Client, streams: &Streams,
         "write an internal stream", "CA", commit(client, |new| new.append(internal, "x").write_end(internal));
         "write a snapshot", "CA", commit(client, |new| new.write_point(&conflict_key(snapshot, b"")));
         "write the gateway's state", "", commit(client, |new| new.append(gateway, "x").write_end(gateway));
-        "append beside a refused write", "", commit(client, |new| new.append(log, "x").append(gateway, "x").write_end(log));
+        "append beside a refused write", "",
+            commit(client, |new| new.append(log, "x").append(gateway, "x").write_end(log));
         "read a row's key", "CAR", commit(client, |new| new.read(&key, &end));
         "write a row's key", "CAW", commit(client, |new| new.write_point(&key));
         "read a stream's end", "CAWR", commit(client, |new| new.read_end(log));
