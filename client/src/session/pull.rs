@@ -377,15 +377,12 @@ impl Session {
             .view()
             .map(|view| view.log_servers.iter().map(|server| server.node).collect())
             .unwrap_or_default();
-        let is_good = |Group { source, streams, .. }: &Group| {
-            self.cluster.reaches(*source)
-                && servers.contains(&source.node)
-                && streams.iter().all(|stream| self.cluster.holders(*stream).contains(source))
-        };
+        let is_good =
+            |source: &Endpoint| self.cluster.reaches(*source) && servers.contains(&source.node);
         let cut: Vec<PullerId> = self
             .pullers
             .iter()
-            .filter(|(_, puller)| !puller.groups.iter().all(is_good))
+            .filter(|(_, puller)| !puller.groups.iter().all(|group| is_good(&group.source)))
             .map(|(puller, _)| *puller)
             .collect();
         cut.into_iter().for_each(|puller| self.scatter(cx, puller));

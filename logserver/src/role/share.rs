@@ -22,10 +22,11 @@ pub(super) struct Share {
 
 impl LogServer {
     /// Called before anything of the plan's epoch becomes visible.
-    pub(super) fn learn_share(&mut self, cx: &Cx<'_>, plan: &EpochPlan) {
+    pub(super) fn learn_share(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         if self.share.as_ref().is_some_and(|share| share.epoch > plan.epoch) {
             return;
         }
+        let is_new = self.share.as_ref().is_none_or(|share| share.epoch < plan.epoch);
         let changed_in = plan.seats.configuration().changed_in;
         let is_checked = changed_in > Epoch::ZERO || self.share.is_some();
         self.share = (is_checked && !cx.planted(Plant::ServeMoved)).then(|| Share {
@@ -34,6 +35,9 @@ impl LogServer {
             seat: plan.seats.seat_of(cx.me.node),
             placement: plan.placement(),
         });
+        if is_new && self.share.is_some() {
+            self.refuse_moved_pulls(cx);
+        }
     }
 
     /// Refuses streams that other log servers hold.

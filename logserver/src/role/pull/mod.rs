@@ -596,6 +596,16 @@ impl LogServer {
         }
     }
 
+    /// Pulls that wait for streams that have moved away would only learn of it at their deadline.
+    pub(super) fn refuse_moved_pulls(&mut self, cx: &mut Cx<'_>) {
+        let waiting = self.pulls.waiting.iter();
+        let moved = waiting.filter(|(_, of)| self.judge_share(&of.pull.streams).is_err());
+        for id in moved.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
+            self.serve_again(cx, from, pull);
+        }
+    }
+
     /// Serves the pulls that have something new.
     pub(super) fn handle_news_timer(&mut self, cx: &mut Cx<'_>) {
         let limit = self.served_limit();
