@@ -226,7 +226,7 @@ marks! {
     /// A log server was left out in order to rebuild its log for another placement.
     RebuildPlanned "leader.rebuild_planned" Uncommon,
     /// A planned rebuild was called off, because the other replicas were not enough.
-    RebuildWithdrawn "leader.rebuild_withdrawn" Uncommon,
+    RebuildWithdrawn "leader.rebuild_withdrawn" Rare,
     /// A log server that stayed slow or full was left out.
     DegradedLogLeftOut "leader.degraded_log_left_out" Uncommon,
     /// A log from before a change of placement was discarded.

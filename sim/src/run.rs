@@ -12,6 +12,8 @@ mod bad_disks;
 mod old_register;
 mod quorums;
 mod reconfigure;
+#[cfg(test)]
+mod reconfigure_tests;
 mod scrub_rate;
 #[cfg(test)]
 mod verify_tests;
@@ -319,7 +321,10 @@ impl Run {
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
         self.through_chaos()?;
+        self.through_end()
+    }
 
+    fn through_end(&mut self) -> Result<(), Violation> {
         self.world.say(|| "end".to_owned());
         self.shared.borrow_mut().is_stopping = true;
         self.until("open calls", LIVENESS_MS, |run| {

@@ -27,7 +27,10 @@ pub(super) struct Reconfigurations {
 
 impl Run {
     pub(super) fn reconfigure(&mut self, draw: u64) {
-        let wanted = self.draw_request(&mut Prng::new(draw));
+        self.request(self.draw_request(&mut Prng::new(draw)));
+    }
+
+    pub(super) fn request(&mut self, wanted: Reconfiguration) {
         self.world.say(|| format!("fault {wanted:?}"));
         if wanted.resolver_count > Some(1) {
             self.oracles.expect_shards();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,8 +15,8 @@ use common::quic::Lane;
 use common::{StreamId, Version};
 use serde_json::{Value, json};
 use tests::{
-    Cluster, Ended, Node, Peer, Records, Roles, SMALL_FILES, Site, millrace, run, setting,
-    wait_until,
+    Cluster, Ended, Node, Peer, Records, Roles, SMALL_FILES, Site, frames, millrace, run,
+    segment_path, setting, wait_until,
 };
 
 const STREAM_COUNT: u64 = 12;
@@ -161,6 +162,36 @@ fn a_full_log_server_is_left_out_and_returns_when_it_has_room() {
     wait_until_none_absent(&cluster);
     cluster.kill(1);
     check(&read_all(&cluster, &streams), &streams, &acknowledged);
+}
+
+#[test]
+fn a_log_is_kept_until_the_only_other_replica_is_repaired_from_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let knobs = ["--knob", "scrub_bytes_per_second=0", "--knob", "mend_retry_ms=20"];
+    let mut cluster = define(directory.path(), Roles::all(3), &knobs).started();
+    let streams = run(async {
+        let client = cluster.client(&[1]).await;
+        let streams = create_streams(&client).await;
+        for number in 0..40 {
+            client.commit(to_all(&streams, &format!("{number:<8000}"))).await.unwrap();
+        }
+        streams
+    });
+    (1..=3).for_each(|id| cluster.stop(id));
+    // Every block of one version, of which some have their other replica on node 1.
+    let data = cluster.node_directory(2);
+    let frame = frames(&data).into_iter().find(|frame| frame.bytes > 20_000).unwrap();
+    let segment = fs::File::options().write(true).open(segment_path(&data, frame.segment)).unwrap();
+    let junk = vec![0x55; frame.bytes as usize - 2000];
+    segment.write_all_at(&junk, frame.offset + 1000).unwrap();
+
+    let mut cluster = cluster.started();
+    wait_until_none_absent(&cluster);
+    let _ = configure(&cluster, "--replication 3 --allow-single-replica").with_code(0);
+    assert_eq!(settled(&cluster).1, 3);
+    assert!(cluster.stderr(1).contains("rebuild_postponed"), "{}", cluster.stderr(1));
+    [1, 2].into_iter().for_each(|id| cluster.kill(id));
+    check(&read_all(&cluster, &streams), &streams, &(0..40).collect());
 }
 
 #[test]

@@ -1,0 +1,67 @@
+//! Sequences that random runs seldom reach.
+
+use common::configuration::Reconfiguration;
+
+use super::*;
+use crate::layout::Layout;
+
+/// A calm run on five nodes, four of which are log servers with three replicas, past its warm-up.
+fn warm_run() -> Run {
+    let mut configs = (0..).map(|seed| Config::draw(Randomness::new(seed)));
+    let mut config = configs.find(|config| config.is_calm).unwrap();
+    config.layout = Layout {
+        nodes: 5,
+        candidates: 2,
+        log_servers: vec![1, 2, 3, 4],
+        replication: 3,
+        ..Layout::single()
+    };
+    config.knobs = common::Knobs { degraded_after_ms: 400, slow_log_ms: 20, ..config.knobs };
+    config.profile.disk.barrier_ns = MS;
+    (config.writers, config.mix.think_us) = (2, 20_000);
+    // Only so that the end compares the replicas.
+    config.rates.configure_ms = u64::from(u32::MAX);
+    let seed = config.seed;
+    let mut run = Run::new(config, Randomness::new(seed), &Options::default());
+    run.start_all();
+    run.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams()).unwrap();
+    run
+}
+
+fn absent(run: &Run) -> Vec<NodeId> {
+    run.world.register_state().generations.pop().unwrap().absent
+}
+
+fn until_mark(run: &mut Run, mark: Mark) {
+    run.until(mark.name(), LIVENESS_MS, |run| run.marks.contains_key(&mark)).unwrap();
+}
+
+#[test]
+fn a_log_is_not_discarded_while_another_replica_is_missing() {
+    let mut run = warm_run();
+    let mut wanted = Reconfiguration::default();
+    wanted.remove = vec![NodeId(3)];
+    run.request(wanted);
+    until_mark(&mut run, Mark::RebuildPlanned);
+    // It is told to rebuild only after the kill.
+    run.until("a rebuild", LIVENESS_MS, |run| absent(run) == [NodeId(1)]).unwrap();
+    run.world.crash(NodeId(4), Crash::Kill);
+    until_mark(&mut run, Mark::RebuildWithdrawn);
+    run.until("the return", LIVENESS_MS, |run| absent(run) == [NodeId(4)]).unwrap();
+    assert_eq!(run.marks.get(&Mark::ObsoleteLogDiscarded), None);
+
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    let last = run.world.register_state().generations.pop().unwrap();
+    assert_eq!(BTreeSet::from_iter(last.log_servers), [1, 2, 4].map(NodeId).into());
+}
+
+#[test]
+fn a_slow_log_server_is_left_out_and_returns() {
+    let mut run = warm_run();
+    let until = run.world.now().plus_ns(3_000 * MS);
+    run.world.disk_mut(NodeId(3)).slow(50, until);
+    until_mark(&mut run, Mark::DegradedLogLeftOut);
+    run.until("the exclusion", LIVENESS_MS, |run| absent(run) == [NodeId(3)]).unwrap();
+    until_mark(&mut run, Mark::LogServerReturned);
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+}
