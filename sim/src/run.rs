@@ -325,6 +325,7 @@ impl Run {
     }
 
     fn through_end(&mut self) -> Result<(), Violation> {
+        self.work_during_change()?;
         self.world.say(|| "end".to_owned());
         self.shared.borrow_mut().is_stopping = true;
         self.until("open calls", LIVENESS_MS, |run| {

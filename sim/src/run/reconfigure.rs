@@ -9,12 +9,14 @@ use common::placement::{self, Placement};
 use common::register::RegisterState;
 use common::{Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
 
-use super::{ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
+use super::{AFTER_CHAOS_MS, ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
 use crate::cluster::Member;
 use crate::oracle::Violation;
 
 /// A request that changes nothing, or is refused, is given up after so many tries.
 const TRIES_MAX: u64 = 10;
+/// Clients may write faster than log servers copy, so they stop in any case.
+const WORK_MS_MAX: u64 = 4_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfigurations {
@@ -53,6 +55,23 @@ impl Run {
         }
         let again = self.world.now().plus_ns(ASK_AGAIN_MS * MS);
         self.at(again, Turn::Configuring(number, tries + 1));
+    }
+
+    /// Few changes finish among the faults, so clients go on through the last one's rebuilds and switch.
+    pub(super) fn work_during_change(&mut self) -> Result<(), Violation> {
+        let is_changing = |run: &Self| {
+            run.world.register_state().membership.seats.configuration().change.is_some()
+        };
+        for _ in 0..WORK_MS_MAX / AFTER_CHAOS_MS {
+            let is_last = !is_changing(self);
+            if self.reconfigurations.count > 0 {
+                self.advance(AFTER_CHAOS_MS)?;
+            }
+            if is_last {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// A change can wait for ever only for a node that is lost.
