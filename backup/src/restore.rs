@@ -242,22 +242,31 @@ fn trims_of(manifest: &Manifest) -> BTreeMap<StreamId, Trim> {
 }
 
 /// Streams with a gap before `version`, and those that must not be ahead of them: their snapshots and import
-/// positions, and the retention stream, whose floors may rely on a missing snapshot.
+/// positions, the stream that import positions describe, and the retention stream, whose floors may rely on a
+/// missing snapshot.
 fn cut_streams(manifest: &Manifest, version: Version) -> BTreeMap<StreamId, CutStream> {
     let mut by_name: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (id, stream) in &manifest.streams {
         by_name.entry(&stream.name).or_default().push(*id);
     }
+    let ids =
+        |name: String| by_name.get(name.as_str()).into_iter().flatten().map(|id| StreamId(*id));
+    let streams = manifest.streams.keys().map(|id| StreamId(*id));
+    let importers: BTreeMap<StreamId, StreamId> = streams
+        .flat_map(|stream| ids(catalog::import_name(stream)).map(move |import| (import, stream)))
+        .collect();
+    let gaps = manifest.record_gaps().filter(|gap| gap.after < version.0);
+    let mut pending = Vec::from_iter(gaps.map(|gap| (StreamId(gap.stream), Version(gap.after))));
     let mut cut: BTreeMap<StreamId, CutStream> = BTreeMap::new();
-    for gap in manifest.record_gaps().filter(|gap| gap.after < version.0) {
-        let (stream, through) = (StreamId(gap.stream), Version(gap.after));
-        let names = [catalog::snapshot_name(stream), catalog::import_name(stream)];
-        let companions = names.iter().filter_map(|name| by_name.get(name.as_str())).flatten();
-        for id in [gap.stream, StreamId::RETENTION.0].into_iter().chain(companions.copied()) {
-            let name = manifest.stream_name(id).to_owned();
-            let entry = cut.entry(StreamId(id)).or_insert(CutStream { name, through });
-            entry.through = entry.through.min(through);
+    while let Some((stream, through)) = pending.pop() {
+        if cut.get(&stream).is_some_and(|known| known.through <= through) {
+            continue;
         }
+        cut.insert(stream, CutStream { name: manifest.stream_name(stream.0).to_owned(), through });
+        let companions =
+            ids(catalog::snapshot_name(stream)).chain(ids(catalog::import_name(stream)));
+        let others = importers.get(&stream).copied().into_iter().chain([StreamId::RETENTION]);
+        pending.extend(companions.chain(others).map(|other| (other, through)));
     }
     cut
 }
