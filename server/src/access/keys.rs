@@ -20,6 +20,8 @@ use super::policy::{Grants, Pattern};
 
 const ROWS: KeyRange<'static> = KeyRange { begin: b"s\0", end: RangeEnd::Before(b"s\x01") };
 const ENDS: KeyRange<'static> = KeyRange { begin: b"e\0", end: RangeEnd::Before(b"e\x01") };
+const SOURCES: KeyRange<'static> =
+    KeyRange { begin: b"ingest/", end: RangeEnd::Before(b"ingest0") };
 const APPEND_PREFIX: &[u8] = b"\xffa";
 const LOCK_PREFIX: &[u8] = b"l";
 /// Neighbouring tables in one range.
@@ -44,6 +46,9 @@ pub(super) fn owner(range: KeyRange<'_>) -> Owner<'_> {
     if range.overlaps(ENDS) || range.begin.starts_with(APPEND_PREFIX) {
         let id = key.and_then(|key| key.get(2..)?.try_into().ok());
         return id.map_or(Owner::Mixed, |id| Owner::End(StreamId(u64::from_be_bytes(id))));
+    }
+    if key.is_none() && range.overlaps(SOURCES) {
+        return Owner::Mixed;
     }
     key.and_then(source_of).map_or(Owner::Application, Owner::Source)
 }
@@ -102,7 +107,7 @@ mod tests {
         assert_eq!(owner(range(&key(17, ""), &key(18, ""))), Owner::Rows(17..=17));
         assert_eq!(owner(range(&key(17, ""), &key(18, "\0"))), Owner::Rows(17..=18));
         assert_eq!(owner(range(&key(17, ""), &key(1000, ""))), Owner::Mixed);
-        for (begin, end) in [("a", "z"), ("", "f"), ("s", "t"), ("e\0", "e\x01")] {
+        for (begin, end) in [("a", "z"), ("", "f"), ("s", "t"), ("i", "j"), ("e\0", "e\x01")] {
             assert_eq!(owner(range(begin.as_bytes(), end.as_bytes())), Owner::Mixed, "{begin:?}");
         }
         assert_eq!(owner(KeyRange::point(&append_key(StreamId(17)))), Owner::End(StreamId(17)));

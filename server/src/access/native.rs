@@ -86,7 +86,11 @@ impl<'a> Judge<'a> {
             Message::FindId(_) => {
                 require(grants.commits(), || Denied::of("read", "idempotency ids"))
             }
-            Message::Pull(pull) => pull.streams.iter().try_for_each(|id| self.stream(Read, *id)),
+            Message::Pull(pull) => {
+                // It may be held until names are known, at the price of the largest valid filter.
+                pull.filter.check()?;
+                pull.streams.iter().try_for_each(|id| self.stream(Read, *id))
+            }
             Message::Describe(describe) => {
                 describe.streams.iter().try_for_each(|id| self.stream(Describe, *id))
             }
