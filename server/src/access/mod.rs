@@ -91,15 +91,6 @@ impl Access {
         Ok(ServerTls { node_ca: tls.node_ca.clone().or(own), ..tls.clone() })
     }
 
-    /// Reads the SASL users and the policy again, each whether or not the other fails.
-    ///
-    /// # Errors
-    /// If a file is unreadable or wrong. Its previous content then stays in force.
-    pub(crate) fn reload(&self) -> Result<()> {
-        let users = self.reload_users();
-        self.reload_policy().and(users)
-    }
-
     /// Reads the certificates again. Call it only when the listeners are about to use the same ones.
     ///
     /// # Errors
@@ -111,13 +102,15 @@ impl Access {
         Ok(())
     }
 
-    fn reload_users(&self) -> Result<()> {
+    /// Reads the SASL users again. After an error the previous ones stay in force.
+    pub(crate) fn reload_users(&self) -> Result<()> {
         let users = self.0.users_file.as_deref().map(read_users).transpose()?;
         self.write().users = users.map(Arc::new);
         Ok(())
     }
 
-    fn reload_policy(&self) -> Result<()> {
+    /// Reads the policy again. After an error the previous one stays in force.
+    pub(crate) fn reload_policy(&self) -> Result<()> {
         let (policy, trust) = (read_policy(&self.0.policy_file)?, self.read().trust.clone());
         trust.map_or(Ok(()), |trust| self.check_reachable(&policy, &trust))?;
         self.write().policy = policy;

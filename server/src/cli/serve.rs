@@ -279,7 +279,12 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     let access = Access::open(args.policy.as_deref(), args.kafka.users_file())?;
     let mut reload = args.reload_options(hangups);
     if let Some(access) = access.clone() {
-        reload.others.push(("policy", Arc::new(move || access.reload())));
+        if let Some(load) = reload.kafka_users.take() {
+            let access = access.clone();
+            reload.kafka_users =
+                Some(Arc::new(move || access.reload_users().and_then(|()| load())));
+        }
+        reload.others.push(("policy", Arc::new(move || access.reload_policy())));
     }
     let serve_options =
         ServeOptions { http_tls: args.http_tls, http_records: args.http_records, reload, access };
