@@ -85,10 +85,11 @@ pub(crate) fn serve_command() -> Result<Command> {
 
 fn spawn(directory: &Path, listen: &str, options: &[String]) -> Result<(Child, String)> {
     let mut child = serve_command()?
-        .args(["--listen", listen, "--dir"])
+        // A node outlives SIGHUP, so it must notice by itself when this process is gone.
+        .args(["--stop-with-stdin", "--listen", listen, "--dir"])
         .arg(directory)
         .args(options)
-        .stdin(Stdio::null())
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .context("starting the node")?;
