@@ -147,6 +147,8 @@ fn description(nodes: &[Surveyed]) -> Value {
         phase.is_some_and(|phase| phase != "following" && phase != "idle")
     });
     let leading = leading.max_by_key(|status| status["recovery"]["epoch"].as_u64());
+    // Nodes that have joined do not use the register.
+    let register = leading.map_or(&newest["register"], |status| &status["register"]);
     let leader = leading.map_or(&newest["plan"]["leader"], |status| &status["node"]);
     let recovery = leading.map(|status| status["recovery"].clone()).unwrap_or_default();
     json!({
@@ -164,7 +166,7 @@ fn description(nodes: &[Surveyed]) -> Value {
         "members": recovery["members"],
         "change": recovery["change"],
         "warnings": recovery["warnings"],
-        "register": newest["register"],
+        "register": register,
         "plan": newest["plan"],
         "nodes": nodes.iter().map(Surveyed::json).collect::<Vec<_>>(),
     })
