@@ -159,8 +159,8 @@ codes! {
     /// The source was created with another database or other options, or its slot or stream is taken. Use
     /// the original options, or new names.
     233 SourceMismatch "source_mismatch" FixRequest,
-    /// The requested log servers, replication or number of roles are not possible. Correct the option that the
-    /// detail names.
+    /// The requested log servers, replication or number of roles are not possible. Correct the option that
+    /// the detail names.
     235 InvalidConfiguration "invalid_configuration" FixRequest,
     /// An imported file can be read in more than one way. Give the option that the detail names.
     240 AmbiguousInput "ambiguous_input" FixRequest,

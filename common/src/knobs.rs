@@ -239,8 +239,8 @@ knobs! {
     client_in_flight_max = 2048, 4 => 16;
 
     ["Placement"]
-    /// 1 keeps the replicas of a stream on nodes with different labels, in a new cluster and at each change of
-    /// log servers or replication. Clients of 894262b cannot use a cluster in which log servers share a label.
+    /// 1 keeps the replicas of a stream on nodes with different labels, in a new cluster and at each
+    /// change of placement. Clients of 894262b are then refused if log servers share a label.
     spread_replicas = 0, 1 => 1;
     /// Time for which a log server must be slow, or the only full one, to be left out; 0 never leaves it out.
     degraded_after_ms = 10_000, 200 => 2000;

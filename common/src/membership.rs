@@ -44,8 +44,8 @@ pub struct Sitting {
 
 /// The seats that are not their first node's any more; everybody else sits in its own.
 ///
-/// It also holds the [`Configuration`], which is needed wherever placement is computed. That is no part of the
-/// frozen encoding: messages and the register append it.
+/// It also holds the [`Configuration`], which is needed wherever placement is computed. That is no part of
+/// the frozen encoding: messages and the register append it.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct Seats(Vec<Sitting>, #[rkyv(with = rkyv::with::Skip)] Option<Arc<Configuration>>);
 

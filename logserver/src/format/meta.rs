@@ -45,8 +45,8 @@ pub const FORMAT: u16 = 1;
 /// The format version of a slot with a manifest, which log servers write.
 pub const FORMAT_WITH_MANIFEST: u16 = 2;
 
-/// The `through` of a stream that has moved to other log servers. Such an entry says nothing about how far the
-/// stream is trimmed, and must not reach another log.
+/// The `through` of a stream that has moved to other log servers. Such an entry says nothing about how far
+/// the stream is trimmed, and must not reach another log.
 pub const RELEASED: Version = Version::MAX;
 
 const MAGIC: [u8; 4] = *b"MRMT";

@@ -3,11 +3,11 @@
 //! ```text
 //! Serving --CatchUp--> new log servers --CaughtUp--> Serving
 //! Serving --Rebuild(n)--> an epoch with n absent and prepared; n discards its log, catches up, returns
-//! Serving --Switch------> an epoch of the target, whose prepared log servers copy through RV from the old ones
+//! Serving --Switch------> an epoch of the target, whose prepared log servers copy through RV
 //! ```
 //!
 //! A step is only an intention until the logs are locked. It is judged again then, and takes effect with the
-//! register write that publishes its epoch (I10). Until the switch is published, the old placement is complete.
+//! register write that publishes its epoch (I10). Until then, the old placement is complete.
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,7 @@ use crate::small_file;
 
 /// The limit of a common name in RFC 5280.
 const NAME_BYTES_MAX: usize = 64;
-const RENEW_ADVICE: &str = "use --renew, or move it away to get a new key";
+const RENEW_ADVICE: &str = "use --renew, or for a new key move it away; a node's may hold its data";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertificateVerb {

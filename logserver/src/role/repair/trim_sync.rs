@@ -3,8 +3,8 @@
 //! A trim is not a version. A disk that was rolled back a little can therefore lack an acknowledged trim
 //! while its log reaches the recovery version. Clients' `Describe` is refused as `recovering` meanwhile.
 //!
-//! A log server that is prepared for another placement repeats the comparison, because clients do not yet trim
-//! its new streams.
+//! A log server that is prepared for another placement repeats the comparison, because clients do not yet
+//! trim its new streams.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -25,7 +25,8 @@ pub(in crate::cli) struct NodeArgs {
     /// Data directory on the node's host; a relative one is inside the node's directory.
     #[arg(long, value_name = "DIR", default_value = "data")]
     pub(in crate::cli) data_dir: String,
-    /// Serves the Kafka protocol over TLS on this TCP port; further nodes on a host count up from it.
+    /// Serves the Kafka protocol over TLS on this TCP port; further nodes of the cluster file on a host count
+    /// up from it. Nodes that join on one host each need their own.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     kafka_port: Option<u16>,
 }

@@ -60,7 +60,7 @@ pub(crate) struct RecoverArgs {
     /// States that node NEW has replaced log server OLD, if the register no longer says so. Oldest first.
     #[arg(long = "replaced", value_name = "OLD=NEW", value_parser = replacement, requires = "cluster")]
     replacements: Vec<(NodeId, NodeId)>,
-    /// States that a `cluster configure` had not finished: logs may hold more streams than --cluster gives them.
+    /// States that a `cluster configure` had not finished, so logs may hold additional streams.
     #[arg(long, requires = "cluster")]
     unfinished_change: bool,
     #[command(flatten)]
