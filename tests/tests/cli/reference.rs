@@ -56,17 +56,18 @@ fn section(command: &Command, level: &str, connection: &[String]) -> String {
     let (name, about) = (command.get_bin_name().unwrap(), command.get_about().unwrap());
     let mut text = format!("\n{level} {name}\n\n{about}.\n");
     text.extend(command.get_visible_aliases().map(|alias| format!("Alias: `{alias}`.\n")));
-    if command.has_subcommands() {
-        text.extend(command.get_subcommands().map(|inner| section(inner, "###", connection)));
-        return text;
-    }
+    let inner: String =
+        command.get_subcommands().map(|inner| section(inner, "###", connection)).collect();
     let mut rows = own_rows(command);
+    if command.has_subcommands() && rows.is_empty() {
+        return text + &inner;
+    }
     if connection.iter().all(|row| rows.contains(row)) {
         rows.retain(|row| !connection.contains(row));
         text += "Takes the [connection options](#connection-options).\n";
     }
     let (usage, examples) = (command.clone().render_usage(), command.get_after_help().unwrap());
-    format!("{text}\n```text\n{usage}\n\n{examples}\n```\n{}", table(rows))
+    format!("{text}\n```text\n{usage}\n\n{examples}\n```\n{}{inner}", table(rows))
 }
 
 fn own_rows(command: &Command) -> Vec<String> {
