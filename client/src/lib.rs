@@ -20,6 +20,7 @@
 //! 3. Every error says what to do about it ([`Error`]).
 #![forbid(unsafe_code)]
 
+mod audit;
 mod batch;
 #[cfg(feature = "face")]
 pub mod discovery;
@@ -35,6 +36,7 @@ pub mod snapshot;
 mod transaction;
 mod view;
 
+pub use audit::AuditItem;
 pub use batch::{Batch, Block, Delivered, RecordRun};
 pub use common::table::{conflict_key, conflict_key_end};
 pub use error::Error;

@@ -25,6 +25,8 @@ pub const NAME_BYTES_MAX: usize = 200;
 pub const DELETIONS_MAX: usize = 4096;
 /// The stream of the Kafka gateways' state. The first gateway to start creates it.
 pub const KAFKA_STATE: &str = "__kafka/state";
+/// The name of [`StreamId::AUDIT`], which has no catalog entry.
+pub const AUDIT: &str = "__audit";
 
 const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";

@@ -111,6 +111,8 @@ impl StreamId {
     pub const CATALOG: Self = Self(1);
     /// The system stream of cursors, policies and floors; see [`crate::retention`].
     pub const RETENTION: Self = Self(2);
+    /// The system stream `__audit`: with the knob `audit`, one record of verdicts for each batch.
+    pub const AUDIT: Self = Self(3);
     /// The smallest id that a user's stream can have.
     pub const FIRST_USER: Self = Self(16);
 
@@ -130,7 +132,7 @@ impl StreamId {
     /// known any more.
     #[must_use]
     pub const fn is_trimmed_by_clients(self) -> bool {
-        !self.is_system() || self.0 == Self::RETENTION.0
+        !self.is_system() || self.0 == Self::RETENTION.0 || self.0 == Self::AUDIT.0
     }
 }
 

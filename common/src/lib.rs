@@ -67,7 +67,7 @@ pub use ids::{
     Endpoint, Epoch, IdempotencyId, Incarnation, NodeId, Offset, Peer, Position, RequestId, Role,
     SegmentId, Sequence, StreamId, Version,
 };
-pub use knobs::{FENCE_JUMP_VERSIONS, KnobInfo, Knobs, LIFE_VERSIONS_MAX};
+pub use knobs::{AUDIT_BYTES_WHEN_FULL, FENCE_JUMP_VERSIONS, KnobInfo, Knobs, LIFE_VERSIONS_MAX};
 pub use machine::{Cx, Event, Halt, Output, Timer};
 pub use mark::{Mark, Rarity};
 pub use message::Message;

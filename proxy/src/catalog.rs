@@ -159,7 +159,8 @@ impl Proxy {
                 return Gate::Open;
             }
         }
-        if let Some(refusal) = self.catalog.existing(&transaction) {
+        let reserved = || crate::audit::refuse_name(cx.knobs, &transaction);
+        if let Some(refusal) = self.catalog.existing(&transaction).or_else(reserved) {
             self.refuse_at_gate(cx, transaction, refusal);
             return Gate::Open;
         }

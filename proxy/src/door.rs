@@ -47,6 +47,7 @@ use crate::{Proxy, RETRY_AFTER_MS};
 
 /// Bytes of the proxy that a request has taken. It can only be got at the door and given back there.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(test, derive(Default))]
 #[must_use]
 pub(crate) struct Charge(u64);
 

@@ -20,6 +20,7 @@
 //! | `resolve` | Resolving: verdicts, the judgement |
 //! | `settle` | what the resolvers are told of it |
 //! | `blocks`, `push` | Pushing: the bytes of the blocks; the log servers' durable versions |
+//! | `audit` | Pushing: the audit record, if the knob `audit` is set |
 //! | `reply` | Replying: what each client hears, and what is given back |
 //! | `timing` | latency histograms by phase |
 //! | `read_version` | rounds of proof |
@@ -39,6 +40,7 @@
 //! The pipeline is pumped after every event: a batch moves as far as it can, the oldest first.
 #![forbid(unsafe_code)]
 
+mod audit;
 mod batch;
 mod blocks;
 mod catalog;

@@ -108,9 +108,12 @@ impl Proxy {
     }
 
     fn push(&mut self, cx: &mut Cx<'_>, place: usize, pair: Pair) {
+        let mut assembled = assemble(cx, &mut self.batches[place].transactions);
+        if cx.knobs.audit != 0 {
+            self.add_audit_block(cx, place, pair, &mut assembled);
+        }
         let batch = &mut self.batches[place];
-        let (blocks, bodies): (Vec<PushBlock>, Vec<Bytes>) =
-            assemble(cx, &mut batch.transactions).into_iter().unzip();
+        let (blocks, bodies): (Vec<PushBlock>, Vec<Bytes>) = assembled.into_iter().unzip();
         let mut servers = vec![
             ServerShare { blocks: Vec::new(), is_acknowledged: false };
             self.log_servers.len()

@@ -16,7 +16,7 @@ use common::{Backoff, Code, Cx, Endpoint, NodeId, StreamId, Time, Version};
 
 use super::question::{Ask, Reply, unexpected};
 use super::retention::Enforced;
-use super::{Answer, CallId, Item, Key, Owner, Session, TrimState};
+use super::{Answer, CallId, Item, Key, Owner, Session, Task, TrimState};
 use crate::Error;
 
 /// A call in several steps.
@@ -100,6 +100,12 @@ impl Errand {
 }
 
 impl Session {
+    /// Trims the audit stream. It has no cursors and no floor, so this needs no commit.
+    pub fn trim_audit(&mut self, cx: &mut Cx<'_>, call: CallId, through: Version) {
+        let work = Work::Trim(TrimWork::new(StreamId::AUDIT, through, None));
+        self.submit(cx, call, Task::Errand(Errand::new(call, work)));
+    }
+
     pub(super) fn start_errand(&mut self, cx: &mut Cx<'_>, errand: Errand, deadline: Time) {
         let key = self.key();
         if let Work::Describe { streams, .. } = &errand.work

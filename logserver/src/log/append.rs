@@ -145,7 +145,10 @@ impl Log {
     pub(super) fn may_roll(&self, cx: &Cx<'_>) -> bool {
         let mut blocks = self.gathering.iter().take(1).flat_map(|frame| &frame.blocks);
         self.files.has_more_than_kept(cx.knobs.segment_bytes)
-            || blocks.all(|entry| entry.block.stream.is_system())
+            || blocks.all(|AcceptedBlock { block, .. }| match block.stream {
+                StreamId::AUDIT => block.bytes <= common::AUDIT_BYTES_WHEN_FULL,
+                stream => stream.is_system(),
+            })
     }
 
     /// Lets go of frames that a full disk has no segment for, once an epoch begins that would wait for them:

@@ -188,9 +188,9 @@ fn a_place_lies_between_the_trim_and_what_is_served() {
 }
 
 #[test]
-fn of_the_systems_streams_only_the_ledger_is_trimmed_by_clients() {
+fn of_the_systems_streams_only_the_ledger_and_the_audit_are_trimmed_by_clients() {
     let mut rig = filled(4, 1, 10);
-    for (stream, is_taken) in [(0, false), (1, false), (2, true), (15, false)] {
+    for (stream, is_taken) in [(0, false), (1, false), (2, true), (3, true), (15, false)] {
         rig.sent.clear();
         trim(&mut rig, stream, 5);
         rig.settle();
