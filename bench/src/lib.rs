@@ -6,6 +6,7 @@
 
 mod accounts;
 mod append;
+mod audit;
 mod backup;
 mod failover;
 mod fanout;
@@ -129,6 +130,9 @@ pub enum BenchVerb {
         #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(2..))]
         keys: u64,
     },
+    /// Cost of `serve --audit`, and the memory of `audit verify` for a short and a long log.
+    #[command(after_help = "Example:\n  millrace bench audit -o json")]
+    Audit(audit::AuditArgs),
     /// Throughput of consumers that read from the start.
     #[command(
         visible_alias = "catch-up",
@@ -291,6 +295,7 @@ pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> R
             }
             BenchVerb::Tail(args) => tail::run(args, output).await,
             BenchVerb::Txn { load, keys } => txn::run(load, *keys, output).await,
+            BenchVerb::Audit(args) => audit::run(args, output).await,
             BenchVerb::Pull(args) => pull::run(args, output).await,
             BenchVerb::Backup(args) => backup::run(args, output).await,
             BenchVerb::Table(args) => table::run(args, output).await,

@@ -14,8 +14,9 @@ use serde_json::json;
 use super::{Latencies, LoadArgs, Target, extend};
 use crate::streams::ensure_stream;
 
-struct Counts {
-    latencies: RefCell<Latencies>,
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) latencies: RefCell<Latencies>,
     conflicts: Cell<u64>,
 }
 
@@ -70,7 +71,7 @@ pub(super) async fn run(load: &LoadArgs, keys: u64, output: Output) -> Result<()
     target.close()
 }
 
-async fn call(
+pub(super) async fn call(
     client: Client,
     stream: StreamId,
     keys: u64,

@@ -133,6 +133,7 @@ pub async fn find_stream(client: &Client, name: &str) -> Result<StreamId> {
     }
     match client.find_stream(name).await? {
         Some(stream) => Ok(stream),
+        None if name == common::catalog::AUDIT => Ok(StreamId::AUDIT),
         None => {
             let detail = format!("no stream is named {name:?}");
             Err(client::Error::new(common::Code::UnknownStream, detail).into())

@@ -9,6 +9,8 @@ use serde_json::Value;
 /// Every crate and what it may depend on within the workspace.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("common", &[]),
+    // The verifier shares no code with the resolver, not even through `common`.
+    ("audit", &[]),
     ("sequencer", &["common"]),
     ("resolver", &["common"]),
     ("logserver", &["common"]),
@@ -22,7 +24,19 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kafka", &["common", "client"]),
     ("kafka-listener", &["common", "client", "kafka"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
-    ("sim", &["common", "node", "client", "sequencer", "logserver", "kafka", "millrace-client"]),
+    (
+        "sim",
+        &[
+            "common",
+            "node",
+            "client",
+            "sequencer",
+            "logserver",
+            "kafka",
+            "millrace-client",
+            "audit",
+        ],
+    ),
     ("cli-support", &["common", "client"]),
     ("millrace-examples", &["millrace-client"]),
     ("bench", &["common", "client", "cli-support", "resolver", "millrace-client"]),
@@ -35,6 +49,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "sequencer",
             "logserver",
             "cli-support",
+            "audit",
             "backup",
             "bench",
             "db-connect",
@@ -82,6 +97,15 @@ fn roles_meet_only_in_common() {
         let extra: Vec<&String> =
             found.iter().filter(|other| !allowed.contains(&other.as_str())).collect();
         assert!(extra.is_empty(), "{name} may not depend on {extra:?}");
+    }
+}
+
+#[test]
+fn the_verifier_includes_no_source_from_outside_its_crate() {
+    for file in std::fs::read_dir("../audit/src").unwrap() {
+        let path = file.unwrap().path();
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(!text.contains("#[path") && !text.contains("include!"), "{}", path.display());
     }
 }
 

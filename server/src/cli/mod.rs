@@ -1,6 +1,7 @@
 //! The command line: one module a verb, data on stdout, everything else on stderr.
 
 mod append;
+mod audit;
 mod backup;
 mod certificate;
 mod cluster;
@@ -94,6 +95,9 @@ enum Verb {
         after_help = "Example:\n  millrace cursor create orders engine --dir ./data"
     )]
     Cursor(retention::CursorVerb),
+    /// Checks the verdicts that `serve --audit` recorded, and explains conflicts.
+    #[command(subcommand, after_help = "Example:\n  millrace audit verify --dir ./data")]
+    Audit(audit::AuditVerb),
     /// Shows Kafka consumer groups and manages SASL users.
     #[command(subcommand, after_help = "Example:\n  millrace kafka groups --dir ./data")]
     Kafka(kafka::KafkaVerb),
@@ -194,6 +198,7 @@ fn dispatch(verb: &Verb, output: Output, hangups: Option<Hangups>) -> anyhow::Re
         Verb::Stream(verb) => stream::stream(verb, output),
         Verb::Table(verb) => table::run(verb, output),
         Verb::Cursor(verb) => retention::cursor(verb, output),
+        Verb::Audit(verb) => audit::run(verb, output),
         Verb::Kafka(verb) => kafka::run(verb, output),
         Verb::Status(args) => status::run(args, output),
         Verb::Inspect(verb) => inspect::run(verb, output),

@@ -84,6 +84,10 @@ pub(crate) struct ServeArgs {
     /// Sets a knob, overriding --config; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE", value_parser = parse_knob)]
     pub(crate) knobs: Vec<(String, u64)>,
+    /// Records every transaction's ranges and verdict, for `millrace audit`. Use it on all nodes or on
+    /// none. The knobs audit_bytes_max and audit_age_ms set the retention.
+    #[arg(long)]
+    audit: bool,
     /// Maximum disk space for the log, in bytes.
     #[arg(long, value_name = "BYTES")]
     pub(crate) quota_bytes: Option<u64>,
@@ -153,6 +157,8 @@ fn parse_knob(text: &str) -> Result<(String, u64), String> {
 impl ServeArgs {
     async fn options(&self, output: Output) -> Result<HostOptions> {
         let mut knobs = Knobs::default();
+        knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 4);
+        knobs.audit |= u64::from(self.audit);
         for (name, value) in &self.knobs {
             if !knobs.set(name, *value) {
                 let what = format!("unknown knob {name:?}; see `millrace knobs`");

@@ -33,6 +33,7 @@ use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
 use super::ages::AgesFile;
+use super::audit::AuditRetention;
 use super::purge::Purge;
 use super::tables;
 
@@ -56,6 +57,7 @@ pub(super) struct KeeperOptions {
     pub(super) pass: Duration,
     pub(super) pull_streams_max: u64,
     pub(super) ages: AgesFile,
+    pub(super) audit: AuditRetention,
 }
 
 /// The thread. Dropping it ends it, whatever it does.
@@ -76,6 +78,7 @@ struct Report {
     overdue_count: u64,
     overdue: Vec<Value>,
     dropped: u64,
+    audit_differs: bool,
     last_pass: Option<Instant>,
     last_error: Option<String>,
 }
@@ -116,6 +119,7 @@ impl KeeperThread {
             "cursors_dropped": report.dropped,
             "overdue_cursors": report.overdue_count,
             "overdue": report.overdue,
+            "audit_differs": report.audit_differs,
             "last_error": report.last_error,
         })
     }
@@ -140,6 +144,7 @@ struct Done {
     /// The floors that were enforced, by stream.
     carried_out: BTreeMap<StreamId, Version>,
     purge: Purge,
+    audit: AuditRetention,
     duty: watch::Sender<tables::Duty>,
 }
 
@@ -151,6 +156,7 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
         ages: options.ages.clone(),
         carried_out: BTreeMap::new(),
         purge: Purge::new(options.pull_streams_max),
+        audit: options.audit.clone(),
         duty: watch::Sender::new(None),
     };
     loop {
@@ -233,7 +239,9 @@ async fn pass(
         (report.cursors, report.overdue_count) = (cursors, count);
         report.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
     });
-    let mut failed = None;
+    let mut failed =
+        done.audit.pass(client, (&view, committed), &all, &done.ages.ages()).await.err();
+    with(report, |report| report.audit_differs = done.audit.differs());
     if enforces {
         // A floor that somebody has left behind is carried out once.
         let is_due = |(stream, retention): &&(StreamId, Retention)| {

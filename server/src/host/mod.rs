@@ -13,6 +13,7 @@
 
 mod adopted;
 mod ages;
+mod audit;
 mod certificate;
 mod directory;
 mod expiry;
@@ -244,6 +245,7 @@ impl Host {
             pass: options.retention_pass,
             pull_streams_max: options.knobs.pull_streams_max,
             ages,
+            audit: audit::AuditRetention::new(peer.node, &options.knobs),
         });
         let mesh = place.map(|place| Mesh::new(peer, rng.next(), place.clone()));
         let topology = match place {

@@ -115,7 +115,11 @@ impl Report {
 impl Stream {
     fn of(loss: StreamLoss) -> Self {
         let raw = |range: &Range<Offset>| range.start.0..range.end.0;
-        let system = if loss.stream == StreamId::CATALOG { "(catalog)" } else { "(retention)" };
+        let system = match loss.stream {
+            StreamId::CATALOG => "(catalog)",
+            StreamId::AUDIT => "(audit)",
+            _ => "(retention)",
+        };
         Self {
             stream: loss.stream.0,
             name: loss.name.unwrap_or_else(|| system.to_owned()),

@@ -1,0 +1,103 @@
+//! The retention enforcer's work on the audit stream: trims it, and notices nodes that audit differently.
+//!
+//! Every node that writes audit records trims by its own limits. A node without `--audit` never trims, so a
+//! forgotten option loses no records.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use client::face::Client;
+use common::ages::VersionAges;
+use common::message::{ClusterView, Place, StreamState};
+use common::retention::Retention;
+use common::{Knobs, NodeId, StreamId, Version};
+
+/// Settings, and state between passes.
+#[derive(Clone, Debug)]
+pub(super) struct AuditRetention {
+    node: NodeId,
+    is_on: bool,
+    bytes_max: u64,
+    age: Duration,
+    differs: bool,
+}
+
+impl AuditRetention {
+    pub(super) const fn new(node: NodeId, knobs: &Knobs) -> Self {
+        Self {
+            node,
+            is_on: knobs.audit != 0,
+            bytes_max: knobs.audit_bytes_max,
+            age: Duration::from_millis(knobs.audit_age_ms),
+            differs: false,
+        }
+    }
+
+    /// Whether the last pass found that the proxies do not audit as this node would.
+    pub(super) const fn differs(&self) -> bool {
+        self.differs
+    }
+
+    /// `committed` is a read version that was obtained after `view`.
+    pub(super) async fn pass(
+        &mut self,
+        client: &Client,
+        (view, committed): (&ClusterView, Version),
+        ledger: &[(StreamId, Retention)],
+        ages: &VersionAges,
+    ) -> Result<()> {
+        let states = client.describe_at([StreamId::AUDIT], committed).await?;
+        let state = *states.first().context("the audit stream was not described")?;
+        self.compare(state.last_version > view.recovery_version);
+        if !self.is_on || !view.proxies.iter().any(|proxy| proxy.node == self.node) {
+            return Ok(());
+        }
+        let mut through = Version::ZERO;
+        if !self.age.is_zero() {
+            through = ages.older_than(self.age);
+        }
+        if self.bytes_max > 0 && state.bytes > self.bytes_max {
+            let place = Place::Bytes(self.bytes_max);
+            through = through.max(client.locate(StreamId::AUDIT, place).await?.0);
+        }
+        // Audit records share segments with all streams, and would keep other trims from freeing space.
+        let floor = ledger.iter().map(|(_, retention)| retention.floor).max().unwrap_or_default();
+        if floor > through.max(state.trimmed_through) && is_disk_full(client, state).await? {
+            tracing::warn!(
+                code = "audit_trimmed_early",
+                "a disk is full: trimming the audit stream through {floor}, like other streams"
+            );
+            through = floor;
+        }
+        if through > state.trimmed_through && state.bytes > 0 {
+            client.handle().trim_audit(through).await.context("trimming the audit stream")?;
+        }
+        Ok(())
+    }
+
+    fn compare(&mut self, is_epoch_audited: bool) {
+        let differs = is_epoch_audited != self.is_on;
+        if differs && !self.differs {
+            let (here, proxies) = if self.is_on {
+                ("on", "no proxy has it on")
+            } else {
+                ("off", "a proxy has it on")
+            };
+            tracing::warn!(
+                code = "audit_differs",
+                "--audit is {here} on this node, but {proxies}; it must be the same on all nodes"
+            );
+        }
+        self.differs = differs;
+    }
+}
+
+/// By the latest record: proxies know the state of every log server.
+async fn is_disk_full(client: &Client, state: StreamState) -> Result<bool> {
+    if state.last_version <= state.trimmed_through {
+        return Ok(false);
+    }
+    let runs = client.handle().runs_at(StreamId::AUDIT, state.last_version).await?;
+    let Some(record) = runs.iter().flat_map(|run| run.records()).next() else { return Ok(false) };
+    Ok(audit::Batch::decode(state.last_version.0, record?.1.value)?.is_disk_full)
+}
