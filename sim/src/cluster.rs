@@ -60,7 +60,11 @@ impl Spawn for Cluster {
         let node = Node::new(me, may_lead.then(|| self.topology.clone()));
         let is_standalone = self.topology.nodes().len() == 1 && !self.may_grow;
         let node = if is_standalone { node } else { node.with_cluster_log(me.node) };
-        Member::Node(NodeProcess { node, knobs: self.knobs.clone(), out: Vec::new() })
+        let mut knobs = self.knobs.clone();
+        if let Some(auditor) = &self.shared.borrow().auditor {
+            auditor.configure(me, &mut knobs);
+        }
+        Member::Node(NodeProcess { node, knobs, out: Vec::new() })
     }
 }
 

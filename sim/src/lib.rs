@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 pub mod atlas;
+mod auditor;
 mod bad_disk;
 mod by_node;
 pub mod clock;

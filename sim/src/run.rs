@@ -8,6 +8,7 @@
 //! ```
 
 mod async_clients;
+mod audit;
 mod bad_disks;
 mod old_register;
 mod quorums;
@@ -318,6 +319,7 @@ impl Run {
     }
 
     fn through_all_phases(&mut self) -> Result<(), Violation> {
+        self.start_audit();
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
         self.through_chaos()?;
@@ -356,6 +358,7 @@ impl Run {
         self.shared.borrow_mut().want = acknowledged;
         self.until("consumers", LIVENESS_MS, |run| run.shared.borrow().consumed() >= acknowledged)?;
         self.until_replicas_agree()?;
+        self.verify_audit()?;
         self.oracles.finish()
     }
 

@@ -53,6 +53,19 @@ struct Bug {
     plants: Plants,
 }
 
+/// Wrong verdicts that the audit's verifier must find too, from the log alone.
+const AUDITED: [(&str, Plant); 9] = [
+    ("V02", Plant::SkipReads),
+    ("V03", Plant::IgnoreTooOld),
+    ("V04", Plant::ForgetWrites),
+    ("V05", Plant::FirstVerdict),
+    ("V06", Plant::DecideUnsettled),
+    ("V07", Plant::KeepAborted),
+    ("V08", Plant::SettleWrongBatch),
+    ("V09", Plant::OwnIgnored),
+    ("V10", Plant::NewestOwnerAlone),
+];
+
 fn all_bugs() -> impl Iterator<Item = Bug> {
     let bug = |id, text, expected, plants| Bug { id, text, expected, plants };
     let roles =
@@ -63,7 +76,8 @@ fn all_bugs() -> impl Iterator<Item = Bug> {
     let log = LogPlant::ALL
         .iter()
         .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_log(*of)));
-    roles.chain(gateway).chain(log)
+    let audited = AUDITED.map(|(id, of)| bug(id, of.text(), &["I18"], Plants::only(of)));
+    roles.chain(gateway).chain(log).chain(audited)
 }
 
 /// The switch of a planted bug, if one is asked for.

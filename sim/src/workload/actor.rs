@@ -10,6 +10,7 @@ use common::{Cx, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, Time, Ti
 use super::consumer::Consumer;
 use super::writer::Writer;
 use super::{FIRST_CLIENT, SharedHandle};
+use crate::auditor::AUDITOR;
 use crate::kafka::Host;
 use crate::observe::Observation;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
@@ -110,6 +111,8 @@ impl Actor {
         let knobs = Rc::new(shared.borrow().knobs.clone());
         let gateway = shared.borrow().kafka.clone().map(|of| Host::new(of, me.node, &knobs, rng));
         let application = shared.borrow().tables.clone().map(|of| of.start_process(me.node, rng));
+        let auditor = shared.borrow().auditor.clone().filter(|_| me.node == AUDITOR);
+        let application = application.or_else(|| Some(auditor?.start_process(rng)));
         let io = Io {
             me,
             shared: shared.clone(),
@@ -126,7 +129,7 @@ impl Actor {
             session: Session::new(me.endpoint(Role::Client)),
             io,
             writer: (is_writer && gateway.is_none() && application.is_none()).then(Writer::default),
-            consumer: (!is_writer).then(Consumer::default),
+            consumer: (!is_writer && me.node != AUDITOR).then(Consumer::default),
             gateway,
             application,
         }

@@ -176,6 +176,8 @@ pub struct Shared {
     pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
     /// If set, every client is an application with tables.
     pub(crate) tables: Option<Rc<crate::tables::Workload>>,
+    /// Set if the seed audits.
+    pub(crate) auditor: Option<Rc<crate::auditor::Auditor>>,
     next_txn: u64,
     unsettled: BTreeMap<NodeId, BTreeMap<TxnId, Unsettled>>,
 }
@@ -233,6 +235,7 @@ impl Shared {
             deletions: deletion::Deletions::default(),
             kafka: None,
             tables: None,
+            auditor: None,
             next_txn: 1,
             unsettled: BTreeMap::new(),
         }))
