@@ -6,7 +6,7 @@ use serde::Serialize;
 pub const FORMAT: u8 = 1;
 
 const DISK_FULL: u8 = 1;
-const KIND_MASK: u8 = 3;
+const FENCE: u8 = 1;
 const IN_LANE: u8 = 4;
 
 /// Why a record cannot be checked.
@@ -37,7 +37,7 @@ pub enum Error {
 pub struct Batch<'a> {
     /// The commit version.
     pub version: u64,
-    /// The version of the batch before it, whether or not that was recorded.
+    /// The version of the batch before it, recorded or not. The epoch's recovery transaction is skipped.
     pub previous: u64,
     /// The last version of the epochs before.
     pub recovery_version: u64,
@@ -97,8 +97,6 @@ pub enum Kind {
     User,
     /// Keeps an earlier attempt with the same idempotency id from committing.
     Fence,
-    /// The first commit of an epoch.
-    Recovery,
 }
 
 /// One key, or the keys from `begin` up to but not including `end`.
@@ -174,10 +172,9 @@ impl<'a> Input<'a> {
             4 => Verdict::FutureVersion,
             _ => return Err("a transaction has an unknown verdict"),
         };
-        let kind = match (flags & KIND_MASK, flags & !(KIND_MASK | IN_LANE)) {
-            (0, 0) => Kind::User,
-            (1, 0) => Kind::Fence,
-            (2, 0) => Kind::Recovery,
+        let kind = match flags & !IN_LANE {
+            0 => Kind::User,
+            FENCE => Kind::Fence,
             _ => return Err("a transaction has unknown flags"),
         };
         let read_version = self.word()?;

@@ -78,7 +78,7 @@ pub struct Gap {
 pub enum GapReason {
     /// They were trimmed.
     Trimmed,
-    /// They were not written.
+    /// They were not written, or an epoch ended before its first record.
     AuditOff,
     /// They were not written, although another proxy of the same epoch wrote its own.
     AuditDiffers,
@@ -155,7 +155,7 @@ impl fmt::Display for GapReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Trimmed => "the audit stream is trimmed",
-            Self::AuditOff => "audit was off",
+            Self::AuditOff => "audit was off, or an epoch ended before its first record",
             Self::AuditDiffers => "audit was off on some proxies and on for others",
             Self::DiskFull => "a disk was full",
             Self::TooLarge => "the batch was too large to record",

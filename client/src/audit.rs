@@ -19,8 +19,9 @@ pub enum AuditItem<'a> {
 }
 
 impl SessionHandle {
-    /// Visits the audit stream above `after`, until a record reaches `through` or the log is known through
-    /// `committed`, a read version. A trim that overtakes the reader is visited too.
+    /// Visits the audit stream above `after`, until a record reaches `through` or the log is known beyond
+    /// `committed`, a read version: if that is a recovery transaction, only the next record accounts for it.
+    /// A trim that overtakes the reader is visited too.
     ///
     /// # Errors
     /// The first error of a pull or of `visit`.
@@ -31,7 +32,7 @@ impl SessionHandle {
         mut visit: impl FnMut(AuditItem<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let (streams, mut stale_trims) = (vec![StreamId::AUDIT], 0);
-        while after < committed {
+        while after <= committed {
             let states = self.describe_at(streams.clone(), committed).await?;
             let trimmed = states.first().map_or(after, |state| state.trimmed_through);
             if trimmed > after {
@@ -39,8 +40,8 @@ impl SessionHandle {
                 (after, stale_trims) = (trimmed, 0);
             }
             let mut reader = self.reader(PullFrom::after(streams.clone(), after)).await?;
-            while after < committed {
-                let pulled = match reader.next(committed).await {
+            while after <= committed {
+                let pulled = match reader.next(committed.plus(1)).await {
                     Err(error)
                         if error.code() == Code::Trimmed && stale_trims < STALE_TRIMS_MAX =>
                     {

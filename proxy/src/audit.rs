@@ -36,6 +36,13 @@ struct Header {
 }
 
 impl Proxy {
+    /// Commits an empty batch as the epoch starts to serve: an epoch without any record looks unaudited.
+    pub(crate) fn begin_audit(&mut self, cx: &mut Cx<'_>) {
+        if cx.knobs.audit != 0 && !self.is_serving && !self.is_fenced && self.batches.is_empty() {
+            self.open_batch(cx, Vec::new());
+        }
+    }
+
     /// Adds the audit block of the batch at `place` to its other blocks.
     pub(crate) fn add_audit_block(
         &self,
@@ -44,10 +51,16 @@ impl Proxy {
         pair: Pair,
         blocks: &mut Vec<(PushBlock, Bytes)>,
     ) {
+        // Log servers take any block of an epoch as proof that the epoch was published, so the recovery
+        // transaction must leave none. It has no ranges, and the next record leaves it out of the chain.
+        if pair.version == self.plan.first_version {
+            return;
+        }
+        let is_first = pair.previous == self.plan.first_version;
         let header = Header {
             is_disk_full: self.log_servers.iter().any(|server| server.state == LogState::Full),
             resolvers: self.plan.resolvers.len(),
-            previous: pair.previous,
+            previous: if is_first { self.plan.recovery_version } else { pair.previous },
             recovery_version: self.plan.recovery_version,
             window: cx.knobs.life_versions,
             node: cx.me.node.0,
@@ -93,12 +106,9 @@ fn encode(header: Header, transactions: &[Transaction], room: usize, is_altered:
         let (start, request) = (out.len(), &transaction.request);
         let verdict = verdict(transaction.failed.as_ref());
         out.put_u8(if is_altered { u8::from(verdict == 0) } else { verdict });
-        let kind = match request.kind {
-            CommitKind::User => 0,
-            CommitKind::Fence => 1,
-            CommitKind::Recovery => 2,
-        };
-        out.put_u8(kind | request.lane.map_or(0, |_| IN_LANE));
+        out.put_u8(
+            u8::from(request.kind == CommitKind::Fence) | request.lane.map_or(0, |_| IN_LANE),
+        );
         out.put_u64_le(request.read_version.0);
         put_ranges(&mut out, request.reads.len(), request.reads.iter());
         put_ranges(&mut out, request.writes.len(), request.writes.iter());

@@ -203,6 +203,7 @@ impl Proxy {
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Serve(serve) if from == self.plan.leader => {
                 assert_eq!(serve.plan, self.plan, "an epoch has one plan");
+                self.begin_audit(cx);
                 self.is_serving = true;
             }
             _ => {}

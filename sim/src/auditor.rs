@@ -13,7 +13,7 @@ use common::message::Place;
 use common::{Code, Knobs, NodeId, Peer, Prng, StreamId, Version};
 use kafka::Runtime;
 
-use crate::oracle::{Violation, demand};
+use crate::oracle::{Oracles, Violation, demand};
 use crate::random::Randomness;
 use crate::tasks::Tasks;
 use crate::workload::FIRST_CLIENT;
@@ -94,18 +94,23 @@ impl Auditor {
         self.result.borrow().is_some()
     }
 
-    /// Judges the verifier's report, given how many commits clients saw acknowledged.
-    pub(crate) fn judge(&self, acknowledged: u64) -> Result<Report, Violation> {
+    /// Judges the verifier's report. `acknowledged` commits preceded the verification.
+    pub(crate) fn judge(&self, oracles: &Oracles, acknowledged: u64) -> Result<Report, Violation> {
         let result = self.result.take().expect("the auditor is done");
         let report =
             result.map_err(|error| Violation { rule: "audit.read", detail: error.to_string() })?;
         demand!("I18.mismatch", report.mismatches == 0, "{:?}", report.first_mismatches[0]);
-        let is_explained = |reason: &GapReason| match reason {
-            GapReason::Trimmed => self.mode == Audit::Trimmed,
-            GapReason::AuditOff | GapReason::AuditDiffers => self.mode == Audit::Mixed,
-            _ => true,
-        };
-        demand!("audit.gap", report.gaps.keys().all(is_explained), "{:?}", report.first_gaps);
+        for gap in &report.first_gaps {
+            let is_explained = match gap.reason {
+                GapReason::Trimmed => self.mode == Audit::Trimmed,
+                GapReason::AuditOff | GapReason::AuditDiffers if self.mode == Audit::Mixed => true,
+                GapReason::AuditOff => {
+                    oracles.has_only_recoveries(Version(gap.after), Version(gap.through))
+                }
+                reason => reason != GapReason::AuditDiffers,
+            };
+            demand!("audit.gap", is_explained, "{gap:?}");
+        }
         demand!(
             "audit.count",
             self.mode != Audit::On || report.committed + report.unchecked >= acknowledged,

@@ -10,7 +10,7 @@ use client::face::Client;
 use common::ages::VersionAges;
 use common::message::{ClusterView, Place, StreamState};
 use common::retention::Retention;
-use common::{Knobs, NodeId, StreamId, Version};
+use common::{Epoch, Knobs, NodeId, StreamId, Version};
 
 /// Settings, and state between passes.
 #[derive(Clone, Debug)]
@@ -20,6 +20,8 @@ pub(super) struct AuditRetention {
     bytes_max: u64,
     age: Duration,
     differs: bool,
+    /// The epoch and read version of the last pass.
+    last_seen: (Epoch, Version),
 }
 
 impl AuditRetention {
@@ -30,6 +32,7 @@ impl AuditRetention {
             bytes_max: knobs.audit_bytes_max,
             age: Duration::from_millis(knobs.audit_age_ms),
             differs: false,
+            last_seen: (Epoch::ZERO, Version::ZERO),
         }
     }
 
@@ -48,7 +51,12 @@ impl AuditRetention {
     ) -> Result<()> {
         let states = client.describe_at([StreamId::AUDIT], committed).await?;
         let state = *states.first().context("the audit stream was not described")?;
-        self.compare(state.last_version > view.recovery_version);
+        let is_epoch_audited = state.last_version > view.recovery_version;
+        // An epoch's first version has no record, so it takes a second one to tell that audit is off.
+        let (epoch, version) = std::mem::replace(&mut self.last_seen, (view.epoch, committed));
+        if is_epoch_audited || (epoch == view.epoch && version < committed) {
+            self.compare(is_epoch_audited);
+        }
         if !self.is_on || !view.proxies.iter().any(|proxy| proxy.node == self.node) {
             return Ok(());
         }

@@ -145,6 +145,12 @@ impl Facts {
         Ok(())
     }
 
+    /// Whether the chain holds only recovery transactions above `after`, through `through`.
+    pub(super) fn has_only_recoveries(&self, after: Version, through: Version) -> bool {
+        let mut ending = self.beginnings.values().filter(|of| of.first_version == through);
+        after == through || ending.any(|of| self.has_only_recoveries(after, of.recovery_version))
+    }
+
     pub(super) fn beginning(&self, epoch: Epoch) -> Option<Beginning> {
         self.beginnings.get(&epoch).copied()
     }

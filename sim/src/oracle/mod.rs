@@ -150,6 +150,11 @@ impl Oracles {
         self.trims.forget_disk(node);
     }
 
+    /// Whether the log holds only recovery transactions above `after`, through `through`.
+    pub(crate) fn has_only_recoveries(&self, after: Version, through: Version) -> bool {
+        self.facts.has_only_recoveries(after, through)
+    }
+
     /// How far a log server has announced itself durable in an epoch.
     pub(crate) fn announced(&self, epoch: Epoch, node: NodeId) -> Version {
         self.facts.durable(epoch, node)

@@ -19,7 +19,7 @@ impl Run {
         let acknowledged = self.oracles.acknowledged_count();
         auditor.is_due.set(true);
         self.until("the audit", LIVENESS_MS, |_| auditor.is_done())?;
-        let report = auditor.judge(acknowledged)?;
+        let report = auditor.judge(&self.oracles, acknowledged)?;
         self.struck.extend([
             ("audit.committed", report.committed),
             ("audit.conflicts", report.conflicts),

@@ -74,11 +74,13 @@ fn no_mismatch_with_four_resolvers_moving_shards_and_recoveries() {
         }
     });
 
-    let report = cluster.cli(&["audit", "verify", "--strict"]).with_code(0).one_json();
+    let report = cluster.cli(&["audit", "verify"]).with_code(0).one_json();
     println!("{}", json!({"shard_moves": moves, "verify": report}));
     let count = |key: &str| report[key].as_u64().unwrap();
     assert_eq!([count("mismatches"), count("unchecked"), count("false_conflicts")], [0; 3]);
     assert!(count("transactions") >= transactions && count("epochs") > recoveries);
+    // A kill can end an epoch before its first record, which leaves the only acceptable gap.
+    assert!(super::gap_reasons(&report).iter().all(|reason| *reason == "audit_off"), "{report}");
     // The log also has fences, attempts whose response was lost, and the nodes' own commits.
     assert!((1..=count("committed")).contains(&load.committed.into_inner()));
     assert!((1..=count("conflicts")).contains(&load.conflicts.into_inner()));
