@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::Principal;
 
 /// Read by cluster admins, and written by no client.
-const AUDIT_STREAM: &str = "__audit";
+const AUDIT_STREAM: &str = common::catalog::AUDIT;
 /// The gateways' state and staged transactions: read by cluster admins, and changed only by nodes.
 const GATEWAY_PREFIX: &str = "__kafka/";
 /// No pattern matches these. Snapshots and import positions have the permissions of their stream.
