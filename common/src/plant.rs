@@ -143,7 +143,7 @@ plants! {
     LogPlant:
     ScanUnindexed "F02" "A restarted log server leaves scanned frames out of the time index." ["workload"],
     TableWritesUndeclared "A01" "A proxy adds no write ranges for the records of a table." ["I17"],
-    VerdictAltered "V01" "A proxy records the opposite verdicts for one batch in twenty." ["I18"],
+    VerdictAltered "V01" "A proxy records the opposite verdicts for one batch in twenty." ["I19"],
 }
 
 /// The planted bugs that are on.

@@ -1,4 +1,4 @@
-//! The audit in the simulator: a client that reads the audit stream at the end of a run and verifies it (I18).
+//! The audit in the simulator: a client that reads the audit stream at the end of a run and verifies it (I19).
 //!
 //! The draw has a random stream of its own, so a seed without audit runs as if there were no such feature.
 
@@ -99,7 +99,7 @@ impl Auditor {
         let result = self.result.take().expect("the auditor is done");
         let report =
             result.map_err(|error| Violation { rule: "audit.read", detail: error.to_string() })?;
-        demand!("I18.mismatch", report.mismatches == 0, "{:?}", report.first_mismatches[0]);
+        demand!("I19.mismatch", report.mismatches == 0, "{:?}", report.first_mismatches[0]);
         for gap in &report.first_gaps {
             let is_explained = match gap.reason {
                 GapReason::Trimmed => self.mode == Audit::Trimmed,

@@ -76,7 +76,7 @@ fn all_bugs() -> impl Iterator<Item = Bug> {
     let log = LogPlant::ALL
         .iter()
         .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_log(*of)));
-    let audited = AUDITED.map(|(id, of)| bug(id, of.text(), &["I18"], Plants::only(of)));
+    let audited = AUDITED.map(|(id, of)| bug(id, of.text(), &["I19"], Plants::only(of)));
     roles.chain(gateway).chain(log).chain(audited)
 }
 
