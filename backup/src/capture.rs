@@ -28,10 +28,11 @@ const STALLED_ROUNDS_MAX: u32 = 64;
 /// After a round without progress: a trim may have reached only some replicas yet.
 const STALL_PAUSE: Duration = Duration::from_millis(250);
 const LOOKUPS_IN_FLIGHT_MAX: usize = 32;
-const SYSTEM_STREAMS: [(&str, StreamId); 3] = [
+const SYSTEM_STREAMS: [(&str, StreamId); 4] = [
     ("(idempotency ids)", StreamId::IDS),
     ("(catalog)", StreamId::CATALOG),
     ("(cursors and policies)", StreamId::RETENTION),
+    ("(audit)", StreamId::AUDIT),
 ];
 
 /// Adds a backup to `store`. It includes every commit that was acknowledged before this call.

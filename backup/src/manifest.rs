@@ -9,6 +9,9 @@ use serde_json::value::RawValue;
 
 use crate::{Error, ErrorKind, Result};
 
+/// Streams whose gaps do not prevent a restore.
+pub(crate) const EXPIRING: [StreamId; 2] = [StreamId::IDS, StreamId::AUDIT];
+
 /// The format of manifests and data objects.
 pub(crate) const FORMAT: u32 = 1;
 /// Enough for about a million streams, or 30 TB in one backup.
@@ -101,9 +104,9 @@ impl Manifest {
         self.objects.iter().map(|object| object.bytes).fold(0, u64::saturating_add)
     }
 
-    /// The gaps, except those of idempotency ids, which expire anyway.
+    /// The gaps, except those of idempotency ids and audit records, which expire anyway.
     pub fn record_gaps(&self) -> impl Iterator<Item = &Gap> {
-        self.gaps.iter().filter(|gap| gap.stream != StreamId::IDS.0)
+        self.gaps.iter().filter(|gap| !EXPIRING.contains(&StreamId(gap.stream)))
     }
 
     /// Every version after [`Manifest::after`] and through this one can be restored exactly, as can

@@ -99,10 +99,12 @@ impl Restore {
             return Err(gap_error(&target, version));
         }
         let mut trims = trims_of(if is_between { &previous } else { &target });
-        let lost_ids = target.gaps.iter().filter(|gap| gap.stream == StreamId::IDS.0);
-        if let Some(gap) = lost_ids.rev().find(|gap| is_between && gap.after < version.0) {
-            // Lookups then report an unknown outcome, instead of "not committed".
-            trims.insert(StreamId::IDS, Trim::new(gap.through.min(version.0), gap.end_offset));
+        for stream in crate::manifest::EXPIRING {
+            let lost = target.gaps.iter().filter(|gap| gap.stream == stream.0);
+            if let Some(gap) = lost.rev().find(|gap| is_between && gap.after < version.0) {
+                // Lookups then report an unknown outcome instead of "not committed", and the verifier a trim.
+                trims.insert(stream, Trim::new(gap.through.min(version.0), gap.end_offset));
+            }
         }
         let (epoch, served_at) = (Epoch(newest.epoch + EPOCH_MARGIN), WallTime(newest.time_us));
         let fork_stream =

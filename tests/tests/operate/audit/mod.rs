@@ -144,6 +144,29 @@ fn times_without_audit_and_trims_are_reported() {
 }
 
 #[test]
+fn a_restored_backup_verifies_even_after_a_trim_between_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let node = Node::start(path("data").as_ref(), &["--audit"]);
+    node.cli(&["backup", &path("backups")]);
+    race(&node, b"trimmed");
+    node.cli(&["audit", "trim", "--all"]);
+    race(&node, b"kept");
+    let middle = race(&node, b"cut").version.to_string();
+    node.cli(&["backup", &path("backups")]);
+    for (name, options, conflicts) in
+        [("end", &[][..], 2), ("middle", &["--to-version", &middle], 1)]
+    {
+        let restore = ["restore", &path("backups"), "--dir", &path(name)];
+        let ended = tests::millrace(&[&restore, options].concat());
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        let restored = Node::start(path(name).as_ref(), &["--audit"]);
+        let report = verify(&restored, &[]).with_code(0).one_json();
+        assert_eq!((&report["conflicts"], gap_reasons(&report)[0]), (&json!(conflicts), "trimmed"));
+    }
+}
+
+#[test]
 fn the_benchmark_compares_both_sides() {
     let args = ["bench", "audit", "--round-ms", "50", "--clients", "8", "-o", "json"];
     let result = tests::millrace(&args).with_code(0).one_json();
