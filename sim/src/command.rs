@@ -4,9 +4,11 @@ mod batch;
 mod bugs;
 mod explore;
 mod minimize;
+mod timeline;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Mutex, OnceLock};
 
@@ -34,13 +36,16 @@ enum Verb {
     Run(batch::RunArgs),
     /// Run fresh seeds until the time is over; the first one is drawn and printed
     Soak(batch::SoakArgs),
-    /// Run one seed again and say what happens
+    /// Run one seed again and say what happens, e.g. `sim replay 4711 --html`
     Replay {
         /// The seed
         seed: u64,
         /// Print the whole trace
         #[arg(long)]
         trace: bool,
+        /// Draw the run as a timeline in one HTML file [default: seed-SEED.html]
+        #[arg(long, value_name = "FILE")]
+        html: Option<Option<PathBuf>>,
         /// What to leave out, as `shrink` prints it
         #[arg(long)]
         edits: Option<String>,
@@ -143,12 +148,13 @@ impl Command {
         match self.verb {
             Verb::Run(args) => batch::run_seeds(&args),
             Verb::Soak(args) => batch::soak(&args),
-            Verb::Replay { seed, trace, edits, plant, damage, clients } => {
+            Verb::Replay { seed, trace, html, edits, plant, damage, clients } => {
                 match replay_options(edits.as_deref(), plant.as_deref()) {
                     Ok(options) => replay(
                         Mode::new(clients),
                         seed,
                         trace,
+                        html.map(|path| path.unwrap_or_else(|| format!("seed-{seed}.html").into())),
                         &Options { without_damage: !damage, ..options },
                     ),
                     Err(what) => {
@@ -202,8 +208,23 @@ fn run_placed(mode: Mode, seed: u64, options: &Options) -> Outcome {
     outcome
 }
 
-fn replay(mode: Mode, seed: u64, trace: bool, options: &Options) -> ExitCode {
-    let outcome = mode.run(seed, options);
+fn replay(
+    mode: Mode,
+    seed: u64,
+    trace: bool,
+    html: Option<PathBuf>,
+    options: &Options,
+) -> ExitCode {
+    let outcome = match html {
+        None => mode.run(seed, options),
+        Some(path) => match timeline::draw(mode, seed, options, &path) {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                say(&format!("--html: cannot write {path:?}: {error}"));
+                return ExitCode::from(2);
+            }
+        },
+    };
     say(&outcome.config);
     let skip = match (trace, &outcome.failure) {
         (true, _) => 0,

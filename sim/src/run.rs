@@ -10,11 +10,13 @@
 mod async_clients;
 mod audit;
 mod bad_disks;
+pub(crate) mod harness;
 mod old_register;
 mod quorums;
 mod reconfigure;
 #[cfg(test)]
 mod reconfigure_tests;
+mod recorded;
 mod scrub_rate;
 #[cfg(test)]
 mod verify_tests;
@@ -35,6 +37,7 @@ use common::{
 pub use self::async_clients::{run_kafka, run_tables};
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
 pub(crate) use self::reconfigure::may_leave_one_replica;
+pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
 use crate::clock::Moment;
 use crate::cluster::Cluster;
@@ -185,6 +188,8 @@ struct Run {
     oracles: Oracles,
     shared: SharedHandle,
     kafka: Option<Rc<Workload>>,
+    driver: Option<harness::Driver>,
+    recorder: Option<crate::timeline::Recorder>,
     nodes: Vec<NodeId>,
     clients: Vec<NodeId>,
     plan: Vec<(Moment, Fault)>,
@@ -276,6 +281,8 @@ impl Run {
             oracles,
             shared,
             kafka: None,
+            driver: None,
+            recorder: None,
             nodes,
             clients,
             plan,
@@ -399,17 +406,18 @@ impl Run {
             self.judge()?;
             for number in self.world.take_woken() {
                 if let Some(turn) = self.later.remove(&number) {
-                    self.turn(turn);
+                    self.recorded_turn(turn);
                     self.judge()?;
                 }
             }
             if let Some(workload) = &self.kafka {
                 workload.step(&mut self.world)?;
                 if let Some(kill) = workload.take_kill().filter(|_| !self.config.is_calm) {
-                    self.turn(Turn::Fault(kill));
+                    self.recorded_turn(Turn::Fault(kill));
                     self.judge()?;
                 }
             }
+            self.drive_test()?;
             // A planted bug is for the oracles to find: a role's own check would come first.
             if self.config.knobs.plants == Plants::NONE {
                 self.world.check_states();
@@ -455,6 +463,7 @@ impl Run {
     }
 
     fn judge_one(&mut self, happened: &Happened) -> Result<(), Violation> {
+        self.record(happened);
         if self.has_bad_disks() {
             self.watch_bad_disks(happened)?;
         }
@@ -722,6 +731,7 @@ impl Run {
         let slow = known.map(|node| self.world.disk(*node).busy_until()).max();
         self.calm_since = Some(self.world.now().max(slow.unwrap_or(Moment::ZERO)));
         self.world.calm();
+        self.record_calm();
         // With one copy only an operator can bring back what was harmed.
         if !self.atlas.is_survivable() {
             for node in self.nodes.clone() {

@@ -97,7 +97,7 @@ impl Search {
 }
 
 /// Leaves out as much of `items` as can be while `fails` holds.
-fn ddmin<T: Copy>(items: &[T], mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
+pub fn ddmin<T: Copy>(items: &[T], mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     if items.is_empty() || fails(&[]) {
         return Vec::new();
     }

@@ -17,42 +17,51 @@ use crate::workload::FIRST_CLIENT;
 use crate::world::Happened;
 
 /// No run creates a stream with a higher id.
-const STREAM_ID_MAX: u64 = 512;
+pub(super) const STREAM_ID_MAX: u64 = 512;
 /// Creating topics or tables takes several times the commits of the native warm-up.
 const WARM_UP_MS: u64 = 4 * WARM_UP_MS_MAX;
 
 /// Runs a seed with Kafka gateways and clients. `Outcome::struck` also counts what they did.
 #[must_use]
 pub fn run_kafka(seed: u64, options: &Options) -> Outcome {
-    run_async(seed, options, |run, tick, rng| {
-        let workload = Workload::start(run.clients.clone(), tick, rng, options.with_text);
-        run.shared.borrow_mut().kafka = Some(workload.clone());
-        run.kafka = Some(workload.clone());
-        run.through_kafka_phases(&workload)
-    })
+    run_async(seed, options, |run, tick, rng| kafka_phases(run, tick, rng, options))
 }
 
 /// Runs a seed with applications of `millrace-client`. `Outcome::struck` also counts what they did.
 #[must_use]
 pub fn run_tables(seed: u64, options: &Options) -> Outcome {
-    run_async(seed, options, |run, tick, _| {
-        let workload =
-            Rc::new(tables::Workload::new(run.clients.len(), tick, run.shared.borrow().may_rot));
-        run.shared.borrow_mut().tables = Some(workload.clone());
-        run.start_all();
-        run.until("tables", WARM_UP_MS, |_| workload.have_all_reached(tables::Phase::Opened))?;
-        run.through_chaos()?;
-        workload.is_stopping.set(true);
-        for phase in [tables::Phase::Written, tables::Phase::Checked] {
-            run.until(&format!("{phase:?}"), LIVENESS_MS, |_| workload.have_all_reached(phase))?;
-        }
-        run.struck.extend(workload.counts.take());
-        Ok(())
-    })
+    run_async(seed, options, |run, tick, _| tables_phases(run, tick))
+}
+
+pub(super) fn kafka_phases(
+    run: &mut Run,
+    tick: Duration,
+    rng: Prng,
+    options: &Options,
+) -> Result<(), Violation> {
+    let workload = Workload::start(run.clients.clone(), tick, rng, options.with_text);
+    run.shared.borrow_mut().kafka = Some(workload.clone());
+    run.kafka = Some(workload.clone());
+    run.through_kafka_phases(&workload)
+}
+
+pub(super) fn tables_phases(run: &mut Run, tick: Duration) -> Result<(), Violation> {
+    let workload =
+        Rc::new(tables::Workload::new(run.clients.len(), tick, run.shared.borrow().may_rot));
+    run.shared.borrow_mut().tables = Some(workload.clone());
+    run.start_all();
+    run.until("tables", WARM_UP_MS, |_| workload.have_all_reached(tables::Phase::Opened))?;
+    run.through_chaos()?;
+    workload.is_stopping.set(true);
+    for phase in [tables::Phase::Written, tables::Phase::Checked] {
+        run.until(&format!("{phase:?}"), LIVENESS_MS, |_| workload.have_all_reached(phase))?;
+    }
+    run.struck.extend(workload.counts.take());
+    Ok(())
 }
 
 /// `phases` gets the workload's unit of time, which is about one commit.
-fn run_async(
+pub(super) fn run_async(
     seed: u64,
     options: &Options,
     phases: impl FnOnce(&mut Run, Duration, Prng) -> Result<(), Violation>,
@@ -85,13 +94,14 @@ fn run_async(
 
 impl Run {
     /// These clients trim without telling the oracle. Their own checks (K3, I17) judge what is left.
-    fn allow_all_trims(&mut self) -> Result<(), Violation> {
+    pub(super) fn allow_all_trims(&mut self) -> Result<(), Violation> {
+        (0..=STREAM_ID_MAX).try_for_each(|id| self.allow_trims(StreamId(id)))
+    }
+
+    pub(super) fn allow_trims(&mut self, stream: StreamId) -> Result<(), Violation> {
         let client = Peer { node: OPERATOR, incarnation: Incarnation(1) };
-        for stream in (0..=STREAM_ID_MAX).map(StreamId) {
-            let asked = Observation::AskedTrim { stream, through: Version::MAX };
-            self.oracles.judge(&Happened::Observation(client, asked), &Eyes(&self.world))?;
-        }
-        Ok(())
+        let asked = Observation::AskedTrim { stream, through: Version::MAX };
+        self.oracles.judge(&Happened::Observation(client, asked), &Eyes(&self.world))
     }
 
     fn through_kafka_phases(&mut self, workload: &Rc<Workload>) -> Result<(), Violation> {

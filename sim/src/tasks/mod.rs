@@ -10,7 +10,7 @@ use client::session::{CallId, Completion, Session};
 use common::{Cx, Epoch, Output, Prng, Role, Time, Timer};
 use futures_util::{FutureExt, StreamExt};
 
-pub(crate) use self::executor::Executor;
+pub(crate) use self::executor::{Executor, VirtualClock};
 use crate::process::TimerKey;
 
 /// Makes the process run its tasks.

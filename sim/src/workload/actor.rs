@@ -11,6 +11,7 @@ use super::consumer::Consumer;
 use super::writer::Writer;
 use super::{FIRST_CLIENT, SharedHandle};
 use crate::auditor::AUDITOR;
+use crate::harness;
 use crate::kafka::Host;
 use crate::observe::Observation;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
@@ -32,6 +33,7 @@ pub struct Actor {
     consumer: Option<Consumer>,
     gateway: Option<Host>,
     application: Option<Tasks>,
+    user: Option<harness::Host>,
 }
 
 /// What writer and consumer use of the process.
@@ -113,6 +115,9 @@ impl Actor {
         let application = shared.borrow().tables.clone().map(|of| of.start_process(me.node, rng));
         let auditor = shared.borrow().auditor.clone().filter(|_| me.node == AUDITOR);
         let application = application.or_else(|| Some(auditor?.start_process(rng)));
+        let now = shared.borrow().expiry.now;
+        let user = shared.borrow().test.clone().map(|of| harness::Host::new(of, me.node, now, rng));
+        let is_consumer = !is_writer && me.node != AUDITOR && user.is_none();
         let io = Io {
             me,
             shared: shared.clone(),
@@ -129,9 +134,10 @@ impl Actor {
             session: Session::new(me.endpoint(Role::Client)),
             io,
             writer: (is_writer && gateway.is_none() && application.is_none()).then(Writer::default),
-            consumer: (!is_writer && me.node != AUDITOR).then(Consumer::default),
+            consumer: is_consumer.then(Consumer::default),
             gateway,
             application,
+            user,
         }
     }
 
@@ -153,6 +159,9 @@ impl Actor {
         }
         if let Some(tasks) = &mut self.application {
             tasks.run(&mut cx, &mut self.session, || ());
+        }
+        if let Some(user) = &mut self.user {
+            user.run(&mut cx, &mut self.session);
         }
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "answers that lead to calls without end");
@@ -252,6 +261,9 @@ impl Process for Actor {
                 actor.redial(now, peer.node);
             }
             Input::Message(envelope) => {
+                if actor.user.as_mut().is_some_and(|user| !user.admits(now, &envelope)) {
+                    return;
+                }
                 let Envelope { from, to, epoch, message } = *envelope;
                 // What is addressed to an earlier connection is dropped.
                 if to.incarnation == actor.session.me_at(from.node).incarnation {

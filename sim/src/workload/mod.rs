@@ -178,6 +178,8 @@ pub struct Shared {
     pub(crate) tables: Option<Rc<crate::tables::Workload>>,
     /// Set if the seed audits.
     pub(crate) auditor: Option<Rc<crate::auditor::Auditor>>,
+    /// If set, every client is a process of a user's test.
+    pub(crate) test: Option<Rc<crate::harness::State>>,
     next_txn: u64,
     unsettled: BTreeMap<NodeId, BTreeMap<TxnId, Unsettled>>,
 }
@@ -236,6 +238,7 @@ impl Shared {
             kafka: None,
             tables: None,
             auditor: None,
+            test: None,
             next_txn: 1,
             unsettled: BTreeMap::new(),
         }))

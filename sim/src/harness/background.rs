@@ -1,0 +1,68 @@
+//! The process that enforces retention, as a node would, and commits the rivals of forced conflicts.
+
+use core::cell::RefCell;
+use core::time::Duration;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use client::Transaction;
+use common::ages::VersionAges;
+use futures_channel::mpsc;
+use futures_util::StreamExt;
+use futures_util::future::join;
+use kafka::Runtime;
+
+use super::state::Slot;
+use super::{Body, Sim};
+
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+const RIVAL_RETRY: Duration = Duration::from_millis(10);
+
+/// A write that must commit before a process's commit requests get through again.
+pub(super) struct Rival {
+    pub(super) transaction: Transaction,
+    pub(super) victim: Rc<Slot>,
+}
+
+/// The queue holds one rival for each forced conflict.
+pub(super) fn body() -> (mpsc::UnboundedSender<Rival>, Body) {
+    let (sender, rivals) = mpsc::unbounded();
+    let rivals = RefCell::new(Some(rivals));
+    let body = Body::new(async move |sim| {
+        let rivals = rivals.take().expect("this process never restarts");
+        join(commit_rivals(&sim, rivals), enforce_retention(&sim)).await;
+        Ok(())
+    });
+    (sender, body)
+}
+
+async fn commit_rivals(sim: &Sim, mut rivals: mpsc::UnboundedReceiver<Rival>) {
+    while let Some(Rival { transaction, victim }) = rivals.next().await {
+        while sim.session.commit(transaction.clone()).await.is_err() {
+            sim.sleep(RIVAL_RETRY).await;
+        }
+        victim.open_rivals.update(|count| count - 1);
+    }
+}
+
+/// Whatever fails is tried again in the next pass.
+async fn enforce_retention(sim: &Sim) {
+    let (mut ages, mut served_since) = (Arc::new(VersionAges::default()), sim.now());
+    loop {
+        sim.sleep(RETENTION_INTERVAL).await;
+        let (Ok(ledger), Ok(version)) =
+            (sim.session.list_retention().await, sim.session.read_version().await)
+        else {
+            served_since = sim.now();
+            continue;
+        };
+        Arc::make_mut(&mut ages).observe(sim.executor.now(), version);
+        for (stream, _) in ledger {
+            let (ages, served_for) = (ages.clone(), sim.now() - served_since);
+            let enforce = sim.session.call(move |session, cx, call| {
+                session.enforce_retention_measured(cx, call, stream, ages, served_for);
+            });
+            drop(enforce.await);
+        }
+    }
+}

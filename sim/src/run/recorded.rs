@@ -1,0 +1,68 @@
+//! Runs that also record a timeline.
+
+use super::async_clients::{kafka_phases, run_async, tables_phases};
+use super::{Options, Outcome, Run, Turn, run_with};
+use crate::clock::Moment;
+use crate::random::Randomness;
+use crate::swarm::Config;
+use crate::timeline::{Kind, Recorder, Row, Timeline};
+use crate::world::Happened;
+
+/// Which clients a run has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Clients {
+    /// As in [`run`](super::run).
+    Native,
+    /// As in [`run_kafka`](super::run_kafka).
+    Kafka,
+    /// As in [`run_tables`](super::run_tables).
+    Tables,
+}
+
+/// Runs a seed and records its timeline.
+#[must_use]
+pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome, Timeline) {
+    let recorder = Recorder::default();
+    let outcome = match clients {
+        Clients::Native => run_with(Config::draw(Randomness::new(seed)), options, |run| {
+            run.recorder = Some(recorder.clone());
+            run.through_all_phases()
+        }),
+        Clients::Kafka | Clients::Tables => run_async(seed, options, |run, tick, rng| {
+            run.recorder = Some(recorder.clone());
+            match clients {
+                Clients::Kafka => kafka_phases(run, tick, rng, options),
+                _ => tables_phases(run, tick),
+            }
+        }),
+    };
+    let timeline = recorder.finish(Moment(outcome.simulated_ns));
+    (outcome, timeline)
+}
+
+impl Run {
+    pub(super) fn record(&self, happened: &Happened) {
+        if let Some(recorder) = &self.recorder {
+            recorder.observe(self.world.now(), happened);
+        }
+    }
+
+    pub(super) fn record_calm(&self) {
+        if let Some(recorder) = &self.recorder {
+            recorder.record(self.world.now(), Row::Cluster, Kind::Notice, "faults end");
+        }
+    }
+
+    /// Takes a turn, and records it if it is a fault that had an effect.
+    pub(super) fn recorded_turn(&mut self, turn: Turn) {
+        let (Turn::Fault(fault), Some(recorder)) = (turn, self.recorder.clone()) else {
+            return self.turn(turn);
+        };
+        let before = self.struck.get(fault.kind()).copied();
+        self.turn(turn);
+        if self.struck.get(fault.kind()).copied() > before {
+            recorder.fault(self.world.now(), fault);
+        }
+    }
+}
