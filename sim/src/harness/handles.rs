@@ -50,7 +50,8 @@ pub enum Force {
     /// the outcome by itself.
     LostReply,
     /// The transaction commits, but the reply is lost and the cluster is unreachable for 35 s. With the
-    /// default timeout, the call fails with [`is_outcome_unknown`](millrace_client::Error::is_outcome_unknown).
+    /// default timeout, the call fails with
+    /// [`is_outcome_unknown`](millrace_client::Error::is_outcome_unknown).
     UnknownOutcome,
     /// The leader is killed while the transaction is on its way, and restarts after a second.
     Failover,
@@ -73,8 +74,9 @@ impl Sim {
 
     /// Starts a process with its own connection and store.
     ///
-    /// `body` runs again after each crash, and after it returns a [`millrace_client::Error`] that is retryable
-    /// or has an unknown outcome. Any other error fails the test. The process ends when `body` returns `Ok`.
+    /// `body` runs again after each crash, and after it returns a [`millrace_client::Error`] that is
+    /// retryable or has an unknown outcome. Any other error fails the test. The process ends when `body`
+    /// returns `Ok`.
     ///
     /// # Panics
     /// If the name is taken, or 256 processes have been started.

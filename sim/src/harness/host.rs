@@ -44,6 +44,7 @@ impl Host {
     pub(crate) fn new(state: Rc<State>, node: NodeId, started: Moment, rng: &mut Prng) -> Self {
         let ((tasks, session), slot) = (Tasks::new(rng), state.slot(node));
         slot.executor.replace(Rc::downgrade(&tasks.executor));
+        state.context.recorder.record(started, Row::Process(node), Kind::Start, "starts");
         if let Some(body) = slot.body() {
             let (executor, context) = (tasks.executor.clone(), state.context.clone());
             let clock = ProcessClock { context, node, clock: executor.clock.clone() };

@@ -5,7 +5,7 @@ use super::{Options, Outcome, Run, Turn, run_with};
 use crate::clock::Moment;
 use crate::random::Randomness;
 use crate::swarm::Config;
-use crate::timeline::{Kind, Recorder, Row, Timeline};
+use crate::timeline::{Recorder, Timeline};
 use crate::world::Happened;
 
 /// Which clients a run has.
@@ -50,7 +50,7 @@ impl Run {
 
     pub(super) fn record_calm(&self) {
         if let Some(recorder) = &self.recorder {
-            recorder.record(self.world.now(), Row::Cluster, Kind::Notice, "faults end");
+            recorder.end_faults(self.world.now());
         }
     }
 

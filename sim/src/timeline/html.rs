@@ -27,6 +27,7 @@ svg { width: 100%; min-width: 900px; font-size: 12px }
 table { border-collapse: collapse }
 td, th { padding: 1px 16px 1px 4px; text-align: left; vertical-align: top }
 td:first-child { text-align: right; font-variant-numeric: tabular-nums; white-space: nowrap }
+td:nth-child(2) { min-width: 90px }
 td:last-child { overflow-wrap: anywhere }
 tr:target { outline: 2px solid #1c2430 }
 tr.fault { background: #fdeedd } tr.epoch { background: #e3ecfb } tr.notice { background: #f1e8f8 }
@@ -54,6 +55,7 @@ struct Axis {
 struct Chart {
     axis: Axis,
     tops: BTreeMap<Row, f64>,
+    faults_end: Option<Moment>,
     svg: String,
 }
 
@@ -93,7 +95,8 @@ impl Timeline {
         let tops = rows.iter().zip(2..).map(|(row, index)| (*row, f64::from(index) * ROW_PX));
         let height = (rows.len() + 2) as f64 * ROW_PX;
         let axis = Axis::new(events, self.end);
-        let mut chart = Chart { axis, tops: tops.collect(), svg: String::new() };
+        let mut chart =
+            Chart { axis, tops: tops.collect(), faults_end: self.faults_end, svg: String::new() };
         chart.draw_ticks(height);
         chart.draw_label(ROW_PX, "commits");
         chart.draw_commits(self.commits.iter().copied());
@@ -188,7 +191,9 @@ impl Chart {
         let (y, width, height) = match event.kind {
             Kind::Start | Kind::Stop => return,
             Kind::Fault { ms } => {
-                let until = self.axis.x(event.at.plus_ns(ms * 1_000_000));
+                let planned = event.at.plus_ns(ms * 1_000_000);
+                let end = self.faults_end.filter(|end| event.at < *end).unwrap_or(planned);
+                let until = self.axis.x(planned.min(end));
                 (top + 2.0, (until - x).max(3.0), 10.0)
             }
             Kind::Epoch(_) | Kind::Notice => (top + 8.0, 3.0, 18.0),

@@ -1,4 +1,4 @@
-//! A run's starts, crashes, faults, epochs and failure, recorded for people. Recording does not change the run.
+//! A run's starts, crashes, faults, epochs and failure. Recording them does not change the run.
 
 mod html;
 
@@ -31,6 +31,7 @@ pub struct Timeline {
     count: u64,
     commits: VecDeque<Moment>,
     epoch: Epoch,
+    faults_end: Option<Moment>,
     end: Moment,
 }
 
@@ -124,6 +125,8 @@ impl Recorder {
 
     pub(crate) fn observe(&self, at: Moment, happened: &Happened) {
         let (node, kind, text) = match happened {
+            // A user's process has recorded it already, ahead of what it did in its first step.
+            Happened::Began(peer) if self.timeline().names.contains_key(&peer.node) => return,
             Happened::Began(peer) => (peer.node, Kind::Start, "starts".to_owned()),
             Happened::Crashed(peer, _) => (peer.node, Kind::Stop, "stops".to_owned()),
             Happened::Halted(peer, halt) => {
@@ -173,6 +176,12 @@ impl Recorder {
             text = format!("{text} for {ms} ms");
         }
         self.record(at, row, Kind::Fault { ms }, &text);
+    }
+
+    pub(crate) fn end_faults(&self, at: Moment) {
+        let mut timeline = self.timeline();
+        timeline.faults_end = Some(at);
+        timeline.push(at, Row::Cluster, Kind::Notice, "faults end");
     }
 
     pub(crate) fn finish(&self, end: Moment) -> Timeline {
