@@ -18,6 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("client", &["common"]),
     ("millrace-client", &["common", "client"]),
     ("millrace-python", &["millrace-client"]),
+    ("millrace-sim", &["common", "sim"]),
     ("db-connect", &["common", "cli-support"]),
     ("ingest", &["common", "client", "db-connect"]),
     ("backup", &["common", "client"]),
