@@ -6,8 +6,9 @@ use crate::{Plants, Prng};
 pub const LIFE_VERSIONS_MAX: u64 = 5_000_000;
 /// FENCE_JUMP in versions: RTV - RV.
 pub const FENCE_JUMP_VERSIONS: u64 = 20_000_000;
-/// The largest audit block that may use the segments which a full disk reserves for trims.
-pub const AUDIT_BYTES_WHEN_FULL: u32 = 2048;
+/// The largest audit block that may use the segments which a full disk reserves for trims. It is well
+/// below a quarter of a page, so that those segments stay sparse enough to be compacted.
+pub const AUDIT_BYTES_WHEN_FULL: u32 = 512;
 
 // I5. A read version of an old epoch is at most RV plus what was in flight above it, which is bounded by LIFE
 // (pushed but uncommitted versions are at most LIFE ahead of the known committed version). So at RTV it is
@@ -253,7 +254,7 @@ knobs! {
     /// 1 records every transaction's ranges and verdict in the stream `__audit`; set by `serve --audit`.
     audit = 0, 0 => 0;
     /// Size above which the oldest audit records are trimmed; 0 is unlimited. With `--quota-bytes`, the
-    /// default is at most a quarter of the quota.
+    /// default is at most an eighth of the quota.
     audit_bytes_max = 1 << 30, 1 << 30 => 1 << 30;
     /// Age after which audit records are trimmed; 0 is unlimited. The default is 7 days.
     audit_age_ms = 604_800_000, 604_800_000 => 604_800_000;

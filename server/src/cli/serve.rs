@@ -157,7 +157,7 @@ fn parse_knob(text: &str) -> Result<(String, u64), String> {
 impl ServeArgs {
     async fn options(&self, output: Output) -> Result<HostOptions> {
         let mut knobs = Knobs::default();
-        knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 4);
+        knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 8);
         knobs.audit |= u64::from(self.audit);
         for (name, value) in &self.knobs {
             if !knobs.set(name, *value) {

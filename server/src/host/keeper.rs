@@ -239,9 +239,7 @@ async fn pass(
         (report.cursors, report.overdue_count) = (cursors, count);
         report.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
     });
-    let mut failed =
-        done.audit.pass(client, (&view, committed), &all, &done.ages.ages()).await.err();
-    with(report, |report| report.audit_differs = done.audit.differs());
+    let mut failed = None;
     if enforces {
         // A floor that somebody has left behind is carried out once.
         let is_due = |(stream, retention): &&(StreamId, Retention)| {
@@ -254,8 +252,11 @@ async fn pass(
         }
         // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
         failed = done.purge.pass(client, &all).await.err().or(failed);
-        tidy(client).await?;
+        failed = tidy(client).await.err().or(failed);
     }
+    failed =
+        failed.or(done.audit.pass(client, (&view, committed), &all, &done.ages.ages()).await.err());
+    with(report, |report| report.audit_differs = done.audit.differs());
     if let Some(error) = failed {
         return Err(error);
     }
