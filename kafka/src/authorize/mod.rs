@@ -145,6 +145,7 @@ macro_rules! rule {
                 $guard: &$crate::authorize::Guard,
                 $handle: impl FnOnce(Self) -> F,
             ) -> Self::Response {
+                #[expect(clippy::allow_attributes, reason = "only some expansions need it")]
                 #[allow(unused_mut, reason = "not every rule takes something out")]
                 let mut $this = self;
                 $body
