@@ -1,4 +1,4 @@
-//! Encodes the audit record of a batch: what the resolvers were asked about each transaction, and its verdict.
+//! Encodes the audit record of a batch: each transaction's read version, ranges and verdict.
 //!
 //! `docs/src/audit.md` has the layout. Empty batches get a record too, so that the chain of versions shows
 //! every missing one. The audit never refuses a transaction: those that do not fit are counted and omitted.

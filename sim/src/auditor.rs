@@ -1,4 +1,4 @@
-//! The audit in the simulator: a client that reads the audit stream at the end of a run and verifies it (I19).
+//! A client that reads the audit stream at the end of a run and verifies it (I19).
 //!
 //! The draw has a random stream of its own, so a seed without audit runs as if there were no such feature.
 

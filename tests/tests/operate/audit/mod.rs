@@ -134,7 +134,7 @@ fn times_without_audit_and_trims_are_reported() {
     assert_eq!(Vec::from_iter(seen), expected);
 
     let node = Node::start(directory.path(), &["--audit"]);
-    let through = reports[2]["through"].to_string();
+    let through = reports[3]["through"].to_string();
     assert_eq!(verify(&node, &["--strict", "--after", &through]).code, Some(0));
     node.cli(&["audit", "trim", "--through", &reports[1]["through"].to_string()]);
     let report = verify(&node, &[]).with_code(0).one_json();
