@@ -108,7 +108,8 @@ impl Simulation {
         let search = Search::new(&self.setup, Body::new(test), environment.seed.is_some());
         let (html, mut summary) = (environment.html.as_deref(), Summary::default());
         for seed in seeds.clone() {
-            let is_repeated = summary.seeds < FIRST_REPEATED || summary.seeds % REPEAT_STRIDE == 0;
+            let is_repeated =
+                summary.seeds < FIRST_REPEATED || summary.seeds.is_multiple_of(REPEAT_STRIDE);
             let passed = search
                 .check_seed(seed, environment.faults.as_ref(), is_repeated)
                 .inspect_err(|failure| write_html(html, || failure.to_html()))?;
