@@ -16,6 +16,8 @@ fn warm_run() -> Run {
         replication: 3,
         ..Layout::single()
     };
+    // The standby must not take the place of a log server that a test stops.
+    config.knobs.replace_after_ms = 0;
     config.knobs = common::Knobs { degraded_after_ms: 400, slow_log_ms: 20, ..config.knobs };
     config.profile.disk.barrier_ns = MS;
     (config.writers, config.mix.think_us) = (2, 20_000);
