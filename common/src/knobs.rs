@@ -197,7 +197,7 @@ knobs! {
     /// Maximum out-of-order batches buffered by a log server.
     pushes_waiting_max = 1024, 4 => 64;
     /// Time to live of idempotency ids, in versions; the default is about 10 minutes.
-    id_life_versions = 600_000_000, 30_000_000 => 60_000_000;
+    id_life_versions = 600_000_000, 10_000_000 => 60_000_000;
     /// Maximum idempotency ids in memory; the oldest are evicted first.
     ids_max = 4_000_000, 1000 => 1000;
 
@@ -326,8 +326,8 @@ impl Knobs {
             (
                 "id_life_versions",
                 self.id_life_versions,
-                FENCE_JUMP_VERSIONS + LIFE_VERSIONS_MAX,
-                "keep idempotency ids across a recovery",
+                LIFE_VERSIONS_MAX,
+                "keep idempotency ids while a commit can be in flight",
             ),
             (
                 "leader_silence_ms",
@@ -371,7 +371,7 @@ mod tests {
             ("batch_transactions_max", 65_536, "from 1 to 65535"),
             ("read_bytes", 1, "a multiple of 4096"),
             ("segment_bytes", 4096, "at least 64290816"),
-            ("id_life_versions", 24_999_999, "at least 25000000"),
+            ("id_life_versions", 4_999_999, "at least 5000000"),
             ("leader_silence_ms", 99, "at least 100"),
             ("proxy_bytes_max", 1, "at least 50331648"),
         ] {

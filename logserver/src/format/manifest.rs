@@ -18,7 +18,7 @@ pub struct Manifest {
     pub witness: Witness,
     /// Frames of recycled segments, ascending. Persisted before the files go.
     pub recycled: Vec<Range<Sequence>>,
-    /// Versions that recent epochs may have skipped for downtime, ascending. They do not age idempotency ids.
+    /// Versions that recoveries may have skipped, ascending. They do not age idempotency ids.
     pub skipped: Vec<Range<Version>>,
 }
 

@@ -17,9 +17,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use common::disk::{DiskOp, File, Lane};
 use common::message::EpochPlan;
-use common::{
-    Cx, Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version,
-};
+use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version};
 
 use super::filed::Found;
 use super::{Log, Purpose};
@@ -59,7 +57,7 @@ pub(super) struct MetaSlots {
 /// A copy of so many bytes goes through the log lane, between two flushes.
 const COPY_IN_LOG_LANE_BYTES: usize = 64 << 10;
 
-/// Ranges of skipped versions that are kept. More epochs than this outlast the default `id_life_versions`.
+/// Ranges of skipped versions that are kept. Older ones are merged, which only keeps ids longer.
 const SKIPPED_MAX: usize = 32;
 
 impl MetaSlots {
@@ -361,14 +359,18 @@ impl Log {
     /// with its start. A log that was absent does not know which of them were, and so keeps ids longer.
     pub(crate) fn note_skipped(&mut self, plan: &EpochPlan, end: Version) {
         let skipped = &mut self.meta.manifest.skipped;
-        let start = end.min(plan.recovery_version).plus(FENCE_JUMP_VERSIONS);
+        let start = end.min(plan.recovery_version).plus(1);
         skipped.iter_mut().for_each(|range| range.end = range.end.min(start));
         skipped.push(start..plan.first_version);
         skipped.retain(|range| !range.is_empty());
-        skipped.drain(..skipped.len().saturating_sub(SKIPPED_MAX));
+        let excess = skipped.len().saturating_sub(SKIPPED_MAX);
+        if excess > 0 {
+            skipped[excess].start = skipped[0].start;
+            skipped.drain(..excess);
+        }
     }
 
-    /// The version `count` versions before `version`, not counting those skipped for downtime.
+    /// The version `count` versions before `version`, not counting those that recoveries skipped.
     pub(crate) fn versions_before(&self, version: Version, count: u64) -> Version {
         let mut before = version.minus_saturating(count);
         for range in self.meta.manifest.skipped.iter().rev() {

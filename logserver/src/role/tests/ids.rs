@@ -6,7 +6,7 @@ use common::record::{Record, Section};
 use common::{Code, IdempotencyId, Mark, Offset, Position, RequestId, StreamId, Version};
 
 use crate::role::Standing;
-use crate::testing::rig::{Rig, body, client, proxy, push, push_of};
+use crate::testing::rig::{JUMP, Rig, body, client, proxy, push, push_of};
 
 /// Place in the batch, id, sections (stream, ordinal, count).
 type Transaction<'a> = (u16, u8, &'a [(u64, u32, u32)]);
@@ -289,8 +289,25 @@ fn versions_skipped_for_downtime_do_not_age_ids() {
     rig.recruit(3, 9 * life);
     rig.serve(3, 9 * life);
     assert_eq!(rig.server.status().ids, 2);
-    rig.push(3, push(9 * life, 10 * life, &[]));
+    rig.push(3, push(9 * life, 10 * life + JUMP, &[]));
     rig.settle();
-    rig.send(proxy(), 3, Announce { known_committed: Version(10 * life) });
+    rig.send(proxy(), 3, Announce { known_committed: Version(10 * life + JUMP) });
     assert_eq!(rig.server.status().ids, 0);
+}
+
+#[test]
+fn recoveries_do_not_age_ids() {
+    let mut rig = with_ids(5);
+    let mut end = 20;
+    for epoch in 2..100 {
+        rig.recruit(epoch, end);
+        rig.serve(epoch, end);
+        end += JUMP;
+    }
+    assert!(end > 2 * rig.knobs.id_life_versions);
+    rig.crash();
+    rig.settle();
+    rig.recruit(100, end);
+    rig.serve(100, end);
+    assert_eq!(rig.server.status().ids, 2);
 }

@@ -356,8 +356,7 @@ impl RunOptions {
     }
 
     /// Commits at most once under this id, across calls and processes, while the cluster remembers it (ten
-    /// minutes less 20 s for each recovery, or four million commits). A repeated call gets the first commit's
-    /// version and offsets.
+    /// minutes or four million commits). A repeated call gets the first commit's version and offsets.
     ///
     /// The transaction cannot read, because a repeated call would see the first one's writes and decide
     /// otherwise. Let such a transaction check for its id in a row, and write that row.

@@ -88,21 +88,19 @@ fn a_process_restarts_after_a_crash_or_an_unknown_outcome() {
 }
 
 #[test]
-fn an_idempotency_id_outlasts_25_recoveries_but_not_31() {
+fn an_idempotency_id_outlasts_40_recoveries() {
     without_faults().seeds(0..1).run(async |sim| {
         let (db, events) = (sim.db(), sim.db().stream("events").await?);
         let options = RunOptions::new().idempotency_id([7; 16]);
         let send = async || db.run_with(options, async |tx| tx.append(&events, "order")).await;
         let first = send().await?.version;
         // A recovery skips 20 million versions.
-        for (recoveries, is_remembered) in [(25, true), (31, false)] {
-            while db.latest_version().await?.0 - first.0 < recoveries * 20_000_000 {
-                sim.force(Force::Failover);
-                db.append(&events, "failover").await?;
-                sim.sleep(Duration::from_millis(1200)).await;
-            }
-            assert_eq!(send().await?.version == first, is_remembered);
+        while db.latest_version().await?.0 - first.0 < 40 * 20_000_000 {
+            sim.force(Force::Failover);
+            db.append(&events, "failover").await?;
+            sim.sleep(Duration::from_millis(1200)).await;
         }
+        assert_eq!(send().await?.version, first);
         assert!(sim.now() < Duration::from_secs(120));
         Ok(())
     });
