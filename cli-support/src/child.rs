@@ -85,6 +85,8 @@ pub(crate) fn serve_command() -> Result<Command> {
 
 fn spawn(directory: &Path, listen: &str, options: &[String]) -> Result<(Child, String)> {
     let mut child = serve_command()?
+        // It shares this process's stderr.
+        .args(["--log", "warn"])
         // A node outlives SIGHUP, so it must notice by itself when this process is gone.
         .args(["--stop-with-stdin", "--listen", listen, "--dir"])
         .arg(directory)
