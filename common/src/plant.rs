@@ -104,7 +104,7 @@ plants! {
     SeatByNumber "R22" "An heir is placed by its own number." ["I12" "O5" "O11"],
     ServeMoved "R30" "A log server answers for streams that have moved." ["O11" "I12" "O5" "I13" "workload"],
     KeepObsolete "R31" "A log server that gains streams keeps its old log." ["halted" "I12" "I18" "O11"],
-    PreparedNotPushed "R32" "A prepared log server is not pushed its new streams." ["I12" "I18" "O11" "halted"],
+    PreparedNotPushed "R32" "New streams miss a prepared log server." ["I12" "I18" "O11" "halted"],
     IdsNotCopied "R21" "One that catches up does not remember the ids that it copies." ["I16" "O5"],
     MendUncompared "S01" "A log server mends a block with another one, and does not compare." ["O7"],
     MendAlone "S02" "A log server that mends a block writes zeros around it." ["O7" "halted"],

@@ -277,7 +277,7 @@ impl Leader {
         }
     }
 
-    /// A node that lives and never sat, to replace `of`; if possible one that keeps replicas in their domains.
+    /// A live node that never sat, to replace `of`; if possible one that keeps replicas in their domains.
     fn spare(&self, of: NodeId) -> Option<NodeId> {
         let membership = &self.state.membership;
         let placed = self.placed();
