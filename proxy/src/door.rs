@@ -107,11 +107,13 @@ impl Client {
     fn hear(&mut self, request: RequestId, answered_below: RequestId) -> u64 {
         self.is_gone = false;
         self.answered_below = self.answered_below.max(answered_below);
-        let kept = self.settled.split_off(&self.answered_below);
+        let acknowledged = self.settled.extract_if(..self.answered_below, |_, _| true);
+        let freed: u64 = acknowledged.map(|(_, outcome)| stored_bytes(&outcome)).sum();
+        self.outcome_bytes -= freed;
         if self.broken_count > 0 {
             self.forget_lanes(request, answered_below);
         }
-        self.replace_settled(kept)
+        freed
     }
 
     /// Drops the stored outcomes in favour of `kept`, which is counted already. Returns the freed bytes.
@@ -226,6 +228,17 @@ impl Proxy {
     ) {
         if !matches!(from.role, Role::Client | Role::Leader) {
             return;
+        }
+        if request.kind == CommitKind::Recovery
+            && from == self.plan.leader
+            && let Some(outcome) = self.recovery_outcome.clone()
+        {
+            cx.mark(Mark::CommitAgain);
+            return cx.send(
+                from,
+                self.plan.epoch,
+                CommitReply { request: request.request, outcome },
+            );
         }
         let clients = &mut self.door.clients;
         if !clients.contains_key(&from) && clients.len() as u64 >= cx.knobs.proxy_clients_max {

@@ -65,7 +65,7 @@ mod version;
 
 use std::collections::VecDeque;
 
-use common::message::EpochPlan;
+use common::message::{CommitOutcome, EpochPlan};
 use common::{
     Code, Cx, Endpoint, Epoch, Event, Message, Role, ShareMove, Shares, Time, Timer, Version,
 };
@@ -100,6 +100,9 @@ pub struct Proxy {
     is_serving: bool,
     /// A log server is locked: the epoch is over, nothing of it will commit any more.
     is_fenced: bool,
+    /// The recovery transaction's commit. It outlasts the leader's connection, unlike other outcomes: log
+    /// servers would take a second version of the epoch as proof that it was published (I10).
+    recovery_outcome: Option<CommitOutcome>,
     door: Door,
     gathering: Gathering,
     /// Between version and reply, the oldest first; their numbers are dense.
@@ -137,6 +140,7 @@ impl Proxy {
             index,
             is_serving: false,
             is_fenced: false,
+            recovery_outcome: None,
             door: Door::default(),
             gathering: Gathering::default(),
             batches: VecDeque::new(),

@@ -1,6 +1,6 @@
 //! Replying: in version order, each client hears what became of its request, and what it took is given back.
 
-use common::message::{CommitOutcome, CommitReply, CommitRequest};
+use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest};
 use common::{Cx, Endpoint, Note, Plant, Position};
 
 use crate::Proxy;
@@ -66,6 +66,9 @@ impl Proxy {
     ) {
         let Transaction { client, request, charge, .. } = transaction;
         self.door.give_back(charge);
+        if request.kind == CommitKind::Recovery && is_committed(&outcome) {
+            self.recovery_outcome = Some(outcome.clone());
+        }
         if !self.door.settle(client, request.request, &outcome) {
             return self.break_lane_of(cx, client, &request, &outcome);
         }

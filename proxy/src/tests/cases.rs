@@ -44,6 +44,21 @@ fn the_recovery_transaction_comes_first_and_users_wait_for_service() {
 }
 
 #[test]
+fn the_recovery_transaction_commits_once_although_the_leaders_link_resets() {
+    let mut world = World::new(one(), Knobs::small(), CALM, 1);
+    let (leader, recovery) =
+        (world.plan.leader, CommitRequest { kind: CommitKind::Recovery, ..request(1) });
+    let first = world.settle(leader, 0, &recovery);
+    assert!(is_committed(&first));
+    world.step_machine(proxy(0), Event::PeerDown(leader.peer()));
+    let replies = world.sent["CommitReply"];
+    world.send(leader, 0, recovery);
+    world.run_for(500);
+    assert_eq!(world.sent["CommitReply"], replies + 1);
+    assert_eq!(world.sequencer.status().last_version, RTV, "no second version before the service");
+}
+
+#[test]
 fn a_burst_is_one_batch_and_offsets_are_dense() {
     let mut world = World::serving(plan(1, &[""], 3, 2), Knobs::small(), CALM, 1);
     let before = world.sent["VersionRequest"];
