@@ -14,7 +14,7 @@
 //! 3. `durable: true` completes only after the data, and what is needed to find it again, would survive a
 //!    power cut. Everything that the same file was given before is then durable too (I7).
 //! 4. `Create`, `Rename` and `Remove` are durable when they complete, the directory included. `Create`
-//!    leaves a file of zeros that were really written, so that an overwrite needs no metadata.
+//!    leaves a file that reads as zeros, with its space reserved. The driver decides whether to write them.
 //! 5. An error of a write or of a barrier says nothing about what is on the disk: the role must halt.
 //!    [`DiskError::Full`] is the exception: only `Create` answers it, and then nothing has changed.
 
@@ -41,7 +41,7 @@ pub enum File {
     Condensed(SegmentId),
     /// `recondensed-<id, 16 hex digits>`: likewise. The two take turns as less and less is live.
     Recondensed(SegmentId),
-    /// `spare-<number, 8 hex digits>`: zero-written or recycled, ready to become a segment.
+    /// `spare-<number, 8 hex digits>`: new or recycled, ready to become a segment.
     Spare(u32),
     /// `meta-<0 or 1>`: one of the two alternating slots of what is not in the log. Number 2 is
     /// [`File::WITNESS`].
@@ -120,7 +120,7 @@ pub struct DiskRequest {
 pub enum DiskOp {
     /// All files of the directory and the space left. Answer: [`DiskOutput::Listing`].
     List,
-    /// Makes a file of `bytes` written zeros, replacing a file of that name. Answer:
+    /// Makes a file of `bytes` zeros, replacing a file of that name. Answer:
     /// [`DiskOutput::Created`].
     Create {
         /// The file.

@@ -163,7 +163,7 @@ knobs! {
     /// Minimum interval between segment compactions; 0 disables them. A segment qualifies once at most a
     /// quarter of it has been live for ten intervals.
     condense_ms = 1000, 1 => 100;
-    /// Number of preallocated, zero-filled segments.
+    /// Number of preallocated segments.
     spare_segments = 2, 1 => 2;
     /// Maximum recycled segments kept in addition; the rest are deleted.
     spare_segments_max = 16, 2 => 4;

@@ -26,6 +26,7 @@ use rustix::io::Errno;
 
 use super::options::{OpenError, Options};
 use super::staging::Pages;
+use super::zero_fill::ZeroFill;
 
 /// Open files at a time; an unused one makes room.
 const HANDLES_MAX: usize = 256;
@@ -170,6 +171,7 @@ pub(super) struct Directory {
     failure: OnceLock<String>,
     /// Bytes of zeros that were written to new files.
     zeros_bytes: AtomicU64,
+    pub(super) zero_fill: ZeroFill,
 }
 
 impl Directory {
@@ -193,6 +195,7 @@ impl Directory {
             handles: Mutex::default(),
             failure: OnceLock::new(),
             zeros_bytes: AtomicU64::new(0),
+            zero_fill: ZeroFill::default(),
         };
         directory.sweep().map_err(failed("sweep the directory"))?;
         rustix::fs::fsync(&directory.fd)
@@ -395,16 +398,20 @@ impl Directory {
     /// A file of durable zeros.
     fn make(&self, file: File, name: &str, bytes: u64) -> io::Result<Handle> {
         let fd = self.open_file(name, OFlags::CREATE | OFlags::TRUNC, self.direct)?;
-        if bytes > 0 {
-            match rustix::fs::fallocate(&fd, FallocateFlags::empty(), 0, bytes) {
+        let is_allocated = bytes == 0
+            || match rustix::fs::fallocate(&fd, FallocateFlags::empty(), 0, bytes) {
+                Ok(()) => true,
                 // Some file systems know nothing of it; the zeros allocate as well.
-                Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => false,
                 Err(errno) => return Err(errno.into()),
-            }
+            };
+        // Other files get small writes for as long as the node runs.
+        let is_segment = matches!(file, File::Spare(_));
+        if !is_allocated || !is_segment || self.zero_fill.is_wanted() {
+            write_zeros(&fd, bytes, |written| {
+                self.zeros_bytes.fetch_add(written, Ordering::Relaxed);
+            })?;
         }
-        write_zeros(&fd, bytes, |written| {
-            self.zeros_bytes.fetch_add(written, Ordering::Relaxed);
-        })?;
         if let Err(errno) = rustix::io::retry_on_intr(|| rustix::fs::fsync(&fd)) {
             // At once: the flush may have dropped what another lane is about to call durable (D3).
             if !matches!(errno, Errno::NOSPC | Errno::DQUOT) {

@@ -150,6 +150,7 @@ impl LogThread {
         let bytes = group.writes.iter().map(Write::padded_bytes).sum();
         self.shared.counters.count_writes(group.writes.len() as u64, bytes, group.durable);
         self.shared.counters.count_group(kernel_writes, bytes, group.durable);
+        directory.zero_fill.count_flush(bytes);
         Ok(())
     }
 

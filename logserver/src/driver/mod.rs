@@ -24,6 +24,7 @@
 //! | `ring` | io_uring; the only `unsafe` of the crate |
 //! | `plain` | pread, pwrite, fdatasync |
 //! | `directory` | lock, open files, creation, quota |
+//! | `zero_fill` | whether a new segment is filled with zeros |
 //! | `buffers` | memory for reads, large pieces used again |
 //! | `staging` | aligned memory, and the copy from a payload into it |
 //!
@@ -73,6 +74,8 @@ mod shared;
 mod staging;
 #[cfg(all(test, not(loom)))]
 mod tests;
+#[cfg(not(loom))]
+mod zero_fill;
 
 #[cfg(not(loom))]
 pub use api::{Driver, DriverStats, LogLaneStats, SubmitError, Waker};

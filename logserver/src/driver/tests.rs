@@ -193,6 +193,36 @@ fn statistics_count_requests_bytes_and_barriers() {
     }
 }
 
+#[test]
+fn a_spare_made_during_large_flushes_is_reserved_and_reads_as_zeros_without_writing_them() {
+    const BYTES: u64 = 1 << 20;
+    for options in both_engines() {
+        let path = tempfile::tempdir().unwrap();
+        let mut disk = open(path.path(), &options);
+        call(&mut disk, DiskOp::Create { file: SEGMENT, bytes: BYTES }).unwrap();
+        let write = |file, offset, bytes| DiskOp::Write {
+            file,
+            offset,
+            data: Bytes::from(vec![7; bytes]).into(),
+            durable: true,
+        };
+        for _ in 0..16 {
+            call(&mut disk, write(SEGMENT, 0, BYTES as usize)).unwrap();
+        }
+        let (file, before) = (File::Spare(1), disk.driver().stats().bytes_written);
+        call(&mut disk, DiskOp::Create { file, bytes: BYTES }).unwrap();
+        assert_eq!(disk.driver().stats().bytes_written, before);
+        let stat = rustix::fs::stat(path.path().join(file.name())).unwrap();
+        assert!(stat.st_blocks as u64 * 512 >= BYTES, "{} blocks are reserved", stat.st_blocks);
+
+        call(&mut disk, write(file, PAGE_BYTES, PAGE_BYTES as usize)).unwrap();
+        drop(disk);
+        let mut expected = vec![0; BYTES as usize];
+        expected[PAGE_BYTES as usize..][..PAGE_BYTES as usize].fill(7);
+        assert!(std::fs::read(path.path().join(file.name())).unwrap() == expected);
+    }
+}
+
 /// D3: after a failed write, nothing is written any more, on no lane; what is there can still be read.
 #[test]
 fn a_failed_write_ends_all_writing() {
