@@ -51,6 +51,10 @@ mod range;
 pub mod record;
 pub mod register;
 pub mod retention;
+// Tokio has no sockets under loom, so the queue is checked without the rest of its module.
+#[cfg(all(test, loom))]
+#[path = "quic/tcp/queue.rs"]
+mod send_queue;
 mod shares;
 pub mod table;
 mod time;

@@ -21,7 +21,7 @@ const ALERT_NO_PROTOCOL: u8 = 120;
 /// QUIC puts TLS alerts at this offset of its own error codes.
 const CRYPTO_ERRORS: core::ops::Range<u64> = 0x100..0x200;
 /// Bytes of a peer's reason that are kept.
-const REASON_BYTES_MAX: usize = 512;
+pub(super) const REASON_BYTES_MAX: usize = 512;
 
 /// Why a side closes, as a number on the wire. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -88,7 +88,7 @@ pub enum CloseReason {
         /// Its words, shortened.
         reason: String,
     },
-    /// The peer does not know the connection any more: it has restarted.
+    /// The peer does not know the connection any more: it has ended or restarted.
     #[error("connection reset by the peer")]
     PeerGone,
     /// The peer has been silent for [`Options::idle`](super::Options::idle): dead, hung, or cut
@@ -141,11 +141,7 @@ impl CloseReason {
             }
             ConnectionError::ApplicationClosed(close) => {
                 let code = CloseCode(u32::try_from(close.error_code.into_inner()).unwrap_or(0));
-                let reason = shorten(&close.reason);
-                if code == CloseCode::PROTOCOL_MISMATCH {
-                    return Self::ProtocolMismatch { ours: ours.join(","), theirs: reason };
-                }
-                Self::PeerClosed { code, reason }
+                Self::from_peer(code, &close.reason, ours)
             }
             ConnectionError::Reset => Self::PeerGone,
             ConnectionError::TimedOut => Self::IdleTimeout,
@@ -154,14 +150,40 @@ impl CloseReason {
         }
     }
 
+    /// The peer has closed with this code and reason.
+    pub(super) fn from_peer(code: CloseCode, reason: &[u8], ours: &[String]) -> Self {
+        let reason = shorten(reason);
+        if code == CloseCode::PROTOCOL_MISMATCH {
+            return Self::ProtocolMismatch { ours: ours.join(","), theirs: reason };
+        }
+        Self::PeerClosed { code, reason }
+    }
+
+    /// Why a handshake over TCP has failed.
+    pub(super) fn from_tcp(error: &std::io::Error, ours: &[String]) -> Self {
+        use rustls::{AlertDescription, Error};
+        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(
+                Error::NoApplicationProtocol
+                | Error::AlertReceived(AlertDescription::NoApplicationProtocol),
+            ) => Self::other_protocol(ours),
+            Some(Error::InvalidMessage(_)) => Self::protocol("it does not speak TLS"),
+            Some(error) => Self::Tls(error.to_string()),
+            None => Self::PeerGone,
+        }
+    }
+
+    pub(super) fn other_protocol(ours: &[String]) -> Self {
+        Self::ProtocolMismatch { ours: ours.join(","), theirs: "another protocol".to_owned() }
+    }
+
     fn from_transport(code: u64, reason: &str, ours: &[String]) -> Self {
         if !CRYPTO_ERRORS.contains(&code) {
             return Self::Protocol(format!("QUIC error {code:#x}: {reason}"));
         }
         let alert = (code - CRYPTO_ERRORS.start) as u8;
         if alert == ALERT_NO_PROTOCOL {
-            let theirs = "another protocol".to_owned();
-            return Self::ProtocolMismatch { ours: ours.join(","), theirs };
+            return Self::other_protocol(ours);
         }
         Self::Tls(format!("alert {alert}: {reason}"))
     }

@@ -1,4 +1,5 @@
-//! One UDP socket: accepts, dials, and owns the limits that its connections share.
+//! An endpoint accepts, dials, and owns the limits that its connections share. It has one UDP socket, and a
+//! server may also listen on TCP (see `tcp`). QUIC connections open like this:
 //!
 //! ```text
 //!  dialing side                                         accepting side
@@ -18,19 +19,20 @@ use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{ClientConfig, Endpoint, Incoming, RecvStream, ServerConfig, TokioRuntime, VarInt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use super::close::{CloseCode, CloseReason};
-use super::connection::{Connection, Streams, Unstarted};
+use super::connection::{self, Connection};
+use super::dial::{Transport, establish};
 use super::frame::{self, Buffers};
+use super::streams::{Streams, Unstarted};
+use super::tcp::{self, NetworkThreads};
 use super::tls::{self, ClientTls, CurrentClientTls, LoadedServerTls, ServerTls, TlsError};
-use super::{ConnectionId, Event, LANES, Lane, Options, PROTOCOL_PROBE, socket, tuning};
-
-/// Addresses of one name that are tried.
-const ADDRESSES_PER_NAME_MAX: usize = 8;
+use super::{ConnectionId, Event, Inbound, LANES, Lane, Options, PROTOCOL_PROBE, socket, tuning};
 
 /// A UDP socket with its connections. Cheap to clone. It lives until [`close`](Self::close) or
 /// until the receiver of its events is dropped.
@@ -39,7 +41,7 @@ pub struct QuicEndpoint {
     quinn: Endpoint,
     accepting: Option<watch::Sender<Accepting>>,
     dialing: Option<Arc<Dialing>>,
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
 }
 
 /// What all connections of an endpoint share.
@@ -47,19 +49,21 @@ pub(super) struct Context {
     pub(super) options: Options,
     pub(super) events: mpsc::Sender<Event>,
     /// Bytes that received frames may take until their owner has them.
-    pub(super) inbound_budget: Arc<Semaphore>,
+    inbound_budget: Arc<Semaphore>,
     pub(super) buffers: Buffers,
-    slots: Arc<Semaphore>,
-    dials: Arc<Semaphore>,
+    pub(super) slots: Arc<Semaphore>,
+    pub(super) dials: Arc<Semaphore>,
+    pub(super) tcp: tcp::Connections,
     next_id: AtomicU64,
 }
 
-struct Dialing {
+pub(super) struct Dialing {
     tls: CurrentClientTls,
-    server_name: Option<String>,
+    pub(super) server_name: Option<String>,
 }
 
-struct Accepting {
+pub(super) struct Accepting {
+    pub(super) tcp: Arc<rustls::ServerConfig>,
     loopback: Arc<ServerConfig>,
     routed: Arc<ServerConfig>,
 }
@@ -105,7 +109,8 @@ pub enum ConnectFailure {
     /// This endpoint has dialed `connections_max` connections.
     #[error("connections_max ({0}) is reached")]
     TooMany(usize),
-    /// This endpoint is closed, or it was bound without `ClientTls`, or the server name is no name.
+    /// This endpoint is closed, or it was bound without `ClientTls`, the server name is no name, or the
+    /// system could not make the TCP connection.
     #[error("cannot connect: {0}")]
     Local(String),
 }
@@ -192,17 +197,37 @@ impl QuicEndpoint {
             buffers: frame::buffers(),
             slots: Arc::new(Semaphore::new(options.connections_max)),
             dials: Arc::new(Semaphore::new(options.connections_max)),
+            tcp: tcp::Connections::new(),
             next_id: AtomicU64::new(1),
             options,
         };
         let context = Arc::new(context);
         // Who drops the receiver wants no more of this endpoint.
-        let (endpoint, owner) = (quinn.clone(), context.events.clone());
+        let (endpoint, owner) = (quinn.clone(), Arc::clone(&context));
         tokio::spawn(async move {
-            owner.closed().await;
+            owner.events.closed().await;
+            owner.tcp.close(CloseCode::SHUTDOWN, "the endpoint is closed");
             endpoint.close(VarInt::from(CloseCode::SHUTDOWN), b"the endpoint is closed");
         });
         Ok((Self { quinn, accepting, dialing: dialing.map(Arc::new), context }, events))
+    }
+
+    /// Also accepts TCP connections, on the UDP socket's address and port: at most `sockets_max` of
+    /// [`Options::connections_max`], since each takes a file descriptor. A client's endpoint ignores it.
+    ///
+    /// # Errors
+    /// If the port cannot be bound.
+    pub fn listen_tcp(&self, sockets_max: usize) -> io::Result<()> {
+        if let Some(accepting) = &self.accepting {
+            let (listener, context) = (tcp::listen(self.local_addr()?)?, Arc::clone(&self.context));
+            tokio::spawn(tcp::accept(listener, sockets_max, accepting.subscribe(), context));
+        }
+        Ok(())
+    }
+
+    /// Runs later TCP connections on these threads. QUIC stays on the endpoint's own.
+    pub fn use_threads(&self, threads: &NetworkThreads) {
+        self.context.tcp.use_threads(threads);
     }
 
     /// Accepts further connections with these certificates; open ones stay. A client's endpoint ignores it.
@@ -221,14 +246,14 @@ impl QuicEndpoint {
         self.quinn.local_addr()
     }
 
-    /// Tries the addresses (`host:port`) in turn, each with a deadline of its own, until one opens
-    /// all lanes. Frames may reach the events before this returns: use [`dial`](Self::dial) where
-    /// that matters.
+    /// Tries the addresses (`host:port`) in turn over QUIC, each with a deadline of its own, until one opens
+    /// all lanes. The IP addresses of one host are tried concurrently. Frames may reach the events before
+    /// this returns: use [`dial`](Self::dial) where that matters.
     ///
     /// # Errors
     /// What happened at each address.
     pub async fn connect(&self, addresses: &[String]) -> Result<Connection, ConnectError> {
-        let unstarted = self.establish(addresses, None).await?;
+        let unstarted = establish(self, Transport::Quic, addresses, None).await?;
         let connection = unstarted.connection();
         unstarted.start(&self.context);
         Ok(connection)
@@ -242,10 +267,23 @@ impl QuicEndpoint {
 
     /// Like [`dial`](Self::dial); the peer's certificate must have this name.
     pub fn dial_as(&self, token: u64, addresses: Vec<String>, server_name: Option<String>) {
+        self.dial_over(Transport::Quic, token, addresses, server_name);
+    }
+
+    /// Like [`dial_as`](Self::dial_as), over this transport.
+    pub fn dial_over(
+        &self,
+        transport: Transport,
+        token: u64,
+        addresses: Vec<String>,
+        server_name: Option<String>,
+    ) {
         let endpoint = self.clone();
         tokio::spawn(async move {
-            let established = endpoint.establish(&addresses, server_name.as_deref()).await;
-            let outcome = established.as_ref().map(Unstarted::connection).map_err(Clone::clone);
+            let established =
+                establish(&endpoint, transport, &addresses, server_name.as_deref()).await;
+            let outcome =
+                established.as_ref().map(connection::Unstarted::connection).map_err(Clone::clone);
             let told = endpoint.context.events.send(Event::Dialed { token, outcome }).await;
             if let (Ok(()), Ok(unstarted)) = (told, established) {
                 unstarted.start(&endpoint.context);
@@ -255,6 +293,7 @@ impl QuicEndpoint {
 
     /// Closes every connection with this code and reason, and takes and makes no more.
     pub fn close(&self, code: CloseCode, reason: &str) {
+        self.context.tcp.close(code, reason);
         self.quinn.close(VarInt::from(code), reason.as_bytes());
     }
 
@@ -262,52 +301,30 @@ impl QuicEndpoint {
     /// runtime ends.
     pub async fn wait_idle(&self, deadline: Duration) {
         // Whoever was not told in time finds out by silence.
-        let _ = timeout(deadline, self.quinn.wait_idle()).await;
+        let idle = async { tokio::join!(self.quinn.wait_idle(), self.context.tcp.wait_idle()) };
+        let _ = timeout(deadline, idle).await;
     }
 
-    async fn establish(
-        &self,
-        addresses: &[String],
-        server_name: Option<&str>,
-    ) -> Result<Unstarted, ConnectError> {
-        let mut attempts = Vec::new();
-        for address in addresses {
-            let resolved = match resolve(address, self.context.options.attempt_deadline).await {
-                Ok(resolved) => resolved,
-                Err(failure) => {
-                    attempts.push((address.clone(), failure));
-                    continue;
-                }
-            };
-            for remote in resolved {
-                match self.attempt(remote, address, server_name).await {
-                    Ok(unstarted) => return Ok(unstarted),
-                    Err(failure) => attempts.push((describe(address, remote), failure)),
-                }
+    pub(super) fn dialing(&self) -> Result<&Dialing, ConnectFailure> {
+        match &self.dialing {
+            None => Err(ConnectFailure::Local("the endpoint was bound without a CA".to_owned())),
+            Some(_) if self.context.tcp.is_closed() => {
+                Err(ConnectFailure::Local("the endpoint is closed".to_owned()))
             }
+            Some(dialing) => Ok(dialing),
         }
-        Err(ConnectError { attempts })
     }
 
-    async fn attempt(
-        &self,
+    pub(super) async fn open_quic(
+        self,
         remote: SocketAddr,
-        name: &str,
-        server_name: Option<&str>,
-    ) -> Result<Unstarted, ConnectFailure> {
+        server_name: String,
+    ) -> Result<(quinn::Connection, Streams), ConnectFailure> {
         let context = &*self.context;
-        let Some(dialing) = &self.dialing else {
-            return Err(ConnectFailure::Local("the endpoint was bound without a CA".to_owned()));
-        };
-        let Ok(slot) = Arc::clone(&context.dials).try_acquire_owned() else {
-            return Err(ConnectFailure::TooMany(context.options.connections_max));
-        };
-        let config = dialing.config(&context.options, remote);
-        let server_name = server_name.or(dialing.server_name.as_deref());
-        let server_name = server_name.unwrap_or_else(|| host(name));
+        let config = self.dialing()?.config(&context.options, remote);
         let connecting = self
             .quinn
-            .connect_with(config, remote, server_name)
+            .connect_with(config, remote, &server_name)
             .map_err(|error| ConnectFailure::Local(error.to_string()))?;
         let opening = async {
             let quinn = connecting.await.map_err(|error| context.reason(&error))?;
@@ -320,8 +337,7 @@ impl QuicEndpoint {
             }
         };
         match timeout(context.options.attempt_deadline, opening).await {
-            Ok(Ok((quinn, streams))) => Ok(Unstarted::new(context, quinn, streams, slot)),
-            Ok(Err(reason)) => Err(ConnectFailure::Closed(reason)),
+            Ok(opened) => opened.map_err(ConnectFailure::Closed),
             Err(_) => Err(ConnectFailure::Deadline(context.options.attempt_deadline)),
         }
     }
@@ -335,11 +351,52 @@ impl Context {
     pub(super) fn reason(&self, error: &quinn::ConnectionError) -> CloseReason {
         CloseReason::from_quinn(error, &self.options.protocols)
     }
+
+    /// Gives received frames to the owner, once there is budget and room among the events. False: the owner
+    /// is gone.
+    pub(super) async fn deliver(
+        &self,
+        connection: ConnectionId,
+        lane: Lane,
+        frames: Vec<Bytes>,
+    ) -> bool {
+        let budget = Arc::clone(&self.inbound_budget).acquire_many_owned(self.budget_for(&frames));
+        let Ok(budget) = budget.await else { return false };
+        let inbound = Inbound { connection, lane, frames, budget: Some(budget) };
+        self.events.send(Event::Frames(inbound)).await.is_ok()
+    }
+
+    /// Like [`Context::deliver`], but returns the frames instead of waiting.
+    pub(super) fn try_deliver(
+        &self,
+        connection: ConnectionId,
+        lane: Lane,
+        frames: Vec<Bytes>,
+    ) -> Result<(), Vec<Bytes>> {
+        let budget =
+            Arc::clone(&self.inbound_budget).try_acquire_many_owned(self.budget_for(&frames));
+        let (Ok(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
+            return Err(frames);
+        };
+        room.send(Event::Frames(Inbound { connection, lane, frames, budget: Some(budget) }));
+        Ok(())
+    }
+
+    /// A batch above the whole budget takes all of it.
+    fn budget_for(&self, frames: &[Bytes]) -> u32 {
+        let bytes =
+            frames.iter().map(Bytes::len).sum::<usize>().min(self.options.inbound_bytes_max);
+        u32::try_from(bytes).expect("Options::check keeps the budget within 32 bits")
+    }
 }
 
 impl Dialing {
     fn new(tls: &ClientTls) -> Result<Self, TlsError> {
         Ok(Self { tls: CurrentClientTls::open(tls)?, server_name: tls.server_name.clone() })
+    }
+
+    pub(super) fn tcp_config(&self, options: &Options) -> rustls::ClientConfig {
+        tls::with_client_alpn(self.tls.loaded(), &options.protocols)
     }
 
     fn config(&self, options: &Options, remote: SocketAddr) -> ClientConfig {
@@ -352,14 +409,15 @@ impl Dialing {
 
 impl Accepting {
     fn new(tls: LoadedServerTls, options: &Options) -> Self {
-        let crypto = Arc::new(tls::server_config(tls, &options.protocols));
+        let tcp = Arc::new(tls::with_server_alpn(tls, &options.protocols));
+        let crypto = Arc::new(tls::server_config(Arc::clone(&tcp)));
         let config = |loopback| {
             let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);
             config.transport_config(tuning::transport(options, loopback));
             config.max_incoming(options.connections_max);
             Arc::new(config)
         };
-        Self { loopback: config(true), routed: config(false) }
+        Self { tcp, loopback: config(true), routed: config(false) }
     }
 }
 
@@ -492,33 +550,12 @@ fn all_lanes(streams: Vec<(Lane, quinn::SendStream, RecvStream)>) -> Streams {
     streams
 }
 
-async fn resolve(address: &str, deadline: Duration) -> Result<Vec<SocketAddr>, ConnectFailure> {
-    if let Ok(literal) = address.parse() {
-        return Ok(vec![literal]);
-    }
-    match timeout(deadline, tokio::net::lookup_host(address)).await {
-        Ok(Ok(found)) => {
-            let found: Vec<_> = found.take(ADDRESSES_PER_NAME_MAX).collect();
-            if found.is_empty() {
-                return Err(ConnectFailure::Name("the name resolves to no address".to_owned()));
-            }
-            Ok(found)
-        }
-        Ok(Err(error)) => Err(ConnectFailure::Name(error.to_string())),
-        Err(_) => Err(ConnectFailure::Deadline(deadline)),
-    }
-}
-
-/// The host of `host:port`, without the brackets of an IPv6 address.
+/// The host of `host:port`, without a transport prefix or the brackets of an IPv6 address.
 #[must_use]
 pub fn host(address: &str) -> &str {
+    let (_, address) = Transport::split(address);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
-}
-
-fn describe(address: &str, remote: SocketAddr) -> String {
-    let remote = remote.to_string();
-    if remote == address { remote } else { format!("{address} ({remote})") }
 }
 
 #[cfg(test)]
@@ -530,6 +567,7 @@ mod tests {
         assert_eq!(host("db-1.example:7400"), "db-1.example");
         assert_eq!(host("10.0.0.1:7400"), "10.0.0.1");
         assert_eq!(host("[::1]:7400"), "::1");
+        assert_eq!(host("tcp://[::1]:7400"), "::1");
         assert_eq!(host("bare"), "bare");
     }
 }

@@ -156,6 +156,18 @@ impl Cutter {
         Ok(())
     }
 
+    /// Like [`Cutter::push`] for borrowed bytes. It copies the middle of a large frame once, not twice.
+    pub(super) fn push_copy(
+        &mut self,
+        mut chunk: &[u8],
+        frames: &mut Vec<Bytes>,
+    ) -> Result<(), BadLength> {
+        if !self.partial.is_empty() && !self.complete_partial(&mut chunk, frames)? {
+            return Ok(());
+        }
+        self.push(Bytes::copy_from_slice(chunk), frames)
+    }
+
     /// Whether a frame has begun and not ended.
     pub(super) fn is_inside_frame(&self) -> bool {
         !self.partial.is_empty()
@@ -164,14 +176,14 @@ impl Cutter {
     /// Moves bytes from the chunk to the partial frame until it is whole. False: it is not yet.
     fn complete_partial(
         &mut self,
-        chunk: &mut Bytes,
+        chunk: &mut impl Buf,
         frames: &mut Vec<Bytes>,
     ) -> Result<bool, BadLength> {
         let prefix_missing = LENGTH_BYTES.saturating_sub(self.partial.len());
         self.take(chunk, prefix_missing);
         let Some(frame_bytes) = self.frame_bytes(&self.partial)? else { return Ok(false) };
         let missing = frame_bytes - self.partial.len();
-        if self.partial.capacity() < self.partial.len() + missing.min(chunk.len()) {
+        if self.partial.capacity() < self.partial.len() + missing.min(chunk.remaining()) {
             self.enlarge_partial(frame_bytes);
         }
         self.take(chunk, missing);
@@ -199,9 +211,9 @@ impl Cutter {
         self.partial = kept;
     }
 
-    fn take(&mut self, chunk: &mut Bytes, wanted_bytes: usize) {
-        let bytes = wanted_bytes.min(chunk.len());
-        self.partial.extend_from_slice(&chunk[..bytes]);
+    fn take(&mut self, chunk: &mut impl Buf, wanted_bytes: usize) {
+        let bytes = wanted_bytes.min(chunk.remaining());
+        self.partial.extend_from_slice(&chunk.chunk()[..bytes]);
         chunk.advance(bytes);
     }
 

@@ -1,4 +1,5 @@
-//! QUIC: frames between processes, for the server and for the client's async face.
+//! Frames between processes, over QUIC or TCP, for the server and for the async client. The drawing shows
+//! QUIC; `tcp` carries the same lanes in one byte stream.
 //!
 //! This is shell code: it runs on a current-thread tokio runtime, moves opaque frames and knows no
 //! message. Only the first four bytes of a frame mean something here: its whole length. The rest
@@ -42,9 +43,14 @@
 
 mod close;
 mod connection;
+mod dial;
 mod endpoint;
 mod frame;
+#[cfg(test)]
+mod rig;
 mod socket;
+mod streams;
+mod tcp;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -61,8 +67,10 @@ use crate::wire::FRAME_BYTES_MAX;
 
 pub use close::{CloseCode, CloseReason};
 pub use connection::{Connection, Drained, SendError, Stats};
+pub use dial::Transport;
 pub use endpoint::{BindError, ConnectError, ConnectFailure, QuicEndpoint, host};
 pub use frame::FRAME_BYTES_MIN;
+pub use tcp::NetworkThreads;
 
 /// The protocols that this build speaks, the best first. The number is the major version: peers
 /// without a common one do not talk.
@@ -208,7 +216,7 @@ pub struct Options {
     pub connections_max: usize,
     /// From the first packet to open lanes, at each address.
     pub attempt_deadline: Duration,
-    /// A packet goes out after this much silence.
+    /// A QUIC packet goes out after this much silence. TCP waits for a quarter of `idle`.
     pub keep_alive: Duration,
     /// A connection is over after this much silence of the peer; above `keep_alive`.
     pub idle: Duration,

@@ -5,156 +5,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use tempfile::TempDir;
+use bytes::Bytes;
 use tokio::net::UdpSocket;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::tls::{ClientTls, Development, Identity, ServerTls};
+use super::rig::{Certificates, HANG, Side, frame, is_peer_protocol_close};
+use super::tls::{ClientTls, Identity};
 use super::*;
 use crate::wire::Frame;
-
-/// Far above what any test needs: only a hang reaches it.
-const HANG: Duration = Duration::from_secs(60);
-
-/// A certificate directory with the server and the client sides of it.
-struct Certificates {
-    _directory: TempDir,
-    development: Development,
-}
-
-impl Certificates {
-    fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let development = Development::open(&directory.path().join("tls"), &[]).unwrap();
-        Self { _directory: directory, development }
-    }
-
-    fn server(&self) -> ServerTls {
-        self.development.server()
-    }
-
-    fn client(&self) -> ClientTls {
-        self.development.client()
-    }
-}
-
-struct Side {
-    endpoint: QuicEndpoint,
-    events: mpsc::Receiver<Event>,
-}
-
-impl Side {
-    fn server(certificates: &Certificates, options: Options) -> Self {
-        Self::server_with(&certificates.server(), options)
-    }
-
-    fn server_with(tls: &ServerTls, options: Options) -> Self {
-        let any_port = "127.0.0.1:0".parse().unwrap();
-        let (endpoint, events) = QuicEndpoint::server(any_port, tls, None, options).unwrap();
-        Self { endpoint, events }
-    }
-
-    fn client(certificates: &Certificates, options: Options) -> Self {
-        Self::client_with(&certificates.client(), options)
-    }
-
-    fn client_with(tls: &ClientTls, options: Options) -> Self {
-        let (endpoint, events) = QuicEndpoint::client(tls, options).unwrap();
-        Self { endpoint, events }
-    }
-
-    fn address(&self) -> String {
-        self.endpoint.local_addr().unwrap().to_string()
-    }
-
-    async fn connect(&self, server: &Self) -> Connection {
-        self.endpoint.connect(&[server.address()]).await.unwrap()
-    }
-
-    async fn failure(&self, server: &Self) -> ConnectFailure {
-        let error = self.endpoint.connect(&[server.address()]).await.unwrap_err();
-        assert_eq!(error.attempts.len(), 1, "{error}");
-        error.attempts.into_iter().next().unwrap().1
-    }
-
-    async fn next(&mut self) -> Event {
-        timeout(HANG, self.events.recv()).await.expect("an event comes").unwrap()
-    }
-
-    async fn opened(&mut self) -> Connection {
-        match self.next().await {
-            Event::Opened(connection) => connection,
-            other => panic!("{other:?} instead of Opened"),
-        }
-    }
-
-    async fn closed(&mut self, connection: &Connection) -> CloseReason {
-        match self.next().await {
-            Event::Closed { connection: closed, reason } if closed == connection.id() => reason,
-            other => panic!("{other:?} instead of Closed"),
-        }
-    }
-
-    async fn refused(&mut self) -> CloseReason {
-        match self.next().await {
-            Event::Refused { reason, .. } => reason,
-            other => panic!("{other:?} instead of Refused"),
-        }
-    }
-
-    /// The next `count` frames of one lane.
-    async fn frames(&mut self, lane: Lane, count: usize) -> Vec<Bytes> {
-        let mut frames = Vec::new();
-        while frames.len() < count {
-            match self.next().await {
-                Event::Frames(inbound) if inbound.lane == lane => {
-                    frames.extend(inbound.into_frames());
-                }
-                other => panic!("{other:?} instead of frames of {lane:?}"),
-            }
-        }
-        assert_eq!(frames.len(), count);
-        frames
-    }
-
-    /// Sends back every frame on its lane until the receiver of events ends.
-    fn echo(mut self) {
-        tokio::spawn(async move {
-            let mut connections = BTreeMap::new();
-            while let Some(event) = self.events.recv().await {
-                match event {
-                    Event::Opened(connection) => {
-                        connections.insert(connection.id(), connection);
-                    }
-                    Event::Frames(inbound) => {
-                        let (id, lane) = (inbound.connection, inbound.lane);
-                        for frame in inbound.into_frames() {
-                            while connections[&id].try_send(lane, frame.clone()).is_err() {
-                                tokio::task::yield_now().await;
-                            }
-                        }
-                    }
-                    Event::Closed { connection, .. } => drop(connections.remove(&connection)),
-                    Event::Dialed { .. } | Event::Refused { .. } => {}
-                }
-            }
-        });
-    }
-}
-
-fn frame(bytes: usize, number: u32) -> Bytes {
-    let mut frame = BytesMut::with_capacity(bytes);
-    frame.put_u32_le(bytes as u32);
-    frame.put_u32_le(number);
-    frame.resize(bytes, number as u8);
-    frame.freeze()
-}
-
-fn is_peer_protocol_close(reason: &CloseReason) -> bool {
-    matches!(reason, CloseReason::PeerClosed { code: CloseCode::PROTOCOL, .. })
-}
 
 #[tokio::test]
 async fn every_lane_echoes_thousands_of_frames_in_order_and_a_large_one() {
@@ -481,15 +340,6 @@ async fn mutual_tls_takes_only_clients_of_the_ca() {
     let friend = Side::client_with(&with(certificates.server().identity), Options::default());
     friend.connect(&server).await;
     server.opened().await;
-}
-
-impl Certificates {
-    /// An identity of a CA that nobody trusts. Its directory stays until the test process ends.
-    fn new_identity() -> Identity {
-        let directory = tempfile::tempdir().unwrap().keep();
-        let development = Development::open(&directory.join("tls"), &[]).unwrap();
-        development.server().identity
-    }
 }
 
 /// Carries datagrams between one client and a server until it is cut. Returns its address.

@@ -263,11 +263,15 @@ impl DevelopmentCa {
     }
 }
 
-pub(super) fn server_config(tls: LoadedServerTls, protocols: &[String]) -> QuicServerConfig {
+pub(super) fn with_server_alpn(tls: LoadedServerTls, protocols: &[String]) -> ServerConfig {
     let mut config = tls.0;
     config.alpn_protocols = alpn(protocols);
     // Connections live long: tickets would be sent for nothing.
     config.send_tls13_tickets = 0;
+    config
+}
+
+pub(super) fn server_config(config: Arc<ServerConfig>) -> QuicServerConfig {
     QuicServerConfig::try_from(config).expect("`provider` has QUIC's initial cipher suite")
 }
 
@@ -347,9 +351,14 @@ fn client_verifier(
     Ok(Some(Arc::new(OrItself::new(&tls.identity.certificate, verifier)?)))
 }
 
-pub(super) fn client_config(tls: LoadedClientTls, protocols: &[String]) -> QuicClientConfig {
+pub(super) fn with_client_alpn(tls: LoadedClientTls, protocols: &[String]) -> ClientConfig {
     let mut config = tls.0;
     config.alpn_protocols = alpn(protocols);
+    config
+}
+
+pub(super) fn client_config(tls: LoadedClientTls, protocols: &[String]) -> QuicClientConfig {
+    let config = with_client_alpn(tls, protocols);
     QuicClientConfig::try_from(config).expect("`provider` has QUIC's initial cipher suite")
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!               loopback                       routed
-//!  MTU          65400 from the start           1452, then discovery up to 1452
+//!  MTU          65400 from the start           1200, then discovery up to 1452
 //!  first window 4 MiB                          quinn's
 //!  packets      1 per call                     10 per call (GSO)
 //! ```
@@ -36,6 +36,8 @@ const _: () = assert!(LOOPBACK_MTU as u32 <= LOOPBACK_DEVICE_MTU - HEADERS_BYTES
 
 /// An Ethernet packet less IPv6 and UDP headers.
 const ROUTED_MTU: u16 = 1452;
+/// What every QUIC path must carry. A tunnel drops larger first packets, which costs a timeout.
+const ROUTED_INITIAL_MTU: u16 = 1200;
 
 const LOOPBACK_INITIAL_WINDOW_BYTES: u64 = 4 << 20;
 /// A first window below the first packets stops the handshake for ever.
@@ -121,7 +123,7 @@ pub(super) fn transport(options: &Options, loopback: bool) -> Arc<TransportConfi
 
     let mut config = TransportConfig::default();
     config
-        .initial_mtu(mtu)
+        .initial_mtu(if loopback { mtu } else { ROUTED_INITIAL_MTU })
         .mtu_discovery_config(Some(discovery))
         .congestion_controller_factory(Arc::new(congestion))
         .ack_frequency_config(Some(acks))
