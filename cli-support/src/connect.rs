@@ -18,7 +18,8 @@ use crate::exit::Failure;
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ConnectArgs {
-    /// Bootstrap nodes, comma-separated `host:port`; overrides the addresses in --dir.
+    /// Bootstrap nodes, comma-separated `host:port`; overrides the addresses in --dir. The prefix `tcp://` or
+    /// `quic://` selects one transport.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "MILLRACE_CONNECT")]
     pub connect: Vec<String>,
     /// Reads the addresses and certificates from the directory of a local node, of `cluster start-local`, of

@@ -88,9 +88,9 @@ impl SessionHandle {
         expect_answer!(answer, Answer::Committed)
     }
 
-    /// See [`Session::read_version`].
+    /// See [`Session::read_version_shared`].
     pub async fn read_version(&self) -> Result<Version, Error> {
-        expect_answer!(self.call(Session::read_version).await?, Answer::ReadVersion)
+        expect_answer!(self.call(Session::read_version_shared).await?, Answer::ReadVersion)
     }
 
     /// See [`Session::describe_at`].

@@ -35,6 +35,7 @@ mod slice;
 pub mod snapshot;
 mod transaction;
 mod view;
+mod view_key;
 
 pub use audit::AuditItem;
 pub use batch::{Batch, Block, Delivered, RecordRun};

@@ -18,9 +18,8 @@ use bytes::Bytes;
 use common::record::{Op, Record};
 use common::{Code, StreamId, Version};
 
+use crate::view_key::Key;
 use crate::{Batch, Delivered, Error, RecordRun, row};
-
-type Key = (StreamId, Bytes);
 
 /// Memory beside the bytes themselves: tree nodes, handles and allocator overhead.
 const KEY_OVERHEAD_BYTES: usize = 176;
@@ -139,8 +138,8 @@ impl View {
         record: &Record,
         deleted: &mut Option<(Key, Bytes)>,
     ) {
+        let key = Key::new(stream, &record.key);
         // Copies, because a slice would keep its whole pull response in memory.
-        let key = (stream, Bytes::copy_from_slice(&record.key));
         let value = || Bytes::copy_from_slice(&record.value);
         let moved = deleted.take();
         match record.op {
@@ -149,7 +148,7 @@ impl View {
             Op::Put if row::is_partial(record) => {
                 let previous = match row::header(record, row::OLD_KEY) {
                     Some(old) => moved
-                        .filter(|(from, _)| from.0 == stream && from.1 == old)
+                        .filter(|(from, _)| *from == Key::new(stream, old))
                         .map(|(_, value)| value),
                     None => self.latest(&key),
                 };
@@ -172,8 +171,8 @@ impl View {
     fn truncate(&mut self, version: Version, stream: StreamId) {
         let live: Vec<Key> = self
             .values
-            .range((stream, Bytes::new())..)
-            .take_while(|(key, _)| key.0 == stream)
+            .range(Key::new(stream, &[])..)
+            .take_while(|(key, _)| key.stream == stream)
             .filter(|(_, history)| matches!(history.last(), Some((_, Some(_)))))
             .map(|(key, _)| key.clone())
             .collect();
@@ -186,7 +185,8 @@ impl View {
         self.bytes += value_bytes(&key, value.as_ref());
         let history = self.values.entry(key.clone()).or_insert_with(|| {
             self.bytes += KEY_OVERHEAD_BYTES;
-            Vec::with_capacity(1)
+            // With room for the next value, an update and its pruning reallocate nothing.
+            Vec::with_capacity(2)
         });
         match history.last_mut() {
             // A later record of the same version: only the last one of a version can be read.
@@ -220,7 +220,7 @@ impl View {
     /// [`Code::TooOld`] below what was pruned, [`Code::FutureVersion`] above [`View::through`].
     pub fn value(&self, stream: StreamId, key: &[u8], at: Version) -> Result<Option<Bytes>, Error> {
         self.check_version(at)?;
-        let key = (stream, Bytes::copy_from_slice(key));
+        let key = Key::new(stream, key);
         Ok(self.values.get(&key).and_then(|history| value_at(history, at)))
     }
 
@@ -236,16 +236,15 @@ impl View {
         at: Version,
     ) -> Result<impl DoubleEndedIterator<Item = (Bytes, Bytes)> + '_, Error> {
         self.check_version(at)?;
-        let first = Bound::Included((stream, Bytes::copy_from_slice(begin)));
+        let first = Bound::Included(Key::new(stream, begin));
         let end = match (end, stream.0.checked_add(1)) {
-            (Some(end), _) => Bound::Excluded((stream, Bytes::copy_from_slice(end.max(begin)))),
-            (None, Some(next)) => Bound::Excluded((StreamId(next), Bytes::new())),
+            (Some(end), _) => Bound::Excluded(Key::new(stream, end.max(begin))),
+            (None, Some(next)) => Bound::Excluded(Key::new(StreamId(next), &[])),
             (None, None) => Bound::Unbounded,
         };
-        Ok(self
-            .values
-            .range((first, end))
-            .filter_map(move |((_, key), history)| Some((key.clone(), value_at(history, at)?))))
+        Ok(self.values.range((first, end)).filter_map(move |(key, history)| {
+            value_at(history, at).map(|value| (key.to_bytes(), value))
+        }))
     }
 
     fn check_version(&self, at: Version) -> Result<(), Error> {
@@ -271,7 +270,7 @@ impl View {
                 self.bytes -= value_bytes(&key, value.as_ref());
             }
             if history.capacity() > 2 * history.len() {
-                history.shrink_to_fit();
+                history.shrink_to(2);
             }
             if matches!(history[..], [(version, None)] if version <= below) {
                 self.values.remove(&key);
@@ -283,7 +282,7 @@ impl View {
 
 /// Includes the key, of which each change keeps a copy.
 fn value_bytes(key: &Key, value: Option<&Bytes>) -> usize {
-    VALUE_OVERHEAD_BYTES + key.1.len() + value.map_or(0, Bytes::len)
+    VALUE_OVERHEAD_BYTES + key.len() + value.map_or(0, Bytes::len)
 }
 
 fn value_at(history: &[(Version, Option<Bytes>)], at: Version) -> Option<Bytes> {

@@ -13,7 +13,7 @@ use common::{
 };
 use futures_util::StreamExt;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
 
 use super::links::{Heard, Links};
 use super::{COMMANDS_MAX, Command, ConnectOptions, Ended, Lane, Pull, Reply};
@@ -108,12 +108,19 @@ impl Driver {
         let mut commands = Vec::with_capacity(TAKEN_MAX);
         let mut events = Vec::with_capacity(TAKEN_MAX);
         let given_up = sleep(patience);
-        tokio::pin!(given_up);
+        let sleeping = sleep(patience);
+        tokio::pin!(given_up, sleeping);
         loop {
-            let dial_at = self.links.dial(endpoint, Instant::now());
+            let now = Instant::now();
+            let dial_at = self.links.dial(endpoint, now);
             let alarm_at = self.alarm.map(|(_, at)| at);
             let wake = [dial_at, alarm_at].into_iter().flatten().min();
-            let sleeping = sleep_until(wake.unwrap_or(self.started).into());
+            // Tokio's timers round up to a millisecond, and setting one can cost a system call.
+            let is_due = alarm_at.is_some_and(|at| at <= now);
+            if let Some(wake) = wake.filter(|wake| !is_due && sleeping.deadline() != (*wake).into())
+            {
+                sleeping.as_mut().reset(wake.into());
+            }
             tokio::select! {
                 biased;
                 count = inputs.events.recv_many(&mut events, TAKEN_MAX) => {
@@ -132,14 +139,18 @@ impl Driver {
                     commands.drain(..).for_each(|command| self.handle_command(command));
                     self.is_closing |= count == 0;
                 }
-                Some(job) = inputs.jobs.next() => self.handle_job(job),
+                Some(job) = inputs.jobs.next() => {
+                    let more = core::iter::from_fn(|| inputs.jobs.try_recv().ok());
+                    [job].into_iter().chain(more.take(TAKEN_MAX)).for_each(|job| self.handle_job(job));
+                }
                 () = &mut given_up, if self.first.is_some() => {
                     let first = self.first.take().expect("the branch's condition");
                     // Nobody waits any more when the caller has dropped its future.
                     let _ = first.send(Err(self.links.failures()));
                     return;
                 }
-                () = sleeping, if wake.is_some() => self.handle_wake(),
+                () = core::future::ready(()), if is_due => self.handle_wake(),
+                () = &mut sleeping, if wake.is_some() => self.handle_wake(),
             }
             self.answer();
             if self.is_closing && self.is_idle() {
@@ -279,13 +290,13 @@ impl Driver {
             Command::Commit(transaction, lane, reply) => {
                 self.calls.insert(call, reply);
                 self.drive(|session, cx| match lane {
-                    Some(lane) => session.commit_ordered(cx, call, lane, transaction),
-                    None => session.commit(cx, call, transaction),
+                    Some(lane) => session.commit_ordered(cx, call, lane, *transaction),
+                    None => session.commit(cx, call, *transaction),
                 });
             }
             Command::ReadVersion(reply) => {
                 self.calls.insert(call, reply);
-                self.drive(|session, cx| session.read_version(cx, call));
+                self.drive(|session, cx| session.read_version_shared(cx, call));
             }
             Command::Call(start, reply) => {
                 self.calls.insert(call, reply);
@@ -300,7 +311,7 @@ impl Driver {
                 self.drive(|session, cx| session.raise_pull(cx, puller, want));
             }
             Command::OpenPuller(from, client, reply) => {
-                let opened = self.drive(|session, cx| session.open_puller(cx, from));
+                let opened = self.drive(|session, cx| session.open_puller(cx, *from));
                 // Nobody waits any more when the caller has dropped its future.
                 let _ = reply.send(opened.map(|puller| Pull::new(client, puller)));
             }

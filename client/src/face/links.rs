@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use common::message::{Hello, MessageLane, NodeAddress};
-use common::quic::{CloseCode, Connection, ConnectionId, Lane, QuicEndpoint};
+use common::quic::{CloseCode, Connection, ConnectionId, Lane, QuicEndpoint, Transport};
 use common::wire::{self, CLIENT_PROTOCOL, Envelope, PROTOCOL_MIN, WireError};
 use common::{Backoff, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Prng, Role};
 
@@ -38,6 +38,7 @@ enum State {
 #[derive(Debug)]
 struct Slot {
     address: String,
+    transport: Transport,
     /// The name in its certificate, when a node has told it.
     server_name: Option<String>,
     state: State,
@@ -47,10 +48,10 @@ struct Slot {
 }
 
 impl Slot {
-    fn new(address: String, now: Instant) -> Self {
+    fn new(transport: Transport, address: &str, now: Instant) -> Self {
         let failure = "not tried yet".to_owned();
         let (state, backoff) = (State::Idle(now), Backoff::default());
-        Self { address, server_name: None, state, backoff, failure }
+        Self { address: address.to_owned(), transport, server_name: None, state, backoff, failure }
     }
 }
 
@@ -68,6 +69,8 @@ pub(super) struct Links {
     incarnation: u64,
     /// Certificates must have the names that nodes tell: no other is demanded of all of them.
     takes_told_names: bool,
+    /// For discovered addresses: that of the first given address.
+    transport: Transport,
     slots: Vec<Slot>,
     by_connection: BTreeMap<ConnectionId, usize>,
     by_node: BTreeMap<NodeId, usize>,
@@ -80,12 +83,15 @@ impl Links {
         takes_told_names: bool,
         now: Instant,
     ) -> Self {
-        let slot = |address| Slot::new(address, now);
+        let split = addresses.iter().map(|address| Transport::split(address));
+        let slots: Vec<Slot> =
+            split.map(|(transport, address)| Slot::new(transport, address, now)).collect();
         Self {
             me,
             incarnation: 0,
             takes_told_names,
-            slots: addresses.into_iter().map(slot).collect(),
+            transport: slots.first().map_or(Transport::Auto, |slot| slot.transport),
+            slots,
             by_connection: BTreeMap::new(),
             by_node: BTreeMap::new(),
         }
@@ -105,7 +111,7 @@ impl Links {
             if self.slots.len() >= ADDRESSES_MAX {
                 continue;
             }
-            let mut slot = Slot::new(address.clone(), now);
+            let mut slot = Slot::new(self.transport, address, now);
             slot.server_name = server_name;
             if self.by_node.contains_key(node) {
                 slot.state = State::Shadow(*node);
@@ -122,7 +128,7 @@ impl Links {
             if at <= now {
                 slot.state = State::Dialling;
                 let told = slot.server_name.clone().filter(|_| self.takes_told_names);
-                endpoint.dial_as(token as u64, vec![slot.address.clone()], told);
+                endpoint.dial_over(slot.transport, token as u64, vec![slot.address.clone()], told);
             } else {
                 next = Some(next.map_or(at, |next: Instant| next.min(at)));
             }
@@ -290,7 +296,7 @@ mod tests {
     #[test]
     fn told_addresses_are_added_once_and_within_the_limit() {
         let now = Instant::now();
-        let mut links = Links::new(NodeId(9), vec!["a:1".to_owned()], true, now);
+        let mut links = Links::new(NodeId(9), vec!["quic://a:1".to_owned()], true, now);
         links.by_node.insert(NodeId(3), 0);
         let told = |node: u64, address: &str| NodeAddress {
             node: NodeId(node),
@@ -303,6 +309,7 @@ mod tests {
         links.learn(&all, now);
         let slots: Vec<&str> = links.slots.iter().map(|slot| slot.address.as_str()).collect();
         assert_eq!(slots, ["a:1", "b:1", "c:1"]);
+        assert!(links.slots.iter().all(|slot| slot.transport == Transport::Quic));
         assert!(matches!(links.slots[1].state, State::Idle(_)));
         assert!(matches!(links.slots[2].state, State::Shadow(NodeId(3))), "it is linked already");
         let later = NodeAddress { tls_name: "m".to_owned(), ..told(7, "b:1") };

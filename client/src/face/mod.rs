@@ -99,7 +99,7 @@ pub enum ConnectError {
 
 /// A call as it travels to the driver.
 enum Command {
-    Commit(Transaction, Option<LaneId>, Reply),
+    Commit(Box<Transaction>, Option<LaneId>, Reply),
     ReadVersion(Reply),
     /// Whatever is not called often.
     Call(SessionCall, Reply),
@@ -107,7 +107,7 @@ enum Command {
     /// The pull that waits will do with a mark through there.
     RaisePull(PullerId, Version),
     /// Answered with a handle, whose drop ends it: whoever asked may have dropped its future.
-    OpenPuller(PullFrom, Client, oneshot::Sender<Result<Pull, Error>>),
+    OpenPuller(Box<PullFrom>, Client, oneshot::Sender<Result<Pull, Error>>),
     OpenLane(Client, oneshot::Sender<Result<Lane, Error>>),
     Close,
 }
@@ -134,6 +134,9 @@ impl Client {
     /// Connects to a cluster through any of its nodes' addresses (`host:port`): one that answers tells where
     /// the others are. Name several, for the day on which one of them is down. Needs a running tokio runtime;
     /// the driver is one of its tasks.
+    ///
+    /// Connections use TCP, or QUIC where that fails. The prefix `tcp://` or `quic://` allows only one of
+    /// them; that of the first address also applies to the discovered nodes.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -174,16 +177,16 @@ impl Client {
     /// # Errors
     /// Why it has not committed, except for [`Error::Unknown`].
     pub async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
-        self.submit(transaction).await.await
+        self.submit_to(None, Box::new(transaction)).await.await
     }
 
     /// Hands a transaction over; the future answers when it has its verdict. Waits only while too many calls
     /// are on their way to the driver.
     pub async fn submit(&self, transaction: Transaction) -> CommitFuture {
-        self.submit_to(None, transaction).await
+        self.submit_to(None, Box::new(transaction)).await
     }
 
-    async fn submit_to(&self, lane: Option<LaneId>, transaction: Transaction) -> CommitFuture {
+    async fn submit_to(&self, lane: Option<LaneId>, transaction: Box<Transaction>) -> CommitFuture {
         let (reply, verdict) = oneshot::channel();
         let taken = self.commands.send(Command::Commit(transaction, lane, reply)).await;
         CommitFuture { verdict: taken.ok().map(|()| verdict) }
@@ -228,7 +231,7 @@ impl Client {
     /// As [`Client::pull`].
     pub async fn pull_from(&self, from: PullFrom) -> Result<Pull, Error> {
         let (reply, opened) = oneshot::channel();
-        let command = Command::OpenPuller(from, self.clone(), reply);
+        let command = Command::OpenPuller(Box::new(from), self.clone(), reply);
         self.commands.send(command).await.map_err(|_| closed())?;
         opened.await.map_err(|_| closed())?
     }
@@ -449,7 +452,7 @@ pub struct Lane {
 impl Lane {
     /// Hands a transaction over behind the earlier ones, without waiting for their verdicts.
     pub async fn submit(&mut self, transaction: Transaction) -> CommitFuture {
-        self.client.submit_to(Some(self.lane), transaction).await
+        self.client.submit_to(Some(self.lane), Box::new(transaction)).await
     }
 }
 

@@ -216,7 +216,7 @@ impl Session {
             absent_through: Version::ZERO,
             began,
         };
-        self.commits.insert(key, commit);
+        self.commits.insert(key, Box::new(commit));
         if let Some(lane) = lane
             && !self.enter_lane(cx, lane, key, owner)
         {
@@ -390,7 +390,7 @@ impl Session {
 
     /// Commits that were sent in an epoch before `epoch`, with their numbers.
     pub(super) fn commits_before(&self, epoch: Epoch) -> Vec<(Endpoint, RequestId)> {
-        let sent = self.commits.values().filter_map(Commit::sent);
+        let sent = self.commits.values().filter_map(|commit| commit.sent());
         sent.filter(|sent| sent.epoch < epoch).map(|sent| (sent.proxy, sent.number)).collect()
     }
 

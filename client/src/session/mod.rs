@@ -44,6 +44,7 @@ mod lane;
 mod pull;
 mod question;
 mod retention;
+mod shared_read;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -73,6 +74,7 @@ use errand::Errand;
 use lane::Lane;
 use pull::Puller;
 use question::Question;
+use shared_read::SharedReads;
 use window::Window;
 
 /// Calls that wait for a place in flight, at most, for each place.
@@ -106,6 +108,8 @@ struct Key(u64);
 enum Item {
     /// Asking who serves.
     Find,
+    /// The end of a burst of calls for read versions.
+    SharedRead,
     Commit(Key),
     Errand(Key),
     Puller(PullerId),
@@ -253,7 +257,8 @@ pub struct Session {
     in_flight: BTreeSet<CallId>,
     /// Bytes of all transactions in flight and waiting.
     bytes: u64,
-    commits: BTreeMap<Key, Commit>,
+    /// Boxed, because the map moves its values about.
+    commits: BTreeMap<Key, Box<Commit>>,
     lanes: BTreeMap<LaneId, Lane>,
     /// Closed and whole.
     spare_lanes: Vec<(LaneId, Lane)>,
@@ -273,6 +278,7 @@ pub struct Session {
     seen: Option<(Version, Version)>,
     /// The question for a newer one.
     floor: Option<Key>,
+    shared_reads: SharedReads,
     ready: BTreeSet<Item>,
     alarms: Alarms<Item>,
     last_key: u64,
@@ -307,6 +313,7 @@ impl Session {
             newest: None,
             seen: None,
             floor: None,
+            shared_reads: SharedReads::default(),
             ready: BTreeSet::new(),
             alarms: Alarms::default(),
             last_key: 0,
@@ -343,7 +350,7 @@ impl Session {
     /// How many calls have no answer yet, pulls not counted.
     #[must_use]
     pub fn open_calls(&self) -> usize {
-        self.in_flight.len() + self.waiting.len()
+        self.in_flight.len() + self.waiting.len() + self.shared_reads.call_count()
     }
 
     /// Commits a transaction.
@@ -591,6 +598,7 @@ impl Session {
                 Item::Find | Item::Puller(_) => {
                     self.ready.insert(item);
                 }
+                Item::SharedRead => self.request_shared_read(cx),
                 Item::Commit(key) => self.handle_commit_alarm(cx, key),
                 Item::Errand(key) => self.handle_errand_alarm(cx, key),
                 Item::Question(key) => self.handle_question_alarm(cx, key),
@@ -671,6 +679,7 @@ impl Session {
     fn place(&mut self, cx: &mut Cx<'_>, item: Item) -> bool {
         match item {
             Item::Find => self.place_find(cx),
+            Item::SharedRead => true,
             Item::Commit(key) => self.place_commit(cx, key),
             Item::Errand(key) => self.place_errand(cx, key),
             Item::Puller(puller) => self.place_puller(cx, puller),
@@ -731,6 +740,9 @@ impl Session {
 
     fn complete(&mut self, call: CallId, result: Result<Answer, Error>) {
         self.in_flight.remove(&call);
+        for call in self.shared_reads.take_followers(call) {
+            self.done.push(Completion { call, result: result.clone() });
+        }
         self.done.push(Completion { call, result });
     }
 
@@ -738,7 +750,7 @@ impl Session {
     pub fn check(&self) {
         self.cluster.check();
         assert!(self.asked.len() <= self.questions.len(), "a number without a question");
-        let held: u64 = self.commits.values().map(Commit::bytes).sum();
+        let held: u64 = self.commits.values().map(|commit| commit.bytes()).sum();
         assert!(held <= self.bytes, "{held} bytes of commits, {} counted", self.bytes);
         for lane in self.lanes.values() {
             lane.check();

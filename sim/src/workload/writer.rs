@@ -294,7 +294,7 @@ impl Writer {
         let number = self.reads_asked;
         io.observe(Observation::AskedReadVersion { number });
         let call = self.start(io, Doing::ReadVersion(number, next));
-        session.read_version(cx, call);
+        session.read_version_shared(cx, call);
     }
 
     /// Only what every consumer has read, and never the accounts: new followers read them from the start.
