@@ -41,8 +41,10 @@ struct State {
     reader: Option<Reader>,
     /// Records applied since the view was last up to date. `None` if it never was.
     records_behind: Option<usize>,
-    fetch: Option<Shared<BoxFuture<'static, Result<(), Error>>>>,
+    fetch: Option<Fetch>,
 }
+
+type Fetch = Shared<BoxFuture<'static, Result<(), Error>>>;
 
 enum Fetched {
     Snapshot(View),
@@ -69,22 +71,41 @@ impl Replica {
     ) -> Result<T, Error> {
         loop {
             let fetch = {
-                let State { view, reader, records_behind, fetch } = &mut *lock(&self.state);
-                if view.through() >= version {
-                    *records_behind = Some(0);
-                    return Ok(read(view));
+                let state = &mut *lock(&self.state);
+                if state.view.through() >= version {
+                    state.records_behind = Some(0);
+                    return Ok(read(&state.view));
                 }
-                let start = || {
-                    self.source
-                        .clone()
-                        .fetch(Arc::downgrade(self), reader.take(), version)
-                        .boxed()
-                        .shared()
-                };
-                fetch.get_or_insert_with(start).clone()
+                self.fetch(state, version)
             };
             fetch.await?;
         }
+    }
+
+    /// Asks for the latest changes without waiting for them. A transaction does so beside its request for a
+    /// read version, so that both take one round trip. [`Replica::read`] repeats a fetch that fails.
+    pub(crate) fn prefetch(self: &Arc<Self>) {
+        // An earlier prefetch may have its response, which is then out of date.
+        for _ in 0..2 {
+            let fetch = {
+                let state = &mut *lock(&self.state);
+                if state.reader.is_none() && state.fetch.is_none() {
+                    return;
+                }
+                let next = state.view.through().plus(1);
+                self.fetch(state, next)
+            };
+            if fetch.now_or_never().is_none() {
+                return;
+            }
+        }
+    }
+
+    /// The fetch that is running, or a new one through `want`.
+    fn fetch(self: &Arc<Self>, state: &mut State, want: Version) -> Fetch {
+        let State { reader, fetch, .. } = state;
+        let mut start = || self.source.clone().fetch(Arc::downgrade(self), reader.take(), want);
+        fetch.get_or_insert_with(|| start().boxed().shared()).clone()
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -3,6 +3,7 @@
 mod buffer;
 
 use core::fmt;
+use core::pin::pin;
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
@@ -171,7 +172,15 @@ impl Transaction {
         let result = async {
             table.stream.id_in(db)?;
             let read = |view: &View| self.update(|open| read(&mut open.buffer, view));
-            let reading = table.replica.read(self.read_version().await?, read);
+            let mut version = pin!(self.read_version());
+            let version = match version.as_mut().now_or_never() {
+                Some(known) => known,
+                None => {
+                    table.replica.prefetch();
+                    version.await
+                }
+            };
+            let reading = table.replica.read(version?, read);
             db.until(*deadline, "a table's rows", reading).await??
         };
         result.await.or_else(|error| self.update(|_| Err(error)))
