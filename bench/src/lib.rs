@@ -18,6 +18,7 @@ mod streams;
 mod table;
 mod tail;
 mod txn;
+mod txn_values;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -121,7 +122,9 @@ pub enum BenchVerb {
     )]
     Tail(tail::TailArgs),
     /// Throughput and conflict rate of transactions that read and write two keys.
-    #[command(after_help = "Example:\n  millrace bench txn --clients 64 --keys 100000")]
+    #[command(
+        after_help = "Example:\n  millrace bench txn --clients 64 --connections 1 --read-values"
+    )]
     Txn {
         /// The target and the concurrency.
         #[command(flatten)]
@@ -129,6 +132,14 @@ pub enum BenchVerb {
         /// Number of distinct keys.
         #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(2..))]
         keys: u64,
+        /// Reads both values from a table and writes them back, as an application does. Without it, the reads
+        /// are only declared, and 16 bytes are written.
+        #[arg(long)]
+        read_values: bool,
+        /// Value size in bytes, with --read-values.
+        #[arg(long, default_value_t = 512, requires = "read_values")]
+        #[arg(value_parser = clap::value_parser!(u32).range(8..=1 << 20))]
+        size: u32,
     },
     /// Cost of `serve --audit`, and the memory of `audit verify` for a short and a long log.
     #[command(after_help = "Example:\n  millrace bench audit -o json")]
@@ -294,7 +305,9 @@ pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> R
                 append::run(load, *records, *size, output).await
             }
             BenchVerb::Tail(args) => tail::run(args, output).await,
-            BenchVerb::Txn { load, keys } => txn::run(load, *keys, output).await,
+            BenchVerb::Txn { load, keys, read_values, size } => {
+                txn::run(load, *keys, read_values.then_some(*size as usize), output).await
+            }
             BenchVerb::Audit(args) => audit::run(args, output).await,
             BenchVerb::Pull(args) => pull::run(args, output).await,
             BenchVerb::Backup(args) => backup::run(args, output).await,

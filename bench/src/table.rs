@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use cli_support::child::ChildNode;
 use cli_support::output::Output;
+use cli_support::process::peak_rss_bytes;
 use millrace_client::{Config, Database, Range};
 use serde_json::{Value, json};
 
@@ -90,10 +91,8 @@ async fn open(directory: &Path) -> Result<Value> {
     let table = db.existing_table(TABLE).await?;
     let rows = db.run(async |tx| tx.scan(&table, Range::all()).await).await?.len();
     let open_ms = round(began.elapsed().as_secs_f64() * 1e3, 1);
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let peak_kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    let peak_kib: f64 = peak_kib.context("the system reports no peak memory")?.trim().parse()?;
+    let peak_bytes = peak_rss_bytes().context("the system reports no peak memory")?;
     Ok(
-        json!({"rows": rows, "open_ms": open_ms, "peak_memory_mb": round(peak_kib * 1024.0 / 1e6, 1)}),
+        json!({"rows": rows, "open_ms": open_ms, "peak_memory_mb": round(peak_bytes as f64 / 1e6, 1)}),
     )
 }

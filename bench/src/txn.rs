@@ -10,22 +10,34 @@ use client::Transaction;
 use client::face::Client;
 use common::{Code, Prng, StreamId};
 use serde_json::json;
+use tokio::task::spawn_local;
 
 use super::{Latencies, LoadArgs, Target, extend};
 use crate::streams::ensure_stream;
+use crate::txn_values::Tables;
 
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) latencies: RefCell<Latencies>,
-    conflicts: Cell<u64>,
+    pub(super) conflicts: Cell<u64>,
 }
 
-pub(super) async fn run(load: &LoadArgs, keys: u64, output: Output) -> Result<()> {
+/// With `value_bytes`, the transactions read values of that size; otherwise they only declare their reads.
+pub(super) async fn run(
+    load: &LoadArgs,
+    keys: u64,
+    value_bytes: Option<usize>,
+    output: Output,
+) -> Result<()> {
     let target = Target::open(&load.target)?;
     for clients in &load.clients {
         let connections = load.connections.clamp(1, *clients);
         let handles = target.connections(connections).await?;
         let stream = ensure_stream(&handles[0], "bench/txn").await?;
+        let tables = match value_bytes {
+            Some(size) => Some(Rc::new(Tables::fill(&handles, keys, size).await?)),
+            None => None,
+        };
         let observers = target.observers().await?;
         let begin = Instant::now() + Duration::from_secs(load.warm_up_seconds);
         let end = begin + Duration::from_secs(load.seconds);
@@ -36,7 +48,10 @@ pub(super) async fn run(load: &LoadArgs, keys: u64, output: Output) -> Result<()
                 let client = handles[caller % handles.len()].clone();
                 let counts = Rc::clone(&counts);
                 let prng = Prng::derive(1, "bench.txn", caller as u64);
-                tokio::task::spawn_local(call(client, stream, keys, prng, (begin, end), counts))
+                match tables.clone() {
+                    Some(tables) => spawn_local(tables.call(caller, prng, (begin, end), counts)),
+                    None => spawn_local(call(client, stream, keys, prng, (begin, end), counts)),
+                }
             })
             .collect();
         tokio::time::sleep_until(begin.into()).await;
@@ -46,6 +61,9 @@ pub(super) async fn run(load: &LoadArgs, keys: u64, output: Output) -> Result<()
         for caller in callers {
             caller.await.context("a caller")??;
         }
+        if let Some(tables) = tables {
+            tables.check().await?;
+        }
         let latencies = counts.latencies.replace(Latencies::default());
         let (commits, conflicts) = (latencies.count(), counts.conflicts.get());
         let mut json = latencies.json();
@@ -53,6 +71,7 @@ pub(super) async fn run(load: &LoadArgs, keys: u64, output: Output) -> Result<()
             "clients": clients,
             "connections": connections,
             "keys": keys,
+            "value_bytes": value_bytes,
             "commits_per_s": (commits as f64 / load.seconds as f64).round(),
             "conflict_ratio": conflicts as f64 / (commits + conflicts).max(1) as f64,
             "costs": costs.json(),
@@ -84,12 +103,10 @@ pub(super) async fn call(
         if sent >= end {
             return Ok(());
         }
-        let first = prng.below(keys);
-        let second = (first + 1 + prng.below(keys - 1)) % keys;
+        let keys = two_keys(&mut prng, keys);
         let mut transaction = Transaction::new();
         transaction.conflict_on_keys().read_version(client.read_version().await?);
-        for key in [first, second] {
-            let key = key.to_be_bytes();
+        for key in keys {
             transaction.read_point(&client::conflict_key(stream, &key));
             transaction.put(stream, key.to_vec(), sent.elapsed().as_nanos().to_le_bytes().to_vec());
         }
@@ -103,4 +120,9 @@ pub(super) async fn call(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+pub(super) fn two_keys(prng: &mut Prng, keys: u64) -> [[u8; 8]; 2] {
+    let first = prng.below(keys);
+    [first, (first + 1 + prng.below(keys - 1)) % keys].map(u64::to_be_bytes)
 }

@@ -135,6 +135,11 @@ fn check_benches(node: &Node) {
     assert!(acks > 0.0 && (records / acks - 10.0).abs() < 1.0, "{}", runs[1]);
     let runs = node.cli(&[&["bench", "txn", "--keys", "100"], &bench[..]].concat()).json();
     assert_eq!(runs.len(), 2);
+    // The command itself checks that every commit has incremented the two values that it read.
+    let values = ["bench", "txn", "--keys", "20", "--read-values", "--size", "64"];
+    for run in node.cli(&[&values[..], &bench[..]].concat()).json() {
+        assert!(run["value_bytes"] == 64 && run["costs"]["commits"].as_u64() > Some(0), "{run}");
+    }
     check_open_loop(node);
     check_fanout(node);
     let pulled = node.cli(&["bench", "pull", "--bytes", "200000", "--streams", "4"]).one_json();
