@@ -73,7 +73,7 @@ pub(crate) fn run(verb: &AuditVerb, output: Output) -> Result<Exit> {
 async fn verify(scope: &Scope, is_strict: bool, output: Output) -> Result<Exit> {
     let report = replay(&scope.connect.open().await?, scope, |_| {}).await?;
     let mut json = serde_json::to_value(&report)?;
-    json["peak_rss_bytes"] = json!(peak_rss_bytes());
+    json["peak_rss_bytes"] = json!(cli_support::process::peak_rss_bytes());
     output.print(&json, || summary(&report))?;
     let failure = if report.mismatches > 0 {
         format!("audit_mismatch: {} verdicts contradict the log", report.mismatches)
@@ -188,10 +188,4 @@ fn gap_lines(report: &Report) -> Vec<String> {
 /// Accepts `17` and, as errors print it, `v17`.
 fn version(text: &str) -> Result<Version, std::num::ParseIntError> {
     text.strip_prefix('v').unwrap_or(text).parse().map(Version)
-}
-
-fn peak_rss_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }

@@ -128,7 +128,7 @@ fn retire_local_register(directory: &Path) -> Result<()> {
     let path = directory.join("register");
     match fs::rename(&path, directory.join("register.standalone")) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        renamed => renamed.and_then(|()| fs::File::open(directory)?.sync_all()),
+        renamed => renamed.and_then(|()| common::durable::sync_parent(&path)),
     }
     .with_context(|| path.display().to_string())
 }
