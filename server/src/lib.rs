@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cli ----> serve: host::Host = node::Node + sockets + disk + register + clocks
-//!     `---> every other verb: client::Client over QUIC, or the log directory offline (inspect)
+//!     `---> every other verb: client::Client over TCP or QUIC, or the log directory offline (inspect)
 //! ```
 #![forbid(unsafe_code)]
 

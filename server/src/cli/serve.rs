@@ -2,6 +2,7 @@
 
 pub(super) mod config;
 pub(super) mod ignored;
+mod network;
 
 use std::cell::Cell;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -18,6 +19,7 @@ use common::{Halt, Knobs};
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
 use serde_json::json;
 
+use self::network::NetworkArgs;
 use super::exit::{Exit, Failure};
 use super::join::JoinArgs;
 use super::kafka::KafkaArgs;
@@ -74,8 +76,8 @@ pub(crate) struct ServeArgs {
     /// This node's id in the --cluster file.
     #[arg(long, value_name = "ID", requires = "cluster")]
     pub(crate) node: Option<u64>,
-    /// UDP address for clients and nodes; port 0 picks a free one (default: the address in --cluster, or
-    /// 127.0.0.1:7070).
+    /// Address for clients and nodes, on UDP and TCP; port 0 picks a free one (default: the address in
+    /// --cluster, or 127.0.0.1:7070).
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<SocketAddr>,
     /// TOML file with any of these options and a `[knobs]` table; its paths are relative to it.
@@ -122,6 +124,8 @@ pub(crate) struct ServeArgs {
     /// with --tls-client-ca). With --policy, the policy decides.
     #[arg(long, requires = "http")]
     http_records: bool,
+    #[command(flatten)]
+    network: NetworkArgs,
     #[command(flatten)]
     kafka: KafkaArgs,
     #[command(flatten)]
@@ -292,8 +296,13 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
         }
         reload.others.push(("policy", Arc::new(move || access.reload_policy())));
     }
-    let serve_options =
-        ServeOptions { http_tls: args.http_tls, http_records: args.http_records, reload, access };
+    let serve_options = ServeOptions {
+        http_tls: args.http_tls,
+        http_records: args.http_records,
+        reload,
+        access,
+        network: args.network.options(),
+    };
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);

@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use cli_support::exit::Failure;
 use common::Halt;
 use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Users};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::network::raise_open_files_limit;
 use super::{Host, HostOptions};
 
 /// What `millrace serve` was told about the gateway.
@@ -96,9 +96,5 @@ impl Host {
 
 /// Half of the file descriptors stay with the log.
 fn connections_max() -> usize {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let _not_raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    getrlimit(Resource::Nofile)
-        .current
-        .map_or(CONNECTIONS_MAX, |limit| CONNECTIONS_MAX.min(limit as usize / 2))
+    CONNECTIONS_MAX.min(raise_open_files_limit() / 2)
 }

@@ -1,9 +1,9 @@
 //! One node on real hardware: sockets, a log disk, a register and clocks around a `node::Node`.
 //!
 //! ```text
-//!   quinn tasks --events--> +-------------------------------+ --submit--> disk thread (io_uring)
+//!   connections --events--> +-------------------------------+ --submit--> disk thread (io_uring)
 //!   disk thread --notify--> |  the loop: one task of one    | --ask-----> register thread
-//!   register   --answers--> |  current-thread runtime       | --try_send-> quinn tasks
+//!   register   --answers--> |  current-thread runtime       | --try_send-> connections
 //!   sleep      -----------> |  inputs, then timers, outputs |
 //!                           +-------------------------------+
 //! ```
@@ -24,6 +24,7 @@ mod idle;
 mod keeper;
 mod mesh;
 mod monitor;
+mod network;
 mod nodes;
 mod peers;
 mod place;
@@ -44,7 +45,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use common::disk::{DiskCompletion, DiskRequest};
 use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, ServerTls};
-use common::quic::{CloseCode, Event, QuicEndpoint};
+use common::quic::{CloseCode, Event, NetworkThreads, QuicEndpoint};
 use common::register::RegisterAnswer;
 use common::{Halt, Knobs, Note, Prng, Role, Time, WallTime};
 use logserver::driver::{Driver, Options as DriverOptions};
@@ -65,6 +66,7 @@ use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
 use self::monitor::Monitor;
+pub(crate) use self::network::{CONNECTIONS_MAX, NetworkOptions};
 use self::peers::Peers;
 pub use self::place::Place;
 use self::register::RegisterThread;
@@ -130,6 +132,7 @@ pub(crate) struct ServeOptions {
     pub(crate) reload: ReloadOptions,
     /// Without it, every client may do everything.
     pub(crate) access: Option<Access>,
+    pub(crate) network: NetworkOptions,
 }
 
 /// A node with its hardware, open but not running yet.
@@ -145,6 +148,8 @@ pub struct Host {
     address: Option<String>,
     endpoint: QuicEndpoint,
     events: mpsc::Receiver<Event>,
+    network: NetworkOptions,
+    network_threads: NetworkThreads,
     /// Above the driver, so that it has ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     driver: Driver,
@@ -218,7 +223,8 @@ impl Host {
         };
         let access = serve.access.as_ref();
         let tls = access.map(|access| access.trust(&tls)).transpose()?.unwrap_or(tls);
-        let mut quic = common::quic::Options::default();
+        let (network, connections_max) = (serve.network, serve.network.connections_max);
+        let mut quic = common::quic::Options { connections_max, ..Default::default() };
         if place.is_some() {
             quic.attempt_deadline = NODE_DIAL_DEADLINE;
         }
@@ -228,8 +234,9 @@ impl Host {
             own_tls.identity = Some(tls.identity.clone());
         }
         let reloader = Reloader::start(serve, &tls, &own_tls, place)?;
-        let (endpoint, events) =
-            QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic)?;
+        let bind = || QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic.clone());
+        let (endpoint, events) = network.bind(options.listen, bind)?;
+        let network_threads = network.start_threads(&endpoint).context("network threads")?;
         let mut own_client = keeper::own_client(
             own_tls,
             endpoint.local_addr().unwrap_or(options.listen),
@@ -281,9 +288,16 @@ impl Host {
             rng,
             started: Instant::now(),
             timers: Timers::default(),
-            peers: Peers::new(peer, place.is_some_and(|place| place.nodes.len() > 1), guard),
+            peers: Peers::new(
+                peer,
+                place.is_some_and(|place| place.nodes.len() > 1),
+                guard,
+                connections_max,
+            ),
             endpoint,
             events,
+            network,
+            network_threads,
             driver,
             disk_wake,
             completions: Vec::new(),
@@ -351,6 +365,7 @@ impl Host {
     ) -> Halt {
         let mut stop = std::pin::pin!(stop);
         let (mut stop_by, mut serving) = (None, Some(serving));
+        self.listen_on_tcp();
         self.with_node(|node, s| node.start(s));
         loop {
             self.take_completions();

@@ -34,7 +34,12 @@ impl Host {
         for dial in mesh.take_due(Instant::now()) {
             assert!(dial.node.0 < KNOCK, "{} is beyond the ids of nodes", dial.node);
             let token = dial.node.0 | if dial.is_knock { KNOCK } else { 0 };
-            self.endpoint.dial_as(token, vec![dial.address], Some(dial.tls_name));
+            self.endpoint.dial_over(
+                self.network.node_transport,
+                token,
+                vec![dial.address],
+                Some(dial.tls_name),
+            );
         }
     }
 

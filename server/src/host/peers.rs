@@ -19,7 +19,7 @@ use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
 use common::message::{Hello, MessageLane, Pulled, Refused};
 use common::quic::{
-    CONNECTIONS_MAX, CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError,
+    CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError, Transport,
 };
 use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN, WireError};
 use common::{
@@ -37,10 +37,8 @@ const ANSWERS_BYTES_MAX: usize = 1 << 30;
 /// Smaller answers are sent in any case: those who are at the tail don't wait for others.
 const SMALL_ANSWER_BYTES: usize = 64 << 10;
 
-/// Connections of clients. The others are for nodes, and for those that have not said who they are.
-const CLIENTS_MAX: usize = CONNECTIONS_MAX - 2 * NAMELESS_MAX;
-/// Connections that were taken from somebody who has not said who it is; the oldest makes room.
-const NAMELESS_MAX: usize = 64;
+/// One connection in so many is reserved for nodes, and as many for peers that have sent no hello yet.
+const RESERVED_ONE_IN: usize = 16;
 
 /// The first protocol that carries a configuration.
 const CONFIGURATION_PROTOCOL: u16 = 3;
@@ -105,19 +103,30 @@ pub(super) struct Peers {
     connections: BTreeMap<ConnectionId, Known>,
     by_peer: BTreeMap<Peer, ConnectionId>,
     answers_refused: u64,
+    clients_max: usize,
+    /// Accepted connections without a hello; the oldest makes room.
+    nameless_max: usize,
     /// Client hellos wait here until a node has accepted this incarnation or the first dial is over, so that
     /// clients do not see one that is about to be refused. At most one for each open connection.
     waiting_hellos: Option<BTreeMap<ConnectionId, Hello>>,
 }
 
 impl Peers {
-    pub(super) fn new(me: Peer, has_other_nodes: bool, guard: Option<Guard>) -> Self {
+    pub(super) fn new(
+        me: Peer,
+        has_other_nodes: bool,
+        guard: Option<Guard>,
+        connections_max: usize,
+    ) -> Self {
+        let nameless_max = connections_max / RESERVED_ONE_IN;
         Self {
             me,
             guard,
             connections: BTreeMap::new(),
             by_peer: BTreeMap::new(),
             answers_refused: 0,
+            clients_max: connections_max - 2 * nameless_max,
+            nameless_max,
             waiting_hellos: has_other_nodes.then(BTreeMap::new),
         }
     }
@@ -135,6 +144,12 @@ impl Peers {
 
     pub(super) fn count(&self) -> usize {
         self.by_peer.len()
+    }
+
+    /// Those of [`Peers::count`] that use this transport.
+    pub(super) fn count_over(&self, transport: Transport) -> usize {
+        let named = self.connections.values().filter(|known| known.peer.is_some());
+        named.filter(|known| known.connection.transport() == transport).count()
     }
 
     /// Connections of nodes.
@@ -155,7 +170,7 @@ impl Peers {
         let is_nameless = |known: &&Known| known.peer.is_none() && known.dialed.is_none();
         let mut nameless = self.connections.values().filter(is_nameless);
         if let Some(oldest) = nameless.next()
-            && nameless.count() >= NAMELESS_MAX
+            && nameless.count() >= self.nameless_max
         {
             oldest.connection.close(CloseCode::PROTOCOL, "timed out waiting for a hello");
         }
@@ -485,8 +500,11 @@ impl Host {
         if !hello.is_client {
             return connection.close(CloseCode::IDENTITY, "a node must use the node hello");
         }
-        if self.peers.client_count() >= CLIENTS_MAX {
-            let why = format!("the limit of {CLIENTS_MAX} client connections is reached");
+        let clients_max = self.peers.clients_max;
+        if self.peers.client_count() >= clients_max {
+            let why = format!(
+                "the limit of {clients_max} client connections is reached; see --connections-max"
+            );
             return connection.close(CloseCode::refusal(Code::Overloaded), &why);
         }
         let reply = Hello {

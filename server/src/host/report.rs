@@ -1,6 +1,7 @@
 //! What the shell adds to a node's status, and what it counts.
 
 use common::message::StatusReply;
+use common::quic::Transport;
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, Note, RequestId, Role};
 use serde_json::{Value, json};
@@ -109,6 +110,12 @@ impl Host {
         report["reload"] = self.reloader.report();
         report["permissions"] = json!(self.access().map(crate::access::Access::report));
         report["connections"] = json!(self.peers.count());
+        report["network"] = json!({
+            "tcp_connections": self.peers.count_over(Transport::Tcp),
+            "quic_connections": self.peers.count_over(Transport::Quic),
+            "connections_max": self.network.connections_max,
+            "threads": self.network_threads.count(),
+        });
         report["answers_waiting_bytes"] = json!(self.peers.answer_bytes());
         report
     }

@@ -59,6 +59,11 @@ impl Deployment {
     }
 }
 
+/// Where the node of an [`unused_address`] serves HTTPS.
+pub(crate) fn https(address: &str) -> String {
+    address.replace(":17070", ":18070")
+}
+
 /// A port is chosen before its node starts, so each gets a loopback address of its own.
 pub(crate) fn unused_address() -> String {
     static COUNT: AtomicU8 = AtomicU8::new(1);

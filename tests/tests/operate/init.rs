@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use common::quic::tls::{Voucher, certificates};
 use tests::millrace;
 
-use crate::deployment::{Deployment, get, unused_address};
+use crate::deployment::{Deployment, get, https, unused_address};
 
 /// Every file's contents and mode, by its path.
 fn tree(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u32)> {
@@ -65,7 +65,9 @@ fn one_node_refuses_a_client_until_the_policy_names_it() {
     let ca = deployment.path("tls/ca.pem");
     let _ = millrace(&["status", "--connect", address, "--tls-ca", &ca, "--connect-seconds", "1"])
         .with_code(4);
-    assert!(get(deployment.tcp(address, None), "/readyz").unwrap().starts_with("HTTP/1.1 "));
+    assert!(
+        get(deployment.tcp(&https(address), None), "/readyz").unwrap().starts_with("HTTP/1.1 ")
+    );
 
     let policy = deployment.path("node-1/policy.toml");
     let granted = fs::read_to_string(&policy).unwrap() + "[principals.shop]\nwrite = ['orders']\n";
@@ -135,6 +137,9 @@ fn a_mistake_is_refused_and_nothing_is_written_or_overwritten() {
             "cannot share --data-dir",
         ),
         ("new", "cluster init --register file:///r a:1 --kafka-port 1", "kafka_address"),
+        ("new", "cluster init --register file:///r a:1 --kafka-port 1001", "kafka_address"),
+        ("new", "cluster init --register file:///r a:1 a:1001", "listen_address"),
+        ("new", "cluster init --register file:///r a:65000", "listen_address"),
         ("new", "cluster init --register file:///r a", "expected HOST:PORT"),
         ("new", "cluster init --register file:///r ../a:1", "expected HOST:PORT"),
         ("new", "cluster init --register file:///r 0.0.0.0:1", "at which others reach"),

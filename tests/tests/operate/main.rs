@@ -11,3 +11,4 @@ mod init;
 mod monitoring;
 mod permissions;
 mod reload;
+mod transport;

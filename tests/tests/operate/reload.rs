@@ -10,15 +10,16 @@ use client::face::Client;
 use serde_json::Value;
 use tests::{HANG, millrace, millrace_with_stdin, run, wait_until};
 
-use crate::deployment::{Deployment, Process, get, tls_stream, unused_address};
+use crate::deployment::{Deployment, Process, get, https, tls_stream, unused_address};
 
 const DAY_SECONDS: i64 = 86_400;
 
 /// A standalone node without a policy, with the certificates of a deployment's first node.
 fn standalone(deployment: &Deployment, options: &[&str]) -> Process {
     let address = &deployment.addresses[0];
+    let http = https(address);
     let config = format!(
-        "dir = 'data'\nlisten = '{address}'\nhttp = '{address}'\nhttp_tls = true\n\
+        "dir = 'data'\nlisten = '{address}'\nhttp = '{http}'\nhttp_tls = true\n\
         tls_cert = 'tls/node.pem'\ntls_key = 'tls/node.key'\ntls_client_ca = 'tls/client-ca.pem'\n"
     );
     fs::write(deployment.path("node-1/millrace.toml"), config).unwrap();
@@ -50,7 +51,7 @@ async fn connect(deployment: &Deployment) -> Client {
 }
 
 fn status(deployment: &Deployment, node: usize) -> Value {
-    let stream = deployment.tcp(&deployment.addresses[node - 1], Some("admin"));
+    let stream = deployment.tcp(&https(&deployment.addresses[node - 1]), Some("admin"));
     serde_json::from_str(get(stream, "/status").unwrap().split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
@@ -103,7 +104,7 @@ fn new_certificates_and_users_apply_to_new_connections_and_open_ones_stay() {
     let _ = new.cli(&["append", "orders", "x"]).with_code(0);
     let _ = old.cli(&["status", "--connect-seconds", "1"]).with_code(4);
     assert_eq!(status(&new, 1)["reload"], serde_json::json!({"count": 1, "errors": []}));
-    assert!(get(old.tcp(address, None), "/livez").is_err());
+    assert!(get(old.tcp(&https(address), None), "/livez").is_err());
     assert!(log_in(new.tcp(&kafka, Some("admin")), "after").is_ok());
     assert!(log_in(new.tcp(&kafka, Some("admin")), "before").is_err());
     let (ca, old_client) = (new.path("tls/ca.pem"), old.path("clients/admin"));
@@ -169,7 +170,9 @@ fn https_takes_no_certificate_or_a_trusted_one() {
     node.serving();
     for client in [None, Some("admin")] {
         assert!(
-            get(deployment.tcp(address, client), "/livez").unwrap().starts_with("HTTP/1.1 200")
+            get(deployment.tcp(&https(address), client), "/livez")
+                .unwrap()
+                .starts_with("HTTP/1.1 200")
         );
     }
     let (ca, stranger) = (deployment.path("tls/ca.pem"), foreign.path("clients/admin"));
@@ -200,7 +203,7 @@ fn expiry_shows_in_log_status_and_metrics_until_the_certificate_is_renewed() {
     };
     assert_eq!(days_left(), ["\"node\" 2", "\"client_ca\" 3652"]);
     assert_eq!(node.stderr().matches("certificate_expiring").count(), 1, "{}", node.stderr());
-    let metrics = get(deployment.tcp(address, Some("admin")), "/metrics").unwrap();
+    let metrics = get(deployment.tcp(&https(address), Some("admin")), "/metrics").unwrap();
     assert!(
         metrics.contains("millrace_certificate_expires_in_seconds{name=\"node\"} 25"),
         "{metrics}"

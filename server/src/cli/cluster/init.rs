@@ -40,7 +40,7 @@ cluster_admin = true
     Other commands reach the cluster as its admin with --dir DIR. DIR holds the CA keys: keep it safe.")]
 pub(crate) struct InitArgs {
     /// Each node's `HOST:PORT`, or `HOST:PORT=LABEL` with its failure domain. Ids count from 1. A node
-    /// serves clients on the UDP port, and HTTPS on the TCP port.
+    /// serves clients on that port with UDP and TCP, and HTTPS on the port plus 1000.
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<NodeSpec>,
     /// Directory to write; it must be missing or empty.

@@ -66,14 +66,19 @@ pub(crate) struct StartLocalArgs {
     /// Sets a knob on every node; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE")]
     knobs: Vec<String>,
-    /// Serves the Kafka protocol, on the TCP port with the number of each node's UDP port.
+    /// Serves the Kafka protocol, on the TCP port with the number of each node's UDP port. Native
+    /// clients then use QUIC.
     #[arg(long)]
     kafka: bool,
 }
 
 impl StartLocalArgs {
     fn serve_arguments(&self, address: &str) -> Vec<String> {
-        Vec::from_iter(self.kafka.then(|| format!("--kafka={address}")))
+        if self.kafka {
+            vec![format!("--kafka={address}"), "--no-tcp".to_owned()]
+        } else {
+            Vec::new()
+        }
     }
 }
 

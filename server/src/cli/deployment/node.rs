@@ -18,6 +18,8 @@ use crate::cli::exit::Failure;
 use crate::definition::{DefinedNode, Definition, NAME_BYTES_MAX};
 
 pub(in crate::cli) const CONFIG_FILE: &str = "millrace.toml";
+/// Leaves room for several nodes on consecutive ports of one host.
+const HTTPS_PORT_OFFSET: u16 = 1000;
 
 /// What goes into a node's configuration.
 #[derive(Args, Debug)]
@@ -153,7 +155,7 @@ impl NodePlan {
             setting("tls_key", key_file(Self::CERTIFICATE_FILE).display().to_string()),
             setting("tls_client_ca", CLIENT_CA_FILE),
             setting("policy", POLICY_FILE),
-            setting("http", listen(port)),
+            setting("http", listen(https_port(definition, &self.address)?)),
             setting("http_tls", true),
         ]);
         if let Some(first) = args.kafka_port {
@@ -174,13 +176,31 @@ impl NodePlan {
         on_host.retain(|address| quic::host(address) == quic::host(&self.address));
         let earlier = on_host.iter().take_while(|address| **address != self.address).count();
         let kafka = u16::try_from(usize::from(first) + earlier).ok();
-        kafka.filter(|kafka| on_host.iter().all(|address| port(address) != Some(*kafka))).ok_or_else(|| {
+        let mut taken = on_host.iter().flat_map(|address| [port(address), offset_port(address)]);
+        kafka.filter(|kafka| taken.all(|port| port != Some(*kafka))).ok_or_else(|| {
             Failure::usage(format!(
-                "kafka_address: --kafka-port ({first}) gives {} a port that serves HTTP or exceeds 65535",
+                "kafka_address: --kafka-port ({first}) gives {} a port that is in use or exceeds 65535",
                 self.address
             ))
         })
     }
+}
+
+fn https_port(definition: &Definition, address: &str) -> Result<u16, Failure> {
+    let overlaps = |other: &&str| {
+        quic::host(other) == quic::host(address)
+            && (port(other) == offset_port(address) || offset_port(other) == port(address))
+    };
+    offset_port(address).filter(|_| !addresses(definition).iter().any(overlaps)).ok_or_else(|| {
+        Failure::usage(format!(
+            "listen_address: {address}: HTTPS uses each node's port plus {HTTPS_PORT_OFFSET}, which must be \
+             free and at most 65535"
+        ))
+    })
+}
+
+fn offset_port(address: &str) -> Option<u16> {
+    port(address)?.checked_add(HTTPS_PORT_OFFSET)
 }
 
 /// A name for one node's certificate. It differs from every host name, so that nodes can share a host.

@@ -1,0 +1,37 @@
+//! The options of `millrace serve` for transports and connections.
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, value_parser};
+use common::quic::Transport;
+
+use crate::host::{CONNECTIONS_MAX, NetworkOptions};
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct NetworkArgs {
+    /// Accepts only QUIC on --listen, not TCP.
+    #[arg(long)]
+    no_tcp: bool,
+    /// How this node connects to other nodes. Use tcp on all nodes if the network blocks UDP.
+    #[arg(long, value_name = "TRANSPORT", default_value = "quic")]
+    #[arg(value_parser = PossibleValuesParser::new(["quic", "tcp"]).try_map(|name| name.parse::<Transport>()))]
+    node_transport: Transport,
+    /// Threads for TCP connections and their encryption; 0 leaves them to the node's main thread (default:
+    /// the cores less two, at most 4).
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(..=256))]
+    network_threads: Option<u16>,
+    /// Connections that the node accepts. Clients may use seven eighths of them.
+    #[arg(long, value_name = "COUNT", default_value_t = CONNECTIONS_MAX)]
+    #[arg(value_parser = value_parser!(u32).range(128..=1_000_000))]
+    connections_max: u32,
+}
+
+impl NetworkArgs {
+    pub(super) fn options(&self) -> NetworkOptions {
+        NetworkOptions {
+            listens_on_tcp: !self.no_tcp,
+            node_transport: self.node_transport,
+            threads: self.network_threads.map(usize::from),
+            connections_max: self.connections_max as usize,
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The node's transports: the TCP listener, the network threads and the connection limits.
+
+use std::net::{SocketAddr, TcpListener};
+use std::num::NonZero;
+
+use common::quic::{BindError, NetworkThreads, QuicEndpoint, Transport};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::Host;
+
+/// The default of `serve --connections-max`.
+pub(crate) const CONNECTIONS_MAX: u32 = 8192;
+/// Cores left to the node's loop and the log's thread.
+const RESERVED_CORES: usize = 2;
+/// More threads than this would wait for the loop.
+const DEFAULT_THREADS_MAX: usize = 4;
+const PORT_ATTEMPTS_MAX: usize = 16;
+
+#[derive(Clone, Copy)]
+pub(crate) struct NetworkOptions {
+    pub(crate) listens_on_tcp: bool,
+    /// How this node dials other nodes.
+    pub(crate) node_transport: Transport,
+    /// Without it, the number follows from the cores.
+    pub(crate) threads: Option<usize>,
+    pub(crate) connections_max: usize,
+}
+
+impl Default for NetworkOptions {
+    fn default() -> Self {
+        Self {
+            listens_on_tcp: true,
+            node_transport: Transport::Quic,
+            threads: None,
+            connections_max: CONNECTIONS_MAX as usize,
+        }
+    }
+}
+
+impl NetworkOptions {
+    /// Calls `bind` until the port that the system picks for UDP is also free for TCP.
+    pub(super) fn bind<T>(
+        &self,
+        listen: SocketAddr,
+        bind: impl Fn() -> Result<(QuicEndpoint, T), BindError>,
+    ) -> Result<(QuicEndpoint, T), BindError> {
+        let attempts =
+            if self.listens_on_tcp && listen.port() == 0 { PORT_ATTEMPTS_MAX } else { 1 };
+        for _ in 1..attempts {
+            let bound = bind()?;
+            if bound.0.local_addr().and_then(TcpListener::bind).is_ok() {
+                return Ok(bound);
+            }
+        }
+        bind()
+    }
+
+    pub(super) fn start_threads(&self, endpoint: &QuicEndpoint) -> std::io::Result<NetworkThreads> {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let default = cores.saturating_sub(RESERVED_CORES).min(DEFAULT_THREADS_MAX);
+        let threads = NetworkThreads::start(self.threads.unwrap_or(default))?;
+        endpoint.use_threads(&threads);
+        Ok(threads)
+    }
+}
+
+impl Host {
+    /// Binds after HTTP and Kafka, which may have been given the same port number. A port that is taken is no
+    /// reason to stop, because clients fall back to QUIC.
+    pub(super) fn listen_on_tcp(&self) {
+        if !self.network.listens_on_tcp {
+            return;
+        }
+        // The Kafka gateway may take half of the file descriptors, and the log needs some.
+        let share = if self.bound_gateway.is_some() { 4 } else { 2 };
+        if let Err(error) = self.endpoint.listen_tcp(raise_open_files_limit() / share) {
+            tracing::warn!(
+                code = "tcp_address",
+                "cannot listen on TCP, so only QUIC is served: {error}"
+            );
+        }
+    }
+}
+
+/// Raises the soft limit to the hard one if the system allows it, and returns the limit.
+pub(super) fn raise_open_files_limit() -> usize {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    let _not_raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    getrlimit(Resource::Nofile).current.map_or(usize::MAX, |limit| limit as usize)
+}
