@@ -1,0 +1,59 @@
+//! The operations that a workload needs from a system.
+
+use std::time::SystemTime;
+
+use anyhow::Result;
+use bytes::Bytes;
+use common::Prng;
+
+use crate::Options;
+
+/// A log or a table that one run has to itself.
+pub(crate) trait Store: Sized + Send + Sync + 'static {
+    type Connection: Send + Sync + 'static;
+
+    /// Creates an empty log for appends, or a table of `value::initial` rows for transactions.
+    async fn create(options: &Options) -> Result<Self>;
+
+    /// Opens the connection with this index, counted from 0.
+    async fn connect(&self, index: u32) -> Result<Self::Connection>;
+
+    /// Returns once the values are durable.
+    fn append(
+        &self,
+        connection: &Self::Connection,
+        values: Vec<Bytes>,
+    ) -> impl Future<Output = Result<Outcome>> + Send;
+
+    /// Serializably replaces the values of two distinct, ascending keys with their `value::successor`.
+    fn transact(
+        &self,
+        connection: &Self::Connection,
+        keys: [u32; 2],
+        prng: &mut Prng,
+    ) -> impl Future<Output = Result<Outcome>> + Send;
+
+    /// The log's length, according to the server.
+    async fn count_records(&self) -> Result<u64>;
+
+    /// The sum of `value::updates` over the table, according to the server.
+    async fn count_updates(&self) -> Result<u64>;
+
+    /// Ends the run.
+    async fn close(&self, _connections: Vec<Self::Connection>) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[must_use]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Outcome {
+    Committed,
+    /// A conflict or a refusal under load: nothing was written.
+    Aborted,
+}
+
+/// A name that no earlier run has used on the server.
+pub(crate) fn unique_name() -> Result<String> {
+    Ok(format!("load_{}", SystemTime::UNIX_EPOCH.elapsed()?.as_micros()))
+}
