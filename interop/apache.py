@@ -11,19 +11,29 @@ SMALL_JVM = ("-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 
 
 class Kafka:
-    """One KRaft broker with id 1, and with Millrace's default of unlimited retention."""
+    """One KRaft broker, with Millrace's default of unlimited retention.
+
+    Node 1 is also the only controller. Other nodes join it through its `controller` address.
+    """
 
     def __init__(
-        self, context: Context, jvm: Sequence[str] = SMALL_JVM, overrides: Mapping[str, object] | None = None
+        self,
+        context: Context,
+        jvm: Sequence[str] = SMALL_JVM,
+        overrides: Mapping[str, object] | None = None,
+        *,
+        node: int = 1,
+        controller: str = "",
     ) -> None:
         directory = context.subdirectory("kafka")
-        self.bootstrap, controller = f"{HOST}:{free_port()}", f"{HOST}:{free_port()}"
+        self.bootstrap, self.controller = f"{HOST}:{free_port()}", controller or f"{HOST}:{free_port()}"
+        controller_listener = "" if controller else f",CONTROLLER://{self.controller}"
         settings = {
-            "node.id": 1,
-            "process.roles": "broker,controller",
-            "listeners": f"PLAINTEXT://{self.bootstrap},CONTROLLER://{controller}",
+            "node.id": node,
+            "process.roles": "broker" if controller else "broker,controller",
+            "listeners": f"PLAINTEXT://{self.bootstrap}{controller_listener}",
             "controller.listener.names": "CONTROLLER",
-            "controller.quorum.voters": f"1@{controller}",
+            "controller.quorum.voters": f"1@{self.controller}",
             "log.dirs": directory / "data",
             "log.retention.ms": -1,
             "log.cleaner.dedupe.buffer.size": 8 << 20,

@@ -3,6 +3,7 @@
 import argparse
 import os
 import random
+import resource
 import signal
 import socket
 import subprocess
@@ -154,6 +155,12 @@ def free_port() -> int:
 def listens(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex((HOST, port)) == 0
+
+
+def raise_open_file_limit() -> None:
+    """To the hard limit, for this process and those that it starts afterwards."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 def tail(text: str) -> str:

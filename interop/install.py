@@ -55,9 +55,16 @@ def kcat() -> list[Argument]:
     """The host's kcat, or else Debian's, unpacked with the libraries that the host lacks."""
     if shutil.which("kcat"):
         return ["kcat"]
-    directory = once("kcat", KCAT_VERSION, partial(unpack_debian, "kcat", KCAT_VERSION))
-    libraries = ":".join({str(library.parent) for library in directory.rglob("lib*.so.*")})
-    return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/bin/kcat"]
+    return unpacked_program(once("kcat", KCAT_VERSION, partial(unpack_debian, "kcat", KCAT_VERSION)), "kcat")
+
+
+@cache
+def redis_server() -> list[Argument]:
+    """The host's redis-server, or else Debian's. Installing the package would start a service."""
+    name = "redis-server"
+    if shutil.which(name):
+        return [name]
+    return unpacked_program(once("redis", "debian", partial(unpack_debian, name, "")), name)
 
 
 @cache
@@ -89,6 +96,11 @@ def unpack_debian(name: str, version: str, directory: Path) -> None:
     slowly("apt-get", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE), cwd=directory)
     for package in directory.glob("*.deb"):
         run("dpkg-deb", "--extract", package, directory)
+
+
+def unpacked_program(directory: Path, name: str) -> list[Argument]:
+    libraries = ":".join({str(library.parent) for library in directory.rglob("lib*.so.*")})
+    return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/bin" / name]
 
 
 def build(name: str, *command: Argument) -> Path:

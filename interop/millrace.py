@@ -36,7 +36,10 @@ class Millrace:
         profile: str = "dev",
         http: bool = False,
         register: str | None = None,
+        replication: int = 2,
+        gateway: bool = True,
     ) -> None:
+        self.gateway = gateway
         self.binary = binary(profile)
         self.directory = context.subdirectory("millrace")
         self.authority = Authority(self.directory)
@@ -57,7 +60,7 @@ class Millrace:
             for name, password in users.items():
                 run(self.binary, "kafka", "user", "add", name, "--file", file, stdin=f"{password}\n")
         if nodes > 1:
-            shared += ["--cluster", self._write_configuration()]
+            shared += ["--cluster", self._write_configuration(replication)]
 
         self.servers: dict[int, Server] = {}
         for node, port in self.ports.items():
@@ -67,7 +70,8 @@ class Millrace:
                 self.directory / f"node-{node}.log",
                 *(self.binary, "serve", "--dir", self.directory / f"node-{node}", *shared),
                 *(("--node", node) if nodes > 1 else ("--listen", self.native[node])),
-                *("--tls-cert", certificate, "--tls-key", key, "--kafka", f"{HOST}:{port}"),
+                *("--tls-cert", certificate, "--tls-key", key),
+                *(("--kafka", f"{HOST}:{port}") if gateway else ()),
                 *(("--http", self.http[node]) if http else ()),
             )
         for node in self.ports:
@@ -107,13 +111,15 @@ class Millrace:
 
     def _wait_until_serving(self, node: int) -> None:
         server = self.servers[node]
-        server.wait_until("serving", lambda: "serving" in server.output() and listens(self.ports[node]))
+        server.wait_until("serving", lambda: "serving" in server.output())
+        if self.gateway:
+            server.wait_until("gateway", lambda: listens(self.ports[node]))
 
-    def _write_configuration(self) -> Path:
+    def _write_configuration(self, replication: int) -> Path:
         nodes = list(self.native)
         text = (
             f'cluster = "interop"\nregister = "{self.register}"\nca = "ca.pem"\n'
-            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = 2\n"
+            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = {replication}\n"
             "proxies = [1, 2]\nresolvers = [{ node = 1 }]\n"
         )
         for node, address in self.native.items():
@@ -128,6 +134,11 @@ class Millrace:
 def binary(profile: str) -> Path:
     if prebuilt := os.environ.get("MILLRACE_BINARY"):
         return Path(prebuilt)
-    run("cargo", "build", "--quiet", "--profile", profile, "-p", "millrace", seconds=INSTALL_SECONDS)
+    return build("millrace", profile)
+
+
+def build(package: str, profile: str, *options: str) -> Path:
+    """Builds a package of the workspace, and returns its program."""
+    run("cargo", "build", "--quiet", "--profile", profile, "-p", package, *options, seconds=INSTALL_SECONDS)
     target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
-    return target / ("debug" if profile == "dev" else profile) / "millrace"
+    return target / ("debug" if profile == "dev" else profile) / package

@@ -8,14 +8,13 @@ import argparse
 import os
 import random
 import re
-import resource
 import shutil
 import time
 from pathlib import Path
 from typing import NamedTuple
 
 from interop.apache import Kafka, tool
-from interop.harness import INSTALL_SECONDS, Context, Server, expect, expect_same, run
+from interop.harness import INSTALL_SECONDS, Context, Server, expect, expect_same, raise_open_file_limit, run
 from interop.millrace import Millrace
 from interop.wire import (
     LATEST,
@@ -127,8 +126,7 @@ def consume(bootstrap: str, topic: str, count: int) -> float:
 
 def memory_at_scale(context: Context, seconds: int) -> str:
     """Each connection waits at the end of its own partition, and each round writes to all partitions."""
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_open_file_limit()
     node, topic = start_millrace(context), "wide"
     idle = mib(node.servers[1], "VmRSS")
     writer, *readers = (context.enter_context(Connection(node.bootstrap)) for _ in range(SCALE + 1))

@@ -1,19 +1,21 @@
-"""Runs a private PostgreSQL server with logical decoding."""
+"""Runs a private PostgreSQL server, by default with logical decoding and without fsync."""
 
 import os
 import secrets
 import shutil
 import signal
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 from interop.harness import DIE_WITH_PARENT, HOST, Context, Failure, Server, free_port, run
 
 USER = "postgres"
+DECODING = ("wal_level=logical", "fsync=off")
 
 
 class Postgres:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, settings: Sequence[str] = DECODING) -> None:
         self.programs = find_programs()
         self.port, self.password = free_port(), secrets.token_hex(8)
         self.url = f"postgres://{USER}@{HOST}:{self.port}/postgres"
@@ -38,7 +40,7 @@ class Postgres:
             context.directory / "postgres.log",
             *as_owner,
             *(self.programs / "postgres", "-D", data, "-h", HOST, "-p", self.port, "-k", ""),
-            *("--wal_level=logical", "--fsync=off"),
+            *(f"--{setting}" for setting in settings),
         )
         # SIGKILL would leak its shared memory.
         context.callback(self.server.kill, signal.SIGQUIT)
