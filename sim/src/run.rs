@@ -650,6 +650,9 @@ impl Run {
                 let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
                 if struck != Struck::Missed {
                     *self.struck.entry(fault.kind()).or_default() += 1;
+                    if let Fault::Lose { node, .. } = fault {
+                        self.count_loss_during_change(NodeId(node));
+                    }
                 }
                 if let Struck::Then(at, later) = struck {
                     self.at(at, Turn::Later(later));

@@ -17,6 +17,7 @@ use crate::oracle::Violation;
 const TRIES_MAX: u64 = 10;
 /// Clients may write faster than log servers copy, so they stop in any case.
 const WORK_MS_MAX: u64 = 4_000;
+pub(super) const LOSS_DURING_CHANGE: &str = "lose.during_change";
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfigurations {
@@ -55,6 +56,18 @@ impl Run {
         }
         let again = self.world.now().plus_ns(ASK_AGAIN_MS * MS);
         self.at(again, Turn::Configuring(number, tries + 1));
+    }
+
+    /// Counts the loss of a log server that leaves a change in progress with one replica to copy from.
+    pub(super) fn count_loss_during_change(&mut self, node: NodeId) {
+        let state = self.world.register_state();
+        let holds_one_of_two = state.generations.last().is_some_and(|last| {
+            last.replication == 2
+                && (last.log_servers.contains(&node) || last.absent.contains(&node))
+        });
+        if holds_one_of_two && state.membership.seats.configuration().change.is_some() {
+            self.count(LOSS_DURING_CHANGE);
+        }
     }
 
     /// Few changes finish among the faults, so clients go on through the last one's rebuilds and switch.
@@ -150,11 +163,18 @@ impl Run {
     }
 }
 
-/// Whether a change in progress can leave a single replica of some stream, now or at its switch.
+/// Whether a change in progress can leave a single replica of some stream: by a rebuild at replication 2,
+/// or at its switch to replication 1.
 pub(crate) fn may_leave_one_replica(state: &RegisterState) -> bool {
-    let replication = state.generations.last().map_or(0, |last| last.replication);
-    let change = state.membership.seats.configuration().change.as_ref();
-    change.is_some_and(|change| replication < 3 || Placement::replication(&change.target) < 2)
+    let seats = &state.membership.seats;
+    let (Some(last), Some(change)) = (state.generations.last(), &seats.configuration().change)
+    else {
+        return false;
+    };
+    let placed = [&last.log_servers[..], &last.absent].concat();
+    let current = Placement::of(seats, &placed, last.replication);
+    let rebuilds = current.seats().any(|seat| current.gains(seat, &change.target));
+    change.target.replication() < 2 || (rebuilds && last.replication < 3)
 }
 
 fn holders(state: &RegisterState, stream: StreamId) -> Vec<NodeId> {

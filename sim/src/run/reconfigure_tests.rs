@@ -7,15 +7,14 @@ use crate::layout::Layout;
 
 /// A calm run on five nodes, four of which are log servers with three replicas, past its warm-up.
 fn warm_run() -> Run {
+    warm_run_with(vec![1, 2, 3, 4], 3)
+}
+
+fn warm_run_with(log_servers: Vec<u64>, replication: u8) -> Run {
     let mut configs = (0..).map(|seed| Config::draw(Randomness::new(seed)));
     let mut config = configs.find(|config| config.is_calm).unwrap();
-    config.layout = Layout {
-        nodes: 5,
-        candidates: 2,
-        log_servers: vec![1, 2, 3, 4],
-        replication: 3,
-        ..Layout::single()
-    };
+    config.layout =
+        Layout { nodes: 5, candidates: 2, log_servers, replication, ..Layout::single() };
     // The standby must not take the place of a log server that a test stops.
     config.knobs.replace_after_ms = 0;
     config.knobs = common::Knobs { degraded_after_ms: 400, slow_log_ms: 20, ..config.knobs };
@@ -32,6 +31,20 @@ fn warm_run() -> Run {
 
 fn absent(run: &Run) -> Vec<NodeId> {
     run.world.register_state().generations.pop().unwrap().absent
+}
+
+fn is_changing(run: &Run) -> bool {
+    run.world.register_state().membership.seats.configuration().change.is_some()
+}
+
+/// Begins a change of three log servers with two replicas, then tries to lose n3.
+fn lose_during(wanted: Reconfiguration) -> Run {
+    let mut run = warm_run_with(vec![1, 2, 3], 2);
+    run.advance(200).unwrap();
+    run.request(wanted);
+    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    run.turn(Turn::Fault(Fault::Lose { node: 3, removed_after_ms: 100 }));
+    run
 }
 
 fn until_mark(run: &mut Run, mark: Mark) {
@@ -66,4 +79,26 @@ fn a_slow_log_server_is_left_out_and_returns() {
     run.until("the exclusion", LIVENESS_MS, |run| absent(run) == [NodeId(3)]).unwrap();
     until_mark(&mut run, Mark::LogServerReturned);
     run.through_chaos().and_then(|()| run.through_end()).unwrap();
+}
+
+#[test]
+fn adding_a_log_server_at_replication_two_survives_the_loss_of_another() {
+    let mut wanted = Reconfiguration::default();
+    wanted.add = vec![NodeId(4)];
+    let mut run = lose_during(wanted);
+    assert_eq!(run.struck.get(reconfigure::LOSS_DURING_CHANGE), Some(&1));
+    run.until("the switch", LIVENESS_MS, |run| !is_changing(run)).unwrap();
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    let last = run.world.register_state().generations.pop().unwrap();
+    assert_eq!(BTreeSet::from_iter(last.log_servers), [1, 2, 4, 5].map(NodeId).into());
+}
+
+#[test]
+fn no_node_is_lost_during_a_change_that_can_leave_one_replica() {
+    // Replication 3 rebuilds every log.
+    for replication in [1, 3] {
+        let mut wanted = Reconfiguration::default();
+        (wanted.replication, wanted.allows_single_replica) = (Some(replication), true);
+        assert_eq!(lose_during(wanted).world.lost(), None, "towards replication {replication}");
+    }
 }
