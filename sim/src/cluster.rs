@@ -64,7 +64,7 @@ impl Spawn for Cluster {
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
         }
-        Member::Node(NodeProcess { node, knobs, out: Vec::new() })
+        Member::Node(NodeProcess::new(node, knobs))
     }
 }
 
@@ -92,6 +92,10 @@ impl Process for Member {
 }
 
 impl NodeProcess {
+    pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
+        Self { node, knobs, out: Vec::new() }
+    }
+
     /// What the log server would answer at once. The node itself is not changed.
     pub(crate) fn ask_log_server(&self, from: Endpoint, message: Message) -> Option<Message> {
         let (mut node, mut rng, mut out) = (self.node.clone(), Prng::new(0), Vec::new());

@@ -5,6 +5,7 @@ mod bugs;
 mod explore;
 mod minimize;
 mod timeline;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -73,6 +74,8 @@ enum Verb {
         #[arg(long, default_value_t = 100)]
         think_ms: u64,
     },
+    /// Count messages and bytes per commit without faults, e.g. `sim traffic --log-servers 3,9,27`
+    Traffic(traffic::TrafficArgs),
     /// Print each seed's trace hash, to compare processes and builds
     Hashes {
         /// The seeds, `from..to`, to excluded
@@ -167,6 +170,7 @@ impl Command {
             Verb::Bugs(args) => bugs::find_bugs(&args),
             Verb::Explore(args) => explore::explore_scopes(&args),
             Verb::Bench { seeds, think_ms } => batch::bench(seeds, think_ms),
+            Verb::Traffic(args) => traffic::count_traffic(&args),
             Verb::Hashes { seeds } => batch::print_hashes(seeds),
             Verb::Marks { seeds, jobs } => list_marks(seeds, jobs),
         }

@@ -29,5 +29,6 @@ mod tables;
 mod tasks;
 pub mod timeline;
 pub mod trace;
+pub mod traffic;
 pub mod workload;
 pub mod world;

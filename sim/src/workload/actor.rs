@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use client::session::{CallId, Completion, Session};
 use common::wire::Envelope;
-use common::{Cx, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, Time, Timer};
+use common::{Cx, Endpoint, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, Time, Timer};
 
 use super::consumer::Consumer;
 use super::writer::Writer;
@@ -105,6 +105,22 @@ const fn key(timer: Timer) -> TimerKey {
     TimerKey { role: Role::Client, epoch: Epoch::ZERO, timer }
 }
 
+/// Converts an output of the session of the client `me`.
+pub(crate) fn session_effect(session: &Session, me: Endpoint, output: Output) -> Effect {
+    match output {
+        Output::Send { to, epoch, message } => {
+            let from = session.me_at(to.node);
+            Effect::Send(Box::new(Envelope { from, to, epoch, message }))
+        }
+        Output::Arm { timer, at } => Effect::Arm { key: key(timer), at },
+        Output::Disarm(timer) => Effect::Disarm(key(timer)),
+        Output::Halt(halt) => Effect::Halt(halt),
+        Output::Note(note) => Effect::Note(me, note),
+        Output::Mark(mark) => Effect::Mark(mark),
+        Output::Disk(_) | Output::Register(_) => panic!("a client has neither"),
+    }
+}
+
 impl Actor {
     /// A new life of a client. The first `writers` clients write; all others only consume.
     #[must_use]
@@ -176,7 +192,7 @@ impl Actor {
         // What the application asked for comes first.
         step.out.append(&mut self.io.effects);
         for output in out.drain(..) {
-            let effect = self.effect(output);
+            let effect = session_effect(&self.session, self.io.me.endpoint(Role::Client), output);
             step.out.push(effect);
         }
         self.io.outputs = out;
@@ -194,21 +210,6 @@ impl Actor {
                 let consumer = self.consumer.as_mut().expect("its call");
                 consumer.answered(cx, &mut self.session, &mut self.io, result);
             }
-        }
-    }
-
-    fn effect(&self, output: Output) -> Effect {
-        match output {
-            Output::Send { to, epoch, message } => {
-                let from = self.session.me_at(to.node);
-                Effect::Send(Box::new(Envelope { from, to, epoch, message }))
-            }
-            Output::Arm { timer, at } => Effect::Arm { key: key(timer), at },
-            Output::Disarm(timer) => Effect::Disarm(key(timer)),
-            Output::Halt(halt) => Effect::Halt(halt),
-            Output::Note(note) => Effect::Note(self.io.me.endpoint(Role::Client), note),
-            Output::Mark(mark) => Effect::Mark(mark),
-            Output::Disk(_) | Output::Register(_) => panic!("a client has neither"),
         }
     }
 

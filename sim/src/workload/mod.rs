@@ -28,6 +28,7 @@ use common::{Knobs, NodeId, Prng, StreamId, Version};
 use serde::Serialize;
 
 pub use actor::Actor;
+pub(crate) use actor::session_effect;
 
 use crate::observe::{ConsumerId, TxnId};
 use plan::Plan;
