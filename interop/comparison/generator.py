@@ -1,0 +1,29 @@
+"""Builds and runs the load generator in interop/load."""
+
+import json
+from collections.abc import Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from interop.harness import Argument, run
+from interop.millrace import build
+
+# The generator's output for one run.
+Figures = dict[str, Any]
+
+
+@cache
+def program() -> Path:
+    return build("interop-load", "release", "--features=kafka")
+
+
+def generate(
+    *arguments: Argument, prefix: Sequence[Argument] = (), env: Mapping[str, str] | None = None
+) -> Figures:
+    figures: Figures = json.loads(run(*prefix, program(), *arguments, env=env))
+    return figures
+
+
+def with_scheme(transport: str, address: str) -> str:
+    return f"{transport}://{address}" if transport else address

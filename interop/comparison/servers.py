@@ -1,0 +1,134 @@
+"""Starts each system so that it fsyncs a write before it acknowledges it."""
+
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from interop.apache import Kafka
+from interop.checks.bench import BROKER_JVM
+from interop.comparison.generator import Figures, generate, with_scheme
+from interop.comparison.workloads import Load
+from interop.engines.postgres import Postgres
+from interop.harness import HOST, Argument, Context, Server, expect, free_port, run
+from interop.install import kafka_jars, redis_server
+from interop.millrace import Millrace
+
+# Without snapshots and rewrites of the append-only file, which would fork during a run.
+REDIS_SETTINGS = {"appendonly": "yes", "appendfsync": "always", "save": "", "auto-aof-rewrite-percentage": 0}
+# No checkpoint starts during a run, and WAL files are recycled between runs.
+POSTGRES_SETTINGS = (
+    *("fsync=on", "synchronous_commit=on", "max_connections=300", "shared_buffers=1GB"),
+    *("min_wal_size=2GB", "max_wal_size=16GB", "checkpoint_timeout=1h"),
+)
+# Single records and batches take different paths through the broker.
+JVM_WARM_UP = (Load("append", 16, 16), Load("append", 16, 16, batch=16))
+
+
+class Target(NamedTuple):
+    """A running system."""
+
+    system: str
+    version: str
+    address: str
+    servers: Sequence[Server]
+    options: Sequence[Argument] = ()
+    env: Mapping[str, str] | None = None
+
+    def measure(self, load: Load, seconds: float, *options: Argument) -> Figures:
+        pids = ",".join(str(server.process.pid) for server in self.servers)
+        return generate(
+            *(self.system, load.work, self.address, "--pids", pids, "--seconds", str(seconds)),
+            *("--callers", load.callers, "--connections", load.connections, "--batch", load.batch),
+            *self.options,
+            *options,
+            env=self.env,
+        )
+
+
+class Servers:
+    """The systems at one replication factor.
+
+    Millrace and Redis start empty for each run, so that their memory is that run's. PostgreSQL and Kafka
+    keep running, because they are faster with recycled WAL files and compiled code.
+    """
+
+    def __init__(self, context: Context, replicas: int, systems: set[str]) -> None:
+        self.context, self.replicas = context, replicas
+        self.running: dict[str, Target] = {}
+        if "postgres" in systems:
+            self.running["postgres"] = start_postgres(context)
+        if "kafka" in systems:
+            self.running["kafka"] = start_kafka(context, replicas)
+
+    @contextmanager
+    def target(self, system: str, transport: str) -> Iterator[Target]:
+        with scratch(self.context) as context:
+            if system == "millrace":
+                yield start_millrace(context, self.replicas, transport)
+            else:
+                yield self.running.get(system) or start_redis(context)
+
+
+@contextmanager
+def scratch(parent: Context) -> Iterator[Context]:
+    """A context whose files are gone afterwards, so that their write-back cannot slow the next run."""
+    with Context(parent.subdirectory("servers"), parent.options) as context:
+        yield context
+    shutil.rmtree(context.directory)
+    os.sync()
+
+
+def start_millrace(context: Context, replicas: int, transport: str) -> Target:
+    options = shlex.split(context.options.serve_arguments)
+    nodes = Millrace(context, replicas, options=options, profile="dist", replication=replicas, gateway=False)
+    if replicas > 1:
+        nodes.wait_until_replicated()
+    return Target(
+        "millrace",
+        run(nodes.binary, "--version").partition(" ")[2].strip(),
+        ",".join(with_scheme(transport, address) for address in nodes.native.values()),
+        list(nodes.servers.values()),
+        ("--tls-ca", nodes.authority.certificate),
+    )
+
+
+def start_redis(context: Context) -> Target:
+    port, directory = free_port(), context.subdirectory("redis")
+    settings = {"bind": HOST, "port": port, "dir": directory, **REDIS_SETTINGS}
+    words = (word for name, value in settings.items() for word in (f"--{name}", str(value)))
+    server = Server(context, directory / "redis.log", *redis_server(), *words)
+    server.wait_until("ready", lambda: "Ready to accept connections" in server.output())
+    return Target("redis", re.findall(r"version=([\d.]+)", server.output())[0], f"{HOST}:{port}", [server])
+
+
+def start_postgres(context: Context) -> Target:
+    postgres = Postgres(context, POSTGRES_SETTINGS)
+    data = Path(postgres.sql("SHOW data_directory").strip())
+    expect(
+        data.stat().st_dev == context.directory.stat().st_dev,
+        f"PostgreSQL's {data} must be on the file system of {context.directory}: set TMPDIR",
+    )
+    version = postgres.sql("SHOW server_version").split()[0]
+    return Target("postgres", version, postgres.url, [postgres.server], env={"PGPASSWORD": postgres.password})
+
+
+def start_kafka(context: Context, replicas: int) -> Target:
+    """The generator sets flush.messages and min.insync.replicas on each topic."""
+    brokers = [Kafka(context, BROKER_JVM)]
+    for node in range(2, replicas + 1):
+        brokers.append(Kafka(context, BROKER_JVM, node=node, controller=brokers[0].controller))
+    target = Target(
+        "kafka",
+        next(kafka_jars().glob("kafka-clients-*.jar")).stem.removeprefix("kafka-clients-"),
+        ",".join(broker.bootstrap for broker in brokers),
+        [broker.server for broker in brokers],
+        ("--replicas", replicas, "--partitions", context.options.kafka_partitions),
+    )
+    for load in JVM_WARM_UP if context.options.jvm_warm_up_seconds else ():
+        target.measure(load, context.options.jvm_warm_up_seconds / len(JVM_WARM_UP))
+    return target

@@ -1,0 +1,60 @@
+"""The workloads, and the systems that each one compares."""
+
+from typing import NamedTuple
+
+SYSTEMS = {"millrace": "Millrace", "redis": "Redis", "postgres": "PostgreSQL", "kafka": "Kafka"}
+SWEEP_CONNECTIONS = (10, 100, 1000, 5000)
+
+
+class Load(NamedTuple):
+    """The generator's parameters. A caller has one request in flight."""
+
+    work: str
+    callers: int
+    connections: int
+    batch: int = 1
+    replicas: int = 1
+
+
+class Workload(NamedTuple):
+    name: str
+    title: str
+    load: Load
+    peers: tuple[str, ...] = ("redis", "postgres", "kafka")
+    # Only where the peers' callers cannot share connections.
+    millrace_connections: int | None = None
+
+    @property
+    def group(self) -> str:
+        return self.name.partition("-")[0]
+
+    def load_for(self, system: str) -> Load:
+        if system == "millrace" and self.millrace_connections:
+            return self.load._replace(connections=self.millrace_connections)
+        return self.load
+
+
+TRANSACTIONS = Load("transact", 64, 64)
+WORKLOADS = (
+    Workload("append-1", "appends, 1 caller", Load("append", 1, 1)),
+    Workload("append-256", "appends, 256 connections", Load("append", 256, 256)),
+    Workload("append-16x16", "appends, 16 connections with 16 in flight", Load("append", 256, 16)),
+    Workload("batch", "records in batches of 100, 16 connections", Load("append", 16, 16, batch=100)),
+    Workload("txn-each", "transactions, 64 connections", TRANSACTIONS, ("redis", "postgres")),
+    Workload(
+        "txn-shared", "transactions, 64 connections (Millrace: 4)", TRANSACTIONS, ("redis", "postgres"), 4
+    ),
+    Workload("replicated-1", "3 replicas, 1 caller", Load("append", 1, 1, replicas=3), ("kafka",)),
+    Workload(
+        "replicated-16x16",
+        "3 replicas, 16 connections with 16 in flight",
+        Load("append", 256, 16, replicas=3),
+        ("kafka",),
+    ),
+    *(
+        Workload(
+            f"sweep-{count}", f"appends, {count:,} connections", Load("append", count, count), ("redis",)
+        )
+        for count in SWEEP_CONNECTIONS
+    ),
+)
