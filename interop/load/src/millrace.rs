@@ -60,9 +60,11 @@ impl Store for Millrace {
 
     async fn transact(&self, client: &Client, keys: [u32; 2], prng: &mut Prng) -> Result<Outcome> {
         let version = client.read_version().await?;
-        let mut transaction = ReadTransaction::new(version);
         let mut live = self.view.as_ref().context("no view")?.lock().await;
         live.reach(version).await?;
+        // An application must prune too. A later read version serves a caller just as well.
+        live.prune(version);
+        let mut transaction = ReadTransaction::new(live.view().pruned_below());
         for key in keys.map(u32::to_be_bytes) {
             let old = transaction.value(live.view(), self.stream, &key)?.context("no such key")?;
             transaction.put(self.stream, key.to_vec(), value::successor(&old, prng)?);
