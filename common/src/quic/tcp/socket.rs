@@ -23,11 +23,11 @@ pub(super) struct TlsSocket {
 }
 
 impl TlsSocket {
-    /// Encrypts the slices as one run of records; [`TlsSocket::poll_flush`] sends them.
-    pub(super) fn encrypt(&mut self, slices: &[IoSlice<'_>]) {
+    /// Encrypts the slices as one run of records; [`TlsSocket::poll_flush`] sends them. It fails once TLS has.
+    pub(super) fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<()> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        let taken = self.tls.writer().write_vectored(slices).ok();
-        assert_eq!(taken, Some(bytes), "rustls buffers without a limit");
+        let taken = self.tls.writer().write_vectored(slices)?;
+        if taken == bytes { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
     }
 
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

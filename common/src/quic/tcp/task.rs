@@ -200,7 +200,7 @@ impl Task {
             slices.push(IoSlice::new(header));
             slices.extend(self.body[*first..*end].iter().map(|piece| IoSlice::new(piece)));
         }
-        socket.encrypt(&slices);
+        self.is_broken |= socket.encrypt(&slices).is_err();
         self.body.clear();
         link.counters.count_sent(frame_count, total);
     }
@@ -269,7 +269,7 @@ impl Task {
             if now >= self.last_sent + interval {
                 self.last_sent = now;
                 if !socket.tls.wants_write() {
-                    socket.encrypt(&[IoSlice::new(&chunk::KEEP_ALIVE)]);
+                    self.is_broken |= socket.encrypt(&[IoSlice::new(&chunk::KEEP_ALIVE)]).is_err();
                     self.flush(cx, socket);
                 }
             }
@@ -324,7 +324,7 @@ impl Task {
 /// Sends the close chunk and waits for the peer to close. Closing with unread input would reset the
 /// connection, and discard what the kernel has not sent yet.
 async fn notify(mut socket: TlsSocket, notice: Control) -> io::Result<()> {
-    socket.encrypt(&[IoSlice::new(&notice.encode())]);
+    socket.encrypt(&[IoSlice::new(&notice.encode())])?;
     poll_fn(|cx| socket.poll_flush(cx)).await?;
     socket.stream.shutdown().await?;
     tokio::io::copy(&mut socket.stream, &mut tokio::io::sink()).await.map(drop)
