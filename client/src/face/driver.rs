@@ -149,8 +149,12 @@ impl Driver {
                     let _ = first.send(Err(self.links.failures()));
                     return;
                 }
-                () = core::future::ready(()), if is_due => self.handle_wake(),
+                () = core::future::ready(()), if is_due => {}
                 () = &mut sleeping, if wake.is_some() => self.handle_wake(),
+            }
+            // Whichever branch was taken: a steady flow of calls must not hold back a read version.
+            if is_due {
+                self.handle_wake();
             }
             self.answer();
             if self.is_closing && self.is_idle() {
