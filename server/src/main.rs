@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-/// A batch frees hundreds of small allocations at once, which costs glibc's allocator a quarter of a node's CPU.
+/// A batch frees hundreds of small allocations at once, which is slow in glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

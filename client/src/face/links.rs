@@ -69,7 +69,7 @@ pub(super) struct Links {
     incarnation: u64,
     /// Certificates must have the names that nodes tell: no other is demanded of all of them.
     takes_told_names: bool,
-    /// For discovered addresses: that of the first given address.
+    /// For discovered addresses: that of the first given or known address.
     transport: Transport,
     slots: Vec<Slot>,
     by_connection: BTreeMap<ConnectionId, usize>,
@@ -100,8 +100,12 @@ impl Links {
     /// Adds the addresses that a node has told. One whose node is linked already waits until that breaks.
     pub(super) fn learn(&mut self, addresses: &[NodeAddress], now: Instant) {
         for NodeAddress { node, address, tls_name, .. } in addresses {
+            let (transport, address) = Transport::split(address);
+            if self.slots.is_empty() {
+                self.transport = transport;
+            }
             let server_name = Some(tls_name.clone()).filter(|name| !name.is_empty());
-            if let Some(known) = self.slots.iter_mut().find(|slot| slot.address == *address) {
+            if let Some(known) = self.slots.iter_mut().find(|slot| slot.address == address) {
                 // A later node may have the address of one that is gone, and a name of its own.
                 if known.server_name.is_some() {
                     known.server_name = server_name;

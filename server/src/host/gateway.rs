@@ -49,6 +49,11 @@ impl Host {
             config.cluster_id.clone_from(&place.cluster);
         }
         let mut cluster = self.own_client.clone();
+        if self.is_native_address(socket.address()?) {
+            // Over TCP, the gateway would dial itself and wait for the timeout.
+            let known = cluster.1.known.iter_mut().map(|known| &mut known.address);
+            cluster.0.iter_mut().chain(known).for_each(|address| address.insert_str(0, "quic://"));
+        }
         cluster.1.knobs = host.knobs.clone();
         config.knobs = host.knobs.clone();
         let advertised = match config.host.parse() {

@@ -66,7 +66,7 @@ use self::idle::IdlePoll;
 use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
 use self::monitor::Monitor;
-pub(crate) use self::network::{CONNECTIONS_MAX, NetworkOptions};
+pub(crate) use self::network::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
 use self::peers::Peers;
 pub use self::place::Place;
 use self::register::RegisterThread;
@@ -223,7 +223,7 @@ impl Host {
         };
         let access = serve.access.as_ref();
         let tls = access.map(|access| access.trust(&tls)).transpose()?.unwrap_or(tls);
-        let (network, connections_max) = (serve.network, serve.network.connections_max);
+        let network @ NetworkOptions { connections_max, .. } = serve.network.within_open_files();
         let mut quic = common::quic::Options { connections_max, ..Default::default() };
         if place.is_some() {
             quic.attempt_deadline = NODE_DIAL_DEADLINE;

@@ -10,6 +10,7 @@ use super::Host;
 
 /// The default of `serve --connections-max`.
 pub(crate) const CONNECTIONS_MAX: u32 = 8192;
+pub(crate) const CONNECTIONS_MIN: u32 = 128;
 /// Cores left to the node's loop and the log's thread.
 const RESERVED_CORES: usize = 2;
 /// More threads than this would wait for the loop.
@@ -38,6 +39,16 @@ impl Default for NetworkOptions {
 }
 
 impl NetworkOptions {
+    /// Nodes on TCP cannot fall back to QUIC, so the connections kept for them need file descriptors too.
+    pub(super) fn within_open_files(mut self) -> Self {
+        if self.node_transport == Transport::Tcp {
+            let sockets_max = raise_open_files_limit() / 4;
+            self.connections_max =
+                self.connections_max.min(sockets_max.max(CONNECTIONS_MIN as usize));
+        }
+        self
+    }
+
     /// Calls `bind` until the port that the system picks for UDP is also free for TCP.
     pub(super) fn bind<T>(
         &self,
@@ -71,6 +82,14 @@ impl Host {
         if !self.network.listens_on_tcp {
             return;
         }
+        // The gateway's socket does not listen yet, so the bind would succeed and take its port.
+        let kafka = self.bound_gateway.as_ref().and_then(|(socket, _)| socket.address().ok());
+        if kafka.is_some_and(|kafka| self.is_native_address(kafka)) {
+            return tracing::warn!(
+                code = "tcp_address",
+                "--kafka has the TCP port, so only QUIC is served"
+            );
+        }
         // The Kafka gateway may take half of the file descriptors, and the log needs some.
         let share = if self.bound_gateway.is_some() { 4 } else { 2 };
         if let Err(error) = self.endpoint.listen_tcp(raise_open_files_limit() / share) {
@@ -79,6 +98,13 @@ impl Host {
                 "cannot listen on TCP, so only QUIC is served: {error}"
             );
         }
+    }
+
+    pub(super) fn is_native_address(&self, other: SocketAddr) -> bool {
+        self.endpoint.local_addr().is_ok_and(|own| {
+            let is_any = own.ip().is_unspecified() || other.ip().is_unspecified();
+            own.port() == other.port() && (is_any || own.ip() == other.ip())
+        })
     }
 }
 

@@ -88,7 +88,8 @@ fn clients_of_both_transports_share_a_node_with_network_threads() {
 #[test]
 fn clients_use_quic_where_the_node_does_not_serve_tcp() {
     let address = unused_address();
-    for options in [&["--no-tcp"][..], &["--http", &address], &["--http", &address, "--http-tls"]] {
+    let (http, kafka) = (["--http", &address], ["--kafka", &address]);
+    for options in [&["--no-tcp"][..], &http, &[&http[..], &["--http-tls"]].concat(), &kafka] {
         let directory = tempfile::tempdir().unwrap();
         let dir = ["--dir", directory.path().to_str().unwrap()];
         let mut node = Process::spawn(&[&dir, &["--listen", &address], options].concat(), &[]);
@@ -99,7 +100,7 @@ fn clients_use_quic_where_the_node_does_not_serve_tcp() {
         assert!(network["tcp_connections"] == 0 && network["quic_connections"] != 0, "{network}");
         assert_eq!(
             node.stderr().contains("tcp_address"),
-            options[0] == "--http",
+            options[0] != "--no-tcp",
             "{}",
             node.stderr()
         );

@@ -4,7 +4,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use common::quic::Transport;
 
-use crate::host::{CONNECTIONS_MAX, NetworkOptions};
+use crate::host::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct NetworkArgs {
@@ -13,7 +13,7 @@ pub(super) struct NetworkArgs {
     no_tcp: bool,
     /// How this node connects to other nodes. Use tcp on all nodes if the network blocks UDP.
     #[arg(long, value_name = "TRANSPORT", default_value = "quic")]
-    #[arg(value_parser = PossibleValuesParser::new(["quic", "tcp"]).try_map(|name| name.parse::<Transport>()))]
+    #[arg(value_parser = PossibleValuesParser::new(["quic", "tcp"]).try_map(|s| s.parse::<Transport>()))]
     node_transport: Transport,
     /// Threads for TCP connections and their encryption; 0 leaves them to the node's main thread (default:
     /// the cores less two, at most 4).
@@ -21,7 +21,7 @@ pub(super) struct NetworkArgs {
     network_threads: Option<u16>,
     /// Connections that the node accepts. Clients may use seven eighths of them.
     #[arg(long, value_name = "COUNT", default_value_t = CONNECTIONS_MAX)]
-    #[arg(value_parser = value_parser!(u32).range(128..=1_000_000))]
+    #[arg(value_parser = value_parser!(u32).range(i64::from(CONNECTIONS_MIN)..=1_000_000))]
     connections_max: u32,
 }
 
