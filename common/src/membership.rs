@@ -63,6 +63,12 @@ impl Seats {
         sitting.map_or(Seat(node.0), |sitting| sitting.seat)
     }
 
+    /// Whether the change in progress has prepared this log server's placement slot, or is preparing it.
+    #[must_use]
+    pub fn is_prepared(&self, node: NodeId) -> bool {
+        self.configuration().is_prepared(self.seat_of(node))
+    }
+
     /// Who sits, or is to sit, where `node` did.
     #[must_use]
     pub fn heir(&self, node: NodeId) -> Option<NodeId> {

@@ -115,8 +115,7 @@ impl EpochPlan {
     /// Whether `node` copies streams in order to become a log server at the switch.
     #[must_use]
     pub fn is_being_added(&self, node: NodeId) -> bool {
-        self.seats.configuration().is_prepared(self.seats.seat_of(node))
-            && !self.placed().contains(&node)
+        self.seats.is_prepared(node) && !self.placed().contains(&node)
     }
 
     /// Whether every stream keeps a replica without the absent log servers and `node`.

@@ -142,7 +142,7 @@ impl Leader {
     fn next_step(&self, change: &PlacementChange, whole: &[NodeId]) -> Result<Step, String> {
         let current = self.placement().ok_or("waiting for the first epoch")?;
         let (seats, placed) = (&self.state.membership.seats, self.placed());
-        let is_prepared = |node: &NodeId| seats.configuration().is_prepared(seats.seat_of(*node));
+        let is_prepared = |node: &NodeId| seats.is_prepared(*node);
         let missing = || placed.iter().copied().filter(|node| !whole.contains(node));
         if let Some(node) = missing().find(|node| change.target.contains(seats.seat_of(*node))) {
             let what = if is_prepared(&node) { "rebuild its log" } else { "return" };

@@ -157,7 +157,7 @@ pub fn has_heir<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
             && !is_placed(&of)
             && !membership.seats.has_moved(of)
             && !membership.is_leaving(of)
-            && !membership.seats.configuration().is_prepared(membership.seats.seat_of(of))
+            && !membership.seats.is_prepared(of)
     };
     let heir = membership.seats.heir(node);
     heir.is_some_and(|heir| !membership.is_leaving(heir))

@@ -108,7 +108,7 @@ impl Follower {
     ) -> Self {
         let (Sources { whole, others, replication, .. }, seats) = sources_of(plan);
         assert!(
-            (others.contains(&me) || seats.configuration().is_prepared(seats.seat_of(me)))
+            (others.contains(&me) || seats.is_prepared(me))
                 && seats.domain_count(others.iter().copied()) < usize::from(replication),
             "{me} catches up among {others:?}"
         );

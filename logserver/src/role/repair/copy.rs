@@ -64,7 +64,7 @@ impl LogServer {
         if self.is_before_change(epoch) {
             return;
         }
-        let is_prepared = copy.seats.configuration().is_prepared(copy.seats.seat_of(copy.node));
+        let is_prepared = copy.seats.is_prepared(copy.node);
         let is_sound = copy.whole.contains(&cx.me.node)
             && (copy.others.contains(&copy.node) || is_prepared)
             && copy.seats.domain_count(copy.others.iter().copied()) < usize::from(copy.replication);

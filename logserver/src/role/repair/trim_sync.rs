@@ -77,7 +77,7 @@ impl LogServer {
 
     fn is_prepared(&self, cx: &Cx<'_>) -> bool {
         let seats = self.generation.as_ref().filter(|_| self.serves()).map(|of| &of.plan().seats);
-        seats.is_some_and(|seats| seats.configuration().is_prepared(seats.seat_of(cx.me.node)))
+        seats.is_some_and(|seats| seats.is_prepared(cx.me.node))
     }
 
     pub(in crate::role) fn handle_described(
