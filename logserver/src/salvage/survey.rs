@@ -38,6 +38,8 @@ pub struct Survey {
     pub witness_epoch: Epoch,
     /// The first version of each stream in the log; `Version::MAX` if only a trim is left.
     pub streams: BTreeMap<StreamId, Version>,
+    /// The last version of each stream that the log holds and knows to be committed.
+    pub last_committed: BTreeMap<StreamId, Version>,
     /// Versions whose frames are missing or have no readable block table: (after, through].
     pub unreadable: Vec<(Version, Version)>,
     /// Whether a meta slot is intact.
@@ -68,6 +70,8 @@ struct Walk {
     proven: Epoch,
     /// The epoch of each frame that is corrupt or follows a gap, and the last version before the damage.
     breaks: Vec<(Epoch, Version)>,
+    /// Blocks that no frame so far shows to be committed.
+    uncommitted: Vec<(Epoch, Version, StreamId)>,
 }
 
 impl Survey {
@@ -86,6 +90,7 @@ impl Survey {
             let segment = file.read(node)?;
             survey.take_frames(&mut walk, file, &segment);
             survey.take_footer(&mut walk, &segment);
+            survey.take_committed(&mut walk);
         }
         survey.files = files;
         survey.finish(&walk);
@@ -101,6 +106,11 @@ impl Survey {
         self.boundary = Some(boundary);
         self.trims.retain(|trim| trim.through <= boundary);
         self.sealed_ends.retain(|_, (version, _)| *version <= boundary);
+    }
+
+    /// The version through which each stream is trimmed.
+    pub fn trimmed(&self) -> impl Iterator<Item = (StreamId, Version)> {
+        self.trims.iter().map(|trim| (trim.stream, trim.through))
     }
 
     /// The latest epoch that recruited the log or that it caught up in.
@@ -170,6 +180,7 @@ impl Survey {
         for (epoch, block) in segment.blocks() {
             if !self.is_dropped(epoch, block.version) {
                 self.streams.entry(block.stream).or_insert(block.version);
+                walk.uncommitted.push((epoch, block.version, block.stream));
             }
         }
         if let Some(end) = file.header.and_then(|header| header.condensed) {
@@ -185,6 +196,17 @@ impl Survey {
         self.known_committed = self.known_committed.max(footer.end);
         let summaries = footer.contents.chapters();
         self.sealed_ends.extend(summaries.map(|of| (of.stream, (of.last, of.end_offset))));
+    }
+
+    fn take_committed(&mut self, walk: &mut Walk) {
+        let committed = self.known_committed;
+        for (epoch, version, stream) in
+            walk.uncommitted.extract_if(.., |block| block.1 <= committed)
+        {
+            if !self.is_dropped(epoch, version) {
+                self.last_committed.insert(stream, version);
+            }
+        }
     }
 
     /// Frame `next` follows version `previous`.
@@ -207,6 +229,7 @@ impl Survey {
         }
         for stream in &self.released {
             self.streams.remove(stream);
+            self.last_committed.remove(stream);
             self.sealed_ends.remove(stream);
         }
         for trim in &self.trims {

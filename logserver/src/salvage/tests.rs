@@ -44,6 +44,22 @@ fn frames_that_a_later_epoch_dropped_are_left_out() {
 }
 
 #[test]
+fn the_last_committed_version_of_a_stream_leaves_out_the_tail() {
+    let mut image = Image::new(1, 64 << 10);
+    for _ in 0..12 {
+        image.group(&[frame("record")]);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join(File::Segment(image.header.segment).name()), &image.bytes)
+        .unwrap();
+    let survey = Survey::read(directory.path(), NODE).unwrap();
+    let mut versions = image.built.iter().map(|frame| frame.header.version);
+    let expected = versions.rfind(|version| *version <= survey.known_committed).unwrap();
+    assert!(expected < image.last_version());
+    assert_eq!(survey.last_committed, [(StreamId(STREAM), expected)].into());
+}
+
+#[test]
 fn damage_in_a_flush_group_is_a_hole_only_if_it_was_durable() {
     for (damaged, expected) in [(1, 2..6), (4, 0..4), (5, 0..5)] {
         // In the magic, the header, the table and the body.

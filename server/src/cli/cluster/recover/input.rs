@@ -61,6 +61,10 @@ pub(super) struct Summary {
     pub(super) witness_epoch: u64,
     pub(super) streams: BTreeMap<u64, Option<u64>>,
     #[serde(default)]
+    pub(super) last_committed: BTreeMap<u64, u64>,
+    #[serde(default)]
+    pub(super) trimmed: BTreeMap<u64, u64>,
+    #[serde(default)]
     pub(super) released: Vec<u64>,
     /// Epoch and last version of a salvaged log that has not been swapped in.
     pub(super) staged: Option<(u64, u64)>,
@@ -187,6 +191,8 @@ impl Summary {
             witness_committed: survey.witness_committed.0,
             witness_epoch: survey.witness_epoch.0,
             streams: survey.streams.iter().map(|(id, version)| (id.0, first(version))).collect(),
+            last_committed: survey.last_committed.iter().map(|(id, last)| (id.0, last.0)).collect(),
+            trimmed: survey.trimmed().map(|(id, through)| (id.0, through.0)).collect(),
             released: survey.released.iter().map(|stream| stream.0).collect(),
             staged: switch::staged(local)?,
         })

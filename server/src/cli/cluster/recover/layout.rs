@@ -187,6 +187,11 @@ impl Layout {
                 if !(holders.contains(&node) || (is_extra && may_have_extra)) {
                     return refuse(format!("{node} holds {stream}"));
                 }
+                let is_stale =
+                    |other: &&Summary| holders.contains(&other.id()) && has_missed(other, log, *id);
+                if let Some(other) = logs.iter().find(is_stale) {
+                    return refuse(format!("{} lacks the last records of {stream}", other.id()));
+                }
                 let Some(first) = first.filter(|first| *first <= log.known_committed) else {
                     continue;
                 };
@@ -202,5 +207,50 @@ impl Layout {
             }
         }
         Ok(())
+    }
+}
+
+/// Whether `log` went on without records of a stream that `holder` has. That is a replica that lost the
+/// stream when replication was lowered, and stopped before it had released it.
+fn has_missed(log: &Summary, holder: &Summary, stream: u64) -> bool {
+    let (Some(own), Some(last)) =
+        (log.last_committed.get(&stream), holder.last_committed.get(&stream))
+    else {
+        return false;
+    };
+    let trimmed = log.trimmed.get(&stream).unwrap_or(own);
+    stream != StreamId::IDS.0
+        && log.damage.is_none()
+        && log.member_of == holder.member_of
+        && own.max(trimmed) < last
+        && *last <= log.known_committed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_has_missed_records_does_not_pass_for_a_holder() {
+        let layout =
+            Layout { log_servers: vec![NodeId(1), NodeId(2)], replication: 2, ..Layout::default() };
+        let log = |node, last, known_committed| Summary {
+            node,
+            known_committed,
+            streams: [(16, Some(1))].into(),
+            last_committed: [(16, last)].into(),
+            ..Summary::default()
+        };
+        let check = |second| {
+            layout.check_streams(&[log(1, 8, 9), second]).map_err(|error| error.to_string())
+        };
+        let refusal = check(log(2, 5, 9)).unwrap_err();
+        assert!(
+            refusal.starts_with("recover_placement: n2 lacks the last records of s16"),
+            "{refusal}"
+        );
+        assert_eq!(check(log(2, 8, 9)), Ok(()));
+        assert_eq!(check(log(2, 5, 7)), Ok(()), "a shorter log catches up");
+        assert_eq!(check(Summary { trimmed: [(16, 8)].into(), ..log(2, 5, 9) }), Ok(()));
     }
 }
