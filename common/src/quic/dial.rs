@@ -151,7 +151,7 @@ impl Dial<'_> {
         patience: Duration,
     ) -> Option<(SocketAddr, TcpStream)> {
         let connect = |remote| async move {
-            let connected = timeout(patience, TcpStream::connect(remote)).await;
+            let connected = timeout(patience, tcp::dial(remote)).await;
             let connected = connected.map_err(|_| ConnectFailure::Deadline(patience))?;
             connected.map_err(|error| ConnectFailure::Local(error.to_string()))
         };

@@ -32,7 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 
 use self::chunk::Control;
-pub(super) use self::open::{Opened, accept, connect, listen};
+pub(super) use self::open::{Opened, accept, connect, dial, listen};
 use self::queue::{PushError, SendQueue, State};
 use self::task::Task;
 pub use self::threads::NetworkThreads;

@@ -48,6 +48,10 @@ pub(in crate::quic) struct Opened {
     pub(super) segment_bytes: u16,
 }
 
+pub(in crate::quic) async fn dial(remote: SocketAddr) -> io::Result<TcpStream> {
+    reusable_socket(remote)?.connect(remote).await
+}
+
 /// The dialing side's handshake.
 pub(in crate::quic) async fn connect(
     stream: TcpStream,
@@ -70,12 +74,10 @@ pub(in crate::quic) async fn connect(
 }
 
 pub(in crate::quic) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? };
+    let socket = reusable_socket(address)?;
     if address.is_ipv6() {
         SockRef::from(&socket).set_only_v6(false)?;
     }
-    // A restarted node must not wait for its old connections to time out.
-    socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -154,6 +156,14 @@ async fn respond(
     }
     send(&mut stream, &Control::Open { idle: context.options.idle }).await.map_err(reason)?;
     detach(stream, idle, began.elapsed()).map_err(reason)
+}
+
+/// Without the option on both, a connection keeps a listener from its local port until a minute after it has
+/// closed. That holds for a restarted node's old connections, and for any port that a client was given.
+fn reusable_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? };
+    socket.set_reuseaddr(true)?;
+    Ok(socket)
 }
 
 fn tune(stream: &TcpStream) -> io::Result<()> {

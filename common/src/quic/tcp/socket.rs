@@ -23,7 +23,7 @@ pub(super) struct TlsSocket {
 }
 
 impl TlsSocket {
-    /// Encrypts the slices as one run of records; [`TlsSocket::poll_flush`] sends them. It fails once TLS has.
+    /// Encrypts the slices as one run of records, for [`TlsSocket::poll_flush`]. Fails after a TLS error.
     pub(super) fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<()> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         let taken = self.tls.writer().write_vectored(slices)?;

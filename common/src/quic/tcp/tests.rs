@@ -250,6 +250,19 @@ async fn closing_the_endpoint_closes_each_connection_once_and_frees_the_port() {
 }
 
 #[tokio::test]
+async fn a_clients_local_port_stays_free_for_a_listener() {
+    let (_certificates, mut server, mut client) = pair(&patient(), patient());
+    // Another program's connection may have the same local port.
+    for _ in 0..20 {
+        let (_, at_server) = connect(&mut client, &mut server).await;
+        if super::listen(at_server.remote()).is_ok() {
+            return;
+        }
+    }
+    panic!("no client's port could be bound");
+}
+
+#[tokio::test]
 async fn an_owner_that_goes_takes_its_connections_along() {
     let (_certificates, mut server, mut client) = pair(&patient(), patient());
     let (connection, _) = connect(&mut client, &mut server).await;
