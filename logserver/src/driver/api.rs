@@ -160,6 +160,12 @@ impl Driver {
         !self.shared.dead.load(Ordering::Acquire)
     }
 
+    /// Whether a write is waiting because the file system has no space for it.
+    #[must_use]
+    pub fn is_waiting_for_space(&self) -> bool {
+        self.shared.waiting_for_space.load(Ordering::Relaxed) > 0
+    }
+
     /// What the driver runs on.
     #[must_use]
     pub const fn info(&self) -> &DriverInfo {

@@ -9,6 +9,7 @@ use common::disk::{DiskCompletion, DiskError, DiskOp, DiskOutput, DiskRequest, F
 use super::handoff::{Inbox, WakeSignal};
 use super::plain;
 use super::shared::Shared;
+use super::space::{change_names, when_space_allows};
 use super::staging::{Staging, Write};
 
 /// Nobody waits for what is written here: a small staging area will do.
@@ -23,7 +24,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
             write_one(shared, &mut staging, file, write, durable).map(|()| DiskOutput::Done)
         }
         DiskOp::Read { .. } => read_one(shared, &request),
-        op => shared.directory.carry_out(&op),
+        op => change_names(shared, &op),
     });
 }
 
@@ -73,8 +74,10 @@ fn write_one(
     let handle = directory.handle(file)?;
     let bytes = write.padded_bytes();
     let end = handle.admit_write(file, write.offset, bytes)?;
-    plain::write(staging, &handle, &[write], false)
-        .map_err(|error| directory.fail("write", file, error))?;
+    when_space_allows(shared, || {
+        let written = plain::write(staging, &handle, std::slice::from_ref(&write), false);
+        written.map_err(|error| directory.fail_write(file, error))
+    })?;
     handle.note_written(end);
     if durable {
         handle.barrier().map_err(|error| directory.fail("fdatasync", file, error))?;

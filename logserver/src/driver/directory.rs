@@ -160,6 +160,15 @@ pub(super) fn io_error(call: &str, file: File, error: impl Into<io::Error>) -> D
     DiskError::Io { detail: format!("{call} of {}: {}", file.name(), error.into()) }
 }
 
+/// The same for a call that changes nothing when there is no space.
+fn full_or_io_error(call: &str, file: File, errno: Errno) -> DiskError {
+    if is_no_space(errno) { DiskError::Full } else { io_error(call, file, errno) }
+}
+
+const fn is_no_space(errno: Errno) -> bool {
+    matches!(errno, Errno::NOSPC | Errno::DQUOT)
+}
+
 /// The directory. Shared by all threads of the driver.
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -234,6 +243,14 @@ impl Directory {
             tracing::error!(%error, "the disk has failed: nothing is written any more");
         }
         error
+    }
+
+    /// The same for a write. One that finds no space may be repeated, and latches nothing.
+    pub(super) fn fail_write(&self, file: File, error: io::Error) -> DiskError {
+        if Errno::from_io_error(&error).is_some_and(is_no_space) {
+            return DiskError::Full;
+        }
+        self.fail("write", file, error)
     }
 
     /// An error once a write or a barrier has failed (D3).
@@ -414,7 +431,7 @@ impl Directory {
         }
         if let Err(errno) = rustix::io::retry_on_intr(|| rustix::fs::fsync(&fd)) {
             // At once: the flush may have dropped what another lane is about to call durable (D3).
-            if !matches!(errno, Errno::NOSPC | Errno::DQUOT) {
+            if !is_no_space(errno) {
                 let _latched = self.fail("fsync", file, errno.into());
             }
             return Err(errno.into());
@@ -429,7 +446,7 @@ impl Directory {
             let mut handles = self.lock();
             let handle = self.handle_in(&mut handles, from)?;
             rustix::fs::renameat(&self.fd, from.name(), &self.fd, to.name())
-                .map_err(|errno| io_error("rename", from, errno))?;
+                .map_err(|errno| full_or_io_error("rename", from, errno))?;
             handles.remove(&from);
             handles.insert(to, handle)
         };
@@ -446,7 +463,7 @@ impl Directory {
                 opened => opened.ok(),
             };
             rustix::fs::unlinkat(&self.fd, file.name(), AtFlags::empty())
-                .map_err(|errno| io_error("unlink", file, errno))?;
+                .map_err(|errno| full_or_io_error("unlink", file, errno))?;
             handles.remove(&file);
             handle
         };

@@ -24,6 +24,7 @@ use super::engine::Engine;
 use super::options::Barrier;
 use super::plain;
 use super::shared::Shared;
+use super::space::{change_names, when_space_allows};
 use super::staging::{RUN_BYTES_MAX, Write};
 
 /// Writes that share a barrier.
@@ -101,7 +102,7 @@ impl LogThread {
                 self.write_group(file, Write { id, offset, data }, durable);
             }
             op => {
-                let result = self.shared.directory.carry_out(&op);
+                let result = change_names(&self.shared, &op);
                 self.done.push(DiskCompletion { id, result });
             }
         }
@@ -128,13 +129,16 @@ impl LogThread {
     }
 
     fn write(&mut self, file: File, handle: &Handle, group: &Group) -> Result<(), DiskError> {
-        let directory = &self.shared.directory;
+        let shared = Arc::clone(&self.shared);
+        let directory = &shared.directory;
         let alone = self.barrier == Barrier::Dsync && group.is_one_run() && !handle.is_dirty();
         let dsync = group.durable && alone;
-        let kernel_writes = self
-            .engine
-            .write(handle, &group.writes, dsync)
-            .map_err(|error| directory.fail("write", file, error))?;
+        let kernel_writes = when_space_allows(&shared, || {
+            let written = self.engine.write(handle, &group.writes, dsync);
+            written
+                .map_err(|error| directory.fail_write(file, error))
+                .inspect_err(|_| self.serve_reads())
+        })?;
         if dsync {
             handle.note_written_durably(group.end);
         } else {
@@ -152,6 +156,13 @@ impl LogThread {
         self.shared.counters.count_group(kernel_writes, bytes, group.durable);
         directory.zero_fill.count_flush(bytes);
         Ok(())
+    }
+
+    /// Keeps consumers going while a write waits.
+    fn serve_reads(&mut self) {
+        self.take();
+        self.advance_reads();
+        self.shared.outbox.publish(&mut self.done);
     }
 
     /// Starts what reads there is room for and picks up what has finished.

@@ -71,6 +71,8 @@ mod ring;
 #[cfg(not(loom))]
 mod shared;
 #[cfg(not(loom))]
+mod space;
+#[cfg(not(loom))]
 mod staging;
 #[cfg(all(test, not(loom)))]
 mod tests;

@@ -54,6 +54,8 @@ pub(super) struct Shared {
     pub(super) counters: Counters,
     pub(super) outstanding: AtomicUsize,
     pub(super) dead: AtomicBool,
+    /// Threads that repeat a call until there is space for it.
+    pub(super) waiting_for_space: AtomicUsize,
 }
 
 impl Shared {
@@ -67,6 +69,7 @@ impl Shared {
             counters: Counters::default(),
             outstanding: AtomicUsize::new(0),
             dead: AtomicBool::new(false),
+            waiting_for_space: AtomicUsize::new(0),
         })
     }
 }

@@ -1,0 +1,43 @@
+//! Waits for space where preallocation cannot reserve it.
+//!
+//! On a copy-on-write file system, overwriting a segment or renaming it needs new blocks and can fail with
+//! ENOSPC. Such a call is repeated until it succeeds. A failed barrier is never repeated (D3).
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use common::disk::{DiskError, DiskOp, DiskOutput};
+
+use super::shared::Shared;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Repeats `attempt` while it finds no space, or until the driver closes.
+pub(super) fn when_space_allows<T>(
+    shared: &Shared,
+    mut attempt: impl FnMut() -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
+    let mut result = attempt();
+    if !matches!(result, Err(DiskError::Full)) {
+        return result;
+    }
+    tracing::warn!(
+        code = "disk_full",
+        "the file system has no space for a write; waiting for some"
+    );
+    shared.waiting_for_space.fetch_add(1, Ordering::Relaxed);
+    while matches!(result, Err(DiskError::Full)) && !shared.log.is_closed() {
+        std::thread::sleep(RETRY_INTERVAL);
+        result = attempt();
+    }
+    shared.waiting_for_space.fetch_sub(1, Ordering::Relaxed);
+    result
+}
+
+/// Carries out what is neither a read nor a write. The log itself handles a new file that finds no space.
+pub(super) fn change_names(shared: &Shared, op: &DiskOp) -> Result<DiskOutput, DiskError> {
+    match op {
+        DiskOp::Create { .. } => shared.directory.carry_out(op),
+        _ => when_space_allows(shared, || shared.directory.carry_out(op)),
+    }
+}
