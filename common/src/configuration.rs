@@ -26,6 +26,10 @@ use crate::{Endpoint, Epoch, NodeId, StreamId};
 /// Proxies of an epoch, and resolvers.
 pub const ROLE_COUNT_MAX: u8 = 64;
 
+/// Begins the five bytes that add `min_replicas`. Without them the encoding ends in an `Option<u32>`, which has
+/// 0 or 1 in this place, so earlier releases refuse the trailer instead of ignoring it.
+const MIN_REPLICAS_TAG: u8 = 2;
+
 /// What was changed while the cluster ran. The default is a cluster as its file describes it.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -48,6 +52,9 @@ pub struct Configuration {
     pub resolver_count: Option<u8>,
     /// Of the cluster file's values at the last change, to tell when the file was edited since.
     pub file_checksum: Option<u32>,
+    /// No commit is acknowledged on fewer replicas (I20). It follows the frozen encoding as a trailer.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub min_replicas: Option<u8>,
 }
 
 /// A move to another placement.
@@ -96,6 +103,9 @@ pub struct Reconfiguration {
     pub allows_single_replica: bool,
     /// Abandons the change in progress first.
     pub cancels: bool,
+    /// See [`Configuration::min_replicas`]. It is the payload of its message.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub min_replicas: Option<u8>,
 }
 
 impl Configuration {
@@ -109,7 +119,21 @@ impl Configuration {
         proxy_count: None,
         resolver_count: None,
         file_checksum: None,
+        min_replicas: None,
     };
+
+    /// The minimum in force at this replication: at most the replication, and 1 without the setting.
+    #[must_use]
+    pub fn replicas_needed(&self, replication: u8) -> u8 {
+        self.min_replicas.unwrap_or(1).min(replication)
+    }
+
+    /// Failure domains that may be without their log server while `change` rebuilds one, that one included.
+    #[must_use]
+    pub fn rebuild_missing_max(&self, change: &PlacementChange, replication: u8) -> usize {
+        let spare = replication - self.replicas_needed(replication);
+        change.missing_max(replication).min(usize::from(spare))
+    }
 
     /// Whether the change in progress has prepared `seat`, or is preparing it.
     #[must_use]
@@ -172,7 +196,10 @@ impl Configuration {
 
     /// The bytes that follow a message body or a register value.
     pub(crate) fn encode(&self) -> Bytes {
-        let bytes = rkyv::to_bytes::<Error>(self).expect("plain data encodes");
+        let mut bytes = rkyv::to_bytes::<Error>(self).expect("plain data encodes");
+        if let Some(min_replicas) = self.min_replicas {
+            bytes.extend_from_slice(&[MIN_REPLICAS_TAG, min_replicas, 0, 0, 0]);
+        }
         Bytes::copy_from_slice(&bytes)
     }
 
@@ -181,9 +208,14 @@ impl Configuration {
         if bytes.is_empty() {
             return Ok(Self::DEFAULT);
         }
-        let configuration = rkyv::from_bytes::<Self, Error>(bytes)?;
+        let (bytes, min_replicas) = match bytes {
+            [rest @ .., MIN_REPLICAS_TAG, min_replicas, 0, 0, 0] => (rest, Some(*min_replicas)),
+            _ => (bytes, None),
+        };
+        let configuration = Self { min_replicas, ..rkyv::from_bytes::<Self, Error>(bytes)? };
         let mut counts = [configuration.proxy_count, configuration.resolver_count].into_iter();
         let is_valid = counts.all(|count| (1..=ROLE_COUNT_MAX).contains(&count.unwrap_or(1)))
+            && min_replicas != Some(0)
             && configuration.change.as_ref().is_none_or(|change| change.target.is_valid());
         if !is_valid {
             return Err(Error::new(std::io::Error::other("a count is out of range")));

@@ -173,6 +173,9 @@ codes! {
     301 Recovering "recovering" Wait,
     /// No response arrived before the client's deadline. Check that the nodes are running, and retry.
     302 TimedOut "timed_out" Wait,
+    /// Fewer than `min_replicas` replicas are reachable. Restore log servers or their links; writes resume
+    /// automatically.
+    303 NotEnoughReplicas "not_enough_replicas" Wait,
     /// The receiver is in another epoch. The client finds the current one automatically.
     400 WrongEpoch "wrong_epoch" Fenced,
     /// A recovery has locked the log server against this epoch. The client finds the new one automatically.

@@ -224,7 +224,8 @@ knobs! {
     leader_silence_ms = 250, 200 => 2000;
     /// Recovery time after which a leader stops its heartbeats so that another candidate can try.
     recovery_patience_ms = 10_000, 2000 => 10_000;
-    /// Interval between the leader's health checks; a node that misses six in a row has failed.
+    /// Interval between the heartbeats of nodes. A node that misses six in a row has failed, or more if
+    /// it has been slow before.
     watch_ms = 50, 20 => 200;
     /// Time that a batch may wait for unresponsive roles before the proxy asks for a new epoch.
     stall_ms = 5000, 1000 => 8000;
@@ -245,7 +246,8 @@ knobs! {
     /// 1 keeps the replicas of a stream on nodes with different labels, in a new cluster and at each
     /// change of placement. Clients of 894262b are then refused if log servers share a label.
     spread_replicas = 0, 1 => 1;
-    /// Time for which a log server must be slow, or the only full one, to be left out; 0 never leaves it out.
+    /// Time for which a log server must delay commits, or be the only full one, to be left out. A slow or
+    /// hung disk is left out sooner. 0 never leaves one out.
     degraded_after_ms = 10_000, 200 => 2000;
     /// A log server is slow if three batches in four wait longer than this for it alone.
     slow_log_ms = 250, 60 => 300;
@@ -258,6 +260,12 @@ knobs! {
     audit_bytes_max = 1 << 30, 1 << 30 => 1 << 30;
     /// Age after which audit records are trimmed; 0 is unlimited. The default is 7 days.
     audit_age_ms = 604_800_000, 604_800_000 => 604_800_000;
+
+    ["Placement"]
+    /// The first value of `min_replicas` in a cluster that has none; set by the cluster file. 0 sets none.
+    min_replicas = 0, 0 => 0;
+    /// A disk is slow if its flushes take longer than this, and five times as long as its peers'.
+    slow_flush_ms = 20, 2 => 40;
 }
 
 impl Knobs {
@@ -302,6 +310,7 @@ impl Knobs {
             ("life_versions", self.life_versions, LIFE_VERSIONS_MAX),
             // An index in a batch takes two bytes.
             ("batch_transactions_max", self.batch_transactions_max, 65_535),
+            ("min_replicas", self.min_replicas.max(1), 255),
         ] {
             if !(1..=max).contains(&value) {
                 return Err(format!("{name} ({value}) must be from 1 to {max}"));

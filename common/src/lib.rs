@@ -24,6 +24,7 @@ pub mod ages;
 mod backoff;
 pub mod catalog;
 pub mod configuration;
+pub mod connectivity;
 mod cover;
 pub mod disk;
 pub mod durable;

@@ -273,4 +273,18 @@ marks! {
     TrimSynced "logserver.trim_synced" Uncommon,
     /// An indeterminate register write was read back and written again.
     RegisterRewritten "leader.register_rewritten" Common,
+    /// A candidate stayed a follower, because another node hears the leader.
+    LeaderHeardByOthers "leader.heard_by_others" Common,
+    /// A candidate claimed no epoch, because it reaches too few log servers.
+    ClaimWithheld "leader.claim_withheld" Common,
+    /// A leader asked a candidate that reaches more log servers to take over.
+    BetterCandidate "leader.better_candidate" Common,
+    /// An epoch ended because two of its roles do not reach each other.
+    LinkBroken "leader.link_broken" Common,
+    /// A recovery had absent log servers catch up in order to reach `min_replicas`.
+    CatchUpInRecovery "leader.catch_up_in_recovery" Common,
+    /// A peer was only slow, and its timeout grew.
+    TimeoutRaised "node.timeout_raised" Common,
+    /// Catch-up kept the part of a response that other sources had not reached.
+    CopyRetained "logserver.copy_retained" Common,
 }

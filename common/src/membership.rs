@@ -47,7 +47,12 @@ pub struct Sitting {
 /// It also holds the [`Configuration`], which is needed wherever placement is computed. That is no part of
 /// the frozen encoding: messages and the register append it.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
-pub struct Seats(Vec<Sitting>, #[rkyv(with = rkyv::with::Skip)] Option<Arc<Configuration>>);
+pub struct Seats(
+    Vec<Sitting>,
+    /// With the protocol version that it needs, which a `const fn` could not read through the `Arc`.
+    #[rkyv(with = rkyv::with::Skip)]
+    Option<(Arc<Configuration>, u16)>,
+);
 
 impl Seats {
     /// Everybody sits in its own.
@@ -103,12 +108,14 @@ impl Seats {
     #[must_use]
     pub fn configuration(&self) -> &Configuration {
         static DEFAULT: Configuration = Configuration::DEFAULT;
-        self.1.as_deref().unwrap_or(&DEFAULT)
+        self.1.as_ref().map_or(&DEFAULT, |(configuration, _)| configuration)
     }
 
     /// Replaces the configuration.
     pub fn configure(&mut self, configuration: Configuration) {
-        self.1 = (configuration != Configuration::DEFAULT).then(|| Arc::new(configuration));
+        let protocol = if configuration.min_replicas.is_some() { 4 } else { 3 };
+        let is_default = configuration == Configuration::DEFAULT;
+        self.1 = (!is_default).then(|| (Arc::new(configuration), protocol));
     }
 
     /// Whether the configuration is not the default.
@@ -117,9 +124,29 @@ impl Seats {
         self.1.is_some()
     }
 
+    /// The lowest protocol version that carries the configuration.
+    #[must_use]
+    pub const fn protocol(&self) -> u16 {
+        match &self.1 {
+            Some((_, protocol)) => *protocol,
+            None => crate::wire::PROTOCOL_MIN,
+        }
+    }
+
+    /// Whether every stream keeps `min_replicas` replicas without the log servers `missing` (I20).
+    #[must_use]
+    pub fn keeps_minimum(
+        &self,
+        replication: u8,
+        missing: impl IntoIterator<Item = NodeId>,
+    ) -> bool {
+        let minimum = self.configuration().replicas_needed(replication);
+        self.domain_count(missing) + usize::from(minimum) <= usize::from(replication)
+    }
+
     /// Empty for the default.
     pub(crate) fn encode_configuration(&self) -> Bytes {
-        self.1.as_ref().map(|configuration| configuration.encode()).unwrap_or_default()
+        self.1.as_ref().map(|(configuration, _)| configuration.encode()).unwrap_or_default()
     }
 
     /// The failure domain of a log server; `None` if it shares one with no other.

@@ -115,6 +115,17 @@ plants! {
     ShortestLog "D01" "A leader takes the shortest log's end for the recovery version." ["I9" "I11" "O9"],
     TrustReadBack "D02" "A leader trusts an indeterminate register write that it has read back." ["I10"],
     HolesIgnored "D03" "A log server opens a log that lacks a segment." ["I12" "O11" "O5" "workload"],
+    MinimumIgnored "L01" "Leaders and proxies go on below min_replicas." ["O20.replicas"],
+    MinorityClaims "L02" "The smaller side of a partition claims an epoch at once." ["O20.majority"],
+    DeposeUnasked "L03" "A candidate takes over from a leader that others hear." ["O20.epochs"],
+    LinksIgnored "L04" "A leader places roles on nodes that do not reach each other." ["O20.resume"],
+    TimeoutsFixed "L05" "Failure timeouts do not adapt to overload." ["O20.epochs" "O20.resume"],
+    DeathUnnoticed "L06" "A node waits for the timeout of a peer that has ended." ["O20.resume"],
+    HungDiskStays "L07" "A leader waits stall_ms for a hung disk." ["O20.resume"],
+    SlowDiskStays "L08" "A leader keeps a log server whose disk is slow." ["O20.latency"],
+    CopyRepeated "L09" "Catch-up asks again for data that is on its way." ["O20.bytes"],
+    PushRepeated "L10" "A proxy resends pushes that are on their way." ["O20.bytes"],
+    StarvedNodeStays "L11" "Roles stay on the only node that is starved." ["O20.resume"],
 }
 
 plants! {

@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 3;
+pub const PROTOCOL: u16 = 4;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 3;
+pub const CLIENT_PROTOCOL: u16 = 4;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -49,6 +49,8 @@ const HEAD_BYTES_USUAL: usize = 256;
 const PROTOCOL_2_FIRST_NUMBER: u16 = 100;
 /// Message types from this number on belong to protocol 3.
 const PROTOCOL_3_FIRST_NUMBER: u16 = 110;
+/// Message types from this number on belong to protocol 4.
+const PROTOCOL_4_FIRST_NUMBER: u16 = 120;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -62,20 +64,23 @@ impl Message {
     /// carry it.
     #[must_use]
     pub const fn protocol(&self) -> u16 {
-        let is_configured = match self {
-            Self::Recruit(recruit) => recruit.plan.seats.is_configured(),
-            Self::Serve(serve) => serve.plan.seats.is_configured(),
-            Self::CatchUp(catch_up) => catch_up.plan.seats.is_configured(),
-            Self::Copy(copy) => copy.seats.is_configured(),
-            Self::ClusterView(view) => view.seats.is_configured(),
-            _ => false,
+        let of_payload = match self {
+            Self::Recruit(recruit) => recruit.plan.seats.protocol(),
+            Self::Serve(serve) => serve.plan.seats.protocol(),
+            Self::CatchUp(catch_up) => catch_up.plan.seats.protocol(),
+            Self::Copy(copy) => copy.seats.protocol(),
+            Self::ClusterView(view) => view.seats.protocol(),
+            Self::Configure(asked) if asked.wanted.min_replicas.is_some() => 4,
+            _ => PROTOCOL_MIN,
         };
-        if is_configured { 3 } else { protocol_of(self.number()) }
+        let of_type = protocol_of(self.number());
+        if of_payload > of_type { of_payload } else { of_type }
     }
 }
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_4_FIRST_NUMBER.. => 4,
         PROTOCOL_3_FIRST_NUMBER.. => 3,
         PROTOCOL_2_FIRST_NUMBER.. => 2,
         _ => 1,
@@ -352,10 +357,10 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (2, 9), (4, 9), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 9), (5, 9), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), None, None, None]);
-        assert_eq!([1, 99, 100, 101, 110].map(protocol_of), [1, 1, 2, 2, 3]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(4), None, None, None]);
+        assert_eq!([1, 99, 100, 101, 110, 120].map(protocol_of), [1, 1, 2, 2, 3, 4]);
     }
 
     #[test]

@@ -35,6 +35,9 @@ impl Node {
             Message::Recruit(recruit) => self.handle_recruit(s, from, epoch, *recruit),
             Message::Members(members) => self.handle_members(s, members.joined),
             Message::Serve(serve) => self.handle_serve(s, from, epoch, *serve),
+            Message::NodeHeartbeat(heartbeat) => self.handle_heartbeat(s, from.peer(), *heartbeat),
+            Message::CommitProbe(probe) => self.send_as_node(s, from, epoch, probe.reply().into()),
+            Message::PullProbe(probe) => self.send_as_node(s, from, epoch, probe.reply().into()),
             Message::Refused(_) => {}
             other => {
                 let why = (epoch, Code::NotHere);
@@ -82,6 +85,10 @@ impl Node {
             return;
         }
         s.out.push(NodeOutput::Members(joined.clone()));
+        if let Some(detector) = &mut self.detector {
+            let nodes = joined.nodes().iter().map(|joined| joined.node);
+            detector.add(nodes.filter(|node| *node != self.peer.node));
+        }
         self.joined = joined;
     }
 
@@ -102,7 +109,10 @@ impl Node {
 
     /// What clients may know: nothing before the generation is in the register (I10).
     fn view(&self, request: RequestId) -> ClusterView {
-        let phase = self.leader.as_ref().map_or("following", Leader::phase);
+        let phase = match self.replica_shortage() {
+            Some(refusal) => refusal.code().name(),
+            None => self.leader.as_ref().map_or("following", Leader::phase),
+        };
         let mut view = ClusterView {
             request,
             epoch: Epoch::ZERO,

@@ -18,13 +18,18 @@
 //! - Clients learn of an epoch's proxies only after its generation is in the register (I10).
 #![forbid(unsafe_code)]
 
+mod detector;
+mod disk_latency;
+mod health;
 mod hosting;
 mod readiness;
 mod routing;
+mod stalls;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use common::connectivity::Connectivity;
 use common::disk::{DiskCompletion, DiskRequest};
 use common::joined::JoinedNodes;
 use common::message::{EpochPlan, NodeAddress};
@@ -151,6 +156,12 @@ pub struct Node {
     /// No leader shall count on this node any more.
     is_stopping: bool,
     started: Time,
+    /// `None` on a node without peers.
+    detector: Option<detector::Detector>,
+    /// The detector's latest view.
+    connectivity: Connectivity,
+    disk_latency: disk_latency::DiskLatency,
+    stalls: stalls::Stalls,
 }
 
 impl Node {
@@ -172,6 +183,10 @@ impl Node {
             joined: JoinedNodes::default(),
             is_stopping: false,
             started: Time::ZERO,
+            detector: None,
+            connectivity: Connectivity::default(),
+            disk_latency: disk_latency::DiskLatency::default(),
+            stalls: stalls::Stalls::default(),
         }
     }
 
@@ -198,6 +213,7 @@ impl Node {
     pub fn start(&mut self, s: &mut Surroundings<'_>) {
         self.started = s.now;
         self.with_log_server(s, |log_server, cx| log_server.open(cx));
+        self.handle_tick(s);
         self.with_leader(s, |leader, cx| leader.start(cx));
         self.drain_local(s);
     }
@@ -208,6 +224,7 @@ impl Node {
             NodeEvent::Message(envelope) => self.route(s, envelope),
             NodeEvent::Timer(key) => self.handle_timer(s, key),
             NodeEvent::Disk(completion) => {
+                self.disk_latency.complete(s.now, completion.id);
                 let event = common::Event::Disk(completion);
                 self.with_log_server(s, |log_server, cx| log_server.step(cx, event));
             }
@@ -225,6 +242,7 @@ impl Node {
     pub fn shut_down(&mut self, s: &mut Surroundings<'_>) {
         self.is_stopping = true;
         self.with_leader(s, |leader, cx| leader.hand_over(cx));
+        self.update_health(s);
         self.with_log_server(s, |log_server, cx| log_server.shut_down(cx));
         self.drain_local(s);
     }
@@ -250,6 +268,12 @@ impl Node {
     #[must_use]
     pub fn leads_configured_cluster(&self) -> bool {
         self.leader.as_ref().is_some_and(Leader::is_configured)
+    }
+
+    /// The lowest protocol version of a node that this node's leader can give roles to.
+    #[must_use]
+    pub fn protocol_needed(&self) -> u16 {
+        self.leader.as_ref().map_or(common::wire::PROTOCOL_MIN, Leader::protocol_needed)
     }
 
     /// The invariants of every role.

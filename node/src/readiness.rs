@@ -28,6 +28,8 @@ pub enum NotReady {
     NoEpoch,
     /// It has seen no commit for too long.
     NoCommits,
+    /// The epoch commits without this node's log server.
+    LogServerAbsent,
 }
 
 impl NotReady {
@@ -38,6 +40,7 @@ impl NotReady {
             Self::Stopping => "stopping",
             Self::NoEpoch => "no_epoch",
             Self::NoCommits => "no_commits",
+            Self::LogServerAbsent => "log_server_absent",
         }
     }
 }
@@ -88,7 +91,27 @@ impl Readiness {
         }
     }
 
-    /// Whether the node is ready.
+    /// Like [`Readiness::verdict`], but a node whose log server should be a replica is ready only while it
+    /// is one. A rolling restart that waits for this never takes a second replica away.
+    ///
+    /// # Errors
+    /// Why it is not ready.
+    pub fn verdict_as_replica(
+        &self,
+        node: &Node,
+        now: Time,
+        knobs: &Knobs,
+    ) -> Result<(), NotReady> {
+        self.verdict(node, now, knobs)?;
+        let plan = &node.hosted.as_ref().ok_or(NotReady::NoEpoch)?.plan;
+        let is_present = plan.log_servers.iter().any(|server| server.peer() == node.peer);
+        if !is_present && plan.placed().contains(&node.peer.node) {
+            return Err(NotReady::LogServerAbsent);
+        }
+        Ok(())
+    }
+
+    /// Whether the node's epoch commits.
     ///
     /// # Errors
     /// Why it is not.

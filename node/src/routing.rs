@@ -117,8 +117,8 @@ impl Node {
         epoch: Epoch,
         message: Message,
     ) {
-        let envelope = Envelope { from, to, epoch, message };
-        if to.node == self.peer.node {
+        let envelope = self.for_old_peer(Envelope { from, to, epoch, message });
+        if envelope.to.node == self.peer.node {
             self.local.push_back(envelope);
         } else {
             s.out.push(NodeOutput::Send(envelope));
@@ -128,6 +128,7 @@ impl Node {
     pub(crate) fn handle_timer(&mut self, s: &mut Surroundings<'_>, key: TimerKey) {
         let event = Event::Timer(key.timer);
         match key.role {
+            Role::Node if key.timer == crate::health::TICK => self.handle_tick(s),
             // The local messages go on behind every event.
             Role::Node | Role::Client => {}
             Role::LogServer => self.with_log_server(s, |log_server, cx| log_server.step(cx, event)),
@@ -143,6 +144,9 @@ impl Node {
 
     pub(crate) fn handle_peer_down(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
         self.watchers.retain(|watcher| watcher.peer() != peer);
+        if let Some(detector) = &mut self.detector {
+            detector.note_closed(peer);
+        }
         let event = || Event::PeerDown(peer);
         self.with_log_server(s, |log_server, cx| log_server.step(cx, event()));
         self.with_leader(s, |leader, cx| leader.step(cx, event()));
@@ -221,7 +225,10 @@ impl Node {
                 Output::Send { to, epoch, message } => self.send(s, me, to, epoch, message),
                 Output::Arm { timer, at } => s.out.push(NodeOutput::Arm { key: key(timer), at }),
                 Output::Disarm(timer) => s.out.push(NodeOutput::Disarm(key(timer))),
-                Output::Disk(request) => s.out.push(NodeOutput::Disk(request)),
+                Output::Disk(request) => {
+                    self.disk_latency.submit(s.now, &request);
+                    s.out.push(NodeOutput::Disk(request));
+                }
                 Output::Register(request) => s.out.push(NodeOutput::Register(request)),
                 Output::Halt(halt) => s.out.push(NodeOutput::Halt(halt)),
                 Output::Note(note) => s.out.push(NodeOutput::Note(me, note)),

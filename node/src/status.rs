@@ -36,6 +36,24 @@ impl Node {
             "proxies": self.proxies(now),
             "resolvers": self.resolvers(),
             "log": self.log(now),
+            "connectivity": self.connectivity(),
+            "replica_shortage": self.replica_shortage().map(|refusal| refusal.detail),
+        })
+    }
+
+    fn connectivity(&self) -> Value {
+        let view = &self.connectivity;
+        let Some(own) = view.heartbeat(self.peer.node) else { return Value::Null };
+        let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let broken = view.broken_links().into_iter().map(|(a, b)| names(&[a, b]));
+        json!({
+            "unreachable": names(&own.unreachable),
+            "broken_links": broken.collect::<Vec<_>>(),
+            "hung_disks": names(&own.hung),
+            "starved": view.links().map(|(node, _)| node).filter(|node| view.is_starved(*node))
+                .map(|node| node.to_string()).collect::<Vec<_>>(),
+            "timeout_factor": view.timeout_factor(),
+            "flush_us": own.flush_us,
         })
     }
 
@@ -71,6 +89,7 @@ impl Node {
             "log_servers": names(&plan.log_servers),
             "absent": plan.absent.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "replication": plan.replication,
+            "min_replicas": plan.seats.configuration().min_replicas.map(|of| of.min(plan.replication)),
             "failure_domains": plan.placement().domain_count(),
             "domains": domains(plan),
             "absent_domains": plan.seats.domain_count(plan.absent.iter().copied()),
@@ -89,6 +108,8 @@ impl Node {
             "generations": status.generations,
             "members": members(&status),
             "warnings": leader.warnings(),
+            "slow_log_servers": leader.slow_log_servers().map(|node| node.to_string())
+                .collect::<Vec<_>>(),
             "change": leader.change_status().map(|change| json!({
                 "log_servers": change.log_servers.iter().map(ToString::to_string).collect::<Vec<_>>(),
                 "replication": change.replication,

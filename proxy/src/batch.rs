@@ -84,6 +84,8 @@ pub(crate) struct Batch {
     pub(crate) entered: [Time; Phase::Replying as usize + 1],
     /// When something was last asked for it.
     pub(crate) sent_at: Time,
+    /// How often its requests of this phase were resent.
+    pub(crate) resend_count: u32,
     pub(crate) transactions: Vec<Transaction>,
     /// From Versioning's end on.
     pub(crate) pair: Option<Pair>,
@@ -107,7 +109,7 @@ impl Batch {
         self.phase = phase;
         self.since = now;
         self.entered[phase as usize] = now;
-        self.sent_at = now;
+        (self.sent_at, self.resend_count) = (now, 0);
     }
 }
 
@@ -208,6 +210,7 @@ impl Proxy {
             since: cx.now,
             entered: [cx.now; _],
             sent_at: cx.now,
+            resend_count: 0,
             transactions,
             pair: None,
             moved: None,

@@ -338,6 +338,11 @@ impl Proxy {
         if self.is_fenced || !(self.is_serving || is_recovery) {
             return Some(self.recovering());
         }
+        if !is_recovery
+            && let Some(refusal) = self.replica_shortage.clone().or_else(|| self.below_minimum(cx))
+        {
+            return Some(refusal);
+        }
         if open >= knobs.client_requests_max {
             return overloaded(format!(
                 "this client has {open} open requests; client_requests_max is {}",

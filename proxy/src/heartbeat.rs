@@ -8,8 +8,6 @@ use core::time::Duration;
 
 use common::{Cx, Mark, Plant};
 
-use crate::batch::Phase;
-use crate::read_version::Asker;
 use crate::{HEARTBEAT, Proxy, TICK};
 
 impl Proxy {
@@ -40,52 +38,11 @@ impl Proxy {
         if self.is_fenced {
             return;
         }
-        let patience = Duration::from_millis(cx.knobs.retransmit_ms);
-        for place in 0..self.batches.len() {
-            let batch = &mut self.batches[place];
-            if cx.now.since(batch.sent_at) >= patience {
-                batch.sent_at = cx.now;
-                self.ask_again(cx, place);
-            }
-        }
+        self.resend_overdue(cx);
         self.tell_stall(cx);
         self.tell_degraded(cx);
         self.settle_again(cx);
         self.retry_round(cx);
         self.retry_catalog(cx);
-    }
-
-    fn ask_again(&mut self, cx: &mut Cx<'_>, place: usize) {
-        let batch = &self.batches[place];
-        let number = batch.number;
-        match batch.phase {
-            Phase::Versioning if batch.pair.is_none() => {
-                cx.mark(Mark::Retransmit);
-                self.ask_version(cx, number);
-            }
-            Phase::Resolving => {
-                let resolution = batch.resolution.as_ref().expect("the batch is resolving");
-                let silent: Vec<usize> = resolution.silent().collect();
-                for resolver in silent {
-                    cx.mark(Mark::Retransmit);
-                    self.ask_resolver(cx, place, resolver, Vec::new());
-                }
-            }
-            Phase::Pushing => match (&batch.pushed, batch.version()) {
-                (Some(pushed), Some(version)) => {
-                    let silent: Vec<usize> = self.silent_servers(pushed, version).collect();
-                    for server in silent {
-                        cx.mark(Mark::Retransmit);
-                        self.push_to(cx, place, server);
-                    }
-                }
-                // Others' commits move the known committed version, but what was said of them may be lost.
-                _ if batch.is_held && self.reads.waiting_count() == 0 => {
-                    self.reads.ask(Asker::Stalled);
-                }
-                _ => {}
-            },
-            Phase::Batching | Phase::Versioning | Phase::Replying => {}
-        }
     }
 }

@@ -24,7 +24,8 @@
 //! | `reply` | Replying: what each client hears, and what is given back |
 //! | `timing` | latency histograms by phase |
 //! | `read_version` | rounds of proof |
-//! | `heartbeat` | the empty batch of an idle proxy; what goes unanswered is sent again |
+//! | `heartbeat` | the empty batch of an idle proxy, and the periodic checks |
+//! | `resend` | unanswered requests |
 //!
 //! # Invariants
 //! - I1: batches keep the order of their numbers in every phase, so each is pushed in chain order.
@@ -35,6 +36,7 @@
 //! - I12: the servers that hold a stream agree on a block's first offset, or the process stops.
 //! - I15: what went unanswered is sent again with what has been received; outcomes are kept for repeated
 //!   requests until the client has them.
+//! - I20: an epoch with fewer replicas than `min_replicas` commits nothing for clients.
 //! - I16: an idempotency id is a key that its transaction reads and writes.
 //!
 //! The pipeline is pumped after every event: a batch moves as far as it can, the oldest first.
@@ -53,6 +55,7 @@ mod outcomes;
 mod push;
 mod read_version;
 mod reply;
+mod resend;
 mod resolve;
 mod settle;
 mod stall;
@@ -63,11 +66,12 @@ mod tests;
 mod timing;
 mod version;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{CommitOutcome, EpochPlan};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, Message, Role, ShareMove, Shares, Time, Timer, Version,
+    Code, Cx, Endpoint, Epoch, Event, Message, NodeId, Plant, Refusal, Role, ShareMove, Shares,
+    Time, Timer, Version,
 };
 
 pub use batch::Phase;
@@ -126,6 +130,10 @@ pub struct Proxy {
     degraded: degraded::Window,
     stats: CommitStats,
     catalog: CatalogView,
+    /// By node: when the latest probe that it has answered was sent.
+    probed_at: BTreeMap<NodeId, Time>,
+    /// Set while this node reaches fewer replicas than `min_replicas`.
+    replica_shortage: Option<Refusal>,
 }
 
 impl Proxy {
@@ -161,6 +169,8 @@ impl Proxy {
             degraded: degraded::Window::default(),
             stats: CommitStats::default(),
             catalog: CatalogView::new(plan),
+            probed_at: BTreeMap::new(),
+            replica_shortage: None,
         }
     }
 
@@ -189,6 +199,25 @@ impl Proxy {
         self.pump(cx);
     }
 
+    /// While this is set, new requests get it at once instead of waiting for log servers that are out of reach.
+    pub fn set_replica_shortage(&mut self, refusal: Option<Refusal>) {
+        self.replica_shortage = refusal;
+    }
+
+    /// The refusal for commits of an epoch that has fewer replicas than `min_replicas` (I20).
+    fn below_minimum(&self, cx: &Cx<'_>) -> Option<Refusal> {
+        let minimum = self.plan.seats.configuration().min_replicas?;
+        if self.plan.absent.is_empty()
+            || self.plan.keeps_minimum(None)
+            || cx.planted(Plant::MinimumIgnored)
+        {
+            return None;
+        }
+        let absent: Vec<String> = self.plan.absent.iter().map(ToString::to_string).collect();
+        let detail = format!("min_replicas is {minimum}, and {} are absent", absent.join(", "));
+        Some(Refusal::later(Code::NotEnoughReplicas, detail, RETRY_AFTER_MS))
+    }
+
     /// Clients speak for no epoch; everybody else must speak for this one.
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
         let is_client = from.role == Role::Client && epoch == Epoch::ZERO;
@@ -203,6 +232,7 @@ impl Proxy {
             Message::Resolved(resolved) => self.handle_resolved(from, resolved),
             Message::Durable(durable) => self.handle_durable(cx, from, durable),
             Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),
+            Message::CommitProbeReply(reply) => self.handle_probe_reply(from, reply),
             Message::Pulled(pulled) => self.handle_pulled(cx, from, pulled),
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Serve(serve) if from == self.plan.leader => {

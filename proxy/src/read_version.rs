@@ -104,6 +104,8 @@ impl Proxy {
         let waiting = self.reads.waiting.len();
         let refusal = if self.is_fenced || !self.is_serving {
             self.recovering()
+        } else if let Some(refusal) = &self.replica_shortage {
+            refusal.clone()
         } else if waiting as u64 >= cx.knobs.read_versions_waiting_max {
             let detail = format!(
                 "{waiting} requests are waiting; read_versions_waiting_max is {}",

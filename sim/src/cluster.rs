@@ -1,7 +1,7 @@
 //! The processes of a run: real nodes and real client machines behind one face.
 
 use common::wire::Envelope;
-use common::{Endpoint, Epoch, Knobs, Message, Peer, Prng, Role, Time, WallTime};
+use common::{Endpoint, Epoch, Incarnation, Knobs, Message, Peer, Prng, Role, Time, WallTime};
 use node::{Node, NodeEvent, NodeOutput, Surroundings};
 use sequencer::leader::Topology;
 
@@ -59,7 +59,10 @@ impl Spawn for Cluster {
         let may_lead = self.topology.candidates.contains(&me.node);
         let node = Node::new(me, may_lead.then(|| self.topology.clone()));
         let is_standalone = self.topology.nodes().len() == 1 && !self.may_grow;
-        let node = if is_standalone { node } else { node.with_cluster_log(me.node) };
+        let node = match is_standalone {
+            true => node,
+            false => node.with_cluster_log(me.node).with_peers(self.topology.nodes()),
+        };
         let mut knobs = self.knobs.clone();
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
@@ -123,7 +126,10 @@ impl Process for NodeProcess {
             }
             Input::Disk(completion) => node.step(&mut s, NodeEvent::Disk(completion)),
             Input::Register(answer) => node.step(&mut s, NodeEvent::Register(answer)),
-            Input::Connected { .. } | Input::DialFailed(_) => panic!("a node dials nobody"),
+            Input::DialFailed(dead) => {
+                node.note_dead_peer(&mut s, Peer { node: dead, incarnation: Incarnation::MAX });
+            }
+            Input::Connected { .. } => panic!("a node dials nobody"),
         }
         step.out.extend(self.out.drain(..).filter_map(effect));
     }

@@ -16,7 +16,7 @@ use std::sync::{Mutex, OnceLock};
 use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
-use sim::run::{Options, Outcome, run, run_kafka, run_tables};
+use sim::run::{Options, Outcome, run, run_kafka, run_liveness, run_tables};
 
 /// The exit code when a seed has failed.
 const FAILED: u8 = 10;
@@ -105,6 +105,7 @@ enum Mode {
     Native,
     Kafka,
     Tables,
+    Liveness,
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -116,6 +117,9 @@ struct ModeArgs {
     /// Run applications with tables, feeds and subscriptions instead of native clients
     #[arg(long)]
     tables: bool,
+    /// Keep faults in place, and require the healthy nodes to go on committing
+    #[arg(long)]
+    liveness: bool,
 }
 
 impl Mode {
@@ -123,6 +127,7 @@ impl Mode {
         match args {
             ModeArgs { kafka: true, .. } => Self::Kafka,
             ModeArgs { tables: true, .. } => Self::Tables,
+            ModeArgs { liveness: true, .. } => Self::Liveness,
             _ => Self::Native,
         }
     }
@@ -132,6 +137,7 @@ impl Mode {
             Self::Native => "",
             Self::Kafka => " --kafka",
             Self::Tables => " --tables",
+            Self::Liveness => " --liveness",
         }
     }
 
@@ -140,6 +146,7 @@ impl Mode {
             Self::Native => run(seed, options),
             Self::Kafka => run_kafka(seed, options),
             Self::Tables => run_tables(seed, options),
+            Self::Liveness => run_liveness(seed, options),
         }
     }
 }

@@ -4,6 +4,7 @@
 pub mod atlas;
 mod auditor;
 mod bad_disk;
+mod bandwidth;
 mod by_node;
 pub mod clock;
 pub mod cluster;

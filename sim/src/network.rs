@@ -20,6 +20,7 @@ use common::message::MessageLane;
 use common::wire::{self, Envelope};
 use common::{Endpoint, Incarnation, NodeId, Peer, Prng};
 
+use crate::bandwidth::{Bandwidth, BulkBytes};
 use crate::by_node::ByNode;
 use crate::clock::Moment;
 use crate::random::{Randomness, delay_ns};
@@ -129,6 +130,8 @@ struct Link {
     clogged_until: Moment,
     cut_until: Moment,
     last_arrival: [Moment; 3],
+    /// `None` is unlimited.
+    bandwidth: Option<Bandwidth>,
 }
 
 /// All connections that two nodes ever had, by their incarnations. The last one is the one in use, as a rule.
@@ -178,11 +181,7 @@ impl Network {
     /// A client's fresh connection: `client` is an incarnation that was never used before. `false` when the
     /// node can't be reached.
     pub fn connect(&mut self, now: Moment, client: Peer, node: Peer) -> bool {
-        let cut = self
-            .link(client.node, node.node)
-            .cut_until
-            .max(self.link(node.node, client.node).cut_until);
-        if now < cut || !self.is_live(node) {
+        if !self.is_open(now, client.node, node.node) || !self.is_live(node) {
             return false;
         }
         self.join(client);
@@ -242,13 +241,14 @@ impl Network {
         let twice = link.prng.chance(profile.duplicate_ppm, 1_000_000);
         let breaks = link.prng.chance(profile.reset_ppm, 1_000_000);
         let lane = envelope.message.lane();
+        let sent = link.bandwidth.as_mut().map_or(now, |of| of.transmit(now, &envelope));
         if twice && !corrupt {
-            let at = link.arrival(now, lane, profile, true);
+            let at = link.arrival(sent, lane, profile, true);
             let flight = Flight { envelope: envelope.clone(), to, session, corrupt: false };
             out.push((at, Traffic::Arrive(flight)));
         }
         let leaves_order = link.prng.chance(profile.reorder_ppm, 1_000_000);
-        let at = link.arrival(now, lane, profile, leaves_order);
+        let at = link.arrival(sent, lane, profile, leaves_order);
         out.push((at, Traffic::Arrive(Flight { envelope, to, session, corrupt })));
         if breaks {
             self.reset(now, from, to, out);
@@ -345,6 +345,26 @@ impl Network {
         link.clogged_until = link.clogged_until.max(until);
     }
 
+    /// Limits the bandwidth from `from` to `to` until [`Network::calm`].
+    pub(crate) fn limit(&mut self, from: NodeId, to: NodeId, bytes_per_second: u64) {
+        self.link(from, to).bandwidth = Some(Bandwidth::new(bytes_per_second));
+    }
+
+    /// What has crossed each limited link.
+    pub(crate) fn bulk_bytes(&self) -> Vec<(NodeId, NodeId, BulkBytes)> {
+        let pairs = self.links.keys().flat_map(|from| {
+            self.links.get(from).into_iter().flat_map(move |of| of.keys().map(move |to| (from, to)))
+        });
+        let bulk =
+            |(from, to)| Some((from, to, self.links.get(from)?.get(to)?.bandwidth.as_ref()?.bulk));
+        pairs.filter_map(bulk).collect()
+    }
+
+    /// Whether packets pass between two nodes in both directions.
+    pub(crate) fn is_open(&mut self, now: Moment, a: NodeId, b: NodeId) -> bool {
+        now >= self.link(a, b).cut_until.max(self.link(b, a).cut_until)
+    }
+
     /// Loses everything that is sent from `from` to `to` until a moment. A cut longer than the idle time also
     /// breaks the connection.
     pub fn cut(
@@ -373,6 +393,7 @@ impl Network {
         for link in self.links.values_mut().flat_map(ByNode::values_mut) {
             link.clogged_until = link.clogged_until.min(now);
             link.cut_until = link.cut_until.min(now);
+            link.bandwidth = None;
         }
     }
 
@@ -482,6 +503,7 @@ fn link_in<'a>(
             clogged_until: Moment::ZERO,
             cut_until: Moment::ZERO,
             last_arrival: [Moment::ZERO; 3],
+            bandwidth: None,
         }
     })
 }

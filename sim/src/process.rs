@@ -44,7 +44,7 @@ pub enum Input {
         /// Who the process is on this connection.
         me: Peer,
     },
-    /// A node could not be reached.
+    /// A client could not reach a node; or a node finds that the process of another has ended.
     DialFailed(NodeId),
 }
 

@@ -12,7 +12,7 @@ use common::register::{
     REGISTER_BYTES_MAX, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest,
     RegisterState, Revision,
 };
-use common::{Peer, Prng};
+use common::{NodeId, Peer, Prng};
 
 use crate::clock::Moment;
 use crate::random::delay_ns;
@@ -66,6 +66,8 @@ pub struct Register {
     has_lagging_standby: bool,
     is_rolled_back: bool,
     down_until: Moment,
+    /// Nodes whose requests vanish.
+    cut_off: Vec<NodeId>,
     prng: Prng,
 }
 
@@ -81,8 +83,14 @@ impl Register {
             has_lagging_standby: false,
             is_rolled_back: false,
             down_until: Moment::ZERO,
+            cut_off: Vec::new(),
             prng,
         }
+    }
+
+    /// A node cannot reach it until [`Register::calm`].
+    pub(crate) fn cut_off(&mut self, node: NodeId) {
+        self.cut_off.push(node);
     }
 
     /// Somebody asks.
@@ -93,6 +101,9 @@ impl Register {
         request: RegisterRequest,
         out: &mut Vec<(Moment, Consultation)>,
     ) {
+        if self.cut_off.contains(&from.node) {
+            return;
+        }
         let there = now.plus_ns(self.latency_ns());
         let is_write = matches!(request.op, RegisterOp::Cas { .. });
         let unavailable =
@@ -189,6 +200,7 @@ impl Register {
 
     /// Ends all faults.
     pub fn calm(&mut self, now: Moment) {
+        self.cut_off.clear();
         self.restore();
         self.down_until = self.down_until.min(now);
         self.profile.lost_ppm = 0;

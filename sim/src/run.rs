@@ -11,6 +11,7 @@ mod async_clients;
 mod audit;
 mod bad_disks;
 pub(crate) mod harness;
+mod liveness;
 mod old_register;
 mod quorums;
 mod reconfigure;
@@ -31,11 +32,12 @@ use common::machine::Halt;
 use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
 use common::{
-    Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role, Version,
+    Code, Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role, Version,
 };
 
 pub use self::async_clients::{run_kafka, run_tables};
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
+pub use self::liveness::run_liveness;
 pub(crate) use self::reconfigure::may_leave_one_replica;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
@@ -47,7 +49,7 @@ use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
 use crate::kafka::Workload;
 use crate::mends;
-use crate::observe::ConsumerId;
+use crate::observe::{ConsumerId, Observation};
 use crate::oracle::{Oracles, Probe, Violation};
 use crate::random::Randomness;
 use crate::swarm::Config;
@@ -217,6 +219,8 @@ struct Run {
     happened: Vec<Happened>,
     marks: BTreeMap<Mark, u64>,
     restarts: Prng,
+    /// The codes with which commits have failed.
+    refusals: BTreeSet<Code>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -302,6 +306,7 @@ impl Run {
             happened: Vec::new(),
             marks: BTreeMap::new(),
             restarts: randomness.stream("restarts", 0),
+            refusals: BTreeSet::new(),
         }
     }
 
@@ -481,6 +486,9 @@ impl Run {
                 *self.marks.entry(*mark).or_default() += 1;
                 self.judge_stall(*mark)?;
             }
+            Happened::Observation(_, Observation::NotCommitted { code, .. }) => {
+                self.refusals.insert(*code);
+            }
             Happened::Halted(peer, halt) => self.judge_halt(*peer, halt)?,
             // The atlas can't follow files through a rollback.
             Happened::Wrote(..) | Happened::Note(_, Note::Mended { .. })
@@ -495,6 +503,7 @@ impl Run {
                 self.count_state_compaction(note);
                 self.judge_damage(*from, note)?;
                 self.judge_answers(*from, note)?;
+                self.judge_replica_count(note)?;
             }
             _ => {}
         }

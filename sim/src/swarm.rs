@@ -163,6 +163,9 @@ impl Config {
             // So that there are condensed segments to damage.
             knobs.condense_ms = knobs.condense_ms.min(30);
         }
+        if layout.replication == 3 && randomness.stream("swarm minimum", 0).chance(1, 2) {
+            knobs.min_replicas = 2;
+        }
         knobs.check().expect("every draw keeps the relations");
         let changed = knobs.list().into_iter().zip(everyday.list());
         let knobs_changed = changed.filter(|(new, old)| new != old).map(|(new, _)| new).collect();

@@ -30,8 +30,10 @@ use crate::random::Randomness;
 use crate::register::{Consultation, Register, RegisterProfile};
 use crate::trace::{Trace, brief, verdict};
 
+mod cpu;
 mod harm;
 
+pub(crate) use self::cpu::CpuBudget;
 pub use self::harm::Isolation;
 
 /// The first steps of a run are all checked, then one in [`CHECK_STRIDE`]: a broken state stays broken.
@@ -77,6 +79,8 @@ enum Event {
     Register(Consultation),
     Resume(Peer),
     Dial(Peer, NodeId),
+    /// The first node's watch connection to the second has closed, and it dials again.
+    Redial(NodeId, NodeId),
     Wake(u64),
 }
 
@@ -114,6 +118,8 @@ struct Host<P> {
     /// The node's own disk, while `disk` is a copy of another node's.
     own_disk: Option<Disk>,
     life: Option<Life<P>>,
+    /// `None` is unlimited.
+    cpu: Option<cpu::Cpu>,
 }
 
 struct Life<P> {
@@ -312,6 +318,7 @@ impl<S: Spawn> World<S> {
             disk: Disk::new(profile.disk.clone(), randomness.stream("disk", node.0)),
             own_disk: None,
             life: None,
+            cpu: None,
         });
         assert!(host.life.is_none(), "{node} starts while it lives");
         host.lives += 1;
@@ -396,6 +403,14 @@ impl<S: Spawn> World<S> {
                 backlog.into_iter().flatten().for_each(|input| self.give(to, input));
             }
             Event::Dial(from, node) => self.dial(from, node),
+            Event::Redial(from, node) => {
+                let is_refused =
+                    self.live(node).is_none() && self.network.is_open(self.now, from, node);
+                if let Some(from) = self.live(from).filter(|_| is_refused) {
+                    self.trace.line(self.now, || format!("{from:?} finds that {node} has ended"));
+                    self.give(from, Input::DialFailed(node));
+                }
+            }
             Event::Wake(number) => self.woken.push(number),
         }
     }
@@ -487,6 +502,7 @@ impl<S: Spawn> World<S> {
 
     /// Gives an event to a process, if that life of it is not over, and carries out what it does.
     fn give(&mut self, to: Peer, input: Input) {
+        self.charge_cpu(to.node);
         let (now, mut out) = (self.now, core::mem::take(&mut self.effects));
         self.gives += 1;
         let is_check_due = self.gives < CHECKED_ALWAYS || self.gives.is_multiple_of(CHECK_STRIDE);

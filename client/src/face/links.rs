@@ -45,13 +45,16 @@ struct Slot {
     backoff: Backoff,
     /// Why the last attempt failed.
     failure: String,
+    /// The highest protocol version of the node that was linked last.
+    protocol: u16,
 }
 
 impl Slot {
     fn new(transport: Transport, address: &str, now: Instant) -> Self {
         let failure = "not tried yet".to_owned();
         let (state, backoff) = (State::Idle(now), Backoff::default());
-        Self { address: address.to_owned(), transport, server_name: None, state, backoff, failure }
+        let (address, protocol) = (address.to_owned(), PROTOCOL_MIN);
+        Self { address, transport, server_name: None, state, backoff, failure, protocol }
     }
 }
 
@@ -258,6 +261,7 @@ impl Links {
         let slot = &mut self.slots[place];
         slot.backoff.reset();
         slot.failure.clear();
+        slot.protocol = hello.protocol_max;
         slot.state = State::Linked(connection, me, hello.peer);
         if let Some(old) = self.by_node.insert(hello.peer.node, place)
             && let State::Linked(connection, ..) = &self.slots[old].state
@@ -273,7 +277,9 @@ impl Links {
     /// Sends to a node. What finds no room is lost, like anything that a network loses: the session asks
     /// again.
     pub(super) fn send(&self, to: Endpoint, epoch: Epoch, message: Message) {
+        // An older node would ignore a payload that it does not know, and report success.
         let place = self.by_node.get(&to.node);
+        let place = place.filter(|place| message.protocol() <= self.slots[**place].protocol);
         if let Some(State::Linked(connection, from, peer)) =
             place.map(|place| &self.slots[*place].state)
             && *peer == to.peer()

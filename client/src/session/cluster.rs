@@ -12,7 +12,10 @@
 use std::collections::BTreeMap;
 
 use common::message::ClusterView;
-use common::{Backoff, Endpoint, Epoch, NodeId, Peer, Prng, RequestId, Role, StreamId, placement};
+use common::{
+    Backoff, Class, Code, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role, StreamId,
+    placement,
+};
 
 use super::Key;
 
@@ -63,6 +66,8 @@ pub(super) struct Cluster {
     /// Whether to ask again who serves.
     pub(super) in_doubt: bool,
     pub(super) backoff: Backoff,
+    /// A node has said that too few replicas are reachable, and nothing has succeeded since.
+    pub(super) replica_shortage: Option<Refusal>,
 }
 
 impl Cluster {
@@ -106,6 +111,14 @@ impl Cluster {
     }
 
     pub(super) fn learn(&mut self, view: ClusterView) -> Learned {
+        if view.epoch > self.epoch() {
+            self.replica_shortage = None;
+        }
+        if view.phase == Code::NotEnoughReplicas.name() {
+            let detail = "fewer than min_replicas log servers are reachable";
+            self.replica_shortage
+                .get_or_insert_with(|| Refusal::new(Code::NotEnoughReplicas, detail));
+        }
         if view.epoch < self.epoch() {
             return Learned::Nothing;
         }
@@ -120,7 +133,7 @@ impl Cluster {
         // where it has the only copies, nobody else would be asked for anything.
         let is_in_order = view.proxies.iter().any(|proxy| self.reaches(*proxy))
             && view.log_servers.iter().all(|server| self.reaches(*server));
-        if is_in_order {
+        if is_in_order && self.replica_shortage.is_none() {
             self.in_doubt = false;
             self.backoff.reset();
         }
@@ -129,6 +142,21 @@ impl Cluster {
         }
         self.view = Some(view);
         learned
+    }
+
+    /// Takes note of a proxy's refusal. Returns whether the proxy cannot serve now, and another one may.
+    pub(super) fn note_refusal(&mut self, refusal: &Refusal) -> bool {
+        if refusal.code() == Code::NotEnoughReplicas {
+            self.replica_shortage = Some(refusal.clone());
+        }
+        refusal.code().class() == Class::Fenced
+            || matches!(refusal.code(), Code::Recovering | Code::NotEnoughReplicas)
+    }
+
+    /// Replaces a general reason for which no proxy served a request by the specific one, if that is known.
+    pub(super) fn explain(&self, refusal: Refusal) -> Refusal {
+        let is_general = matches!(refusal.code(), Code::TimedOut | Code::Recovering);
+        self.replica_shortage.clone().filter(|_| is_general).unwrap_or(refusal)
     }
 
     /// The proxy to talk to: the same as long as it serves.

@@ -31,34 +31,33 @@
 //! of a later one, prove nothing about an earlier copy: proxies of two epochs can have one address, and the
 //! first may have taken the original.
 
+mod find;
+
 use core::time::Duration;
-use std::sync::Arc;
 
 use common::message::{
-    CommitKind, CommitOutcome, CommitReply, CommitRequest, FoundId, FoundSection, IdFound, Message,
+    CommitKind, CommitOutcome, CommitReply, CommitRequest, FoundId, IdFound, Message,
 };
 use common::{
-    Backoff, Class, Code, Cx, Endpoint, Epoch, IdempotencyId, LIFE_VERSIONS_MAX, Mark, Offset,
-    Payload, Plant, Position, Ranges, Refusal, RequestId, Time, Version,
+    Backoff, Class, Code, Cx, Endpoint, Epoch, IdempotencyId, LIFE_VERSIONS_MAX, Payload, Plant,
+    Ranges, Refusal, RequestId, Time, Version,
 };
 
-use super::lane::{self, LaneId, Turn};
+use super::lane::{LaneId, Turn};
 use super::question::{Ask, Reply, unexpected};
 use super::{Answer, Committed, Item, Key, Owner, Session, patience_ms};
+use crate::Error;
 use crate::transaction::{IdChoice, Sealed};
-use crate::{Block, Error};
 
 /// A transaction is sent again after a definite refusal or a proven absence, at most so often.
 const ATTEMPTS_MAX: u32 = 16;
 /// A commit that another call began so long before a read version lies below it, or will be too old: it is
 /// read, waits, and is pushed within a LIFE each.
 const OTHER_CALL_VERSIONS: u64 = 2 * LIFE_VERSIONS_MAX;
-/// Larger requests are not sent again on the same connection: only a simulated network loses messages.
-const RESEND_BYTES_MAX: u64 = 256 << 10;
+/// Larger requests are not sent again on the same connection, where they would flood a slow link.
+const RESEND_BYTES_MAX: u64 = 1 << 10;
 /// A request gets this much more time for each second that its bytes take.
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
-/// Enough for one block's entry when its offsets are looked up; one version always fits.
-const LOCATE_BYTES: u64 = 1;
 
 /// A transaction and how far it is.
 #[derive(Clone, Debug)]
@@ -357,7 +356,8 @@ impl Session {
                 let ms = cx.knobs.client_timeout_ms;
                 let detail =
                     format!("no proxy accepted the transaction within client_timeout_ms ({ms})");
-                return self.finish_commit(cx, key, Err(Error::new(Code::TimedOut, detail)));
+                let refusal = self.cluster.explain(Refusal::new(Code::TimedOut, detail));
+                return self.finish_commit(cx, key, Err(refusal.into()));
             }
             self.alarms.set(Item::Commit(key), commit.deadline);
         }
@@ -439,6 +439,7 @@ impl Session {
         let sent = *commit.sent().expect("outstanding requests belong to sent commits");
         assert_eq!(sent.number, reply.request, "{key:?} has one request outstanding");
         if let CommitOutcome::Committed { position, .. } = &reply.outcome {
+            self.cluster.replica_shortage = None;
             self.saw(position.version, cx.now);
         }
         let is_fence = matches!(self.commits[&key].phase, Phase::FenceSent(_));
@@ -500,7 +501,7 @@ impl Session {
                 self.again(cx, key, Refusal::new(Code::TooOld, detail));
             }
             CommitOutcome::Refused(refusal) => {
-                if refusal.code().class() == Class::Fenced || refusal.code() == Code::Recovering {
+                if self.cluster.note_refusal(&refusal) {
                     self.suspect(sent.proxy);
                 }
                 self.again(cx, key, refusal);
@@ -512,14 +513,14 @@ impl Session {
     fn again(&mut self, cx: &mut Cx<'_>, key: Key, refusal: Refusal) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         commit.attempts += 1;
-        let passes = refusal.code().class() == Class::Fenced
-            || matches!(refusal.code(), Code::Overloaded | Code::Recovering | Code::TooOld);
+        let passes = self.cluster.note_refusal(&refusal)
+            || matches!(refusal.code(), Code::Overloaded | Code::TooOld);
         let wait = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
         let wait = wait.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
         let is_last = commit.attempts >= ATTEMPTS_MAX || cx.now.plus(wait) >= commit.deadline;
         // The proxy ends a lane with its first failure.
         if !passes || is_last || commit.lane.is_some() {
-            return self.finish_commit(cx, key, Err(refusal.into()));
+            return self.finish_commit(cx, key, Err(self.cluster.explain(refusal).into()));
         }
         commit.phase = Phase::Send;
         if refusal.code() == Code::TooOld {
@@ -570,197 +571,6 @@ impl Session {
         first.filter(|_| found.next().is_none())
     }
 
-    fn settle_fence(&mut self, cx: &mut Cx<'_>, key: Key, sent: Sent, outcome: CommitOutcome) {
-        match outcome {
-            CommitOutcome::Committed { position, .. } => self.find_id(cx, key, position.version),
-            CommitOutcome::Conflict { version, .. } | CommitOutcome::TooOld { version } => {
-                self.find_id(cx, key, version);
-            }
-            CommitOutcome::Refused(refusal) if refusal.code().class() == Class::FixRequest => {
-                self.finish_commit(cx, key, Err(Error::Unknown(refusal)));
-            }
-            CommitOutcome::Refused(refusal) => {
-                if refusal.code() != Code::Overloaded {
-                    self.suspect(sent.proxy);
-                }
-                let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
-                commit.phase = Phase::Fence;
-                let wait = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
-                let wait = wait.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
-                self.alarms.set(Item::Commit(key), cx.now.plus(wait));
-            }
-        }
-    }
-
-    /// From `at_least` on nothing more can commit under the id: what has?
-    fn find_id(&mut self, cx: &mut Cx<'_>, key: Key, at_least: Version) {
-        let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
-        let id = commit.request.id.expect("only a transaction with an id is looked for");
-        commit.phase = Phase::Find(at_least);
-        self.alarms.clear(Item::Commit(key));
-        self.ask_log(cx, key, Ask::FindId { id, at_least }, None);
-    }
-
-    fn ask_log(&mut self, cx: &mut Cx<'_>, key: Key, ask: Ask, deadline: Option<Time>) {
-        let asked = self.ask(cx, Owner::Commit(key), ask, deadline);
-        let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
-        let earlier = commit.asked.replace(asked);
-        assert_eq!(earlier, None, "{key:?} asks {asked:?} in {:?}", commit.phase);
-    }
-
-    /// An answer of a log server for a commit.
-    pub(super) fn handle_commit_told(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
-        let Some(commit) = self.commits.get_mut(&key) else { return };
-        assert!(commit.asked.take().is_some(), "{key:?} is told in {:?}", commit.phase);
-        match (commit.phase.clone(), reply) {
-            (Phase::Check, Reply::Message(Message::IdFound(reply))) => match reply.found {
-                Some(found) => self.locate(cx, key, found, 0),
-                None => {
-                    let commit = self.commits.get_mut(&key).expect("looked up above");
-                    if let Err(error) = commit.prove_absent(&reply) {
-                        return self.finish_commit(cx, key, Err(error));
-                    }
-                    commit.is_checked = true;
-                    commit.phase = Phase::Send;
-                    self.ready.insert(Item::Commit(key));
-                }
-            },
-            (Phase::Check, reply) => self.finish_commit(cx, key, Err(unexpected(reply))),
-            (Phase::Find(_), Reply::Message(Message::IdFound(reply))) => {
-                let was_unknown = commit.fenced;
-                match reply.found {
-                    Some(found) => {
-                        if was_unknown {
-                            cx.mark(Mark::UnknownCommitted);
-                        }
-                        self.locate(cx, key, found, 0);
-                    }
-                    None => {
-                        if was_unknown {
-                            cx.mark(Mark::UnknownAbsent);
-                        }
-                        self.saw(reply.through, cx.now);
-                        self.handle_absent(cx, key, &reply);
-                    }
-                }
-            }
-            (Phase::Locate(found, place), reply) => {
-                self.handle_located(cx, key, found, place, reply);
-            }
-            // Another holder of the ids may know; without any, the question goes on.
-            (_, Reply::Refused(refusal)) if refusal.code().class() != Class::FixRequest => {
-                let commit = self.commits.get_mut(&key).expect("looked up above");
-                let wait = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
-                self.alarms.set(Item::Commit(key), cx.now.plus(wait));
-            }
-            (_, reply) => {
-                let error = unexpected(reply);
-                self.finish_commit(cx, key, Err(Error::Unknown(error.refusal().clone())));
-            }
-        }
-    }
-
-    /// The id is not used at or below `through`, and nothing of the past can commit any more.
-    fn handle_absent(&mut self, cx: &mut Cx<'_>, key: Key, reply: &IdFound) {
-        let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
-        if let Err(error) = commit.prove_absent(reply) {
-            return self.finish_commit(cx, key, Err(error));
-        }
-        commit.attempts += 1;
-        if let Some(lane) = commit.lane {
-            return self.finish_commit(cx, key, Err(lane::broken(lane)));
-        }
-        if commit.attempts >= ATTEMPTS_MAX || (commit.pinned && commit.has_callers_id()) {
-            let detail = "the response was lost, and the transaction did not commit";
-            return self.finish_commit(cx, key, Err(Error::new(Code::Conflict, detail)));
-        }
-        if commit.pinned {
-            // The fences have written the old id above the read version; nobody else knows the new one.
-            commit.request.id = Some(IdempotencyId(cx.rng.bytes16()));
-            commit.fenced = false;
-            commit.absent_through = commit.request.read_version;
-        } else {
-            commit.request.read_version = reply.through;
-        }
-        let wait = Duration::from_millis(cx.knobs.client_timeout_ms);
-        commit.deadline = commit.deadline.max(cx.now.plus(wait));
-        commit.phase = Phase::Send;
-        let pause = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
-        self.alarms.set(Item::Commit(key), cx.now.plus(pause));
-    }
-
-    /// It committed: offsets that the answering log server does not hold are looked up in their blocks.
-    fn locate(&mut self, cx: &mut Cx<'_>, key: Key, found: FoundId, from: usize) {
-        let missing = |section: &FoundSection| section.base_offset.is_none();
-        let place = found.sections.iter().skip(from).position(missing).map(|place| from + place);
-        let Some(place) = place else {
-            let offsets = found.sections.iter().map(|s| (s.stream, s.base_offset)).collect();
-            let FoundId { position, commit_time, .. } = found;
-            let committed = Committed { position, commit_time, offsets };
-            return self.finish_commit(cx, key, Ok(committed));
-        };
-        let holders = self.cluster.holders(found.sections[place].stream);
-        if holders.is_empty() {
-            return self.locate_later(cx, key, found, place);
-        }
-        let ask = Ask::Pull {
-            at: *cx.rng.pick(&holders),
-            streams: vec![found.sections[place].stream],
-            after: found.position.version.minus_saturating(1),
-            bytes_max: LOCATE_BYTES,
-            wait_ms: 0,
-            want: Version::ZERO,
-            filter: Arc::default(),
-        };
-        let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
-        commit.phase = Phase::Locate(found, place);
-        // The time for a verdict is over: there is one. The question has a time of its own.
-        self.alarms.clear(Item::Commit(key));
-        let deadline = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
-        self.ask_log(cx, key, ask, Some(deadline));
-    }
-
-    fn handle_located(
-        &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
-        mut found: FoundId,
-        place: usize,
-        reply: Reply,
-    ) {
-        let passes = match &reply {
-            // It does not know yet that the version is committed: nothing has been trimmed for that.
-            Reply::Message(Message::Pulled(pulled)) => pulled.through < found.position.version,
-            Reply::Message(_) => false,
-            Reply::Refused(refusal) => refusal.code().class() == Class::Wait,
-            Reply::Lost | Reply::Late => true,
-        };
-        if passes {
-            return self.locate_later(cx, key, found, place);
-        }
-        if let Reply::Message(Message::Pulled(pulled)) = reply
-            && pulled.versions.first().is_some_and(|first| first.version == found.position.version)
-            && let Some([entry]) = pulled.blocks.get(..pulled.versions[0].block_count as usize)
-            && entry.stream == found.sections[place].stream
-            && let Some(body) = pulled.payload.slice(0, entry.bytes as usize)
-        {
-            found.sections[place].base_offset = offset_in(found.position, entry, &body);
-        }
-        self.locate(cx, key, found, place + 1);
-    }
-
-    /// Nobody could be asked for an offset: once more after a while, at last without it.
-    fn locate_later(&mut self, cx: &mut Cx<'_>, key: Key, found: FoundId, place: usize) {
-        let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
-        commit.attempts += 1;
-        if commit.attempts >= ATTEMPTS_MAX {
-            return self.locate(cx, key, found, place + 1);
-        }
-        let wait = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
-        commit.phase = Phase::Locate(found, place);
-        self.alarms.set(Item::Commit(key), cx.now.plus(wait));
-    }
-
     fn finish_commit(&mut self, cx: &mut Cx<'_>, key: Key, result: Result<Committed, Error>) {
         let commit = self.commits.remove(&key).expect("a commit ends once");
         self.ready.remove(&Item::Commit(key));
@@ -784,16 +594,4 @@ impl Session {
 fn patience(cx: &Cx<'_>, commit: &Commit) -> Duration {
     let bytes_ms = commit.bytes * 1000 / BYTES_PER_SECOND_MIN;
     Duration::from_millis(patience_ms(cx, commit.timeouts) + bytes_ms)
-}
-
-/// The first offset of the transaction's section in a block.
-fn offset_in(
-    position: Position,
-    entry: &common::message::PulledBlock,
-    body: &bytes::Bytes,
-) -> Option<Offset> {
-    let block =
-        Block::check(position.version, <_>::default(), entry, body, &Arc::default()).ok()?;
-    let found = block.sections().find(|(_, section)| section.index == position.index);
-    found.map(|(offset, _)| offset)
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use common::message::{Located, Message, Place, StreamState};
-use common::{Backoff, Code, Cx, Endpoint, NodeId, StreamId, Time, Version};
+use common::{Backoff, Code, Cx, Endpoint, NodeId, Refusal, StreamId, Time, Version};
 
 use super::question::{Ask, Reply, unexpected};
 use super::retention::Enforced;
@@ -270,7 +270,12 @@ impl Session {
         if errand.deadline <= cx.now && !is_committing {
             let ms = cx.knobs.client_timeout_ms;
             let detail = format!("the operation did not finish within client_timeout_ms ({ms})");
-            return self.finish_errand(key, Err(Error::new(Code::TimedOut, detail)));
+            let mut refusal = Refusal::new(Code::TimedOut, detail);
+            // A trim that timed out may have taken effect, which its code must keep saying.
+            if matches!(errand.work, Work::Catalog(_)) {
+                refusal = self.cluster.explain(refusal);
+            }
+            return self.finish_errand(key, Err(refusal.into()));
         }
         if errand.deadline > cx.now {
             self.alarms.set(Item::Errand(key), errand.deadline);

@@ -22,8 +22,8 @@ use common::message::{
     ReadVersionRequest, Status, Trim,
 };
 use common::{
-    Backoff, Class, Code, Cx, Endpoint, Epoch, Filter, IdempotencyId, NodeId, Refusal, RequestId,
-    Role, StreamId, Time, Version,
+    Backoff, Code, Cx, Endpoint, Epoch, Filter, IdempotencyId, NodeId, Refusal, RequestId, Role,
+    StreamId, Time, Version,
 };
 
 use super::{Answer, Item, Key, Owner, PATIENCE_DOUBLINGS_MAX, Session, patience_ms};
@@ -333,7 +333,11 @@ impl Session {
         if question.deadline.is_some_and(|deadline| deadline <= cx.now) {
             let ms = cx.knobs.client_timeout_ms;
             let detail = format!("no response within client_timeout_ms ({ms})");
-            return self.deliver(cx, key, Reply::Refused(Refusal::new(Code::TimedOut, detail)));
+            let mut refusal = Refusal::new(Code::TimedOut, detail);
+            if matches!(question.ask, Ask::ReadVersion) {
+                refusal = self.cluster.explain(refusal);
+            }
+            return self.deliver(cx, key, Reply::Refused(refusal));
         }
         let given_up = question.patience(cx);
         if question.target.is_some() && cx.now.since(question.first_sent) >= given_up {
@@ -389,8 +393,7 @@ impl Session {
             return self.deliver(cx, key, Reply::Message(message));
         };
         let refusal = refused.refusal;
-        let passes = matches!(refusal.code().class(), Class::Fenced)
-            || matches!(refusal.code(), Code::Overloaded | Code::Recovering);
+        let passes = self.cluster.note_refusal(&refusal) || refusal.code() == Code::Overloaded;
         if !passes {
             return self.deliver(cx, key, Reply::Refused(refusal));
         }
@@ -412,6 +415,7 @@ impl Session {
         let Question { owner, .. } =
             self.forget_question(key).expect("a question is answered once");
         if let Reply::Message(Message::ReadVersionReply(reply)) = &reply {
+            self.cluster.replica_shortage = None;
             self.saw(reply.version, cx.now);
         }
         match owner {

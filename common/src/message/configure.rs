@@ -33,7 +33,22 @@ pub enum DegradedReason {
     Full,
 }
 
-impl Body for Configure {}
+/// The body is frozen, so `min_replicas` is the payload: one byte, or none (protocol 4).
+impl Body for Configure {
+    fn payload(&self) -> crate::Payload {
+        bytes::Bytes::from_iter(self.wanted.min_replicas).into()
+    }
+
+    fn take_payload(&mut self, payload: bytes::Bytes) -> Result<(), rkyv::rancor::Error> {
+        if payload.len() > 1 {
+            let error = std::io::Error::other("the payload has more than one byte");
+            return Err(rkyv::rancor::Source::new(error));
+        }
+        self.wanted.min_replicas = payload.first().copied();
+        Ok(())
+    }
+}
+
 impl Body for Degraded {}
 
 /// For released messages that contain `Seats`: their bodies are frozen, so the configuration is the payload.
@@ -57,4 +72,5 @@ carries_configuration!(super::Recruit, plan.seats);
 carries_configuration!(super::Serve, plan.seats);
 carries_configuration!(super::CatchUp, plan.seats);
 carries_configuration!(super::Copy, seats);
+carries_configuration!(super::SizedCopy, copy.seats);
 carries_configuration!(super::ClusterView, seats);

@@ -53,6 +53,24 @@ pub struct Copy {
     pub through: Version,
 }
 
+/// A [`Copy`](type@Copy) whose response is limited to what the link carries quickly (protocol 4).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SizedCopy {
+    /// The request.
+    pub copy: Copy,
+    /// The limit of the response; a larger single version is still sent whole.
+    pub bytes_max: u64,
+}
+
+impl SizedCopy {
+    /// `copy` with a limit.
+    #[must_use]
+    pub const fn new(copy: Copy, bytes_max: u64) -> Self {
+        Self { copy, bytes_max }
+    }
+}
+
 /// Log server to log server: whole versions of the share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Copied {

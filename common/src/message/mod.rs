@@ -9,7 +9,7 @@
 //! client  --Pull, Trim, Describe--> log --Pulling, Pulled, Trimmed, Described--> client
 //! client  --Locate, FindId--> log --Located, IdFound--> client
 //! leader  --CatchUp--> absent log server      --CaughtUp--> leader
-//! absent  --Copy--> log server                --Copied--> absent
+//! absent  --Copy, SizedCopy--> log server     --Copied--> absent
 //! log     --FetchBlock--> log server          --FetchedBlock--> log
 //! leader  --Beat, HandOver--> candidate
 //! proxy   --Stalled, Degraded--> leader
@@ -19,6 +19,8 @@
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
 //! newcomer --Join--> leader                   --Joined--> newcomer
 //! leader  --Members--> node
+//! node    --NodeHeartbeat--> node
+//! any     --CommitProbe, PullProbe--> node    --CommitProbeReply, PullProbeReply--> any
 //! any     --Refused--> any
 //! ```
 //!
@@ -31,6 +33,7 @@ mod client;
 mod configure;
 mod copy;
 mod damage;
+mod link;
 mod mend;
 mod pipeline;
 mod recovery;
@@ -44,8 +47,9 @@ pub use client::{
     StreamState, Trim, Trimmed,
 };
 pub use configure::{Configure, Degraded, DegradedReason};
-pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy};
+pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy, SizedCopy};
 pub use damage::{LockSource, LogDamaged};
+pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
 pub use mend::{FetchBlock, FetchedBlock};
 pub use pipeline::{
     Announce, Confirm, Confirmed, Durable, LogState, Push, PushAck, PushBlock, Resolve,
@@ -236,6 +240,12 @@ messages! {
     101 LogDamaged Control,
     110 Configure Control boxed,
     111 Degraded Control,
+    120 NodeHeartbeat Control boxed,
+    121 CommitProbe Commit,
+    122 CommitProbeReply Commit,
+    123 PullProbe Pull,
+    124 PullProbeReply Pull,
+    125 SizedCopy Pull boxed,
 }
 
 impl Message {

@@ -125,6 +125,12 @@ impl EpochPlan {
         self.seats.domain_count(missing) < usize::from(self.replication)
     }
 
+    /// Whether every stream keeps `min_replicas` replicas without the absent log servers and `missing` (I20).
+    #[must_use]
+    pub fn keeps_minimum(&self, missing: impl IntoIterator<Item = NodeId>) -> bool {
+        self.seats.keeps_minimum(self.replication, self.absent.iter().copied().chain(missing))
+    }
+
     /// One more than the log servers that a recovery can leave unlocked (I4).
     #[must_use]
     pub fn confirmations_needed(&self) -> usize {

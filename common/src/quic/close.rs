@@ -96,7 +96,7 @@ pub enum CloseReason {
     #[error("the connection timed out")]
     IdleTimeout,
     /// The peer takes no more connections.
-    #[error("the peer is at its connection limit")]
+    #[error("the peer accepts no connections: it is stopping, or has reached --connections-max")]
     Refused,
     /// The peer broke the framing, or QUIC itself.
     #[error("protocol violation by the peer: {0}")]

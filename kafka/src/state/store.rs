@@ -220,5 +220,6 @@ fn is_outdated(error: &Error) -> bool {
                 | Code::StreamExists
                 | Code::UnknownStream
                 | Code::Recovering
+                | Code::NotEnoughReplicas
         )
 }

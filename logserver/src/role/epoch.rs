@@ -19,7 +19,7 @@ use common::{
 
 use super::LogServer;
 use super::push::{CheckedPush, Pusher};
-use super::repair::catch_up::Follower;
+use super::repair::follower::Follower;
 use crate::log::Log;
 
 /// An epoch that was recruited here.
@@ -278,7 +278,7 @@ impl LogServer {
     }
 
     /// What this server answered to the lock of `epoch`.
-    fn locked_end(&self, epoch: Epoch) -> Option<Version> {
+    pub(super) fn locked_end(&self, epoch: Epoch) -> Option<Version> {
         self.answered_lock.filter(|(of, _)| *of == epoch).map(|(_, end)| end)
     }
 
@@ -428,7 +428,7 @@ impl LogServer {
         self.plan_trim_sync(cx);
         cx.note(Note::RoleChanged { role: Role::LogServer, epoch, began: true });
         Self::answer_recruits(cx, epoch, askers);
-        if self.log.state() == LogState::Full {
+        if self.state() == LogState::Full {
             self.announce_state(cx);
         }
     }

@@ -49,9 +49,10 @@ pub use repair::mend::MendStatus;
 pub use repair::scrub::{ScrubPass, ScrubStatus};
 pub use status::{LogStatus, Standing};
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use common::message::{Lock, Message, Refused};
+use common::message::{Lock, LogState, Message, Refused};
 use common::{
     Code, Cx, Endpoint, Epoch, Event, Mark, NodeId, Note, Refusal, RequestId, Role, SegmentId,
     Timer, Version,
@@ -61,8 +62,8 @@ use crate::log::{CONDENSE, Log, LogEvent, SPARES, WITNESS};
 use epoch::{Generation, Takeover};
 use ids::Ids;
 use pull::Pulls;
-use repair::catch_up::Follower;
 use repair::copy::Copies;
+use repair::follower::Follower;
 use repair::mend::Mends;
 use repair::rebuild::Rebuild;
 use repair::scrub::Scrub;
@@ -112,6 +113,9 @@ pub struct LogServer {
     follower: Option<Follower>,
     /// The number of the last round of copying, of this follower or one before.
     last_round: u64,
+    /// Nodes that are out of reach, or whose disk hangs.
+    unusable: BTreeSet<NodeId>,
+    is_waiting_for_space: bool,
     /// The first epoch that was recruited here since the log was opened.
     first_recruited: Option<Epoch>,
     /// The last lock that was answered: its epoch, and the end of the locked generation in this log.
@@ -144,6 +148,8 @@ impl LogServer {
             early_lock: None,
             follower: None,
             last_round: 0,
+            unusable: BTreeSet::new(),
+            is_waiting_for_space: false,
             first_recruited: None,
             answered_lock: None,
             unreadable: None,
@@ -232,6 +238,17 @@ impl LogServer {
         self.log.shut_down(cx);
     }
 
+    /// Tells whether a write of the disk driver is waiting for space. The log counts as full meanwhile.
+    pub fn set_waiting_for_space(&mut self, cx: &mut Cx<'_>, is_waiting: bool) {
+        if core::mem::replace(&mut self.is_waiting_for_space, is_waiting) != is_waiting {
+            self.announce_state(cx);
+        }
+    }
+
+    fn state(&self) -> LogState {
+        if self.is_waiting_for_space { LogState::Full } else { self.log.state() }
+    }
+
     /// The state's ordering chain; stops the process where it doesn't hold.
     pub fn check(&self) {
         self.log.check();
@@ -288,7 +305,11 @@ impl LogServer {
             Message::Confirm(confirm) => self.handle_confirm(cx, from, epoch, confirm),
             Message::Lock(lock) => self.handle_lock(cx, from, epoch, lock),
             Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, &catch_up),
-            Message::Copy(copy) => self.handle_copy(cx, from, epoch, &copy),
+            Message::Copy(copy) => self.handle_copy(cx, from, epoch, &copy, u64::MAX),
+            Message::SizedCopy(sized) => {
+                self.handle_copy(cx, from, epoch, &sized.copy, sized.bytes_max)
+            }
+            Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
             Message::Copied(copied) if self.rebuild.is_some() => {
                 self.handle_dry_copy(cx, from, epoch, *copied)
             }

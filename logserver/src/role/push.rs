@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use common::message::{Announce, Confirm, Confirmed, Durable, Push, PushAck};
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, Note, Offer, Offset, Payload, Plant, RequestId, StreamId,
-    Version,
+    Code, Cx, Endpoint, Epoch, Mark, Note, Offer, Offset, Payload, Plant, RequestId, Role,
+    StreamId, Version,
 };
 
 use super::LogServer;
@@ -141,7 +141,7 @@ impl LogServer {
     /// Tells every proxy of the epoch how far this server is durable, with the acknowledgements of what the
     /// last flush brought.
     pub(super) fn announce_durable(&mut self, cx: &mut Cx<'_>) {
-        let (durable, state) = (self.log.durable(), self.log.state());
+        let (durable, state) = (self.log.durable(), self.state());
         let Some(generation) = &mut self.generation else { return };
         let epoch = generation.epoch();
         // I8: what a lock may already have answered for is never announced.
@@ -172,7 +172,7 @@ impl LogServer {
         }
         let durable = generation.announced;
         for proxy in generation.pushers.keys() {
-            cx.send(*proxy, epoch, Durable { durable, acks: vec![], state: self.log.state() });
+            cx.send(*proxy, epoch, Durable { durable, acks: vec![], state: self.state() });
         }
     }
 
@@ -187,7 +187,7 @@ impl LogServer {
             return;
         };
         let ack = PushAck { version, base_offsets: bases.clone() };
-        let durable = Durable { durable, acks: vec![ack], state: self.log.state() };
+        let durable = Durable { durable, acks: vec![ack], state: self.state() };
         cx.send(to, generation.epoch(), durable);
     }
 
@@ -204,6 +204,13 @@ impl LogServer {
         epoch: Epoch,
         confirm: Confirm,
     ) {
+        // A rebuild asks whether its epoch is the newest, which a recovery that waits for it can be too.
+        let is_waiting =
+            self.locked == epoch && self.epoch() < epoch && self.locked_end(epoch).is_some();
+        if from.role == Role::LogServer && is_waiting {
+            let durable = self.served_limit();
+            return cx.send(from, epoch, Confirmed { number: confirm.number, durable });
+        }
         if !self.is_accepting(epoch) {
             return self.refuse_epoch(cx, from, epoch);
         }

@@ -165,7 +165,9 @@ impl LogServer {
     fn do_without(&mut self, cx: &mut Cx<'_>, then: Then, segment: SegmentId, what: &str) {
         let (to, request) = match then {
             Then::Hear { from, epoch, message } => match *message {
-                Message::Copy(copy) => return self.copy_damaged(cx, from, epoch, &copy),
+                Message::SizedCopy(sized) => {
+                    return self.copy_damaged(cx, from, epoch, &sized.copy);
+                }
                 Message::FetchBlock(fetch) => return Self::fetch_damaged(cx, from, epoch, fetch),
                 message => (from, request_of(&message)),
             },

@@ -4,7 +4,7 @@ use common::message::LogState;
 use common::{Epoch, Version};
 
 use super::LogServer;
-use super::repair::catch_up::Follower;
+use super::repair::follower::Follower;
 use super::repair::mend::MendStatus;
 use super::repair::scrub::ScrubStatus;
 
@@ -92,7 +92,7 @@ impl LogServer {
             durable: log.durable(),
             known_committed: log.known_committed(),
             served: self.served_limit(),
-            state: log.state(),
+            state: self.state(),
             segments: log.segment_count() as u64,
             spares: log.spare_count() as u64,
             streams: log.index().stream_count() as u64,

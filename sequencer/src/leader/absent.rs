@@ -23,7 +23,7 @@ const RETURN_FINDINGS: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Returns {
     /// Those that the next plan takes back, with the life that has caught up.
-    ready: BTreeMap<NodeId, Peer>,
+    pub(super) ready: BTreeMap<NodeId, Peer>,
     /// Returns in a row that failed.
     failed: u32,
     /// None before.
@@ -43,10 +43,9 @@ impl Returns {
 }
 
 impl Leader {
-    /// Tells the absent log servers to catch up.
+    /// Tells the absent log servers, and replacement nodes, to catch up.
     pub(super) fn ask_to_catch_up(&self, cx: &mut Cx<'_>) {
-        let Some(plan) = &self.plan else { return };
-        assert!(matches!(self.phase, Phase::Serving), "nobody catches up in {}", self.phase.name());
+        let Some(plan) = self.catch_up_plan() else { return };
         for node in &plan.absent {
             // Without an entry that has it, nothing is known of what it has.
             let Some((present, absent)) = boundary(&self.state.generations, *node) else {
@@ -60,6 +59,7 @@ impl Leader {
             };
             cx.send(whoever(*node, Role::LogServer), self.epoch, catch_up);
         }
+        self.ask_heirs_to_catch_up(cx);
     }
 
     pub(super) fn handle_caught_up(
@@ -72,16 +72,26 @@ impl Leader {
         if is_serving && caught_up.is_near && self.is_being_added(from.node) {
             return self.rebalance.note_near(from.peer());
         }
-        let is_absent = self.plan.as_ref().is_some_and(|plan| plan.absent.contains(&from.node));
+        let Some(plan) = self.catch_up_plan() else { return };
+        let is_absent = plan.absent.contains(&from.node);
         let inherits = self.inherits_from(from.node).is_some();
-        if !matches!(self.phase, Phase::Serving) || !(is_absent || inherits) || !caught_up.is_near {
+        if !(is_absent || inherits) || !caught_up.is_near {
             return;
         }
-        if cx.now < self.returns.not_before || self.is_excluded(cx.now, from.node) {
+        if cx.now < self.returns.not_before || self.is_excluded(cx, from.node) {
             return;
+        }
+        // A recovery that waits for its minimum may need several.
+        let mut ready = BTreeMap::from([(from.node, from.peer())]);
+        if !is_serving {
+            self.replicas.caught_up.append(&mut ready);
+            ready.clone_from(&self.replicas.caught_up);
+            if !self.has_minimum_with(cx, &ready) {
+                return;
+            }
         }
         self.recover(cx, if inherits { "seat_inherited" } else { "log_server_returns" });
-        self.returns.ready.insert(from.node, from.peer());
+        self.returns.ready = ready;
     }
 
     /// Whether the plan has a log server that the last generation was written without.

@@ -13,7 +13,7 @@ use common::placement::{Placement, SLOTS_MAX};
 use common::{Code, Cx, Endpoint, Epoch, NodeId, Refusal};
 
 use super::members::{Change, Judgement};
-use super::{Leader, list};
+use super::{Leader, Phase, list};
 
 impl Leader {
     pub(super) fn handle_configure(
@@ -25,22 +25,27 @@ impl Leader {
     ) {
         let Configure { request, wanted } = asked;
         let membership = &self.state.membership;
-        let refusal = if let Some(Judgement::No(code, detail)) = self.judge_standing() {
-            Refusal::new(code, detail)
-        } else {
-            match self.reconfigured(cx, membership, &wanted) {
-                // Persisted: `state` is what the register holds.
-                Ok(new) if new == *membership.seats.configuration() => {
-                    return cx.send(from, epoch, MemberChanged { request });
+        // A cluster below its minimum has no epoch, and lowering the minimum is the way out.
+        let is_short = matches!(self.phase, Phase::Waiting) || self.catch_up_plan().is_some();
+        let minimum = membership.seats.configuration().min_replicas;
+        let lowers = is_short && wanted.min_replicas.is_some() && wanted.min_replicas < minimum;
+        let refusal =
+            if let Some(Judgement::No(code, detail)) = self.judge_standing().filter(|_| !lowers) {
+                Refusal::new(code, detail)
+            } else {
+                match self.reconfigured(cx, membership, &wanted) {
+                    // Persisted: `state` is what the register holds.
+                    Ok(new) if new == *membership.seats.configuration() => {
+                        return cx.send(from, epoch, MemberChanged { request });
+                    }
+                    Ok(_) => {
+                        self.changes.push(Change::Configure(Box::new(wanted)));
+                        self.recover(cx, "configured");
+                        Refusal::new(Code::Recovering, "the configuration is being changed")
+                    }
+                    Err(refusal) => refusal,
                 }
-                Ok(_) => {
-                    self.changes.push(Change::Configure(Box::new(wanted)));
-                    self.recover(cx, "configured");
-                    Refusal::new(Code::Recovering, "the configuration is being changed")
-                }
-                Err(refusal) => refusal,
-            }
-        };
+            };
         cx.send(from, epoch, Refused { request, refusal });
     }
 
@@ -56,9 +61,11 @@ impl Leader {
         let epoch = self.state.epoch.plus(1);
         new.proxy_count = role_count("proxies", wanted.proxy_count)?.or(new.proxy_count);
         new.resolver_count = role_count("resolvers", wanted.resolver_count)?.or(new.resolver_count);
+        new.min_replicas = wanted.min_replicas.or(new.min_replicas);
         if wanted.concerns_placement() {
             let base = new.change.as_ref().filter(|_| !wanted.cancels);
             let change = self.plan_change(cx, membership, base, &current, wanted)?;
+            self.judge_rebuilds(&new, &current, &change)?;
             match &mut new.change {
                 _ if change.target == current => {
                     new.cancel_change(&current, epoch);
@@ -73,10 +80,44 @@ impl Leader {
         } else if wanted.cancels {
             new.cancel_change(&current, epoch);
         }
+        if new.min_replicas != membership.seats.configuration().min_replicas {
+            self.judge_minimum(membership, &new, &current)?;
+        }
         if new != *membership.seats.configuration() {
-            new.file_checksum = Some(self.file_checksum());
+            new.file_checksum = Some(self.file_checksum(cx));
         }
         Ok(new)
+    }
+
+    /// A new minimum must fit the replication, and a higher one must not stop the cluster.
+    fn judge_minimum(
+        &self,
+        membership: &Membership,
+        new: &Configuration,
+        current: &Placement,
+    ) -> Result<(), Refusal> {
+        let minimum = new.min_replicas.unwrap_or(1);
+        let replication =
+            new.change.as_ref().map_or(current, |change| &change.target).replication();
+        if !(1..=replication).contains(&minimum) {
+            let detail =
+                format!("min_replicas ({minimum}) must be from 1 to replication ({replication})");
+            return Err(invalid(detail));
+        }
+        let absent = self.state.generations.last().map_or(&[][..], |last| &last.absent);
+        let mut seats = membership.seats.clone();
+        seats.configure(new.clone());
+        let is_raised = new.min_replicas > membership.seats.configuration().min_replicas;
+        if is_raised && !seats.keeps_minimum(current.replication(), absent.iter().copied()) {
+            let absent = list("log servers", absent.iter().copied());
+            let detail =
+                format!("min_replicas ({minimum}) would stop writes while {absent} are absent");
+            return Err(Refusal::new(Code::NodeNeeded, detail));
+        }
+        match &new.change {
+            Some(change) if is_raised => self.judge_rebuilds(new, current, change),
+            _ => Ok(()),
+        }
     }
 
     /// The placement of the last generation.
@@ -135,10 +176,7 @@ impl Leader {
         };
         let allows_single_replica =
             wanted.allows_single_replica || base.is_some_and(|change| change.allows_single_replica);
-        let change =
-            PlacementChange { target, is_spread, prepared: Vec::new(), allows_single_replica };
-        self.judge_rebuilds(current, &change)?;
-        Ok(change)
+        Ok(PlacementChange { target, is_spread, prepared: Vec::new(), allows_single_replica })
     }
 
     fn log_servers_after(
@@ -180,15 +218,23 @@ impl Leader {
     }
 
     /// A rebuild takes a replica away for its duration.
-    fn judge_rebuilds(&self, current: &Placement, change: &PlacementChange) -> Result<(), Refusal> {
+    fn judge_rebuilds(
+        &self,
+        configuration: &Configuration,
+        current: &Placement,
+        change: &PlacementChange,
+    ) -> Result<(), Refusal> {
         let rebuilt = current.seats().filter(|seat| current.gains(*seat, &change.target));
         let rebuilt: Vec<NodeId> = rebuilt.map(|seat| self.node_in(seat)).collect();
         let replication = current.replication();
-        if rebuilt.is_empty() || change.missing_max(replication) > 0 {
+        if rebuilt.is_empty() || configuration.rebuild_missing_max(change, replication) > 0 {
             return Ok(());
         }
         let (left, remedy) = match replication {
             1 => ("no replica", ""),
+            _ if change.missing_max(replication) > 0 => {
+                ("fewer than min_replicas replicas", "lower --min-replicas, or ")
+            }
             _ => ("a single replica", "pass --allow-single-replica, or "),
         };
         let detail = format!(

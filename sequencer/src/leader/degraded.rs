@@ -1,18 +1,55 @@
-//! A log server that stays slow or full is left out like a failed one, and is kept out for a while.
+//! A log server that is slow, hung or full is left out like a failed one, and is kept out for a while.
+//!
+//! | evidence | from | acted on after |
+//! |---|---|---|
+//! | its disk completes nothing, and most others do | heartbeats | 10 ticks of `watch_ms`, doubled after each exclusion |
+//! | its flushes take `slow_flush_ms` and 5 times the others' median | heartbeats | 30 ticks |
+//! | its host gives it no CPU for much of the time, unlike the others | heartbeats | at once; it takes seconds to show |
+//! | it alone delays most batches, or it alone is full | a proxy | `degraded_after_ms` |
+//!
+//! Nothing is left out below `min_replicas`, and nothing for slowness below two replicas.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
-use common::message::{Degraded, DegradedReason};
-use common::{Cx, Endpoint, Mark, NodeId, Note, Time};
+use common::connectivity::LinkState;
+use common::message::{Degraded, DegradedReason, EpochPlan, NodeHeartbeat};
+use common::{Cx, Endpoint, Mark, NodeId, Note, Plant, Time};
 
 use super::{Leader, Phase, doubled};
 
-/// The pause before a return grows to 16 times `degraded_after_ms`.
+/// The pause before a return grows to 16 times its first length.
 const PAUSE_DOUBLINGS_MAX: u32 = 4;
+/// An exclusion no longer lengthens the next one after this time.
+const EXCLUSION_MEMORY: Duration = Duration::from_secs(600);
+const HUNG_TICKS: u64 = 10;
+const SLOW_TICKS: u64 = 30;
+const SLOW_RATIO: u64 = 5;
 
-/// Log servers that this leader has left out: how often, and when they may return.
+/// What this leader knows of degraded log servers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Exclusions(BTreeMap<NodeId, (u32, Time)>);
+pub(super) struct Exclusions {
+    excluded: BTreeMap<NodeId, Exclusion>,
+    /// Log servers whose disk is slow now, and since when.
+    slow_since: BTreeMap<NodeId, Time>,
+}
+
+/// How often a log server was left out, and when it may return.
+#[derive(Clone, Copy, Debug, Default)]
+struct Exclusion {
+    count: u32,
+    hung_count: u32,
+    until: Time,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Defect {
+    DelaysCommits,
+    Full,
+    SlowDisk,
+    HungDisk,
+    Starved,
+}
 
 impl Leader {
     pub(super) fn handle_degraded(&mut self, cx: &mut Cx<'_>, from: Endpoint, told: Degraded) {
@@ -20,28 +57,159 @@ impl Leader {
         if !plan.proxies.contains(&from) || !plan.log_servers.contains(&told.server) {
             return;
         }
-        let node = told.server.node;
-        let (cause, state) = match told.reason {
-            DegradedReason::Slow => ("log_server_slow", "slow"),
-            DegradedReason::Full => ("log_server_full", "full"),
+        let defect = match told.reason {
+            DegradedReason::Slow => Defect::DelaysCommits,
+            DegradedReason::Full => Defect::Full,
         };
-        if !plan.can_do_without(node) {
-            let detail = format!("{node} is {state}, and stays: its streams have no other replica");
-            return cx.note(Note::Warning { code: cause, detail });
+        let node = told.server.node;
+        if can_leave_out(plan, node, defect) {
+            return self.leave_out(cx, node, defect);
         }
-        let (count, until) = self.exclusions.0.entry(node).or_default();
-        *count = (*count + 1).min(PAUSE_DOUBLINGS_MAX);
-        *until = cx.now.plus(doubled(cx.knobs.degraded_after_ms, *count));
-        let detail = format!("{node} is {state}: its streams continue with one replica fewer");
-        cx.note(Note::Warning { code: cause, detail });
-        cx.mark(Mark::DegradedLogLeftOut);
-        self.replicas.degraded.insert(node);
-        self.recover(cx, cause);
+        let detail =
+            format!("{node} is {}, and stays: too few replicas would remain", defect.word());
+        cx.note(Note::Warning { code: defect.cause(), detail });
     }
 
-    /// Whether `node` stays out for now. A slow replica is better than two missing ones.
-    pub(super) fn is_excluded(&self, now: Time, node: NodeId) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.absent == [node])
-            && self.exclusions.0.get(&node).is_some_and(|(_, until)| now < *until)
+    /// Compares the log servers while the epoch serves.
+    pub(super) fn observe_log_servers(&mut self, cx: &mut Cx<'_>) {
+        let Some(plan) = self.plan.as_ref().filter(|_| cx.knobs.degraded_after_ms > 0) else {
+            return;
+        };
+        let slow = plan.placed().into_iter().filter(|node| self.has_slow_disk(cx, plan, *node));
+        let since = |node| (node, *self.exclusions.slow_since.get(&node).unwrap_or(&cx.now));
+        self.exclusions.slow_since = slow.map(since).collect();
+        self.exclusions.excluded.retain(|_, of| cx.now.since(of.until) < EXCLUSION_MEMORY);
+
+        let slow_ms = (SLOW_TICKS * cx.knobs.watch_ms).min(cx.knobs.degraded_after_ms);
+        let defect_of = |node: NodeId| {
+            let since = self.exclusions.slow_since.get(&node);
+            let stays_slow =
+                since.is_some_and(|at| cx.now.since(*at).as_millis() >= slow_ms.into());
+            if self.has_hung_disk(cx, plan, node) && !cx.planted(Plant::HungDiskStays) {
+                return Some((node, Defect::HungDisk));
+            }
+            if self.is_starved(cx, node) && node != cx.me.node {
+                return Some((node, Defect::Starved));
+            }
+            (stays_slow && !cx.planted(Plant::SlowDiskStays)).then_some((node, Defect::SlowDisk))
+        };
+        let mut defects = plan.log_servers.iter().filter_map(|server| defect_of(server.node));
+        if let Some((node, defect)) = defects.find(|(node, of)| can_leave_out(plan, *node, *of)) {
+            self.leave_out(cx, node, defect);
+        } else if self.has_starved_role(cx, plan) {
+            self.recover(cx, Defect::Starved.cause());
+        }
     }
+
+    /// Log servers whose disks are much slower than their peers', while this node leads an epoch that serves.
+    pub fn slow_log_servers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let is_serving = matches!(self.phase, Phase::Serving);
+        self.exclusions.slow_since.keys().copied().filter(move |_| is_serving)
+    }
+
+    /// Whether `node` stays out for now. A slow replica is better than too few.
+    pub(super) fn is_excluded(&self, cx: &Cx<'_>, node: NodeId) -> bool {
+        let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return false };
+        let is_paused = self.exclusions.excluded.get(&node).is_some_and(|of| cx.now < of.until);
+        let is_slow = self.exclusions.slow_since.contains_key(&node) || self.is_starved(cx, node);
+        let is_slow = is_slow && replica_count(plan, None) > 1;
+        (is_slow || (is_paused && plan.absent == [node])) && plan.keeps_minimum(None)
+    }
+
+    /// The epoch ends because nodes fell silent. If they are back soon they may do so again, and each return
+    /// costs two epochs, so it waits a little longer each time.
+    pub(super) fn pause_silent_log_servers(&mut self, cx: &Cx<'_>) {
+        for server in self.plan.iter().flat_map(|plan| &plan.log_servers) {
+            if self.connectivity.link(server.node) == LinkState::Broken {
+                self.exclusions.pause(cx.now, server.node, cx.knobs.degraded_after_ms / 20);
+            }
+        }
+    }
+
+    fn leave_out(&mut self, cx: &mut Cx<'_>, node: NodeId, defect: Defect) {
+        // Disks and stalls are still measured during catch-up, so the node need not stay out for long on suspicion.
+        let pause_ms = match defect {
+            Defect::DelaysCommits | Defect::Full => cx.knobs.degraded_after_ms,
+            Defect::SlowDisk | Defect::HungDisk | Defect::Starved => {
+                cx.knobs.degraded_after_ms / 10
+            }
+        };
+        let exclusion = self.exclusions.pause(cx.now, node, pause_ms);
+        if defect == Defect::HungDisk {
+            exclusion.hung_count = (exclusion.hung_count + 1).min(PAUSE_DOUBLINGS_MAX);
+        }
+        let detail =
+            format!("{node} is {}: its streams continue with one replica fewer", defect.word());
+        cx.note(Note::Warning { code: defect.cause(), detail });
+        cx.mark(Mark::DegradedLogLeftOut);
+        self.replicas.degraded.insert(node);
+        self.recover(cx, defect.cause());
+    }
+
+    fn has_hung_disk(&self, cx: &Cx<'_>, plan: &EpochPlan, node: NodeId) -> bool {
+        let count = self.exclusions.excluded.get(&node).map_or(0, |of| of.hung_count);
+        let limit_ms = (HUNG_TICKS * cx.knobs.watch_ms) << count;
+        let measured = self.own_and_median(plan, node, |heartbeat| Some(heartbeat.disk_wait_ms));
+        measured.is_some_and(|(own, median)| own >= limit_ms && own >= SLOW_RATIO * median)
+    }
+
+    fn has_slow_disk(&self, cx: &Cx<'_>, plan: &EpochPlan, node: NodeId) -> bool {
+        let limit_us = cx.knobs.slow_flush_ms.saturating_mul(1000);
+        let measured = self.own_and_median(plan, node, |heartbeat| heartbeat.flush_us);
+        measured.is_some_and(|(own, median)| own >= limit_us && own >= SLOW_RATIO * median)
+    }
+
+    /// A measurement of `node`, and the upper median of the other present log servers'.
+    fn own_and_median(
+        &self,
+        plan: &EpochPlan,
+        node: NodeId,
+        measure: impl Fn(&NodeHeartbeat) -> Option<u64>,
+    ) -> Option<(u64, u64)> {
+        let of = |node: NodeId| measure(self.connectivity.heartbeat(node)?);
+        let others = plan.log_servers.iter().filter(|server| server.node != node);
+        let mut others: Vec<u64> = others.filter_map(|server| of(server.node)).collect();
+        others.sort_unstable();
+        of(node).zip(others.get(others.len() / 2).copied())
+    }
+}
+
+impl Exclusions {
+    fn pause(&mut self, now: Time, node: NodeId, first_ms: u64) -> &mut Exclusion {
+        let exclusion = self.excluded.entry(node).or_default();
+        exclusion.count = (exclusion.count + 1).min(PAUSE_DOUBLINGS_MAX);
+        exclusion.until = now.plus(doubled(first_ms, exclusion.count));
+        exclusion
+    }
+}
+
+impl Defect {
+    const fn cause(self) -> &'static str {
+        match self {
+            Self::DelaysCommits | Self::SlowDisk => "log_server_slow",
+            Self::Full => "log_server_full",
+            Self::HungDisk => "log_server_hung",
+            Self::Starved => "node_starved",
+        }
+    }
+
+    const fn word(self) -> &'static str {
+        match self {
+            Self::DelaysCommits | Self::SlowDisk => "slow",
+            Self::Full => "full",
+            Self::HungDisk => "not completing writes",
+            Self::Starved => "starved of CPU time",
+        }
+    }
+}
+
+fn can_leave_out(plan: &EpochPlan, node: NodeId, defect: Defect) -> bool {
+    let replicas_min = if defect == Defect::Full { 1 } else { 2 };
+    plan.keeps_minimum([node]) && replica_count(plan, Some(node)) >= replicas_min
+}
+
+/// The fewest replicas that a stream has without the absent log servers and `missing`.
+fn replica_count(plan: &EpochPlan, missing: Option<NodeId>) -> usize {
+    let missing = plan.absent.iter().copied().chain(missing);
+    usize::from(plan.replication).saturating_sub(plan.seats.domain_count(missing))
 }

@@ -1,7 +1,7 @@
 //! Following: who hears a leader leaves the register alone; who hears none for a time takes it over.
 //!
 //! ```text
-//!  Following --no beat for silence + jitter, or HandOver--> Reading -> Claiming -> ...  leads from here,
+//!  Following --no linked node hears a leader, or HandOver--> Reading -> Claiming -> ...  leads from here,
 //!     ^  ^                                                     |          |             Beat every beat_ms
 //!     |  `--- the register shows an epoch never heard of ------'          |
 //!     `------ a claim or a publication is lost, a newer leader's Beat ----'
@@ -13,8 +13,9 @@
 
 use std::time::Duration;
 
+use common::connectivity::LinkState;
 use common::message::{Beat, HandOver};
-use common::{Cx, Endpoint, Epoch, Mark, NodeId, Role};
+use common::{Cx, Endpoint, Epoch, Mark, NodeId, Plant, Role};
 
 use super::lock::whoever;
 use super::replicas::Replicas;
@@ -31,7 +32,7 @@ impl Leader {
         self.topology.candidates.len() > 1
     }
 
-    fn rivals(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+    pub(super) fn rivals(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         self.topology.candidates.iter().copied().filter(move |node| *node != me)
     }
 
@@ -58,6 +59,8 @@ impl Leader {
         self.shunned.clear();
         self.replicas = Replicas::default();
         self.late_count = 0;
+        self.beat_at = cx.now;
+        self.election.end(self.has_register(cx.now, cx.knobs));
         cx.disarm(BEAT);
         self.enter(cx, Phase::Following);
     }
@@ -80,6 +83,12 @@ impl Leader {
         if epoch < self.known_epoch() || (self.is_leading && epoch == self.epoch) {
             return;
         }
+        // A leader that has asked for a takeover leads on until the claim is made.
+        let is_taken_over = self.election.handed_over == Some((from.node, epoch));
+        if is_taken_over && self.has_register(cx.now, cx.knobs) {
+            return;
+        }
+        self.beat_at = cx.now;
         self.heard = epoch;
         self.yields = 0;
         self.deaf_takeovers = 0;
@@ -94,20 +103,47 @@ impl Leader {
 
     /// The leader has been silent for too long.
     pub(super) fn take_over(&mut self, cx: &mut Cx<'_>) {
+        if self.other_leader(cx).is_some() {
+            cx.mark(Mark::LeaderHeardByOthers);
+            return self.arm_retry(cx);
+        }
         self.deaf_takeovers = self.deaf_takeovers.saturating_add(1);
         let leader = self.heard_from.map(|leader| leader.node);
-        self.gone.extend(leader.filter(|node| *node != cx.me.node));
+        let is_gone = |node: &NodeId| *node != cx.me.node && !self.is_monitored(*node);
+        self.gone.extend(leader.filter(is_gone));
         self.recover(cx, "leader_silent");
     }
 
-    /// The leader stops and says so: no need to wait for its silence.
-    pub(super) fn handle_hand_over(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
-        if matches!(self.phase, Phase::Following) && epoch >= self.known_epoch() {
-            self.heard = epoch;
-            self.gone.insert(from.node);
-            cx.mark(Mark::LeaderHandedOver);
-            self.recover(cx, "handed_over");
+    /// Takes over as soon as the last linked node has stopped hearing the leader.
+    pub(super) fn observe_as_follower(&mut self, cx: &mut Cx<'_>, had_leader: bool) {
+        if let Some(epoch) = self.other_leader(cx) {
+            (self.heard, self.yields, self.deaf_takeovers) = (epoch, 0, 0);
+            return;
         }
+        let link = self.heard_from.map(|leader| self.connectivity.link(leader.node));
+        let is_silent = cx.now.since(self.beat_at).as_millis() >= cx.knobs.leader_silence_ms.into();
+        let may_lead = !cx.planted(Plant::NobodyFollows);
+        if had_leader && (is_silent || link == Some(LinkState::Dead)) && may_lead {
+            self.take_over(cx);
+        }
+    }
+
+    /// The leader stops, or it or another candidate finds that this one should lead.
+    pub(super) fn handle_hand_over(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
+        if !matches!(self.phase, Phase::Following) || epoch < self.known_epoch() {
+            return;
+        }
+        self.heard = epoch;
+        self.election.handed_over = Some((from.node, epoch));
+        if self.other_leader(cx).is_some() || cx.planted(Plant::NobodyFollows) {
+            self.election.handed_over = None;
+            return;
+        }
+        if !self.is_monitored(from.node) {
+            self.gone.insert(from.node);
+        }
+        cx.mark(Mark::LeaderHandedOver);
+        self.recover(cx, "handed_over");
     }
 
     /// Lets another candidate lead, if one is known to live. Called before a stop in good order.
@@ -125,10 +161,7 @@ impl Leader {
         if !self.is_leading {
             return;
         }
-        let patience = Duration::from_millis(cx.knobs.recovery_patience_ms);
-        let is_stuck =
-            !matches!(self.phase, Phase::Serving) && cx.now.since(self.recovering_since) > patience;
-        if !is_stuck {
+        if self.led_epoch(cx.now, cx.knobs).is_some() {
             for node in self.rivals(cx.me.node) {
                 cx.send(whoever(node, Role::Leader), self.epoch, Beat {});
             }

@@ -69,7 +69,10 @@ impl Leader {
         let membership = &self.state.membership;
         // One that has moved may be the very one that Finding waits for: it is heard also then.
         let is_known = membership.joined.of_disk(card.disk).is_some();
-        let is_missed = matches!(self.phase, Phase::Finding { .. }) && self.is_late(cx);
+        let is_missed = match self.phase {
+            Phase::Finding { .. } => self.is_late(cx),
+            _ => matches!(self.phase, Phase::Waiting),
+        };
         if let Some(no) = self.judge_standing().filter(|_| !(is_known && is_missed)) {
             return no;
         }

@@ -3,10 +3,12 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use common::connectivity::LinkState;
 use common::message::{ClusterView, FindCluster, Lock, Locked};
 use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Plant, Role, Time};
 
 use super::recovery_version::Start;
+use super::watch::LATE_FINDINGS;
 use super::{Leader, Phase};
 
 /// An answer that takes so many times `finding_ms` is no matter of distance: its node was away.
@@ -95,7 +97,7 @@ impl Leader {
 
     /// From when on the phase may do without those that are silent.
     pub(super) fn late_at(&self, cx: &Cx<'_>) -> Time {
-        self.since.plus(self.distance.patience.max(Duration::from_millis(cx.knobs.finding_ms)))
+        self.since.plus(self.distance.patience.max(self.scaled(cx.knobs.finding_ms)))
     }
 
     pub(super) fn is_late(&self, cx: &Cx<'_>) -> bool {
@@ -105,7 +107,9 @@ impl Leader {
     /// Whether those that are not waited for, because they are gone, are all that is missing.
     fn lacks_only_gone(&self, cx: &Cx<'_>, lives: &Gather<NodeId, Endpoint>) -> bool {
         lives.answered_count() > 0
-            && lives.silent().all(|node| self.gone.contains(&node))
+            && lives
+                .silent()
+                .all(|node| self.gone.contains(&node) || self.connectivity.link(node).is_down())
             && self.judge_silence(cx, lives.silent()) == Silence::Bearable
     }
 
@@ -129,6 +133,11 @@ impl Leader {
         if lives.answer(from.node, from) == Gathered::Enough {
             return self.lock_logs(cx);
         }
+        self.end_finding_early(cx);
+    }
+
+    /// Goes on if only nodes that are known to be gone have not answered.
+    pub(super) fn end_finding_early(&mut self, cx: &mut Cx<'_>) {
         let Phase::Finding { lives } = &self.phase else { return };
         if self.lacks_only_gone(cx, lives) {
             cx.mark(Mark::RecoveredWithoutNode);
@@ -141,7 +150,12 @@ impl Leader {
     pub(super) fn find_no_longer(&mut self, cx: &mut Cx<'_>) {
         let Phase::Finding { lives } = &self.phase else { return };
         let is_heard = lives.answered_count() > 0;
+        // A node whose heartbeats arrive is only slow, and leaving it out would cost another epoch.
+        let is_coming = |node| self.connectivity.link(node) == LinkState::Up;
+        let waits_on = lives.silent().any(is_coming)
+            && cx.now.since(self.since) < self.scaled(LATE_FINDINGS * cx.knobs.finding_ms);
         if self.is_late(cx)
+            && !waits_on
             && is_heard
             && self.judge_silence(cx, lives.silent()) == Silence::Bearable
         {
@@ -160,6 +174,28 @@ impl Leader {
         }
     }
 
+    /// Goes on if only log servers that will be left out anyway have not answered the lock.
+    pub(super) fn end_locking_early(&mut self, cx: &mut Cx<'_>) {
+        let Phase::Locking { locks } = &self.phase else { return };
+        let is_left_out = |node: NodeId| {
+            self.replicas.degraded.contains(&node) || !self.connectivity.can_use(cx.me.node, node)
+        };
+        if locks.answered_count() > 0
+            && locks.silent().all(is_left_out)
+            && self.judge_silence(cx, self.not_locked(locks)) == Silence::Bearable
+            && self.keeps_two_replicas(self.not_locked(locks))
+        {
+            self.end_lock(cx);
+        }
+    }
+
+    fn keeps_two_replicas(&self, missing: impl Iterator<Item = NodeId>) -> bool {
+        self.state.generations.last().is_some_and(|last| {
+            let missing = last.absent.iter().copied().chain(missing);
+            self.state.membership.seats.domain_count(missing) + 2 <= usize::from(last.replication)
+        })
+    }
+
     /// Those of the old log servers that have not answered the lock, found or not.
     pub(super) fn not_locked(
         &self,
@@ -174,7 +210,10 @@ impl Leader {
     /// all answered, and it was not enough.
     pub(super) fn misses_log(&self, node: NodeId) -> bool {
         let Phase::Locking { locks } = &self.phase else { return false };
-        locks.silent().next().is_none() && self.not_locked(locks).any(|silent| silent == node)
+        let is_waiting = locks.silent().next().is_none() || self.catch_up_plan().is_some();
+        is_waiting
+            && !self.lives.contains_key(&node)
+            && self.not_locked(locks).any(|silent| silent == node)
     }
 
     fn lock_logs(&mut self, cx: &mut Cx<'_>) {
@@ -216,8 +255,9 @@ impl Leader {
             locked.durable
         );
         if locks.answer(from.node, locked) == Gathered::Enough {
-            self.end_lock(cx);
+            return self.end_lock(cx);
         }
+        self.end_locking_early(cx);
     }
 
     /// A role on the present life of a node.

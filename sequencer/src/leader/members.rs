@@ -197,6 +197,7 @@ impl Leader {
                 }
             }
         }
+        self.adopt_minimum(cx, &mut membership);
         membership.check().expect("decisions keep the order");
         membership
     }
@@ -222,7 +223,6 @@ impl Leader {
         if !self.changes.is_empty() {
             return self.recover(cx, "seat_given");
         }
-        self.ask_heirs_to_catch_up(cx);
         let membership = &self.state.membership;
         let can_lead =
             |node: &NodeId| self.lives.contains_key(node) && !membership.is_leaving(*node);
@@ -305,7 +305,7 @@ impl Leader {
         apart.or(alike).or(free.first()).copied()
     }
 
-    fn ask_heirs_to_catch_up(&self, cx: &mut Cx<'_>) {
+    pub(super) fn ask_heirs_to_catch_up(&self, cx: &mut Cx<'_>) {
         for of in self.passing_seats() {
             let Some(heir) = self.state.membership.seats.heir(of) else { continue };
             if let Some(plan) = self.plan_with_heir(of) {
@@ -323,7 +323,7 @@ impl Leader {
     /// The plan as if the heir of `of` sat there and were absent; `None` while too many copies are missing.
     fn plan_with_heir(&self, of: NodeId) -> Option<EpochPlan> {
         let seats = &self.state.membership.seats;
-        let mut plan = self.plan.clone()?;
+        let mut plan = self.catch_up_plan()?.clone();
         // The epoch serves, so they are whole.
         plan.returning.clear();
         for absent in &mut plan.absent {

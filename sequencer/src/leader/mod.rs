@@ -3,6 +3,8 @@
 //! ```text
 //!  Following: hears a leader, or waits for one; see `follow`
 //!     |  silence
+//!     |  .--> Waiting: too few nodes are linked, or another candidate should lead; see `election`
+//!     v  v
 //!  Reading -> Claiming -> Finding -> Locking -> Recruiting -> Proving -> Publishing -> Announcing -> Serving
 //!  register   CAS e+1     nodes'     log         roles of     recovery   CAS: commit   Serve to      watch
 //!                         lives      servers     the plan     transaction point (I10)  nodes
@@ -29,17 +31,21 @@
 //! - I9: RV covers every acknowledged version while fewer than `replication` log servers are absent, silent
 //!   or damaged: see `recovery_version` and `replicas`. A silent or damaged one is *absent* from the next
 //!   generation: it keeps its share, with a copy less, until it has caught up.
+//! - I20: no generation is published while too few log servers answer for `min_replicas`: see `minimum`.
 //! - I5: RTV - RV >= FENCE_JUMP.
 //! - I10: `Serve` is sent only after the compare-and-set of Publishing is known to have succeeded.
 
 mod absent;
 mod configure;
 mod degraded;
+mod election;
 mod follow;
 mod history;
 mod join;
+mod links;
 mod lock;
 mod members;
+mod minimum;
 mod prove;
 mod rebalance;
 mod recovery_version;
@@ -53,6 +59,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use absent::Returns;
+use common::connectivity::Connectivity;
 use common::membership::Membership;
 use common::message::{EpochPlan, Locked};
 use common::register::{RegisterState, Revision};
@@ -123,7 +130,9 @@ enum Phase {
     Idle,
     /// Somebody else leads, or nobody does yet.
     Following,
-    /// Waiting for the register's value. With `then`, to learn what became of an indeterminate write.
+    /// Nobody leads, and this candidate may not claim an epoch yet.
+    Waiting,
+    /// Waiting for the register's value. With `checking`, to learn what became of an indeterminate write.
     Reading { checking: Option<Checking> },
     /// Waiting for the compare-and-set that takes the register to the new epoch.
     Claiming { wanted: RegisterState },
@@ -155,6 +164,7 @@ impl Phase {
         match self {
             Self::Idle => "idle",
             Self::Following => "following",
+            Self::Waiting => "waiting_for_nodes",
             Self::Reading { .. } => "reading_register",
             Self::Claiming { .. } => "claiming_epoch",
             Self::Finding { .. } => "finding_nodes",
@@ -221,6 +231,7 @@ pub struct Leader {
     exclusions: degraded::Exclusions,
     /// Settings that were not in force when the last epoch began to serve.
     warnings: Vec<String>,
+    has_warned_of_minimum: bool,
     /// Decided, and to be written by the next claim.
     changes: Vec<Change>,
     /// Since this leader began to lead: when each node was last heard of.
@@ -237,6 +248,12 @@ pub struct Leader {
     doubted: BTreeSet<NodeId>,
     last_cause: &'static str,
     history: History,
+    /// The failure detector's latest view.
+    connectivity: Connectivity,
+    election: election::Election,
+    links: links::Links,
+    /// When the last beat came.
+    beat_at: Time,
 }
 
 /// What `status` shows of a leader.
@@ -296,6 +313,7 @@ impl Leader {
             rebalance: rebalance::Rebalance::default(),
             exclusions: degraded::Exclusions::default(),
             warnings: Vec::new(),
+            has_warned_of_minimum: false,
             changes: Vec::new(),
             heard_at: BTreeMap::new(),
             shunned: BTreeSet::new(),
@@ -305,6 +323,10 @@ impl Leader {
             doubted: BTreeSet::new(),
             last_cause: "start",
             history: History::default(),
+            connectivity: Connectivity::default(),
+            election: election::Election::default(),
+            links: links::Links::default(),
+            beat_at: Time::ZERO,
         }
     }
 
@@ -391,6 +413,8 @@ impl Leader {
         }
         self.note_failed_return_if_unwritten(cx);
         self.last_cause = cause;
+        self.election.since = cx.now;
+        self.links = links::Links::default();
         self.returns.take_ready();
         self.rebalance.forget_epoch();
         self.plan = None;
@@ -420,6 +444,8 @@ impl Leader {
             Phase::Following => self.patience(cx),
             Phase::Serving if self.doubted.is_empty() => Duration::from_millis(cx.knobs.watch_ms),
             Phase::Serving => self.pacing.next(cx.knobs.watch_ms, cx.rng),
+            Phase::Waiting => Duration::from_millis(longest_ms),
+            _ if self.catch_up_plan().is_some() => Duration::from_millis(cx.knobs.watch_ms),
             // Not past the moment from which the phase may do without those that are silent.
             Phase::Finding { .. } | Phase::Locking { .. } if !self.is_late(cx) => {
                 let rest = self.late_at(cx).since(cx.now);
@@ -440,6 +466,8 @@ impl Leader {
             Phase::Idle => {}
             Phase::Following if cx.planted(Plant::NobodyFollows) => {}
             Phase::Following => return self.take_over(cx),
+            // Another leader may have changed the log servers or `min_replicas` meanwhile.
+            Phase::Waiting => self.read_register(cx, None),
             // An answer of the register is lost with its connection: ask what it holds.
             Phase::Reading { checking } => {
                 let checking = checking.clone();
@@ -459,6 +487,7 @@ impl Leader {
             }
             Phase::Locking { .. } => {
                 self.ask_for_locks(cx);
+                self.ask_to_catch_up(cx);
                 self.lock_no_longer(cx);
             }
             Phase::Recruiting { .. } => self.ask_for_roles(cx),
@@ -492,6 +521,10 @@ impl Leader {
             },
             Phase::Reading { .. } | Phase::Claiming { .. } | Phase::Publishing { .. } => {
                 "the register".to_owned()
+            }
+            Phase::Waiting => self.election.wait.iter().map(election::Wait::describe).collect(),
+            Phase::Locking { .. } if self.catch_up_plan().is_some() => {
+                "absent log servers to catch up, because of min_replicas".to_owned()
             }
             Phase::Finding { lives } => list("nodes", lives.silent()),
             Phase::Locking { locks } => list("log servers", self.not_locked(locks)),
@@ -534,7 +567,8 @@ impl Leader {
             plan.check();
         }
         assert!(
-            self.changes.is_empty() || !matches!(self.phase, Phase::Serving | Phase::Following),
+            self.changes.is_empty()
+                || !matches!(self.phase, Phase::Serving | Phase::Following | Phase::Waiting),
             "{:?} are decided, and nobody writes them in {}",
             self.changes,
             self.phase.name()

@@ -104,7 +104,7 @@ impl Leader {
 
     /// A log server will not discard its log, because it may be needed: it returns with that log for now.
     pub(super) fn handle_rebuild_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint) {
-        let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return };
+        let Some(plan) = self.catch_up_plan() else { return };
         let seat = plan.seats.seat_of(from.node);
         if plan.absent.contains(&from.node) && plan.seats.configuration().is_prepared(seat) {
             cx.mark(Mark::RebuildWithdrawn);
@@ -150,11 +150,15 @@ impl Leader {
         }
         let gaining = current.seats().filter(|seat| current.gains(*seat, &change.target));
         if let Some(node) = gaining.map(|seat| self.node_in(seat)).find(|node| !is_prepared(node)) {
-            let missing_max = change.missing_max(current.replication());
+            let missing_max =
+                seats.configuration().rebuild_missing_max(change, current.replication());
             if seats.domain_count(missing().chain([node])) <= missing_max {
                 return Ok(Step::Rebuild(node));
             }
             let remedy = match change.allows_single_replica {
+                _ if missing_max < change.missing_max(current.replication()) => {
+                    "add a standby to replace them, or lower --min-replicas"
+                }
                 true => "add a standby to replace them",
                 false => "add a standby to replace them, or pass --allow-single-replica",
             };

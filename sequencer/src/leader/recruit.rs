@@ -23,7 +23,7 @@ impl Leader {
         let is_there = |(node, peer): &(NodeId, common::Peer)| self.lives.get(node) == Some(peer);
         let caught_up = ready.into_iter().filter(is_there).map(|(node, _)| node);
         let returning = caught_up.chain(start.lagging.iter().copied()).collect();
-        let mut plan = self.plan_epoch(cx.me, &start, returning);
+        let mut plan = self.plan_epoch(cx, &start, returning);
         self.plan_step(cx, &mut plan, &start.whole);
         if self.state.generations.is_empty() && cx.knobs.spread_replicas > 0 {
             self.spread_first_epoch(&mut plan);
@@ -50,8 +50,13 @@ impl Leader {
         self.ask_for_roles(cx);
     }
 
-    fn plan_epoch(&self, leader: Endpoint, start: &Start, returning: Vec<NodeId>) -> EpochPlan {
-        let whole = &start.whole;
+    pub(super) fn plan_epoch(
+        &self,
+        cx: &Cx<'_>,
+        start: &Start,
+        returning: Vec<NodeId>,
+    ) -> EpochPlan {
+        let (leader, whole) = (cx.me, &start.whole);
         let topology = &self.topology;
         let index = |place: usize| u8::try_from(place).expect("at most 256 of a role");
         // Shares stay where they were: what the register says of log servers is older than any configuration.
@@ -65,10 +70,16 @@ impl Leader {
         let seats = self.state.membership.seats.among(&placed);
         let configuration = seats.configuration();
         let homes = resized(topology.proxies.clone(), configuration.proxy_count);
-        let proxies = self.place_roles(&homes, &self.shunned).into_iter().enumerate();
+        // The epoch may switch to log servers that are being added.
+        let added = self.lives.keys().copied().filter(|node| self.is_being_added(*node));
+        let needed = placed.iter().copied().filter(is_present).chain(added).chain([leader.node]);
+        let proxies = self.place_roles(cx, &homes, &needed.collect::<Vec<_>>(), &self.shunned);
         let homes = topology.resolvers.iter().map(|(node, _)| *node).collect();
         let homes = resized(homes, configuration.resolver_count);
-        let resolvers = self.place_roles(&homes, &BTreeSet::new()).into_iter().enumerate();
+        let needed = [&proxies[..], &[leader.node]].concat();
+        let resolvers = self.place_roles(cx, &homes, &needed, &BTreeSet::new());
+        let (proxies, resolvers) =
+            (proxies.into_iter().enumerate(), resolvers.into_iter().enumerate());
         EpochPlan {
             epoch: self.epoch,
             recovery_version: start.recovery_version,
@@ -94,6 +105,17 @@ impl Leader {
         }
     }
 
+    /// Whether a proxy or resolver is on a starved node, and the leader's own node could take it.
+    pub(super) fn has_starved_role(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
+        let me = cx.me.node;
+        let is_fit = !self.is_starved(cx, me)
+            && !self.shunned.contains(&me)
+            && !self.state.membership.is_leaving(me);
+        let mut roles =
+            plan.proxies.iter().chain(plan.resolvers.iter().map(|share| &share.resolver));
+        is_fit && roles.any(|role| self.is_starved(cx, role.node))
+    }
+
     /// With too few failure domains, replicas are placed without them, and a warning says so.
     fn spread_first_epoch(&self, plan: &mut EpochPlan) {
         let spread = self.spread(&plan.placed(), plan.replication);
@@ -105,19 +127,28 @@ impl Leader {
         plan.seats.configure(configuration);
     }
 
-    /// Where the roles of one kind live: at home; or, where that is away, leaves or is shunned, with somebody
-    /// else: first with one that has few of the kind, then with one whose failure domain has few.
+    /// Where the roles of one kind live: at home; or, where that is away, leaves, is shunned or lacks a link
+    /// to one of `needed`, with somebody else: first with one that has few of the kind, then with one whose failure domain has few.
     ///
     /// What came to no end is not tried in the same way again, since nothing may get through between two that
     /// both live: each time all move by one.
-    fn place_roles(&self, homes: &[NodeId], shunned: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    fn place_roles(
+        &self,
+        cx: &Cx<'_>,
+        homes: &[NodeId],
+        needed: &[NodeId],
+        shunned: &BTreeSet<NodeId>,
+    ) -> Vec<NodeId> {
         let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
-        let is_fit = |node: &NodeId| stays(node) && !shunned.contains(node);
+        let is_fit =
+            |node: &NodeId| stays(node) && !shunned.contains(node) && !self.is_starved(cx, *node);
         let alive = || self.lives.keys().copied();
-        let fit: Vec<NodeId> = alive().filter(is_fit).collect();
-        let staying: Vec<NodeId> = alive().filter(stays).collect();
-        let all: Vec<NodeId> = alive().collect();
-        let able = [fit, staying, all].into_iter().find(|able| !able.is_empty());
+        let linked = || alive().filter(|node| self.is_linked_to_all(cx, *node, needed));
+        let fit: Vec<NodeId> = linked().filter(is_fit).collect();
+        let staying: Vec<NodeId> = linked().filter(stays).collect();
+        let able = [fit, staying, linked().collect(), alive().collect()]
+            .into_iter()
+            .find(|able| !able.is_empty());
         let able = able.unwrap_or_default();
         assert!(!able.is_empty(), "roles are placed once somebody was found");
         let turned = |place: usize| (place + self.late_count as usize) % able.len();

@@ -10,6 +10,7 @@ use common::register::{
 use common::{Cx, Epoch, Mark, Note, Plant};
 
 use super::absent::last_with;
+use super::election::Decision;
 use super::members::Change;
 use super::rebalance::Rebalance;
 use super::replicas::Replicas;
@@ -46,6 +47,7 @@ impl Leader {
     fn ask_register(&mut self, cx: &mut Cx<'_>, op: RegisterOp) {
         // Only the answer to the newest question counts: an older write is settled by reading.
         self.register_question += 1;
+        self.election.note_register_request(cx.now);
         cx.register(RegisterRequest { id: self.register_question, op });
     }
 
@@ -54,6 +56,12 @@ impl Leader {
             return;
         }
         self.register_patience = 0;
+        if !matches!(
+            answer.outcome,
+            RegisterOutcome::Indeterminate(_) | RegisterOutcome::Unavailable(_)
+        ) {
+            self.election.note_register_response(cx.now, self.since);
+        }
         match answer.outcome {
             RegisterOutcome::Value(revision, bytes) => {
                 self.backoff.reset();
@@ -137,7 +145,15 @@ impl Leader {
             _ if self.should_yield(cx.me.node) => self.follow(cx, "leaving"),
             // Not written, though it may still be on its way: the next write expects this revision, so that
             // at most one of the two succeeds.
-            _ => self.claim(cx),
+            _ => match self.decide(cx) {
+                Decision::Claim => self.claim(cx),
+                Decision::Follow => self.follow(cx, "newer_leader"),
+                Decision::Wait(wait) => {
+                    self.wait(cx, wait);
+                    // Their responses tell the nodes who has joined, and so whom to connect to.
+                    self.ask_after_lives(cx);
+                }
+            },
         }
     }
 
@@ -172,6 +188,9 @@ impl Leader {
     /// Takes the register to the next epoch: fences every earlier leader from writing.
     fn claim(&mut self, cx: &mut Cx<'_>) {
         self.plan = None;
+        if self.election.wait.take().is_some() {
+            self.recovering_since = cx.now;
+        }
         let wanted = RegisterState {
             epoch: self.state.epoch.plus(1),
             leader: cx.me.node,
@@ -189,6 +208,7 @@ impl Leader {
         assert_eq!(self.state.leader, cx.me.node, "the claim is this leader's own");
         self.epoch = self.state.epoch;
         self.yields = 0;
+        self.election.handed_over = None;
         // Persisted: they are in the register.
         let changes = core::mem::take(&mut self.changes);
         self.expect_joined(cx, &changes);

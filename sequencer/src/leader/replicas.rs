@@ -11,10 +11,10 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::message::{LockSource, Locked, LogDamaged, Refused};
+use common::message::{EpochPlan, LockSource, Locked, LogDamaged, Refused};
 use common::{
-    Code, Cx, Endpoint, FENCE_JUMP_VERSIONS, Mark, NodeId, Note, Plant, Refusal, RequestId, Role,
-    Time, Version,
+    Code, Cx, Endpoint, FENCE_JUMP_VERSIONS, Mark, NodeId, Note, Peer, Plant, Refusal, RequestId,
+    Role, Time, Version,
 };
 
 use super::recovery_version::{LogEnd, Start, choose};
@@ -40,6 +40,10 @@ pub(super) struct Replicas {
     pub(super) degraded: BTreeSet<NodeId>,
     /// Lagging logs that did not finish copying: a full or slow disk.
     pub(super) failed_to_copy: BTreeSet<NodeId>,
+    /// Of the current attempt: set while it waits for absent log servers (see `minimum`).
+    pub(super) catch_up_plan: Option<EpochPlan>,
+    /// Those that have caught up under that plan.
+    pub(super) caught_up: BTreeMap<NodeId, Peer>,
 }
 
 impl Replicas {
@@ -47,6 +51,8 @@ impl Replicas {
         self.sources.clear();
         self.closed.clear();
         self.lagging.clear();
+        self.catch_up_plan = None;
+        self.caught_up.clear();
     }
 }
 
@@ -81,6 +87,11 @@ impl Leader {
         if !self.can_do_without(cx, &missing) || logs.is_empty() {
             return;
         }
+        let mut ready = self.returns.ready.clone();
+        ready.retain(|node, life| self.lives.get(node) == Some(life));
+        if !self.has_minimum_with(cx, &ready) {
+            return self.wait_for_replicas(cx, logs.iter().map(|log| log.node).collect());
+        }
         self.replicas.enough_since.get_or_insert(cx.now);
         let is_any_silent = missing.len() > lost.len();
         logs.retain(|log| {
@@ -102,7 +113,7 @@ impl Leader {
         let mut start =
             planted_start(cx, &logs, &known).unwrap_or_else(|| Start::at(version, &logs));
         start.lagging.retain(|node| !self.replicas.failed_to_copy.contains(node));
-        self.leave_out_degraded(&mut start);
+        self.leave_out_degraded(cx, &mut start);
         self.replicas.lagging.clone_from(&start.lagging);
         self.recruit(cx, start);
     }
@@ -130,7 +141,7 @@ impl Leader {
         let can_leave_out = match self.phase {
             // The damaged version may be unacknowledged and on no other log: RV must not depend on it.
             Phase::Recruiting { .. } => !self.replicas.lagging.is_empty(),
-            Phase::Announcing { .. } | Phase::Serving => plan.can_do_without(from.node),
+            Phase::Announcing { .. } | Phase::Serving => plan.keeps_minimum([from.node]),
             _ => false,
         };
         if can_leave_out {
@@ -147,14 +158,21 @@ impl Leader {
         self.replicas.failed_to_copy.extend(silent.map(|role| role.node));
     }
 
-    fn leave_out_degraded(&self, start: &mut Start) {
-        let mut incomplete = self.old_log_servers();
-        incomplete.retain(|node| !start.whole.contains(node));
-        let degraded = &self.replicas.degraded;
-        start.lagging.retain(|node| !degraded.contains(node));
-        start
-            .whole
-            .retain(|node| !degraded.contains(node) || !self.add_missing(&mut incomplete, *node));
+    fn leave_out_degraded(&self, cx: &Cx<'_>, start: &mut Start) {
+        for node in &self.replicas.degraded {
+            let is_whole = |other: NodeId| other != *node && start.whole.contains(&other);
+            let stays = |other: NodeId| {
+                is_whole(other) || (other != *node && start.lagging.contains(&other))
+            };
+            let incomplete: Vec<NodeId> =
+                self.old_log_servers().into_iter().filter(|other| !is_whole(*other)).collect();
+            let missing: Vec<NodeId> =
+                self.placed().into_iter().filter(|other| !stays(*other)).collect();
+            if self.leaves_a_replica(&incomplete) && self.keeps_minimum(cx, &missing) {
+                start.whole.retain(|other| other != node);
+                start.lagging.retain(|other| other != node);
+            }
+        }
     }
 
     /// Adds `node` to `missing` if every stream keeps a replica: whether it did.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use common::placement::Placement;
 use common::{Cx, NodeId, Note};
 
+use super::minimum::file_minimum;
 use super::{Leader, Phase, list};
 
 /// A change of placement that is in progress.
@@ -37,6 +38,12 @@ impl Leader {
         self.state.membership.seats.is_configured()
     }
 
+    /// The lowest protocol version that carries its plans.
+    #[must_use]
+    pub const fn protocol_needed(&self) -> u16 {
+        self.state.membership.seats.protocol()
+    }
+
     /// The nodes that may lead.
     #[must_use]
     pub fn candidates(&self) -> &[NodeId] {
@@ -53,41 +60,60 @@ impl Leader {
     pub(super) fn warn_of_settings(&mut self, cx: &mut Cx<'_>) {
         let Some(current) = self.placement() else { return };
         let wanted = self.change().map_or(&current, |change| &change.target);
-        let mut warnings = self.file_warnings(wanted);
+        let mut warnings = self.file_warnings(cx, wanted);
         warnings.extend(self.label_warning(cx, wanted));
         for detail in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
             cx.note(Note::Warning { code: "setting_not_in_force", detail: detail.clone() });
         }
         self.warnings = warnings;
+        let is_unset = self.state.membership.seats.configuration().min_replicas.is_none();
+        if is_unset
+            && current.replication() >= 3
+            && !core::mem::replace(&mut self.has_warned_of_minimum, true)
+        {
+            let detail = format!(
+                "a cut-off node can acknowledge commits on one disk; once all nodes are upgraded, run \
+                 `millrace cluster configure --min-replicas {}`",
+                current.replication() / 2 + 1
+            );
+            cx.note(Note::Warning { code: "min_replicas_unset", detail });
+        }
     }
 
     /// Of the values in the cluster file that `cluster configure` overrides.
-    pub(super) fn file_checksum(&self) -> u32 {
+    pub(super) fn file_checksum(&self, cx: &Cx<'_>) -> u32 {
         let topology = &self.topology;
         let counts = [topology.proxies.len(), topology.resolvers.len()].map(|count| count as u64);
         let nodes = topology.log_servers.iter().map(|node| node.0);
         let values = [u64::from(topology.replication)].into_iter().chain(counts).chain(nodes);
+        let values = values.chain(file_minimum(cx).map(u64::from));
         crc32c::crc32c(&values.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
     }
 
-    fn file_warnings(&self, wanted: &Placement) -> Vec<String> {
+    fn file_warnings(&self, cx: &Cx<'_>, wanted: &Placement) -> Vec<String> {
         let (topology, seats) = (&self.topology, &self.state.membership.seats);
         let configuration = seats.configuration();
         // A command that came after the file's last edit is what the operator means.
-        if configuration.file_checksum == Some(self.file_checksum()) {
+        if configuration.file_checksum == Some(self.file_checksum(cx)) {
             return Vec::new();
         }
         let numbers = [
             ("replication", usize::from(topology.replication), Some(wanted.replication())),
             ("proxies", topology.proxies.len(), configuration.proxy_count),
             ("resolvers", topology.resolvers.len(), configuration.resolver_count),
+            (
+                "min_replicas",
+                cx.knobs.min_replicas as usize,
+                file_minimum(cx).and(configuration.min_replicas),
+            ),
         ];
         let mut warnings = Vec::new();
         for (name, in_file, in_force) in numbers {
             if let Some(in_force) = in_force.filter(|count| usize::from(*count) != in_file) {
                 warnings.push(format!(
                     "{name} is {in_file} in the cluster file and {in_force} in the cluster; apply it \
-                     with `millrace cluster configure --{name} {in_file}`, or correct the file"
+                     with `millrace cluster configure --{} {in_file}`, or correct the file",
+                    name.replace('_', "-")
                 ));
             }
         }

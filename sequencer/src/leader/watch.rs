@@ -1,4 +1,5 @@
-//! From Locking on: a peer of the plan that is gone, or lives anew, ends the epoch.
+//! From Locking on: a peer of the plan that is gone, or lives anew, ends the epoch. Silence counts here only
+//! for nodes that send no heartbeats; `links` judges the others.
 //!
 //! ```text
 //!  Serving: tick ----- tick ----- tick       answer of the same life -> silent ticks = 0
@@ -22,7 +23,7 @@ use super::{Leader, Phase, doubled};
 /// Ticks without an answer after which a peer counts as gone.
 pub(super) const SILENT_TICKS_MAX: u32 = 5;
 /// A phase that needs answers of roles takes so many times as long as Finding, at first.
-const LATE_FINDINGS: u64 = 10;
+pub(super) const LATE_FINDINGS: u64 = 10;
 
 impl Leader {
     /// Asks every node for a sign of life, and gives up those that have been silent too long.
@@ -51,7 +52,8 @@ impl Leader {
             return;
         }
         let silent = self.silent_ticks.iter().filter(|(_, ticks)| **ticks > SILENT_TICKS_MAX);
-        let silent: BTreeSet<NodeId> = silent.map(|(node, _)| *node).collect();
+        let silent = silent.map(|(node, _)| *node).filter(|node| !self.is_monitored(*node));
+        let silent: BTreeSet<NodeId> = silent.collect();
         if silent.iter().any(|node| has_role(self.plan.as_ref(), *node)) {
             self.gone = silent;
             self.recover(cx, "node_silent");
@@ -67,8 +69,9 @@ impl Leader {
             // Finding looks for them once more: a guess must not cost the epoch their copies.
             return self.recover(cx, "node_silent");
         }
-        let patience = doubled(LATE_FINDINGS * cx.knobs.finding_ms, self.late_count);
-        if cx.now.since(self.since) < patience {
+        let patience = doubled(LATE_FINDINGS * cx.knobs.finding_ms, self.late_count)
+            .max(self.scaled(LATE_FINDINGS * cx.knobs.finding_ms));
+        if cx.now.since(self.since) < patience || self.catch_up_plan().is_some() {
             return;
         }
         match self.phase {
@@ -94,6 +97,7 @@ impl Leader {
         let patience = doubled(ticks_ms.max(cx.knobs.finding_ms), self.late_count);
         let is_silent = |node: &NodeId| {
             *node != cx.me.node
+                && !self.is_monitored(*node)
                 && cx.now.since(self.since) > patience
                 && self.silence(cx.now, *node) > patience
         };
@@ -110,7 +114,7 @@ impl Leader {
     pub(super) fn ask_after_lives(&self, cx: &mut Cx<'_>) {
         let mut nodes: BTreeSet<NodeId> = self.lives.keys().copied().collect();
         match self.phase {
-            Phase::Serving => nodes.extend(self.nodes()),
+            Phase::Serving | Phase::Waiting => nodes.extend(self.nodes()),
             Phase::Locking { .. } => nodes.extend(self.old_log_servers()),
             _ => {}
         }
@@ -172,8 +176,11 @@ impl Leader {
         if !self.is_past_finding() || self.lives.get(&peer.node) != Some(&peer) || is_ignored {
             return;
         }
-        self.doubted.insert(peer.node);
         self.ask_after_lives(cx);
+        if self.is_monitored(peer.node) {
+            return;
+        }
+        self.doubted.insert(peer.node);
         if matches!(self.phase, Phase::Serving) {
             self.pacing.reset();
             self.arm_retry(cx);
@@ -200,6 +207,7 @@ impl Leader {
             self.phase,
             Phase::Idle
                 | Phase::Following
+                | Phase::Waiting
                 | Phase::Reading { .. }
                 | Phase::Claiming { .. }
                 | Phase::Finding { .. }

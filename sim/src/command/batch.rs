@@ -184,7 +184,7 @@ fn run_all(
     }
     if summary.seeds >= COUNTED_SEEDS {
         let counts: &[&str] = match mode {
-            Mode::Native => &[],
+            Mode::Native | Mode::Liveness => &[],
             Mode::Kafka => &KAFKA_COUNTS,
             Mode::Tables => &TABLE_COUNTS,
         };

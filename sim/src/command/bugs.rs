@@ -145,6 +145,7 @@ fn find(plant: Bug, seeds_max: u64, finds: u64) -> Found {
     };
     let mode = match found.expected_oracle {
         "I17" => Mode::Tables,
+        oracle if oracle.starts_with("O20") => Mode::Liveness,
         oracle if oracle.starts_with('K') => Mode::Kafka,
         _ => Mode::Native,
     };

@@ -17,6 +17,7 @@ pub(super) fn draw(
         Mode::Native => Clients::Native,
         Mode::Kafka => Clients::Kafka,
         Mode::Tables => Clients::Tables,
+        Mode::Liveness => Clients::Liveness,
     };
     let (outcome, timeline) = run_recorded(clients, seed, options);
     let failure = outcome.failure.as_ref().map(|of| format!("{}: {}", of.rule, of.detail));

@@ -38,4 +38,22 @@ impl Run {
             _ => Ok(()),
         }
     }
+
+    /// I20: a client's commit is acknowledged only in a generation that has `min_replicas` of every stream.
+    pub(super) fn judge_replica_count(&self, note: &Note) -> Result<(), Violation> {
+        let Note::Acknowledged { epoch, client, .. } = note else { return Ok(()) };
+        let state = self.register_backups.iter().rfind(|state| state.epoch == *epoch);
+        let Some(state) = state.filter(|_| client.role == Role::Client) else { return Ok(()) };
+        let (last, seats) =
+            (state.generations.last().expect("it was published"), &state.membership.seats);
+        let minimum =
+            seats.configuration().min_replicas.unwrap_or(self.config.knobs.min_replicas as u8);
+        let count = usize::from(last.replication) - seats.domain_count(last.absent.iter().copied());
+        if count < usize::from(minimum.min(last.replication)) {
+            let detail =
+                format!("{epoch} acknowledges on {count} replicas; the minimum is {minimum}");
+            return Err(Violation { rule: "O20.replicas", detail });
+        }
+        Ok(())
+    }
 }

@@ -159,6 +159,9 @@ impl Run {
         wanted.resolver_count = prng.chance(1, 5).then_some(prng.between(1, 4) as u8);
         wanted.allows_single_replica = prng.chance(3, 4);
         wanted.cancels = prng.chance(1, 3);
+        // After the loss of a node, a minimum that needs it would stop the cluster, as it should.
+        let most = if self.config.rates.lose_ms > 0 { (least - 1).max(1) } else { 3 };
+        wanted.min_replicas = prng.chance(1, 5).then_some(prng.between(1, most) as u8);
         wanted
     }
 }

@@ -18,6 +18,8 @@ pub enum Clients {
     Kafka,
     /// As in [`run_tables`](super::run_tables).
     Tables,
+    /// As in [`run_liveness`](super::run_liveness).
+    Liveness,
 }
 
 /// Runs a seed and records its timeline.
@@ -29,6 +31,7 @@ pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome,
             run.recorder = Some(recorder.clone());
             run.through_all_phases()
         }),
+        Clients::Liveness => super::liveness::run_seed(seed, options, Some(recorder.clone())),
         Clients::Kafka | Clients::Tables => run_async(seed, options, |run, tick, rng| {
             run.recorder = Some(recorder.clone());
             match clients {

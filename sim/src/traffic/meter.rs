@@ -55,6 +55,7 @@ impl Spawn for MeteredCluster {
             Box::new(Caller::new(me, &self.topology, self.calls.clone()))
         } else {
             let node = Node::new(me, Some(self.topology.clone())).with_cluster_log(me.node);
+            let node = node.with_peers(self.topology.nodes());
             Box::new(NodeProcess::new(node, Knobs::default()))
         };
         Metered { process, counts: self.counts.clone() }

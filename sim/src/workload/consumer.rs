@@ -87,7 +87,8 @@ impl Consumer {
             }
             Ok(other) => io.broken(format!("a pull was answered with {other:?}")),
             Err(error) => {
-                let fine = [Code::TimedOut, Code::Recovering, Code::Overloaded];
+                let fine =
+                    [Code::TimedOut, Code::Recovering, Code::NotEnoughReplicas, Code::Overloaded];
                 // Where something is harmed, damage is only a matter of time.
                 let is_rot = error.code() == Code::Corrupt && io.shared.borrow().may_rot;
                 if !fine.contains(&error.code()) && !error.is_retryable() && !is_rot {
@@ -164,7 +165,13 @@ impl Consumer {
             Err(error) => error,
         };
         // Others may trim what the whole pull has behind it.
-        let fine = [Code::TimedOut, Code::Recovering, Code::Overloaded, Code::Trimmed];
+        let fine = [
+            Code::TimedOut,
+            Code::Recovering,
+            Code::NotEnoughReplicas,
+            Code::Overloaded,
+            Code::Trimmed,
+        ];
         let is_rot = error.code() == Code::Corrupt && io.shared.borrow().may_rot;
         if !fine.contains(&error.code()) && !error.is_retryable() && !is_rot {
             io.broken(format!("{:?} filters: {error}", id(io)));

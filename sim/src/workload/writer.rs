@@ -417,6 +417,7 @@ impl Writer {
             Code::Overloaded,
             Code::DiskFull,
             Code::Recovering,
+            Code::NotEnoughReplicas,
             Code::TimedOut,
             Code::WrongEpoch,
             Code::Locked,

@@ -6,9 +6,12 @@ use common::message::Message;
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, NodeId, Peer, Role};
 
+use super::cpu::{Cpu, CpuBudget};
 use super::{Event, Happened, Life, World};
 use crate::disk::Crash;
+use crate::network::Network;
 use crate::process::{Input, Spawn};
+use crate::workload::FIRST_CLIENT;
 
 /// How a node is cut off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
@@ -35,6 +38,13 @@ impl<S: Spawn> World<S> {
             self.network.leave(self.now, Peer { node, incarnation }, &mut out);
         }
         self.schedule_traffic(out);
+        // Its host is still there to refuse connections.
+        if crash == Crash::Kill && node.0 < FIRST_CLIENT {
+            let at = self.now.plus_ns(3 * self.profile.network.latency_ns);
+            let others: Vec<NodeId> =
+                self.hosts().filter(|of| of.0 < FIRST_CLIENT && *of != node).collect();
+            others.into_iter().for_each(|other| self.schedule_at(at, Event::Redial(other, node)));
+        }
     }
 
     /// A machine is gone for good, with its disk.
@@ -72,6 +82,27 @@ impl<S: Spawn> World<S> {
             self.trace.line(self.now, || format!("{me:?} pauses"));
             self.schedule_at(self.now.plus_ns(ns), Event::Resume(me));
         }
+    }
+
+    /// Limits a node's CPU until [`World::calm`].
+    pub(crate) fn starve(&mut self, node: NodeId, budget: CpuBudget) {
+        let cpu = Cpu::new(budget, self.now, self.randomness.stream("cpu", node.0));
+        self.host_mut(node).cpu = Some(cpu);
+    }
+
+    /// Pauses a node that has used up its time slice.
+    pub(super) fn charge_cpu(&mut self, node: NodeId) {
+        let Some(host) = self.hosts.get_mut(node) else { return };
+        let is_running = host.life.as_ref().is_some_and(|life| life.paused.is_none());
+        if let Some(wait_ns) =
+            host.cpu.as_mut().filter(|_| is_running).and_then(|cpu| cpu.charge(self.now))
+        {
+            self.pause(node, wait_ns);
+        }
+    }
+
+    pub(crate) const fn network_mut(&mut self) -> &mut Network {
+        &mut self.network
     }
 
     /// Breaks the connection between two nodes.
@@ -176,5 +207,6 @@ impl<S: Spawn> World<S> {
         self.network.calm(self.now);
         self.register.calm(self.now);
         self.hosts.values_mut().for_each(|host| host.disk.calm());
+        self.hosts.values_mut().for_each(|host| host.cpu = None);
     }
 }

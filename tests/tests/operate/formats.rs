@@ -1,8 +1,10 @@
-//! Stored bytes of register format 5 and of protocol 3.
+//! Stored bytes of register formats 5 and 6, and of protocols 3 and 4.
 
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
-use common::membership::Seat;
-use common::message::{Configure, Copy, Degraded, DegradedReason};
+use common::membership::{Seat, Seats};
+use common::message::{
+    CommitProbe, Configure, Copy, Degraded, DegradedReason, NodeHeartbeat, PullProbe, SizedCopy,
+};
 use common::placement::Placement;
 use common::register::RegisterState;
 use common::wire::{self, Envelope};
@@ -10,6 +12,8 @@ use common::{Epoch, Incarnation, Message, NodeId, Peer, RequestId, Role, Version
 
 const REGISTER: &[u8] = include_bytes!("../../data/formats/register-5");
 const FRAMES: &[u8] = include_bytes!("../../data/formats/protocol-3");
+const REGISTER_6: &[u8] = include_bytes!("../../data/formats/register-6");
+const FRAMES_4: &[u8] = include_bytes!("../../data/formats/protocol-4");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -30,37 +34,83 @@ fn the_frames_of_protocol_3_are_frozen() {
     (wanted.add, wanted.remove) = (vec![NodeId(4)], vec![NodeId(2)]);
     (wanted.replication, wanted.spread, wanted.proxy_count) = (Some(3), Some(true), Some(5));
     wanted.cancels = true;
-    let mut seats = common::membership::Seats::new();
+    let mut seats = Seats::new();
     seats.configure(configuration());
     let server = PEER.endpoint(Role::LogServer);
     let messages: [Message; 3] = [
         Configure { request: RequestId(7), wanted }.into(),
         Degraded { server, reason: DegradedReason::Full }.into(),
-        Copy {
-            round: 1,
-            node: NodeId(4),
-            whole: vec![NodeId(1)],
-            others: Vec::new(),
-            replication: 2,
-            seats,
-            wants_all_trims: true,
-            after: Version(5),
-            through: Version(6),
-        }
-        .into(),
+        copy(seats).into(),
     ];
-    let mut written = Vec::new();
+    assert_eq!(frames(messages, 3), FRAMES);
+}
+
+#[test]
+fn register_format_6_is_frozen_and_used_only_with_min_replicas() {
+    let mut state = RegisterState { epoch: Epoch(9), ..RegisterState::empty() };
+    state.membership.seats = seats_with_minimum();
+    assert_eq!(RegisterState::decode(REGISTER_6).unwrap(), state);
+    assert_eq!((state.encode()[4], &state.encode()[..]), (6, REGISTER_6));
+}
+
+#[test]
+fn the_frames_of_protocol_4_are_frozen() {
+    let mut wanted = Reconfiguration::default();
+    wanted.min_replicas = Some(2);
+    let mut heartbeat = NodeHeartbeat::default();
+    (heartbeat.tick, heartbeat.hears_receiver, heartbeat.can_lead) = (7, true, true);
+    (heartbeat.unreachable, heartbeat.hung) = (vec![NodeId(2)], vec![NodeId(3)]);
+    (heartbeat.leader, heartbeat.flush_us) = (Some((NodeId(4), Epoch(9))), Some(500));
+    (heartbeat.disk_wait_ms, heartbeat.stalled_percent) = (50, 10);
+    let copy = copy(seats_with_minimum());
+    let messages = [
+        Configure { request: RequestId(7), wanted }.into(),
+        heartbeat.into(),
+        CommitProbe::new(1).into(),
+        CommitProbe::new(2).reply().into(),
+        PullProbe::new(3).into(),
+        PullProbe::new(4).reply().into(),
+        SizedCopy::new(copy.clone(), 4096).into(),
+        copy.into(),
+    ];
+    assert_eq!(frames(messages, 4), FRAMES_4);
+}
+
+/// Encodes messages of one protocol version, and checks that they decode to themselves.
+fn frames(messages: impl IntoIterator<Item = Message>, protocol: u16) -> Vec<u8> {
+    let (server, mut written) = (PEER.endpoint(Role::LogServer), Vec::new());
     for message in messages {
-        assert_eq!(message.protocol(), 3);
+        assert_eq!(message.protocol(), protocol);
         let envelope = Envelope { from: server, to: server, epoch: Epoch(9), message };
         let frame = wire::encode(&envelope).to_bytes();
         assert_eq!(wire::decode(&frame, PEER, PEER.node).unwrap(), envelope);
         written.extend(frame);
     }
-    assert_eq!(written, FRAMES);
+    written
 }
 
-/// Every field is set.
+fn copy(seats: Seats) -> Copy {
+    Copy {
+        round: 1,
+        node: NodeId(4),
+        whole: vec![NodeId(1)],
+        others: Vec::new(),
+        replication: 2,
+        seats,
+        wants_all_trims: true,
+        after: Version(5),
+        through: Version(6),
+    }
+}
+
+fn seats_with_minimum() -> Seats {
+    let (mut seats, mut configuration) = (Seats::new(), configuration());
+    configuration.min_replicas = Some(2);
+    seats.configure(configuration);
+    seats
+}
+
+/// Every field of format 5 is set.
 fn configuration() -> Configuration {
     let racks = |count| Placement::new((1..=count).map(|seat| (Seat(seat), Some(seat % 2))), 2);
     let change_to = |target| PlacementChange {

@@ -43,6 +43,9 @@ use crate::log::filed::Found;
 use crate::log::index::Index;
 use crate::log::{ReadFailure, ReadId};
 
+/// A response of this size is announced. On a slow link its client would otherwise ask for it again.
+const ANNOUNCED_BYTES_MIN: u64 = 64 << 10;
+
 /// Pulls that read at once; the others wait for their turn.
 pub(super) const READING_MAX: usize = 32;
 
@@ -485,7 +488,8 @@ impl LogServer {
         cx.note(Note::Delivered { to: from, after, through });
         let versions = answer.versions;
         let request = pull.request;
-        let is_large = payload.len() as u64 >= bytes_max.min(u64::from(pull.bytes_max)) / 2;
+        let half_bytes = bytes_max.min(u64::from(pull.bytes_max)) / 2;
+        let is_large = payload.len() as u64 >= half_bytes.min(ANNOUNCED_BYTES_MIN);
         let is_announced = is_large && !payload.is_empty();
         let pulled = Pulled { request, after, through, versions, blocks, payload };
         cx.send(from, self.epoch(), pulled);

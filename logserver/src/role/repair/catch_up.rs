@@ -28,244 +28,22 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use common::configuration::{PlacementChange, Sources};
-use common::membership::Seats;
+use common::connectivity::Connectivity;
 use common::message::{
-    CatchUp, CaughtUp, Copied, Copy, EpochPlan, LogState, PushBlock, Recruited, Refused,
+    CatchUp, CaughtUp, Copied, EpochPlan, LogState, PullProbeReply, PushBlock, Recruited, Refused,
 };
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, NodeId, Note, Offset, Payload, Plant, Refusal, RequestId,
-    Role, StreamId, Time, Version, WallTime, placement,
+    Code, Cx, Endpoint, Epoch, Mark, NodeId, Note, Offset, Plant, Refusal, RequestId, Role,
+    StreamId, Version, WallTime,
 };
 
+use super::follower::{Aim, Follower, Round, cut};
 use crate::log::{Accepted, AcceptedBlock};
 use crate::role::epoch::Stuck;
 use crate::role::{COPIES, LogServer};
 
 /// A server whose disk is full of what others may have trimmed asks again so much later.
 const FULL_REST: Duration = Duration::from_secs(5);
-/// One round in so many asks for all trims while the live epoch is followed.
-const TRIM_ROUNDS: u64 = 256;
-
-/// An unanswered round is asked again after so many times `copy_ms`.
-const PATIENCE_ROUNDS: u32 = 10;
-
-/// What catching up is for.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::role) enum Aim {
-    /// To follow the live epoch.
-    Live,
-    /// To be whole up to the recovery version, and then to answer the leader.
-    Return(Box<EpochPlan>, Vec<Endpoint>),
-}
-
-/// A server that catches up.
-#[derive(Clone, Debug)]
-pub(in crate::role) struct Follower {
-    /// The epoch that frames are written under.
-    epoch: Epoch,
-    /// What was locked when it began: a later lock ends it.
-    began_under: Epoch,
-    aim: Aim,
-    whole: Vec<Endpoint>,
-    others: Vec<NodeId>,
-    replication: u8,
-    seats: Seats,
-    /// Everything of the share is here up to this version, inclusive.
-    at: Version,
-    /// The number of the present round; no two rounds of this process have the same one, since an answer to
-    /// an earlier follower's may be of a smaller share.
-    round: u64,
-    /// How many there were.
-    rounds: u64,
-    /// Of this round.
-    answers: BTreeMap<NodeId, Copied>,
-    /// Is asked for nothing in the next round: it could not read a block.
-    avoided: Option<NodeId>,
-    /// The meta generation that holds the trims of this round, and what comes after it.
-    trims: Option<(u64, Vec<Copied>)>,
-    is_asking: bool,
-    is_near: bool,
-    /// While it follows: the next round begins no sooner, so that copying leaves others their bandwidth.
-    not_before: Time,
-}
-
-/// The answers of all sources to one round.
-pub(in crate::role) struct Round {
-    pub(in crate::role) answers: Vec<Copied>,
-    /// A source that could not read a block.
-    pub(in crate::role) damaged: Option<NodeId>,
-}
-
-impl Follower {
-    pub(in crate::role) fn new(
-        plan: &EpochPlan,
-        me: NodeId,
-        aim: Aim,
-        at: Version,
-        locked: Epoch,
-    ) -> Self {
-        let (Sources { whole, others, replication, .. }, seats) = sources_of(plan);
-        assert!(
-            (others.contains(&me) || seats.is_prepared(me))
-                && seats.domain_count(others.iter().copied()) < usize::from(replication),
-            "{me} catches up among {others:?}"
-        );
-        Self {
-            epoch: plan.epoch,
-            began_under: locked,
-            aim,
-            whole,
-            others,
-            replication,
-            seats,
-            at,
-            round: 0,
-            rounds: 0,
-            answers: BTreeMap::new(),
-            avoided: None,
-            trims: None,
-            is_asking: false,
-            is_near: false,
-            not_before: Time::ZERO,
-        }
-    }
-
-    /// Begins a round, or asks the sources again that have not answered the current one.
-    pub(in crate::role) fn ask(&mut self, cx: &mut Cx<'_>, last_round: &mut u64) {
-        assert!(self.trims.is_none(), "one round at a time");
-        if !self.is_asking {
-            *last_round += 1;
-            assert!(self.round < *last_round, "round {last_round} comes again");
-            self.round = *last_round;
-            self.rounds += 1;
-            self.answers.clear();
-            self.is_asking = true;
-        }
-        let (whole, others) = self.sources();
-        let nodes: Vec<NodeId> = whole.iter().map(|server| server.node).collect();
-        for server in whole.iter().filter(|server| !self.answers.contains_key(&server.node)) {
-            let copy = Copy {
-                round: self.round,
-                node: cx.me.node,
-                whole: nodes.clone(),
-                others: others.clone(),
-                replication: self.replication,
-                seats: self.seats.clone(),
-                wants_all_trims: self.wants_all_trims(),
-                after: self.at,
-                through: self.through(),
-            };
-            cx.send(*server, self.epoch, copy);
-        }
-        let patience = Duration::from_millis(cx.knobs.copy_ms) * PATIENCE_ROUNDS;
-        cx.arm_after(COPIES, patience);
-    }
-
-    /// Takes one source's answer; the round, if it was the last.
-    pub(in crate::role) fn take_answer(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        epoch: Epoch,
-        copied: Copied,
-    ) -> Option<Round> {
-        let (whole, _) = self.sources();
-        let is_asked = self.is_asking
-            && epoch == self.epoch
-            && copied.round == self.round
-            && copied.after == self.at
-            && whole.contains(&from);
-        if !is_asked || cut(&copied).is_none() {
-            return None;
-        }
-        self.answers.insert(from.node, copied);
-        if self.answers.len() < whole.len() && !cx.planted(Plant::FirstCopyOnly) {
-            return None;
-        }
-        let answers = core::mem::take(&mut self.answers);
-        self.is_asking = false;
-        let damaged = answers.iter().filter(|(_, copied)| copied.is_damaged);
-        let damaged = damaged.min_by_key(|(_, copied)| copied.through).map(|(node, _)| *node);
-        if self.avoided.is_some() && damaged.is_none() {
-            cx.mark(Mark::CatchUpElsewhere);
-        }
-        self.avoided = damaged;
-        self.is_near = answers.values().all(|copied| copied.is_all);
-        let answers: Vec<Copied> = answers.into_values().collect();
-        self.not_before = cx.now.plus(time_for(&answers, cx.knobs.copy_bytes_per_second));
-        Some(Round { answers, damaged })
-    }
-
-    /// Moves past a round without storing it: when the throttle allows the next one.
-    pub(in crate::role) fn skip(&mut self, answers: &[Copied]) -> Time {
-        self.at = answers.iter().map(|copied| copied.through).min().unwrap_or(self.at);
-        self.not_before
-    }
-
-    pub(in crate::role) const fn at(&self) -> Version {
-        self.at
-    }
-
-    /// Follows the live epoch: what it has is certain.
-    pub(in crate::role) fn is_live(&self) -> bool {
-        self.aim == Aim::Live
-    }
-
-    /// Whether something newer was locked since it began: whoever locked has another plan.
-    fn is_over(&self, locked: Epoch) -> bool {
-        self.began_under < locked
-    }
-
-    fn through(&self) -> Version {
-        match &self.aim {
-            Aim::Live => Version::ZERO,
-            Aim::Return(plan, _) => plan.recovery_version,
-        }
-    }
-
-    /// Trims that others took while this server was away, or since, may lie below what it has. Those of a
-    /// return are final: from their lock to the epoch's begin log servers take none.
-    fn wants_all_trims(&self) -> bool {
-        self.rounds % TRIM_ROUNDS == 1 || !self.is_live()
-    }
-
-    /// Who is asked in this round: one that could not read is passed over if the others have everything.
-    fn sources(&self) -> (Vec<Endpoint>, Vec<NodeId>) {
-        let mut others = self.others.clone();
-        let unasked = self.seats.domain_count(others.iter().copied().chain(self.avoided));
-        let can_avoid = unasked < usize::from(self.replication);
-        let avoided = self.avoided.filter(|_| can_avoid);
-        others.extend(avoided);
-        let whole = self.whole.iter().copied().filter(|server| Some(server.node) != avoided);
-        (whole.collect(), others)
-    }
-
-    /// The whole log servers that hold `stream`, best first.
-    pub(in crate::role) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
-        let whole: Vec<NodeId> = self.whole.iter().map(|server| server.node).collect();
-        let places =
-            placement::holders(stream, &self.seats, &whole, &self.others, self.replication);
-        places.into_iter().map(|place| self.whole[place]).collect()
-    }
-
-    pub(in crate::role) fn waits(&self) -> String {
-        let (whole, _) = self.sources();
-        let silent = whole.iter().filter(|server| !self.answers.contains_key(&server.node));
-        let silent: Vec<String> = silent.map(|server| server.node.to_string()).collect();
-        format!(
-            "catching up under {} at {}: {}",
-            self.epoch,
-            self.at,
-            if self.is_asking {
-                format!("copies of {}", silent.join(", "))
-            } else {
-                "the disk".to_owned()
-            }
-        )
-    }
-}
 
 impl LogServer {
     pub(in crate::role) fn handle_catch_up(
@@ -333,10 +111,11 @@ impl LogServer {
         cx.note(Note::CatchingUp { epoch, from: certain });
         // The streams of an abandoned change may be what fills the disk.
         self.release_streams(cx, plan);
-        let follower = Follower::new(plan, cx.me.node, Aim::Live, certain, self.locked);
+        let mut follower = Follower::new(plan, cx.me.node, Aim::Live, certain, self.locked);
         // Persisted before a frame of the epoch is written: the log writes meta and frames in order.
         let ticket = self.log.persist_lock(epoch);
-        self.follower = Some(Follower { trims: Some((ticket, Vec::new())), ..follower });
+        follower.trims = Some((ticket, Vec::new()));
+        self.follower = Some(follower);
     }
 
     /// The last version up to which this log is what the generations in the register say.
@@ -457,7 +236,35 @@ impl LogServer {
     }
 
     fn ask_for_copies(&mut self, cx: &mut Cx<'_>) {
-        self.follower.as_mut().expect("it catches up").ask(cx, &mut self.last_round);
+        self.follower.as_mut().expect("it catches up").ask(
+            cx,
+            &mut self.last_round,
+            &self.unusable,
+        );
+    }
+
+    /// Takes the failure detector's view, so that catch-up passes over sources that it cannot use.
+    pub fn observe(&mut self, cx: &mut Cx<'_>, connectivity: &Connectivity) {
+        let nodes = connectivity.links().map(|(node, _)| node);
+        let unusable = nodes.filter(|node| !connectivity.can_use(cx.me.node, *node)).collect();
+        let is_changed = core::mem::replace(&mut self.unusable, unusable) != self.unusable;
+        if is_changed && self.follower.as_ref().is_some_and(|follower| follower.is_asking) {
+            cx.arm(COPIES, cx.now);
+        }
+    }
+
+    pub(in crate::role) fn handle_probe_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        reply: PullProbeReply,
+    ) {
+        let follower = self.follower.as_mut().filter(|follower| !follower.is_over(self.locked));
+        if let Some(follower) =
+            self.rebuild.as_mut().map(|rebuild| &mut rebuild.reader).or(follower)
+        {
+            follower.take_probe_reply(cx, from.node, reply);
+        }
     }
 
     pub(in crate::role) fn handle_copied(
@@ -626,38 +433,6 @@ pub(super) fn is_asked_to_catch_up(plan: &EpochPlan, node: NodeId) -> bool {
     plan.absent.contains(&node) || plan.is_being_added(node)
 }
 
-/// Whom to copy from under `plan`, and the placement to name in requests.
-fn sources_of(plan: &EpochPlan) -> (Sources, Seats) {
-    let mut configuration = plan.seats.configuration().clone();
-    let Some(previous) = configuration.previous.take() else {
-        let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
-        let sources = Sources {
-            whole: plan.log_servers.iter().copied().filter(is_whole).collect(),
-            others: plan.absent.iter().chain(&plan.returning).copied().collect(),
-            replication: plan.replication,
-            domains: configuration.domains,
-        };
-        return (sources, plan.seats.clone());
-    };
-    // At a switch, the request describes the moment before it.
-    configuration.domains.clone_from(&previous.domains);
-    configuration.change = Some(PlacementChange {
-        target: plan.placement(),
-        is_spread: configuration.is_spread,
-        prepared: plan.returning.iter().map(|of| (plan.seats.seat_of(*of), plan.epoch)).collect(),
-        allows_single_replica: false,
-    });
-    let mut seats = plan.seats.clone();
-    seats.configure(configuration);
-    (previous, seats)
-}
-
-/// How long copying so much may take.
-fn time_for(answers: &[Copied], bytes_per_second: u64) -> Duration {
-    let bytes: u64 = answers.iter().map(|copied| copied.payload.len() as u64).sum();
-    Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_second.max(1))
-}
-
 type Versions = BTreeMap<Version, (WallTime, Vec<(Offset, AcceptedBlock)>)>;
 
 /// The versions up to `through`, with the blocks of all answers, ascending by stream.
@@ -691,23 +466,4 @@ fn merge(answers: Vec<Copied>, through: Version) -> Versions {
         assert_eq!(streams.len(), blocks.len(), "each stream has one first holder");
     }
     versions
-}
-
-/// The bodies of an answer; `None` when it isn't what it claims to be.
-fn cut(copied: &Copied) -> Option<Vec<Payload>> {
-    let counts: u64 = copied.versions.iter().map(|version| u64::from(version.block_count)).sum();
-    let claimed: u64 = copied.blocks.iter().map(|block| u64::from(block.bytes)).sum();
-    if counts != copied.blocks.len() as u64 || claimed != copied.payload.len() as u64 {
-        return None;
-    }
-    let mut rest: Bytes = copied.payload.contiguous();
-    let mut bodies = Vec::with_capacity(copied.blocks.len());
-    for block in &copied.blocks {
-        let body = rest.split_to(block.bytes as usize);
-        if crc32c::crc32c(&body) != block.checksum || block.record_count == 0 {
-            return None;
-        }
-        bodies.push(Payload::from(body));
-    }
-    Some(bodies)
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use common::message::{Copied, CopiedTrim, Copy};
+use common::message::{Copied, CopiedTrim, Copy, SizedCopy};
 use common::{Code, Cx, Endpoint, Epoch, Plant, RequestId, StreamId, Version, placement};
 
 use super::mend::Finder;
@@ -59,6 +59,7 @@ impl LogServer {
         from: Endpoint,
         epoch: Epoch,
         copy: &Copy,
+        bytes_max: u64,
     ) {
         // I18: this log may have stopped receiving streams that the asker expects here.
         if self.is_before_change(epoch) {
@@ -76,18 +77,25 @@ impl LogServer {
         // One that only follows asks for all of them again when it returns.
         let is_returning = copy.through > Version::ZERO;
         let may_miss_a_trim = is_returning && self.trims.waiting_count() > 0;
-        if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim {
+        let is_repeat =
+            self.copies.reading.values().any(|of| of.from == from && of.copied.round == copy.round);
+        if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim || is_repeat {
             return;
         }
         let streams = self.share(cx, copy);
         let all = cx.planted(Plant::CopyUncommitted);
         let through = if all { self.log.durable() } else { copy.through };
         let limit = self.served_limit().max(through.min(self.log.durable()));
-        let bytes_max = cx.knobs.pull_bytes_max;
+        let bytes_max = bytes_max.clamp(1, cx.knobs.pull_bytes_max.max(1));
         let mut answer = match gather(&self.log, &streams, copy.after, limit, bytes_max) {
             Ok(answer) => answer,
             Err(missing) => {
-                return self.hear_later(cx, missing, (from, epoch), copy.clone());
+                return self.hear_later(
+                    cx,
+                    missing,
+                    (from, epoch),
+                    SizedCopy::new(copy.clone(), bytes_max),
+                );
             }
         };
         let is_in_tail = self.has_in_tail(&answer);

@@ -7,6 +7,7 @@
 
 pub(super) mod catch_up;
 pub(super) mod copy;
+pub(in crate::role) mod follower;
 pub(super) mod mend;
 pub(super) mod rebuild;
 pub(super) mod scrub;

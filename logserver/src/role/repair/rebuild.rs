@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 use common::message::{CatchUp, Confirm, Copied, EpochPlan, Lock, LogDamaged, Message};
 use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Plant, Role, SegmentId, Timer, Version};
 
-use super::catch_up::{Aim, Follower, Round, is_asked_to_catch_up};
+use super::catch_up::is_asked_to_catch_up;
+use super::follower::{Aim, Follower, Round};
 use crate::role::{COPIES, LogServer, TIMER_COUNT};
 
 /// Rounds in a row, `mend_retry_ms` apart, in which the sources may fail to read the next block.
@@ -27,7 +28,7 @@ const FAILED_ROUNDS_MAX: u32 = 20;
 #[derive(Clone, Debug)]
 pub(in crate::role) struct Rebuild {
     /// Copies without storing anything.
-    reader: Follower,
+    pub(super) reader: Follower,
     epoch: Epoch,
     leader: Endpoint,
     /// The live epoch's RV. Later versions were written without this server.
@@ -38,7 +39,7 @@ pub(in crate::role) struct Rebuild {
 
 impl Rebuild {
     fn has_read_all(&self) -> bool {
-        self.reader.at() >= self.through
+        self.reader.at >= self.through
     }
 }
 
@@ -74,6 +75,7 @@ impl LogServer {
             Message::CatchUp(catch_up) => self.begin_rebuild(cx, &catch_up),
             Message::Copied(copied) => self.handle_dry_copy(cx, from, epoch, *copied),
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
+            Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
             other => self.hear_while_closed(cx, from, epoch, &other),
         }
     }
@@ -129,7 +131,7 @@ impl LogServer {
         let missing_count = plan.seats.domain_count(plan.absent.iter().copied());
         let is_needed = configuration.change.as_ref().is_some_and(|change| {
             configuration.is_prepared(plan.seats.seat_of(cx.me.node))
-                && missing_count > change.missing_max(plan.replication)
+                && missing_count > configuration.rebuild_missing_max(change, plan.replication)
         });
         if is_replica && is_needed {
             self.rebuild = None;
@@ -151,7 +153,7 @@ impl LogServer {
         (0..TIMER_COUNT).for_each(|timer| cx.disarm(Timer(timer)));
         let old = core::mem::replace(self, Self::new(cx.me.node));
         (self.log, self.locked, self.last_round) = (old.log, old.locked, old.last_round);
-        self.share = old.share;
+        (self.share, self.unusable) = (old.share, old.unusable);
     }
 
     fn answer_lock_damaged(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, lock: Lock) {
@@ -203,7 +205,7 @@ impl LogServer {
         after: Version,
         through: Version,
     ) {
-        let at = self.rebuild.as_ref().map_or(after, |earlier| earlier.reader.at());
+        let at = self.rebuild.as_ref().map_or(after, |earlier| earlier.reader.at);
         self.rebuild = Some(Rebuild {
             reader: Follower::new(plan, cx.me.node, Aim::Live, at, plan.epoch),
             epoch: plan.epoch,
@@ -219,7 +221,7 @@ impl LogServer {
     pub(in crate::role) fn progress_rebuild(&mut self, cx: &mut Cx<'_>) {
         let Some(rebuild) = &mut self.rebuild else { return };
         if !rebuild.has_read_all() {
-            return rebuild.reader.ask(cx, &mut self.last_round);
+            return rebuild.reader.ask(cx, &mut self.last_round, &self.unusable);
         }
         for server in &rebuild.unconfirmed {
             cx.send(*server, rebuild.epoch, Confirm { number: self.last_round });
@@ -239,9 +241,9 @@ impl LogServer {
         else {
             return;
         };
-        let before = rebuild.reader.at();
+        let before = rebuild.reader.at;
         let next_at = rebuild.reader.skip(&answers);
-        if rebuild.reader.at() > before {
+        if rebuild.reader.at > before {
             rebuild.failed_rounds = 0;
             return cx.arm(COPIES, next_at);
         }

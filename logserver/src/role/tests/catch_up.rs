@@ -52,7 +52,7 @@ fn catch_up_with_40(rig: &mut Rig, through: u64) {
 
 pub(super) fn asked(rig: &mut Rig) -> Vec<Copy> {
     rig.take_sent(|message| match message {
-        Message::Copy(copy) => Some(copy),
+        Message::SizedCopy(sized) => Some(sized.copy),
         _ => None,
     })
 }

@@ -1,0 +1,420 @@
+//! The requests of a log server that catches up: whom it asks, for how much, and when it asks again.
+//!
+//! A round asks every source for the versions after one position, and moves to the lowest end of their responses.
+//! Each byte crosses the network once:
+//!
+//! - What a response has beyond that end is retained, and stands in for its source in the next round.
+//! - An overdue response may be on a slow link. Its request is repeated only after the reply to a probe, which
+//!   travels behind the response, has arrived without it.
+//!
+//! Requests are sized so that a response occupies the link for about [`TRANSFER_TIME`]. The queues that it builds
+//! there then delay commits and heartbeats by no more than that.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use common::configuration::{PlacementChange, Sources};
+use common::membership::Seats;
+use common::message::{Copied, Copy, EpochPlan, PullProbe, PullProbeReply, SizedCopy};
+use common::{
+    Cx, Endpoint, Epoch, Mark, NodeId, Payload, Plant, Role, StreamId, Time, Version, placement,
+};
+
+use crate::role::COPIES;
+
+/// One round in so many asks for all trims while the live epoch is followed.
+const TRIM_ROUNDS: u64 = 256;
+/// A response is overdue after so many times `copy_ms`, doubled with each repeated request.
+const PATIENCE_ROUNDS: u32 = 10;
+const PATIENCE_DOUBLINGS_MAX: u32 = 3;
+/// Requests grow while a round takes less than this beyond the fastest one, and shrink at twice as long.
+const TRANSFER_TIME: Duration = Duration::from_millis(40);
+/// The first and smallest request is `pull_bytes_max` halved so often.
+const HALVINGS_MAX: u32 = 6;
+
+/// What catching up is for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(in crate::role) enum Aim {
+    /// To follow the live epoch.
+    Live,
+    /// To be whole up to the recovery version, and then to answer the leader.
+    Return(Box<EpochPlan>, Vec<Endpoint>),
+}
+
+/// A server that catches up.
+#[derive(Clone, Debug)]
+pub(in crate::role) struct Follower {
+    /// The epoch that frames are written under.
+    pub(super) epoch: Epoch,
+    /// What was locked when it began: a later lock ends it.
+    began_under: Epoch,
+    pub(super) aim: Aim,
+    whole: Vec<Endpoint>,
+    others: Vec<NodeId>,
+    replication: u8,
+    seats: Seats,
+    /// Everything of the share is here up to this version, inclusive.
+    pub(super) at: Version,
+    /// The number of the present round; no two rounds of this process have the same one, since an answer to
+    /// an earlier follower's may be of a smaller share.
+    round: u64,
+    /// How many there were.
+    pub(super) rounds: u64,
+    /// The sources of this round. Their shares depend on who else is asked.
+    asked: Vec<Endpoint>,
+    /// Of this round; between two rounds, the retained ones.
+    answers: BTreeMap<NodeId, Copied>,
+    /// Is asked for nothing in the next round: it could not read a block.
+    avoided: Option<NodeId>,
+    /// Log servers that are out of reach, or whose disk hangs.
+    unusable: BTreeSet<NodeId>,
+    /// The meta generation that holds the trims of this round, and what comes after it.
+    pub(super) trims: Option<(u64, Vec<Copied>)>,
+    pub(super) is_asking: bool,
+    pub(super) is_near: bool,
+    /// While it follows: the next round begins no sooner, so that copying leaves others their bandwidth.
+    pub(super) not_before: Time,
+    transfer: Transfer,
+}
+
+/// The timing of the current round, and the size of requests.
+#[derive(Clone, Debug)]
+struct Transfer {
+    began: Time,
+    received_bytes: u64,
+    /// By source: when its request was last sent.
+    sent_at: BTreeMap<NodeId, Time>,
+    resend_count: u32,
+    fastest: Duration,
+    halvings: u32,
+}
+
+/// The answers of all sources to one round.
+pub(in crate::role) struct Round {
+    pub(in crate::role) answers: Vec<Copied>,
+    /// A source that could not read a block.
+    pub(in crate::role) damaged: Option<NodeId>,
+}
+
+impl Follower {
+    pub(in crate::role) fn new(
+        plan: &EpochPlan,
+        me: NodeId,
+        aim: Aim,
+        at: Version,
+        locked: Epoch,
+    ) -> Self {
+        let (Sources { whole, others, replication, .. }, seats) = sources_of(plan);
+        assert!(
+            (others.contains(&me) || seats.is_prepared(me))
+                && seats.domain_count(others.iter().copied()) < usize::from(replication),
+            "{me} catches up among {others:?}"
+        );
+        Self {
+            epoch: plan.epoch,
+            began_under: locked,
+            aim,
+            whole,
+            others,
+            replication,
+            seats,
+            at,
+            round: 0,
+            rounds: 0,
+            asked: Vec::new(),
+            answers: BTreeMap::new(),
+            avoided: None,
+            unusable: BTreeSet::new(),
+            trims: None,
+            is_asking: false,
+            is_near: false,
+            not_before: Time::ZERO,
+            transfer: Transfer {
+                began: Time::ZERO,
+                received_bytes: 0,
+                sent_at: BTreeMap::new(),
+                resend_count: 0,
+                fastest: Duration::MAX,
+                halvings: HALVINGS_MAX,
+            },
+        }
+    }
+
+    /// Begins a round, or probes the sources that have not answered the current one.
+    pub(in crate::role) fn ask(
+        &mut self,
+        cx: &mut Cx<'_>,
+        last_round: &mut u64,
+        unusable: &BTreeSet<NodeId>,
+    ) {
+        assert!(self.trims.is_none(), "one round at a time");
+        self.unusable.clone_from(unusable);
+        let is_new = !self.is_asking || self.has_other_sources();
+        if is_new {
+            self.begin_round(cx, last_round);
+        }
+        for source in self.silent_sources() {
+            if is_new || cx.planted(Plant::CopyRepeated) {
+                self.request(cx, source);
+            } else {
+                cx.send(source.with_role(Role::Node), self.epoch, PullProbe::new(cx.now.0));
+            }
+        }
+        let patience = Duration::from_millis(cx.knobs.copy_ms) * PATIENCE_ROUNDS;
+        cx.arm_after(
+            COPIES,
+            patience * (1 << self.transfer.resend_count.min(PATIENCE_DOUBLINGS_MAX)),
+        );
+    }
+
+    /// Repeats a request whose response would have arrived before this reply.
+    pub(in crate::role) fn take_probe_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: NodeId,
+        reply: PullProbeReply,
+    ) {
+        let is_later = self.transfer.sent_at.get(&from).is_some_and(|at| *at < Time(reply.token));
+        let source = self.silent_sources().into_iter().find(|source| source.node == from);
+        if let Some(source) = source.filter(|_| self.is_asking && is_later) {
+            self.transfer.resend_count += 1;
+            self.request(cx, source);
+        }
+    }
+
+    /// Takes one source's answer; the round, if it was the last.
+    pub(in crate::role) fn take_answer(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+        copied: Copied,
+    ) -> Option<Round> {
+        let is_asked = self.is_asking
+            && epoch == self.epoch
+            && copied.round == self.round
+            && copied.after == self.at
+            && self.asked.contains(&from);
+        if !is_asked || cut(&copied).is_none() {
+            return None;
+        }
+        self.transfer.received_bytes += copied.payload.len() as u64;
+        self.answers.insert(from.node, copied);
+        if self.answers.len() < self.asked.len() && !cx.planted(Plant::FirstCopyOnly) {
+            return None;
+        }
+        let answers = core::mem::take(&mut self.answers);
+        self.is_asking = false;
+        let damaged = answers.iter().filter(|(_, copied)| copied.is_damaged);
+        let damaged = damaged.min_by_key(|(_, copied)| copied.through).map(|(node, _)| *node);
+        if self.avoided.is_some() && damaged.is_none() {
+            cx.mark(Mark::CatchUpElsewhere);
+        }
+        self.avoided = damaged;
+        self.is_near = answers.values().all(|copied| copied.is_all);
+        self.retain(cx, &answers);
+        self.not_before = self.transfer.end_round(cx);
+        Some(Round { answers: answers.into_values().collect(), damaged })
+    }
+
+    /// Moves past a round without storing it: when the throttle allows the next one.
+    pub(in crate::role) fn skip(&mut self, answers: &[Copied]) -> Time {
+        self.at = answers.iter().map(|copied| copied.through).min().unwrap_or(self.at);
+        self.not_before
+    }
+
+    /// Follows the live epoch: what it has is certain.
+    pub(in crate::role) fn is_live(&self) -> bool {
+        self.aim == Aim::Live
+    }
+
+    /// Whether something newer was locked since it began: whoever locked has another plan.
+    pub(super) fn is_over(&self, locked: Epoch) -> bool {
+        self.began_under < locked
+    }
+
+    /// The whole log servers that hold `stream`, best first.
+    pub(in crate::role) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
+        let whole: Vec<NodeId> = self.whole.iter().map(|server| server.node).collect();
+        let places =
+            placement::holders(stream, &self.seats, &whole, &self.others, self.replication);
+        places.into_iter().map(|place| self.whole[place]).collect()
+    }
+
+    pub(in crate::role) fn waits(&self) -> String {
+        let silent: Vec<String> =
+            self.silent_sources().iter().map(|of| of.node.to_string()).collect();
+        format!(
+            "catching up under {} at {}: {}",
+            self.epoch,
+            self.at,
+            if self.is_asking {
+                format!("copies of {}", silent.join(", "))
+            } else {
+                "the disk".to_owned()
+            }
+        )
+    }
+
+    fn begin_round(&mut self, cx: &Cx<'_>, last_round: &mut u64) {
+        *last_round += 1;
+        assert!(self.round < *last_round, "round {last_round} comes again");
+        // A round that is abandoned has brought no trims.
+        self.rounds += u64::from(!self.is_asking);
+        self.round = *last_round;
+        let is_alike = !self.has_other_sources();
+        self.answers.retain(|_, retained| is_alike && retained.after == self.at);
+        (self.asked, self.is_asking) = (self.sources(), true);
+        let transfer = &mut self.transfer;
+        (transfer.began, transfer.received_bytes, transfer.resend_count) = (cx.now, 0, 0);
+        transfer.sent_at.clear();
+    }
+
+    fn request(&mut self, cx: &mut Cx<'_>, source: Endpoint) {
+        let unasked = self.whole.iter().filter(|server| !self.asked.contains(server));
+        let copy = Copy {
+            round: self.round,
+            node: cx.me.node,
+            whole: self.asked.iter().map(|server| server.node).collect(),
+            others: self.others.iter().copied().chain(unasked.map(|server| server.node)).collect(),
+            replication: self.replication,
+            seats: self.seats.clone(),
+            wants_all_trims: self.wants_all_trims(),
+            after: self.at,
+            through: match &self.aim {
+                Aim::Live => Version::ZERO,
+                Aim::Return(plan, _) => plan.recovery_version,
+            },
+        };
+        self.transfer.sent_at.insert(source.node, cx.now);
+        cx.send(source, self.epoch, SizedCopy::new(copy, self.transfer.bytes_max(cx)));
+    }
+
+    /// Keeps the blocks above the end of the round.
+    fn retain(&mut self, cx: &mut Cx<'_>, answers: &BTreeMap<NodeId, Copied>) {
+        let end = answers.values().map(|copied| copied.through).min().unwrap_or(self.at);
+        for (node, copied) in answers.iter().filter(|(_, copied)| !copied.is_damaged) {
+            let Some(mut rest) = after(copied, end) else { continue };
+            // Its source has had time for more commits.
+            rest.is_all &= copied.round == self.round;
+            cx.mark(Mark::CopyRetained);
+            self.answers.insert(*node, rest);
+        }
+    }
+
+    /// Trims that others took while this server was away, or since, may lie below what it has. Those of a
+    /// return are final: from their lock to the epoch's begin log servers take none.
+    fn wants_all_trims(&self) -> bool {
+        self.rounds % TRIM_ROUNDS == 1 || !self.is_live()
+    }
+
+    fn silent_sources(&self) -> Vec<Endpoint> {
+        self.asked.iter().copied().filter(|of| !self.answers.contains_key(&of.node)).collect()
+    }
+
+    fn has_other_sources(&self) -> bool {
+        self.asked != self.sources()
+    }
+
+    /// Whom to ask now: unusable and damaged log servers are passed over while the rest have everything.
+    fn sources(&self) -> Vec<Endpoint> {
+        let (mut sources, mut unasked) = (self.whole.clone(), self.others.clone());
+        let unusable = self.whole.iter().map(|of| of.node).filter(|of| self.unusable.contains(of));
+        for node in unusable.chain(self.avoided) {
+            let count = self.seats.domain_count(unasked.iter().copied().chain([node]));
+            if count < usize::from(self.replication) {
+                unasked.push(node);
+                sources.retain(|source| source.node != node);
+            }
+        }
+        sources
+    }
+}
+
+impl Transfer {
+    fn bytes_max(&self, cx: &Cx<'_>) -> u64 {
+        let halvings = if cx.planted(Plant::CopyRepeated) { 0 } else { self.halvings };
+        (cx.knobs.pull_bytes_max >> halvings).max(1)
+    }
+
+    /// Adapts the size of requests. Returns when `copy_bytes_per_second` allows the next round.
+    fn end_round(&mut self, cx: &Cx<'_>) -> Time {
+        let took = cx.now.since(self.began);
+        self.fastest = self.fastest.min(took);
+        let transfer_time = took - self.fastest;
+        if transfer_time > 2 * TRANSFER_TIME {
+            self.halvings = (self.halvings + 1).min(HALVINGS_MAX);
+        } else if transfer_time < TRANSFER_TIME && self.received_bytes >= self.bytes_max(cx) / 4 {
+            self.halvings = self.halvings.saturating_sub(1);
+        }
+        let rest_us =
+            self.received_bytes.saturating_mul(1_000_000) / cx.knobs.copy_bytes_per_second.max(1);
+        cx.now.plus(Duration::from_micros(rest_us))
+    }
+}
+
+/// The part of an answer above `end`, if it has blocks there. Its trims have been taken.
+fn after(copied: &Copied, end: Version) -> Option<Copied> {
+    let (taken, versions) =
+        copied.versions.split_at(copied.versions.partition_point(|of| of.version <= end));
+    if versions.is_empty() {
+        return None;
+    }
+    let (taken, blocks) =
+        copied.blocks.split_at(taken.iter().map(|of| of.block_count as usize).sum());
+    let taken_bytes: usize = taken.iter().map(|block| block.bytes as usize).sum();
+    Some(Copied {
+        after: end,
+        trims: Vec::new(),
+        versions: versions.to_vec(),
+        blocks: blocks.to_vec(),
+        payload: copied.payload.contiguous().slice(taken_bytes..).into(),
+        ..*copied
+    })
+}
+
+/// Whom to copy from under `plan`, and the placement to name in requests.
+fn sources_of(plan: &EpochPlan) -> (Sources, Seats) {
+    let mut configuration = plan.seats.configuration().clone();
+    let Some(previous) = configuration.previous.take() else {
+        let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
+        let sources = Sources {
+            whole: plan.log_servers.iter().copied().filter(is_whole).collect(),
+            others: plan.absent.iter().chain(&plan.returning).copied().collect(),
+            replication: plan.replication,
+            domains: configuration.domains,
+        };
+        return (sources, plan.seats.clone());
+    };
+    // At a switch, the request describes the moment before it.
+    configuration.domains.clone_from(&previous.domains);
+    configuration.change = Some(PlacementChange {
+        target: plan.placement(),
+        is_spread: configuration.is_spread,
+        prepared: plan.returning.iter().map(|of| (plan.seats.seat_of(*of), plan.epoch)).collect(),
+        allows_single_replica: false,
+    });
+    let mut seats = plan.seats.clone();
+    seats.configure(configuration);
+    (previous, seats)
+}
+
+/// The bodies of an answer; `None` when it isn't what it claims to be.
+pub(super) fn cut(copied: &Copied) -> Option<Vec<Payload>> {
+    let counts: u64 = copied.versions.iter().map(|version| u64::from(version.block_count)).sum();
+    let claimed: u64 = copied.blocks.iter().map(|block| u64::from(block.bytes)).sum();
+    if counts != copied.blocks.len() as u64 || claimed != copied.payload.len() as u64 {
+        return None;
+    }
+    let mut rest: Bytes = copied.payload.contiguous();
+    let mut bodies = Vec::with_capacity(copied.blocks.len());
+    for block in &copied.blocks {
+        let body = rest.split_to(block.bytes as usize);
+        if crc32c::crc32c(&body) != block.checksum || block.record_count == 0 {
+            return None;
+        }
+        bodies.push(Payload::from(body));
+    }
+    Some(bodies)
+}

@@ -1,0 +1,239 @@
+//! The failure detector: heartbeats between all nodes, and a timeout for each peer that learns.
+//!
+//! - Silence is counted in this node's own ticks, so a pause of this process does not make its peers suspect.
+//! - A heartbeat that was late, rather than lost, shows that its sender was only slow. The peer's timeout
+//!   then grows to twice that delay, by at most a doubling at a time, and decays over minutes.
+//! - A peer whose process is known to have ended is dead at once.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use common::connectivity::{Connectivity, LinkState};
+use common::message::NodeHeartbeat;
+use common::{Cx, Endpoint, Epoch, Incarnation, Mark, NodeId, Peer, Plant, Role, Time};
+
+/// Ticks of silence that a peer is allowed before anything is learned.
+const SILENT_TICKS_MAX: u32 = 5;
+/// A learned timeout stays below this, unless the configured one is longer.
+const TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// The time constant of the decay: a learned timeout halves in about a minute.
+const DECAY: Duration = Duration::from_secs(90);
+/// A dead peer counts as merely unreachable after so many ticks: it may have restarted behind a partition.
+const DEAD_TICKS_MAX: u32 = 100;
+/// A disk that has completed nothing for so many ticks is hung.
+const HUNG_TICKS: u64 = 10;
+
+/// The other nodes, as this one hears them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Detector {
+    peers: BTreeMap<NodeId, PeerState>,
+    tick: u64,
+    ticked_at: Option<Time>,
+    /// Learned from the delays of this node's own ticks.
+    own_timeout: Timeout,
+    /// The heartbeat that went out last.
+    sent: Arc<NodeHeartbeat>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct PeerState {
+    incarnation: Incarnation,
+    /// Of that incarnation.
+    heartbeat: Option<Arc<NodeHeartbeat>>,
+    silent_ticks: u32,
+    timeout: Timeout,
+    /// Connected, with a release that sends no heartbeats.
+    is_unmonitored: bool,
+    is_dead: bool,
+    /// What the last heartbeat to it said of its own.
+    was_heard: bool,
+}
+
+/// A timeout that has grown from the configured one.
+#[derive(Clone, Copy, Debug, Default)]
+struct Timeout {
+    learned: Duration,
+}
+
+impl Detector {
+    /// Begins to watch nodes that are new.
+    pub(crate) fn add(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        for node in nodes {
+            self.peers.entry(node).or_default();
+        }
+    }
+
+    /// One interval has passed.
+    pub(crate) fn tick(&mut self, cx: &Cx<'_>) {
+        let took = cx.now.since(self.ticked_at.replace(cx.now).unwrap_or(cx.now));
+        self.tick += 1;
+        self.own_timeout.decay(took);
+        self.own_timeout.learn(cx, took);
+        let ticks = match cx.planted(Plant::TimeoutsFixed) {
+            true => took.div_duration_f32(interval(cx)).round() as u32,
+            false => 1,
+        };
+        for peer in self.peers.values_mut() {
+            peer.silent_ticks = peer.silent_ticks.saturating_add(ticks);
+            peer.timeout.decay(took);
+            peer.is_dead &= peer.silent_ticks <= DEAD_TICKS_MAX;
+        }
+    }
+
+    /// Takes a heartbeat. Returns whether it changes anything that roles act on at once.
+    pub(crate) fn hear(&mut self, cx: &mut Cx<'_>, from: Peer, heartbeat: NodeHeartbeat) -> bool {
+        let peer = self.peers.entry(from.node).or_default();
+        let last = peer.heartbeat.clone().filter(|_| peer.incarnation == from.incarnation);
+        let is_outdated = last.as_ref().is_some_and(|last| heartbeat.tick < last.tick);
+        if from.incarnation < peer.incarnation || is_outdated {
+            return false;
+        }
+        let link = peer.link(cx);
+        if let Some(last) = &last {
+            let lost_count = (heartbeat.tick - last.tick).saturating_sub(1);
+            let late_ticks = u64::from(peer.silent_ticks).saturating_sub(lost_count);
+            if peer.timeout.learn(cx, interval(cx) * late_ticks as u32) {
+                cx.mark(Mark::TimeoutRaised);
+            }
+        }
+        let is_news = last.is_none_or(|last| differ(&last, &heartbeat));
+        (peer.incarnation, peer.silent_ticks) = (from.incarnation, 0);
+        (peer.is_dead, peer.is_unmonitored) = (heartbeat.is_stopping, false);
+        peer.heartbeat = Some(Arc::new(heartbeat));
+        is_news || peer.link(cx) != link
+    }
+
+    /// The process of `dead` has ended.
+    pub(crate) fn note_dead(&mut self, dead: Peer) {
+        let peer = self.peers.get_mut(&dead.node);
+        if let Some(peer) = peer.filter(|peer| peer.incarnation <= dead.incarnation) {
+            (peer.is_dead, peer.is_unmonitored, peer.silent_ticks) = (true, false, 0);
+            peer.heartbeat = None;
+        }
+    }
+
+    /// `old` has connected with a release that sends no heartbeats.
+    pub(crate) fn note_unmonitored(&mut self, old: Peer) {
+        let state = PeerState { incarnation: old.incarnation, ..PeerState::default() };
+        self.peers.insert(old.node, PeerState { is_unmonitored: true, ..state });
+    }
+
+    /// A connection has closed. For a peer without heartbeats that is the only sign of a failure.
+    pub(crate) fn note_closed(&mut self, closed: Peer) {
+        let peer = self.peers.get_mut(&closed.node);
+        if let Some(peer) = peer.filter(|peer| peer.incarnation == closed.incarnation) {
+            peer.is_unmonitored = false;
+        }
+    }
+
+    pub(crate) fn is_unmonitored(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.is_unmonitored)
+    }
+
+    /// The view, given what `own` says of this node alone.
+    pub(crate) fn connectivity(&self, cx: &Cx<'_>, mut own: NodeHeartbeat) -> Connectivity {
+        let is_hung = |of: &NodeHeartbeat| of.disk_wait_ms >= HUNG_TICKS * cx.knobs.watch_ms.max(1);
+        if is_hung(&own) {
+            own.hung.push(cx.me.node);
+        }
+        own.tick = self.tick;
+        let mut view = Connectivity::new(cx.me.node, self.timeout_factor(cx));
+        let leads = own.leader.is_some();
+        for (node, peer) in &self.peers {
+            let link = peer.link(cx);
+            let heartbeat = peer.heartbeat.clone().filter(|_| link == LinkState::Up);
+            if link.is_down() {
+                own.unreachable.push(*node);
+            }
+            if heartbeat.as_deref().is_some_and(is_hung) {
+                own.hung.push(*node);
+            }
+            // Only a leader's own word is passed on, so that no rumour outlives it.
+            let leader = heartbeat.as_ref().and_then(|of| of.leader).filter(|of| of.0 == *node);
+            if !leads && leader.map(|of| of.1) > own.leader.map(|of| of.1) {
+                own.leader = leader;
+            }
+            view.insert(*node, link, heartbeat);
+        }
+        view.insert(cx.me.node, LinkState::Up, Some(Arc::new(own)));
+        view
+    }
+
+    /// Sends the heartbeats that are due: one for each tick, and any whose contents have changed.
+    pub(crate) fn send(&mut self, cx: &mut Cx<'_>, own: &NodeHeartbeat) {
+        let is_due = own.tick != self.sent.tick || differ(own, &self.sent);
+        for (node, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.is_unmonitored) {
+            let is_heard = peer.is_heard(cx);
+            if core::mem::replace(&mut peer.was_heard, is_heard) != is_heard || is_due {
+                let mut heartbeat = own.clone();
+                heartbeat.hears_receiver = is_heard;
+                let to = Endpoint { node: *node, incarnation: Incarnation::ZERO, role: Role::Node };
+                cx.send(to, Epoch::ZERO, heartbeat);
+            }
+        }
+        self.sent = Arc::new(own.clone());
+    }
+
+    fn timeout_factor(&self, cx: &Cx<'_>) -> u32 {
+        let up = self.peers.values().filter(|peer| peer.link(cx) == LinkState::Up);
+        let longest =
+            up.fold(self.own_timeout.length(cx), |of, peer| of.max(peer.timeout.length(cx)));
+        longest.div_duration_f32(interval(cx) * SILENT_TICKS_MAX).round() as u32
+    }
+}
+
+impl PeerState {
+    fn link(&self, cx: &Cx<'_>) -> LinkState {
+        match &self.heartbeat {
+            _ if self.is_dead => LinkState::Dead,
+            _ if self.is_unmonitored => LinkState::Unmonitored,
+            _ if !self.is_heard(cx) => LinkState::Broken,
+            None => LinkState::Starting,
+            Some(heartbeat) if heartbeat.hears_receiver => LinkState::Up,
+            Some(_) => LinkState::Broken,
+        }
+    }
+
+    fn is_heard(&self, cx: &Cx<'_>) -> bool {
+        // The first heartbeat has to wait for a connection.
+        let timeouts = if self.heartbeat.is_some() { 1 } else { 2 };
+        let silence = interval(cx).saturating_mul(self.silent_ticks);
+        !self.is_dead && silence <= timeouts * self.timeout.length(cx)
+    }
+}
+
+impl Timeout {
+    fn length(self, cx: &Cx<'_>) -> Duration {
+        self.learned.max(interval(cx) * SILENT_TICKS_MAX)
+    }
+
+    /// Returns whether `delay` has made it longer.
+    fn learn(&mut self, cx: &Cx<'_>, delay: Duration) -> bool {
+        let length = self.length(cx);
+        let wanted = (2 * delay.min(length)).min(TIMEOUT_MAX);
+        let grows = wanted > length && !cx.planted(Plant::TimeoutsFixed);
+        if grows {
+            self.learned = wanted;
+        }
+        grows
+    }
+
+    fn decay(&mut self, elapsed: Duration) {
+        self.learned = self.learned.mul_f32(1.0 - elapsed.min(DECAY).div_duration_f32(DECAY));
+    }
+}
+
+/// The time between two ticks.
+pub(crate) fn interval(cx: &Cx<'_>) -> Duration {
+    Duration::from_millis(cx.knobs.watch_ms.max(1))
+}
+
+/// Whether two heartbeats differ in more than their measurements.
+fn differ(a: &NodeHeartbeat, b: &NodeHeartbeat) -> bool {
+    (&a.unreachable, &a.hung, a.leader, a.can_lead, a.is_stopping)
+        != (&b.unreachable, &b.hung, b.leader, b.can_lead, b.is_stopping)
+}
+
+#[cfg(test)]
+mod tests;

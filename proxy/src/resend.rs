@@ -1,0 +1,98 @@
+//! Resends the requests of a batch that have gone unanswered, without flooding a slow link.
+//!
+//! A lane keeps the order of its messages. So the reply to a probe that was sent after a request shows that the
+//! request has arrived or is lost. A large request is resent only then, and less often each time.
+
+use core::time::Duration;
+
+use common::message::{CommitProbe, CommitProbeReply};
+use common::{Cx, Endpoint, Mark, NodeId, Plant, Role, Time};
+
+use crate::Proxy;
+use crate::batch::Phase;
+use crate::read_version::Asker;
+
+/// A smaller batch costs little more than a probe, and is simply resent.
+const PROBED_BYTES_MIN: u64 = 1024;
+const RESEND_DOUBLINGS_MAX: u32 = 3;
+
+impl Proxy {
+    pub(crate) fn resend_overdue(&mut self, cx: &mut Cx<'_>) {
+        let mut probed: Vec<Endpoint> = Vec::new();
+        for place in 0..self.batches.len() {
+            let batch = &self.batches[place];
+            let bytes: u64 = batch.transactions.iter().map(|one| one.charge.bytes()).sum();
+            let is_large = bytes >= PROBED_BYTES_MIN && !cx.planted(Plant::PushRepeated);
+            let doublings = if is_large { batch.resend_count.min(RESEND_DOUBLINGS_MAX) } else { 0 };
+            if cx.now.since(batch.sent_at)
+                < Duration::from_millis(cx.knobs.retransmit_ms << doublings)
+            {
+                continue;
+            }
+            let mut unproven = if is_large { self.awaited(place) } else { Vec::new() };
+            unproven.retain(|to| self.probed_at(to.node) <= batch.sent_at);
+            if unproven.is_empty() {
+                self.resend(cx, place);
+            }
+            probed.extend(unproven.into_iter().map(|to| to.with_role(Role::Node)));
+        }
+        probed.sort_unstable();
+        probed.dedup();
+        for node in probed {
+            cx.send(node, self.plan.epoch, CommitProbe::new(cx.now.0));
+        }
+    }
+
+    pub(crate) fn handle_probe_reply(&mut self, from: Endpoint, reply: CommitProbeReply) {
+        let at = self.probed_at.entry(from.node).or_default();
+        *at = Time(reply.token).max(*at);
+    }
+
+    fn probed_at(&self, node: NodeId) -> Time {
+        self.probed_at.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The resolvers or log servers that have not answered for a batch.
+    fn awaited(&self, place: usize) -> Vec<Endpoint> {
+        let resolvers = self.silent_resolvers(place).into_iter();
+        let servers = self.unacknowledged_servers(place).into_iter();
+        let resolvers = resolvers.map(|resolver| self.plan.resolvers[resolver].resolver);
+        resolvers.chain(servers.map(|server| self.log_servers[server].endpoint)).collect()
+    }
+
+    fn silent_resolvers(&self, place: usize) -> Vec<usize> {
+        let batch = &self.batches[place];
+        let resolution = batch.resolution.iter().filter(|_| batch.phase == Phase::Resolving);
+        resolution.flat_map(|resolution| resolution.silent()).collect()
+    }
+
+    fn unacknowledged_servers(&self, place: usize) -> Vec<usize> {
+        let batch = &self.batches[place];
+        let pushed = batch.pushed.as_ref().zip(batch.version()).into_iter();
+        pushed.flat_map(|(pushed, version)| self.silent_servers(pushed, version)).collect()
+    }
+
+    fn resend(&mut self, cx: &mut Cx<'_>, place: usize) {
+        let batch = &mut self.batches[place];
+        batch.sent_at = cx.now;
+        let (number, is_held) = (batch.number, batch.is_held);
+        if batch.phase == Phase::Versioning && batch.pair.is_none() {
+            cx.mark(Mark::Retransmit);
+            return self.ask_version(cx, number);
+        }
+        if !self.awaited(place).is_empty() {
+            cx.mark(Mark::Retransmit);
+            self.batches[place].resend_count += 1;
+        }
+        for resolver in self.silent_resolvers(place) {
+            self.ask_resolver(cx, place, resolver, Vec::new());
+        }
+        for server in self.unacknowledged_servers(place) {
+            self.push_to(cx, place, server);
+        }
+        // Others' commits move the known committed version, but what was said of them may be lost.
+        if is_held && self.reads.waiting_count() == 0 {
+            self.reads.ask(Asker::Stalled);
+        }
+    }
+}

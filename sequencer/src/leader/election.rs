@@ -1,0 +1,256 @@
+//! Whether a candidate claims the next epoch. It decides after it has read the register.
+//!
+//! | the candidate | it |
+//! |---|---|
+//! | hears a leader, or is linked to a node that does | follows |
+//! | is linked to a candidate that is not starved, reaches more log servers, or has a lower id | lets that one try first |
+//! | reaches too few log servers for a recovery (I9) or for `min_replicas` (I20) | waits |
+//! | is cut off from more nodes than it reaches, and those could go on | gives them time to |
+//! | otherwise | claims |
+//!
+//! A claim fences the other side's register writes and a lock ends its epoch, so neither is made in vain.
+
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use common::connectivity::LinkState;
+use common::message::HandOver;
+use common::{Cx, Epoch, Knobs, Mark, NodeId, Plant, Role, Time};
+
+use super::lock::whoever;
+use super::{BEAT, Leader, Phase, list};
+
+/// How many times `leader_silence_ms` a better candidate has for its claim.
+const DEFER_SILENCES: u32 = 2;
+/// The same for the larger side of a partition, which may be busy for a while.
+const MINORITY_SILENCES: u32 = 10;
+/// The register is out of reach after so many times `finding_ms`, or its last response time.
+const REGISTER_FINDINGS: u32 = 2;
+const REGISTER_RESPONSES: u32 = 4;
+
+/// The state of this candidate between two leaders.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Election {
+    /// When the need for an epoch was noticed.
+    pub(super) since: Time,
+    /// A leader that has asked this candidate to take over, and its epoch.
+    pub(super) handed_over: Option<(NodeId, Epoch)>,
+    /// Why the last decision was to wait.
+    pub(super) wait: Option<Wait>,
+    /// The first register request that has not succeeded.
+    register_asked_at: Option<Time>,
+    register_took: Duration,
+    /// The register was out of reach when this candidate last needed it.
+    lacked_register: bool,
+}
+
+/// What a candidate does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[must_use]
+pub(super) enum Decision {
+    Claim,
+    Follow,
+    Wait(Wait),
+}
+
+/// What a candidate waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Wait {
+    Candidate(NodeId),
+    LogServers(Vec<NodeId>),
+    LargerSide,
+}
+
+/// How well a set of nodes could go on; the greater the better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Coverage {
+    pub(super) is_enough: bool,
+    missing_count: Reverse<usize>,
+}
+
+impl Leader {
+    pub(super) fn decide(&self, cx: &Cx<'_>) -> Decision {
+        // An operator's change is written with a claim, whatever comes of the recovery.
+        if !self.connectivity.is_known() || !self.changes.is_empty() {
+            return Decision::Claim;
+        }
+        if self.other_leader(cx).is_some() {
+            return Decision::Follow;
+        }
+        let (me, waited) = (cx.me.node, cx.now.since(self.election.since));
+        let silence = self.scaled(cx.knobs.leader_silence_ms);
+        let may_defer = self.election.handed_over.is_none() && waited < DEFER_SILENCES * silence;
+        let preferred = self.best_candidate(cx, |node| {
+            self.connectivity.heartbeat(node).is_some_and(|heartbeat| heartbeat.can_lead)
+        });
+        if let Some(candidate) = preferred.filter(|_| may_defer) {
+            return Decision::Wait(Wait::Candidate(candidate));
+        }
+        if !self.coverage_of(cx, me).is_enough {
+            let missing = self.uncovered(|node| self.connectivity.can_use(me, node));
+            return Decision::Wait(Wait::LogServers(missing));
+        }
+        if waited < MINORITY_SILENCES * silence && self.is_on_smaller_side(cx) {
+            return Decision::Wait(Wait::LargerSide);
+        }
+        Decision::Claim
+    }
+
+    /// Claims nothing for now, and stops leading so that another candidate can.
+    pub(super) fn wait(&mut self, cx: &mut Cx<'_>, wait: Wait) {
+        match wait {
+            Wait::Candidate(node) => self.ask_to_take_over(cx, node),
+            Wait::LogServers(_) => cx.mark(Mark::ClaimWithheld),
+            Wait::LargerSide => {}
+        }
+        self.is_leading = false;
+        self.election.wait = Some(wait);
+        cx.disarm(BEAT);
+        self.enter(cx, Phase::Waiting);
+    }
+
+    /// Reads the register again once the reason to wait has changed.
+    pub(super) fn reconsider(&mut self, cx: &mut Cx<'_>) {
+        match self.decide(cx) {
+            Decision::Wait(wait) if self.election.wait.as_ref() == Some(&wait) => {}
+            Decision::Follow => self.follow(cx, "newer_leader"),
+            Decision::Wait(_) | Decision::Claim => self.read_register(cx, None),
+        }
+    }
+
+    pub(super) fn ask_to_take_over(&self, cx: &mut Cx<'_>, candidate: NodeId) {
+        if self.is_leading {
+            cx.mark(Mark::BetterCandidate);
+        }
+        cx.send(whoever(candidate, Role::Leader), self.known_epoch(), HandOver {});
+    }
+
+    /// The epoch of a leader that this node or a linked one hears, unless that leader is outdated.
+    pub(super) fn other_leader(&self, cx: &Cx<'_>) -> Option<Epoch> {
+        let leaders = self.connectivity.leaders();
+        let current = leaders.filter(|leader| {
+            leader.1 >= self.known_epoch()
+                && leader.1 != self.epoch
+                && self.election.handed_over != Some(*leader)
+        });
+        let is_deaf = cx.planted(Plant::DeposeUnasked) || !self.has_rivals();
+        current.map(|(_, epoch)| epoch).max().filter(|_| !is_deaf)
+    }
+
+    /// A linked candidate that should lead rather than this one. A leader yields only to a better one.
+    pub(super) fn best_candidate(
+        &self,
+        cx: &Cx<'_>,
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let me = cx.me.node;
+        let rank = |node: NodeId| {
+            let coverage = self.coverage_of(cx, node);
+            let is_fed = !self.is_starved(cx, node);
+            (coverage.is_enough, is_fed, coverage, node == me && self.is_leading, Reverse(node))
+        };
+        let rivals = self.rivals(me).filter(|node| {
+            self.connectivity.link(*node) == LinkState::Up
+                && !self.state.membership.is_leaving(*node)
+                && is_eligible(*node)
+        });
+        let best = rivals.max_by_key(|node| rank(*node))?;
+        let is_better = rank(best) > rank(me) && self.coverage_of(cx, best).is_enough;
+        (is_better && !cx.planted(Plant::LinksIgnored)).then_some(best)
+    }
+
+    pub(super) fn coverage_of(&self, cx: &Cx<'_>, candidate: NodeId) -> Coverage {
+        self.coverage(cx, |node| self.connectivity.can_use(candidate, node))
+    }
+
+    fn coverage(&self, cx: &Cx<'_>, is_usable: impl Fn(NodeId) -> bool) -> Coverage {
+        let missing = self.uncovered(&is_usable);
+        let mut members = self.old_log_servers();
+        members.retain(|node| !is_usable(*node));
+        let is_enough = match self.state.generations.last() {
+            Some(_) => self.can_do_without(cx, &members) && self.keeps_minimum(cx, &missing),
+            None => missing.is_empty(),
+        };
+        Coverage { is_enough, missing_count: Reverse(missing.len()) }
+    }
+
+    /// The log servers for which neither they nor their replacement is usable.
+    pub(super) fn uncovered(&self, is_usable: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let mut nodes = self.placed();
+        if nodes.is_empty() {
+            nodes.clone_from(&self.topology.log_servers);
+        }
+        let seats = &self.state.membership.seats;
+        nodes.retain(|node| !is_usable(*node) && !seats.heir(*node).is_some_and(&is_usable));
+        nodes
+    }
+
+    fn is_on_smaller_side(&self, cx: &Cx<'_>) -> bool {
+        let link = |node: NodeId| self.connectivity.link(node);
+        let is_cut_off = |node: NodeId| link(node) == LinkState::Broken;
+        let mut nodes = self.nodes();
+        nodes.retain(|node| !self.state.membership.removed.contains(node));
+        let here = nodes.iter().filter(|node| !link(**node).is_down()).count();
+        let there = nodes.iter().filter(|node| is_cut_off(**node)).count();
+        here < there
+            && self.rivals(cx.me.node).any(is_cut_off)
+            && self.coverage(cx, is_cut_off).is_enough
+            && !cx.planted(Plant::MinorityClaims)
+    }
+
+    /// The epoch that this node leads, unless another candidate should try instead.
+    #[must_use]
+    pub fn led_epoch(&self, now: Time, knobs: &Knobs) -> Option<Epoch> {
+        // A catch-up can take long, and no other leader could shorten it.
+        let is_progressing = matches!(self.phase, Phase::Serving) || self.catch_up_plan().is_some();
+        let patience = self.scaled(knobs.recovery_patience_ms);
+        let is_stuck = !is_progressing && now.since(self.recovering_since) > patience;
+        (self.is_leading && !is_stuck && self.has_register(now, knobs)).then_some(self.epoch)
+    }
+
+    /// Whether the register has responded in time, as far as this candidate has used it.
+    #[must_use]
+    pub fn has_register(&self, now: Time, knobs: &Knobs) -> bool {
+        let election = &self.election;
+        let patience = (REGISTER_FINDINGS * self.scaled(knobs.finding_ms))
+            .max(REGISTER_RESPONSES * election.register_took);
+        !election.lacked_register
+            && election.register_asked_at.is_none_or(|at| now.since(at) <= patience)
+    }
+
+    /// `min_replicas` and the log servers that are missing, while this candidate waits for lack of them.
+    #[must_use]
+    pub fn replica_shortage(&self) -> Option<(u8, Vec<NodeId>)> {
+        let minimum = self.state.membership.seats.configuration().min_replicas?;
+        let Some(Wait::LogServers(missing)) = &self.election.wait else { return None };
+        Some((minimum, missing.clone()))
+    }
+}
+
+impl Election {
+    pub(super) fn note_register_request(&mut self, now: Time) {
+        self.register_asked_at.get_or_insert(now);
+    }
+
+    pub(super) fn note_register_response(&mut self, now: Time, asked_at: Time) {
+        (self.register_asked_at, self.lacked_register) = (None, false);
+        self.register_took = now.since(asked_at);
+    }
+
+    /// Another candidate leads.
+    pub(super) fn end(&mut self, has_register: bool) {
+        let register_took = self.register_took;
+        *self = Self { register_took, lacked_register: !has_register, ..Self::default() };
+    }
+}
+
+impl Wait {
+    /// For `status`.
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Candidate(node) => format!("{node} to take over"),
+            Self::LogServers(nodes) => list("log servers", nodes.iter().copied()),
+            Self::LargerSide => "the larger side of a partition to take over".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Acts on the failure detector's view: dead nodes, broken links, and a candidate that is better connected.
+//!
+//! An epoch needs a link from the leader to every role, and from every proxy to every resolver and log server.
+//! Log servers need none to each other. So a leader can use all log servers that it reaches, if necessary with
+//! the proxies and resolvers on its own node.
+
+use core::time::Duration;
+
+use common::connectivity::{Connectivity, LinkState};
+use common::message::EpochPlan;
+use common::{Cx, Mark, NodeId, Plant, Time};
+
+use super::recruit::all_roles;
+use super::{Leader, Phase, doubled};
+
+/// Links that break together are noticed up to so many times `watch_ms` apart.
+const SETTLE_TICKS: u64 = 2;
+/// A serving leader hands over after a candidate has been better for so many times `leader_silence_ms`.
+const BETTER_SILENCES: u64 = 4;
+
+/// Observations that must last before the leader acts.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Links {
+    /// Since when a link that the plan needs has been down.
+    broken_since: Option<Time>,
+    /// A better candidate, when to ask it next, and how often it was asked.
+    better: Option<(NodeId, Time, u32)>,
+}
+
+impl Leader {
+    /// Takes the failure detector's view; called each `watch_ms` and when the view changes.
+    pub fn observe(&mut self, cx: &mut Cx<'_>, connectivity: Connectivity) {
+        let had_leader = self.other_leader(cx).is_some();
+        self.connectivity = connectivity;
+        let other_leader = self.other_leader(cx);
+        match self.phase {
+            Phase::Idle => {}
+            Phase::Following => self.observe_as_follower(cx, had_leader),
+            _ if other_leader.is_some() && self.changes.is_empty() => {
+                self.follow(cx, "newer_leader")
+            }
+            Phase::Waiting => self.reconsider(cx),
+            Phase::Reading { .. } | Phase::Claiming { .. } | Phase::Publishing { .. } => {}
+            Phase::Finding { .. } | Phase::Locking { .. } => self.observe_before_plan(cx),
+            Phase::Recruiting { .. }
+            | Phase::Proving
+            | Phase::Announcing { .. }
+            | Phase::Serving => {
+                self.observe_plan(cx);
+            }
+        }
+    }
+
+    /// A configured time, lengthened while nodes are slow.
+    pub(super) fn scaled(&self, ms: u64) -> Duration {
+        Duration::from_millis(ms).saturating_mul(self.connectivity.timeout_factor())
+    }
+
+    /// Whether the failure detector judges this node, so that the leader's polls need not.
+    pub(super) fn is_monitored(&self, node: NodeId) -> bool {
+        self.connectivity.link(node) != LinkState::Unmonitored
+    }
+
+    pub(super) fn is_starved(&self, cx: &Cx<'_>, node: NodeId) -> bool {
+        cx.knobs.degraded_after_ms > 0
+            && self.connectivity.is_starved(node)
+            && !cx.planted(Plant::StarvedNodeStays)
+    }
+
+    /// Whether a role on `node` could talk to all of `others`.
+    pub(super) fn is_linked_to_all(&self, cx: &Cx<'_>, node: NodeId, others: &[NodeId]) -> bool {
+        cx.planted(Plant::LinksIgnored)
+            || others.iter().all(|other| self.connectivity.are_linked(node, *other))
+    }
+
+    fn observe_before_plan(&mut self, cx: &mut Cx<'_>) {
+        if !self.coverage_of(cx, cx.me.node).is_enough {
+            return self.recover(cx, "node_silent");
+        }
+        self.end_finding_early(cx);
+        self.end_locking_early(cx);
+    }
+
+    fn observe_plan(&mut self, cx: &mut Cx<'_>) {
+        let Some(plan) = self.plan.as_ref().filter(|_| !cx.planted(Plant::DeadRoleIgnored)) else {
+            return;
+        };
+        let links: Vec<_> =
+            all_roles(plan).iter().map(|of| self.connectivity.link(of.node)).collect();
+        let cause = if links.iter().any(|link| link.is_down()) {
+            Some("node_silent")
+        } else {
+            self.has_broken_link(cx, plan).then_some("link_broken")
+        };
+        let Some(cause) = cause else {
+            self.links.broken_since = None;
+            return self.observe_working_plan(cx);
+        };
+        let since = *self.links.broken_since.get_or_insert(cx.now);
+        let is_settled =
+            cx.now.since(since) >= Duration::from_millis(SETTLE_TICKS * cx.knobs.watch_ms);
+        if is_settled || links.contains(&LinkState::Dead) {
+            if cause == "link_broken" {
+                cx.mark(Mark::LinkBroken);
+            }
+            self.pause_silent_log_servers(cx);
+            self.recover(cx, cause);
+        }
+    }
+
+    fn has_broken_link(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
+        let nodes: Vec<NodeId> = all_roles(plan).iter().map(|role| role.node).collect();
+        let resolvers = plan.resolvers.iter().map(|share| share.resolver);
+        let needed: Vec<NodeId> =
+            resolvers.chain(plan.log_servers.iter().copied()).map(|role| role.node).collect();
+        !self.is_linked_to_all(cx, plan.leader.node, &nodes)
+            || plan.proxies.iter().any(|proxy| !self.is_linked_to_all(cx, proxy.node, &needed))
+    }
+
+    fn observe_working_plan(&mut self, cx: &mut Cx<'_>) {
+        if let Phase::Announcing { nodes } = &self.phase
+            && nodes.silent().all(|node| self.connectivity.link(node).is_down())
+        {
+            self.begin_to_watch(cx);
+        }
+        if matches!(self.phase, Phase::Serving) {
+            self.offer_to_better_candidate(cx);
+            self.observe_log_servers(cx);
+        }
+    }
+
+    /// The epoch serves on meanwhile, so a candidate that cannot reach the register costs nothing.
+    fn offer_to_better_candidate(&mut self, cx: &mut Cx<'_>) {
+        let Some(best) = self.best_candidate(cx, |_| true) else {
+            self.links.better = None;
+            return;
+        };
+        let now = cx.now;
+        let due = |count| now.plus(doubled(BETTER_SILENCES * cx.knobs.leader_silence_ms, count));
+        self.links.better = Some(match self.links.better.filter(|(node, ..)| *node == best) {
+            // Starvation is reported only after it has lasted.
+            None if self.is_starved(cx, cx.me.node) => (best, now, 0),
+            None => (best, due(0), 0),
+            Some(waiting @ (_, at, _)) if now < at => waiting,
+            Some((_, _, count)) => {
+                self.ask_to_take_over(cx, best);
+                (best, due(count + 1), count + 1)
+            }
+        });
+    }
+}

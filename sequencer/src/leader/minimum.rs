@@ -1,0 +1,89 @@
+//! `min_replicas` in a recovery (I20).
+//!
+//! A published generation is the only one that later recoveries accept. If it had one log server, the loss of
+//! that host would leave intact replicas unusable. So a recovery that locks too few log servers publishes
+//! nothing, and has absent ones catch up from the locked ones:
+//!
+//! ```text
+//! Locking, too few --CatchUp--> absent log server --CaughtUp, near--> a new epoch that has it return
+//! ```
+//!
+//! A log server that answers the lock but is damaged counts, because it can be rebuilt only while an epoch
+//! serves. That epoch's proxies refuse commits until it is back.
+
+use std::collections::BTreeMap;
+
+use common::connectivity::LinkState;
+use common::membership::Membership;
+use common::message::EpochPlan;
+use common::{Cx, FENCE_JUMP_VERSIONS, Mark, NodeId, Peer, Plant};
+
+use super::recovery_version::Start;
+use super::{Leader, Phase};
+
+impl Leader {
+    /// Whether every stream keeps `min_replicas` replicas without these log servers.
+    pub(super) fn keeps_minimum(&self, cx: &Cx<'_>, missing: &[NodeId]) -> bool {
+        let seats = &self.state.membership.seats;
+        let Some(last) = self.state.generations.last() else { return true };
+        seats.keeps_minimum(last.replication, missing.iter().copied())
+            || cx.planted(Plant::MinimumIgnored)
+    }
+
+    /// Whether the log servers that have answered the lock are enough, with those that are `ready` to return.
+    pub(super) fn has_minimum_with(&self, cx: &Cx<'_>, ready: &BTreeMap<NodeId, Peer>) -> bool {
+        let Phase::Locking { locks } = &self.phase else { return false };
+        let is_usable = |node: NodeId| {
+            locks.answered().any(|(locked, _)| locked == node) || ready.contains_key(&node)
+        };
+        self.keeps_minimum(cx, &self.uncovered(is_usable))
+    }
+
+    /// Has the absent log servers copy what `sources` know to be committed.
+    pub(super) fn wait_for_replicas(&mut self, cx: &mut Cx<'_>, sources: Vec<NodeId>) {
+        // A log server that catches up under an epoch cannot return in it.
+        self.returns.take_ready();
+        let last = self.state.generations.last().expect("a generation is locked");
+        let has_replacement = |node: &NodeId| self.state.membership.seats.heir(*node).is_some();
+        if last.absent.is_empty() && !last.log_servers.iter().any(has_replacement) {
+            return;
+        }
+        // The versions of the last generation: this plan only says whom to copy from.
+        let start = Start {
+            recovery_version: last.begin,
+            first_version: last.begin.plus(FENCE_JUMP_VERSIONS),
+            whole: sources,
+            lagging: Vec::new(),
+        };
+        let plan = self.plan_epoch(cx, &start, Vec::new());
+        if self.replicas.catch_up_plan.replace(plan).is_none() {
+            cx.mark(Mark::CatchUpInRecovery);
+            self.ask_to_catch_up(cx);
+        }
+    }
+
+    /// The plan that absent log servers catch up under, if they can now.
+    pub(super) const fn catch_up_plan(&self) -> Option<&EpochPlan> {
+        match self.phase {
+            Phase::Serving => self.plan.as_ref(),
+            Phase::Locking { .. } => self.replicas.catch_up_plan.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Records the cluster file's value if the cluster has none. Earlier releases could not read that register.
+    pub(super) fn adopt_minimum(&self, cx: &Cx<'_>, membership: &mut Membership) {
+        let has_old_node =
+            self.connectivity.links().any(|(_, link)| link == LinkState::Unmonitored);
+        let mut configuration = membership.seats.configuration().clone();
+        if configuration.min_replicas.is_none() && !has_old_node {
+            configuration.min_replicas = file_minimum(cx);
+            membership.seats.configure(configuration);
+        }
+    }
+}
+
+/// `min_replicas` of the cluster file.
+pub(super) fn file_minimum(cx: &Cx<'_>) -> Option<u8> {
+    u8::try_from(cx.knobs.min_replicas).ok().filter(|minimum| *minimum > 0)
+}
