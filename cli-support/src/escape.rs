@@ -14,7 +14,8 @@ pub fn bytes(raw: &[u8]) -> String {
 }
 
 /// Escapes control characters other than line feeds.
-pub(crate) fn lines(text: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn lines(text: &str) -> Cow<'_, str> {
     replace(text, |c| c != '\n' && is_control(c), hex_char)
 }
 

@@ -8,6 +8,7 @@
 //! resolvers = [{ node = 1 }, { node = 2, begin = "m" }]    shares of the key space, in order
 //! log_servers = [1, 2, 3]                   in the order of placement
 //! replication = 2                           copies of each stream
+//! min_replicas = 2                          optional: commits need so many of them
 //! ca = "tls/ca.pem"                         whose certificates make a node; paths are relative to this file
 //!
 //! [[nodes]]
@@ -28,7 +29,7 @@ use std::path::{Path, PathBuf};
 use cli_support::toml_file;
 use common::joined::NODE_ID_MAX;
 use common::quic;
-use common::{NodeId, quic::tls::Identity};
+use common::{Knobs, NodeId, quic::tls::Identity};
 use sequencer::leader::Topology;
 use serde::Deserialize;
 use thiserror::Error;
@@ -130,6 +131,9 @@ pub enum DefinitionError {
         "cluster_replication: `replication` ({0}) must be from 1 to the log server count ({1})"
     )]
     Replication(u64, usize),
+    /// A minimum that the replication cannot meet, or zero.
+    #[error("cluster_min_replicas: `min_replicas` ({0}) must be from 1 to `replication` ({1})")]
+    MinReplicas(u64, u8),
     /// The register's URL.
     #[error("cluster_register: {0}")]
     Register(#[from] RegisterUrlError),
@@ -154,6 +158,7 @@ struct Raw {
     resolvers: Vec<RawResolver>,
     log_servers: Vec<u64>,
     replication: u64,
+    min_replicas: Option<u64>,
     ca: PathBuf,
     nodes: Vec<RawNode>,
 }
@@ -184,14 +189,24 @@ impl Definition {
     /// # Errors
     /// The first mistake; see [`DefinitionError`].
     pub fn read(path: &Path) -> Result<Self, DefinitionError> {
+        Self::read_with_knobs(path, &mut Knobs::default())
+    }
+
+    /// Like [`Definition::read`], and sets the knob `min_replicas` from the file.
+    ///
+    /// # Errors
+    /// The first mistake; see [`DefinitionError`].
+    pub fn read_with_knobs(path: &Path, knobs: &mut Knobs) -> Result<Self, DefinitionError> {
         let text = toml_file::read(path)
             .map_err(|error| DefinitionError::File(format!("{}: {error}", path.display())))?;
-        Self::parse(&text, path.parent().unwrap_or(Path::new(""))).map_err(|error| match error {
-            DefinitionError::Syntax(what) => {
-                DefinitionError::Syntax(format!("{}: {what}", path.display()))
-            }
-            other => other,
-        })
+        Self::parse_with_knobs(&text, path.parent().unwrap_or(Path::new("")), knobs).map_err(
+            |error| match error {
+                DefinitionError::Syntax(what) => {
+                    DefinitionError::Syntax(format!("{}: {what}", path.display()))
+                }
+                other => other,
+            },
+        )
     }
 
     /// Checks a definition whose paths are relative to `directory`.
@@ -199,6 +214,14 @@ impl Definition {
     /// # Errors
     /// The first mistake; see [`DefinitionError`].
     pub fn parse(text: &str, directory: &Path) -> Result<Self, DefinitionError> {
+        Self::parse_with_knobs(text, directory, &mut Knobs::default())
+    }
+
+    fn parse_with_knobs(
+        text: &str,
+        directory: &Path,
+        knobs: &mut Knobs,
+    ) -> Result<Self, DefinitionError> {
         let raw: Raw = toml_file::parse(text).map_err(DefinitionError::Syntax)?;
         if !is_name(&raw.cluster) || raw.cluster.contains(['/', '\0', '\n', '\r']) {
             return Err(DefinitionError::Name);
@@ -240,6 +263,12 @@ impl Definition {
             .ok()
             .filter(|_| (1..=log_servers.len()).contains(&copies))
             .ok_or(DefinitionError::Replication(raw.replication, log_servers.len()))?;
+        if let Some(minimum) = raw.min_replicas {
+            if !(1..=raw.replication).contains(&minimum) {
+                return Err(DefinitionError::MinReplicas(minimum, replication));
+            }
+            knobs.min_replicas = minimum;
+        }
         let spares = nodes.iter().map(|node| node.id).collect();
         let labelled = nodes.iter().filter(|node| !node.label.is_empty());
         let domains = labelled.map(|node| (node.id, node.label.clone())).collect();

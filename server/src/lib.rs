@@ -15,5 +15,6 @@ mod http;
 mod member;
 pub mod register;
 mod small_file;
+mod stderr;
 
 pub use ingest;

@@ -8,6 +8,8 @@ use anyhow::{Context, Result};
 use common::{Code, Refusal};
 use rustix::io::Errno;
 
+const SECTOR_BYTES: usize = 512;
+
 /// The state of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Stored<T> {
@@ -41,7 +43,7 @@ pub(crate) fn check_format(found: Option<u64>, supported: u64) -> Result<()> {
     Err(Refusal::new(Code::Unsupported, detail).into())
 }
 
-/// Replaces a file in one step. It is durable when this returns.
+/// Replaces a file in one step, or in place if the disk is full. It is durable when this returns.
 pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let (temporary, path) = (directory.join(format!("{name}.new")), directory.join(name));
     let write = || -> io::Result<()> {
@@ -51,5 +53,21 @@ pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> 
         fs::rename(&temporary, &path)?;
         File::open(directory)?.sync_all()
     };
-    write().with_context(|| path.display().to_string())
+    let written = write().or_else(|error| {
+        let _ = fs::remove_file(&temporary);
+        let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        if is_full { overwrite(&path, bytes).map_err(|_| error) } else { Err(error) }
+    });
+    written.with_context(|| path.display().to_string())
+}
+
+/// Replaces the contents of an existing file without allocating space. A disk writes one sector whole.
+pub(crate) fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if bytes.len() > SECTOR_BYTES {
+        return Err(ErrorKind::FileTooLarge.into());
+    }
+    let mut file = File::options().write(true).open(path)?;
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()
 }

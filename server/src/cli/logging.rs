@@ -1,8 +1,13 @@
 //! The log on stderr: its filter and its format.
 
+use std::io::Write;
+
 use clap::{Args, ValueEnum};
+use cli_support::escape;
 use cli_support::output::{Severity, log_stderr_with};
 use tracing_subscriber::EnvFilter;
+
+use crate::stderr::{self, Stderr};
 
 const FILTER: &str = "warn";
 const SERVE_FILTER: &str = "warn,millrace::events=info";
@@ -31,11 +36,20 @@ pub(super) struct LogArgs {
 impl LogArgs {
     pub(super) fn init(&self, is_serve: bool) {
         let filter = self.log.as_deref().unwrap_or(if is_serve { SERVE_FILTER } else { FILTER });
-        let logger = tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false);
+        if is_serve {
+            stderr::start_queue();
+        }
+        let logger = tracing_subscriber::fmt().with_writer(|| Stderr).with_ansi(false);
         // After a hangup stderr may be gone, and reporting that on stderr would panic.
         let logger = logger.log_internal_errors(false);
         match self.log_format {
-            LogFormat::Text => logger.with_env_filter(EnvFilter::new(filter)).init(),
+            LogFormat::Text => {
+                logger.with_env_filter(EnvFilter::new(filter)).init();
+                log_stderr_with(|_, line| {
+                    let _stderr_closed =
+                        Stderr.write_all(format!("{}\n", escape::lines(line)).as_bytes());
+                });
+            }
             LogFormat::Json => {
                 let filter = EnvFilter::new(format!("{filter},{MESSAGES}=info"));
                 logger.json().flatten_event(true).with_env_filter(filter).init();

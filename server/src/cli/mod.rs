@@ -132,7 +132,7 @@ enum Verb {
 /// Parses the command line, does what it says, and says how it ended.
 #[must_use]
 pub fn run() -> ExitCode {
-    match parse_and_dispatch(std::env::args_os().collect()) {
+    let exit = match parse_and_dispatch(std::env::args_os().collect()) {
         Ok(exit) => exit.into(),
         // Whoever reads stdout has read enough.
         Err(error) if is_broken_pipe(&error) => Exit::Done.into(),
@@ -140,7 +140,9 @@ pub fn run() -> ExitCode {
             complain(&format!("millrace: {error:#}"));
             exit_of(&error).into()
         }
-    }
+    };
+    crate::stderr::flush();
+    exit
 }
 
 /// The definition of all commands and options, for generating documentation.

@@ -1,5 +1,7 @@
 //! `millrace pull`: prints the records of streams in commit order.
 
+mod below_minimum;
+
 use std::collections::BTreeMap;
 
 use anyhow::Result;
@@ -99,11 +101,14 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
     }
     block_on(async {
         let client = args.connect.open().await?;
-        let mut names = BTreeMap::new();
-        for name in &args.streams {
-            names.entry(find_stream(&client, name).await?).or_insert(name.as_str());
-        }
-        let until = if args.follow { Version::MAX } else { client.read_version().await? };
+        let (names, until, shortage) = match look_up(&client, args).await {
+            Ok((names, until)) => (names, until, None),
+            Err(error) if below_minimum::is_cause_of(&error) => {
+                let (names, until) = below_minimum::look_up(&client, &args.streams, &error).await?;
+                (names, if args.follow { Version::MAX } else { until }, Some(error))
+            }
+            Err(error) => return Err(error),
+        };
         let streams: Vec<StreamId> = names.keys().copied().collect();
         let (cursor, starts) = match (&args.cursor, args.from, &streams[..]) {
             (Some(name), _, &[stream]) => {
@@ -115,7 +120,9 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 return Err(Failure::usage(what).into());
             }
             (None, Some(from), _) => {
-                check_committed(&client, Version(from)).await?;
+                if shortage.is_none() {
+                    check_committed(&client, Version(from)).await?;
+                }
                 (None, BTreeMap::from([(Version(from), streams)]))
             }
             (None, None, _) => (None, by_trim_position(&client, &streams).await?),
@@ -131,8 +138,23 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 break;
             }
         }
-        Ok(Exit::Done)
+        match shortage.filter(|_| !printer.is_at_limit()) {
+            Some(error) => Err(error.context("later records may exist")),
+            None => Ok(Exit::Done),
+        }
     })
+}
+
+/// The streams by id, and the version to pull through.
+async fn look_up<'a>(
+    client: &Client,
+    args: &'a PullArgs,
+) -> Result<(BTreeMap<StreamId, &'a str>, Version)> {
+    let mut names = BTreeMap::new();
+    for name in &args.streams {
+        names.entry(find_stream(client, name).await?).or_insert(name.as_str());
+    }
+    Ok((names, if args.follow { Version::MAX } else { client.read_version().await? }))
 }
 
 /// A position ahead of the log comes from another history. Waiting for it would skip records.

@@ -30,7 +30,10 @@ use crate::definition::{Definition, DefinitionError};
 use crate::host::{
     Hangups, Host, HostOptions, Loader, Place, Rejoin, ReloadOptions, ServeOptions, belong_to,
 };
+use crate::small_file;
 
+/// The address file of a node that has stopped.
+const OLD_ADDRESS_FILE: &str = "address.old";
 /// Where a node listens that nobody has told.
 const LISTEN: &str = "127.0.0.1:7070";
 /// Restarts with a higher incarnation in one process, at most. One is enough if all peers respond.
@@ -163,6 +166,7 @@ impl ServeArgs {
         let mut knobs = Knobs::default();
         knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 8);
         knobs.audit |= u64::from(self.audit);
+        let defined = self.defined(&mut knobs)?;
         for (name, value) in &self.knobs {
             if !knobs.set(name, *value) {
                 let what = format!("unknown knob {name:?}; see `millrace knobs`");
@@ -178,7 +182,6 @@ impl ServeArgs {
             );
             return Err(Failure::usage(what).into());
         }
-        let defined = self.defined()?;
         let tls = self.tls(defined.as_ref().map(|(_, place)| place))?;
         let (place, register) = match (defined, &tls) {
             (Some((definition, place)), _) => {
@@ -240,10 +243,10 @@ impl ServeArgs {
         ReloadOptions { hangups, kafka_users: self.kafka.users_loader(), others }
     }
 
-    fn defined(&self) -> Result<Option<(Definition, Place)>> {
+    fn defined(&self, knobs: &mut Knobs) -> Result<Option<(Definition, Place)>> {
         let (Some(file), Some(node)) = (&self.cluster, self.node) else { return Ok(None) };
         let wrong = |error: DefinitionError| Failure::usage(error.to_string());
-        let definition = Definition::read(file).map_err(wrong)?;
+        let definition = Definition::read_with_knobs(file, knobs).map_err(wrong)?;
         let node = definition.this_node(node).map_err(wrong)?.id;
         let place = Place::defined(&definition, node);
         Ok(Some((definition, place)))
@@ -364,31 +367,51 @@ async fn serve(
         output.say(&format!("{scheme}://{http}: / /livez /readyz /status /metrics"));
         tracing::info!(%http, "serving health and metrics");
     }
-    let address_file = options.directory.join(ADDRESS_FILE);
     let halt = host
         .run_until_halt(stop, |address| {
-            let place = options.place.as_ref();
-            let told = place
-                .map_or(Ok(()), |place| belong_to(&options.directory, &place.cluster))
-                .and_then(|()| Ok(std::fs::write(&address_file, address)?))
-                .and_then(|()| {
-                    let mut json = json!({"serving": address, "pid": std::process::id()});
-                    if let Some(http) = http {
-                        json["http"] = json!(http.to_string());
-                    }
-                    if let Some(kafka) = kafka {
-                        output.say(&format!("Kafka clients: {kafka}"));
-                        json["kafka"] = json!(kafka);
-                    }
-                    output.print(&json, || format!("serving on {address}"))
-                });
-            if let Err(error) = told {
+            let (directory, place) = (&options.directory, options.place.as_ref());
+            let bound = place.map_or(Ok(()), |place| belong_to(directory, &place.cluster));
+            for error in
+                [bound, publish_address(directory, address)].into_iter().filter_map(Result::err)
+            {
                 complain(&format!("millrace: {error:#}"));
             }
+            announce(address.to_owned(), http, kafka, output);
         })
         .await;
-    let _ = std::fs::remove_file(&address_file);
+    // Kept under another name, so that the next start needs no space for it.
+    let _ = std::fs::rename(
+        options.directory.join(ADDRESS_FILE),
+        options.directory.join(OLD_ADDRESS_FILE),
+    );
     Ok(halt)
+}
+
+fn publish_address(directory: &Path, address: &str) -> Result<()> {
+    let (old, path) = (directory.join(OLD_ADDRESS_FILE), directory.join(ADDRESS_FILE));
+    if small_file::overwrite(&old, address.as_bytes()).is_ok() && std::fs::rename(old, path).is_ok()
+    {
+        return Ok(());
+    }
+    small_file::replace(directory, ADDRESS_FILE, address.as_bytes())
+}
+
+/// Prints that the node serves. On a thread, because stdout may be as blocked as stderr.
+fn announce(address: String, http: Option<SocketAddr>, kafka: Option<String>, output: Output) {
+    let mut json = json!({"serving": address, "pid": std::process::id()});
+    if let Some(http) = http {
+        json["http"] = json!(http.to_string());
+    }
+    if let Some(kafka) = kafka {
+        output.say(&format!("Kafka clients: {kafka}"));
+        json["kafka"] = json!(kafka);
+    }
+    std::thread::spawn(move || {
+        crate::stderr::flush();
+        if let Err(error) = output.print(&json, || format!("serving on {address}")) {
+            complain(&format!("millrace: {error:#}"));
+        }
+    });
 }
 
 /// Checks the whole log; findings go to stderr by name.

@@ -131,7 +131,7 @@ impl Overview {
     fn tolerance(&self) -> Tolerance {
         let log_servers = self.plan().map_or(0, |plan| {
             let missing = plan.missing_replicas(&self.down(&plan.log_servers));
-            plan.replication.saturating_sub(1 + missing)
+            plan.replication.saturating_sub(plan.min_replicas.unwrap_or(1) + missing)
         });
         // A candidate can take over only if it reaches the register.
         let able = self.candidates().filter(|node| reaches_register(node)).count();

@@ -35,9 +35,11 @@ pub(super) struct Problem {
 /// The most severe first; within a level, causes come before their effects.
 pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     let mut found = Problems { cluster, all: Vec::new() };
+    found.check_minimum();
     found.check_required_nodes();
     found.check_register();
     found.check_serving();
+    found.check_connectivity();
     found.check_links();
     found.check_replicas();
     cluster.live().for_each(|node| found.check_node(node));
@@ -55,6 +57,36 @@ struct Problems<'a> {
 }
 
 impl Problems<'_> {
+    fn check_minimum(&mut self) {
+        if let Some(what) = &self.cluster.own.replica_shortage {
+            let action = "Start those nodes, or repair the network. If they are gone for good, lower the \
+                minimum with `millrace cluster configure --min-replicas`.";
+            self.add(Level::Critical, "not_enough_replicas", what.clone(), action);
+        }
+    }
+
+    fn check_connectivity(&mut self) {
+        let Some(connectivity) = &self.cluster.own.connectivity else { return };
+        for (a, b) in &connectivity.broken_links {
+            let what = format!("the link between {a} and {b} is broken");
+            let action = "Both nodes run. Repair the network between them, in both directions.";
+            self.add(Level::Warning, "link_broken", what, action);
+        }
+        for node in &connectivity.hung_disks {
+            let what = format!("the disk of {node} is not completing writes");
+            self.add(Level::Warning, "disk_hung", what, "Check its disk and its free space.");
+        }
+        for node in &connectivity.starved {
+            let what = format!("{node} is often not scheduled, unlike its peers");
+            self.add(
+                Level::Warning,
+                "cpu_starved",
+                what,
+                "Check the load and the CPU limits of its host.",
+            );
+        }
+    }
+
     fn check_required_nodes(&mut self) {
         let cluster = self.cluster;
         if let Some(plan) = cluster.plan() {
@@ -130,7 +162,9 @@ impl Problems<'_> {
     fn check_links(&mut self) {
         let cluster = self.cluster;
         let down = cluster.expected_links().filter(|link| !link.is_up());
-        for link in down.filter(|link| !cluster.is_removed(&link.node)) {
+        let broken = cluster.own.connectivity.iter().flat_map(|of| &of.broken_links);
+        let runs = |node: &String| broken.clone().any(|(a, b)| a == node || b == node);
+        for link in down.filter(|link| !cluster.is_removed(&link.node) && !runs(&link.node)) {
             let (node, error) = (&link.node, reason(link.last_error.as_ref()));
             let what = format!("{node} at {} is unreachable{error}", link.address);
             let action = format!(
@@ -200,6 +234,11 @@ impl Problems<'_> {
             let action = "Wait for the copy. If no standby is live, add one with `serve --join`.";
             self.add(Level::Warning, "replacement_pending", what.clone(), action);
         }
+        for node in &state.slow_log_servers {
+            let what = format!("the disk of {node} is much slower than those of its peers");
+            let action = "Check or replace its disk. If it is slower by design, raise the knob slow_flush_ms.";
+            self.add(Level::Warning, "disk_slow", what, action);
+        }
         for what in &state.warnings {
             let action = "`millrace cluster configure` shows the configuration in force.";
             self.add(Level::Warning, "setting_not_in_force", what.clone(), action);
@@ -232,6 +271,17 @@ impl Problems<'_> {
                 "each stream has one replica".to_owned(),
                 action,
             );
+        }
+        if let Some(plan) =
+            cluster.plan().filter(|of| of.replication >= 3 && of.min_replicas.is_none())
+        {
+            let what =
+                "min_replicas is not set, so a cut-off node can acknowledge commits on one disk";
+            let action = format!(
+                "Once all nodes are upgraded, run `millrace cluster configure --min-replicas {}`.",
+                plan.replication / 2 + 1
+            );
+            self.add(Level::Notice, "min_replicas_unset", what.to_owned(), &action);
         }
         let links = cluster.own.links();
         let are_all_up = cluster.expected_links().all(|link| link.is_up()) && cluster.is_complete();

@@ -31,6 +31,19 @@ pub(crate) struct Summary {
     pub(crate) kafka: Option<Kafka>,
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) reload: Reload,
+    /// These two are this node's own view, and are not sent to peers.
+    #[serde(skip_serializing)]
+    pub(crate) connectivity: Option<Connectivity>,
+    #[serde(skip_serializing)]
+    pub(crate) replica_shortage: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Connectivity {
+    pub(crate) broken_links: Vec<(String, String)>,
+    pub(crate) hung_disks: Vec<String>,
+    pub(crate) starved: Vec<String>,
 }
 
 impl Summary {
@@ -56,6 +69,7 @@ pub(crate) struct Plan {
     pub(crate) log_servers: Vec<String>,
     pub(crate) absent: Vec<String>,
     pub(crate) replication: usize,
+    pub(crate) min_replicas: Option<usize>,
     /// A log server without an entry is a failure domain of its own.
     pub(crate) domains: BTreeMap<String, u64>,
 }
@@ -82,6 +96,7 @@ pub(crate) struct Leadership {
     pub(crate) members: Members,
     pub(crate) recoveries: Vec<Recovery>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) slow_log_servers: Vec<String>,
     pub(crate) change: Option<Change>,
 }
 
@@ -192,6 +207,7 @@ pub(crate) struct Link {
     pub(crate) state: String,
     pub(crate) incarnation: Option<u64>,
     pub(crate) breaks: u64,
+    pub(crate) stop_reason: Option<String>,
     pub(crate) last_error: Option<LastError>,
 }
 

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use common::joined::{JoinedNode, JoinedNodes, NodeCard};
 use common::message::NodeHello;
 use common::quic::tls::{TlsError, Voucher};
-use common::quic::{CloseReason, ConnectError, ConnectFailure};
+use common::quic::{CloseCode, CloseReason, ConnectError, ConnectFailure};
 use common::wire::{FRAME_BYTES_MAX, PROTOCOL, PROTOCOL_MIN, negotiate};
 use common::{Backoff, Code, Incarnation, Knobs, NodeId, Peer, Prng, Refusal};
 use rustls::pki_types::CertificateDer;
@@ -70,6 +70,8 @@ struct Link {
     must_knock: bool,
     /// Another node, which got its number later, lives at its address: whoever dialed it would get there.
     is_succeeded: bool,
+    /// Why its process ended, if it said so and has not been linked since. Failed dials add nothing to that.
+    stop_reason: Option<String>,
 }
 
 /// What became of a hello that is believed.
@@ -266,8 +268,11 @@ impl Mesh {
             CloseReason::ProtocolMismatch { .. } => Code::ProtocolMismatch,
             _ => Code::TimedOut,
         };
+        if let CloseReason::PeerClosed { code: CloseCode::SHUTDOWN, reason } = reason {
+            link.complain(Refusal::new(code, format!("it has shut down ({reason})")));
+            link.stop_reason = Some(reason.clone());
         // What this side closed it has complained about.
-        if !matches!(reason, CloseReason::Local) {
+        } else if !matches!(reason, CloseReason::Local) {
             link.complain(Refusal::new(code, reason.to_string()));
         }
         if me < node { link.rest(rng) } else { link.enter(State::Waiting) }
@@ -298,7 +303,7 @@ impl Mesh {
                 link.protocol = Some(protocol);
                 link.newest = Some((hello.peer.incarnation, hello.stamp));
                 link.backoff.reset();
-                link.last_error = None;
+                (link.last_error, link.stop_reason) = (None, None);
                 link.enter(State::Up);
                 // One that has joined has none.
                 let differs = definition.is_some_and(|ours| ours != hello.definition);
@@ -442,6 +447,7 @@ impl Link {
             differs: None,
             must_knock: me > node.id,
             is_succeeded: false,
+            stop_reason: None,
             node,
         }
     }
@@ -460,6 +466,9 @@ impl Link {
     /// Tells a reason once, not with every attempt.
     fn complain(&mut self, refusal: Refusal) {
         let code = refusal.code();
+        if code == Code::TimedOut && self.stop_reason.is_some() {
+            return;
+        }
         let is_news = self.last_error.as_ref().is_none_or(|(last, ..)| *last != code);
         if is_news && code == Code::TimedOut {
             tracing::info!("{}: {}", self.node.id, refusal.detail);
@@ -482,11 +491,17 @@ impl Link {
             "incarnation": self.newest.map(|(newest, _)| newest.0),
             "protocol": self.protocol,
             "breaks": self.breaks,
+            "stop_reason": self.stop_reason,
             "last_error": last_error.map(|(code, what, at)| json!({
                 "code": code.name(), "what": what, "ago_ms": ms(*at),
             })),
         })
     }
+}
+
+/// Whether the peer has closed a connection because its process ends.
+pub(super) const fn is_shutdown(reason: &CloseReason) -> bool {
+    matches!(reason, CloseReason::PeerClosed { code: CloseCode::SHUTDOWN, .. })
 }
 
 fn refusal_of(error: &ConnectError) -> Refusal {
@@ -660,7 +675,7 @@ mod tests {
     #[test]
     fn each_connection_negotiates_its_protocol_version() {
         let mut rig = rig();
-        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 7, 3), (3, 1, 1)] {
+        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 7, 4), (3, 3, 3), (4, 1, 1)] {
             let hello = NodeHello { protocol_max, ..rig.hello(1, incarnation, 9) };
             assert_eq!(rig.verdict(&hello, 1), Ok(Believed::Linked { protocol }));
             assert_eq!(rig.mesh.report()["nodes"][0]["protocol"], protocol);

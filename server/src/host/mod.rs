@@ -35,6 +35,7 @@ mod reload;
 mod report;
 mod tables;
 mod timers;
+mod watch;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -144,6 +145,7 @@ pub struct Host {
     timers: Timers,
     peers: Peers,
     mesh: Option<Mesh>,
+    watches: watch::Watches,
     /// Where clients and nodes are told to connect; the socket's address without one.
     address: Option<String>,
     endpoint: QuicEndpoint,
@@ -277,12 +279,14 @@ impl Host {
         let (cluster, addresses) =
             place.map(|place| (place.cluster.clone(), place.addresses())).unwrap_or_default();
         let mut node = Node::new(peer, topology);
-        if place.is_some() {
+        if let Some(place) = place {
             node = node.with_cluster_log(id_in_log(directory, peer.node)?);
+            node = node.with_peers(place.nodes.iter().map(|known| known.id));
         }
         Ok(Self {
             node: node.of_cluster(cluster, addresses),
             mesh: mesh.transpose()?,
+            watches: watch::Watches::default(),
             address,
             knobs: options.knobs.clone(),
             rng,
@@ -431,6 +435,9 @@ impl Host {
         if let Some(request) = self.readiness.poll(&self.node, self.now()) {
             self.peers.send(&request);
         }
+        self.dial_due_watches(now);
+        let is_waiting = self.driver.is_waiting_for_space();
+        self.with_node(|node, s| node.set_waiting_for_space(s, is_waiting));
         self.monitor_tick(now);
     }
 
@@ -547,6 +554,9 @@ impl Host {
         let now = self.now();
         for _ in 0..TIMERS_PER_TURN {
             let Some(key) = self.timers.take_due(now) else { return };
+            if key.role == Role::Node {
+                self.node.set_cpu_time(Duration::from_micros(process::cpu_us()));
+            }
             self.step(NodeEvent::Timer(key));
         }
     }

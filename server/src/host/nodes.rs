@@ -11,7 +11,8 @@ use node::NodeEvent;
 
 use super::Host;
 use super::mesh::{Believed, Dialed};
-use super::peers::{Known, send_on};
+use super::peers::{HEARTBEAT_PROTOCOL, Known, send_on};
+use super::watch::WATCH;
 
 /// Marks the token of a knock; ids of nodes are below.
 const KNOCK: u64 = 1 << 63;
@@ -32,7 +33,7 @@ impl Host {
     pub(super) fn dial_nodes(&mut self) {
         let Some(mesh) = &mut self.mesh else { return };
         for dial in mesh.take_due(Instant::now()) {
-            assert!(dial.node.0 < KNOCK, "{} is beyond the ids of nodes", dial.node);
+            assert!(dial.node.0 < WATCH, "{} is beyond the ids of nodes", dial.node);
             let token = dial.node.0 | if dial.is_knock { KNOCK } else { 0 };
             self.endpoint.dial_over(
                 self.network.node_transport,
@@ -44,6 +45,9 @@ impl Host {
     }
 
     pub(super) fn handle_dialed(&mut self, token: u64, outcome: Result<Connection, ConnectError>) {
+        if token & WATCH != 0 {
+            return self.handle_watch_dialed(NodeId(token & !WATCH), outcome);
+        }
         let (node, is_knock) = (NodeId(token & !KNOCK), token & KNOCK != 0);
         let mesh = self.mesh.as_mut().expect("only nodes of a cluster are dialed");
         let connection = match outcome {
@@ -106,6 +110,10 @@ impl Host {
             self.say_hello(&connection, hello.peer.node);
         }
         let held = self.peers.name(id, hello.peer, false, protocol);
+        if protocol < HEARTBEAT_PROTOCOL {
+            self.with_node(|node, s| node.note_old_peer(s, hello.peer));
+        }
+        self.watch_node(hello.peer);
         for frame in held {
             self.handle_frame(id, &frame);
         }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
-use common::message::{Hello, MessageLane, Pulled, Refused};
+use common::message::{CommitOutcome, CommitReply, Hello, MessageLane, Pulled, Refused};
 use common::quic::{
     CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError, Transport,
 };
@@ -29,6 +29,7 @@ use node::NodeEvent;
 
 use super::Host;
 use super::guard::Guard;
+use super::mesh::is_shutdown;
 use crate::access::Caller;
 
 /// Answers to pulls that wait to be sent, of all clients together: there may be many on slow links. The
@@ -40,8 +41,8 @@ const SMALL_ANSWER_BYTES: usize = 64 << 10;
 /// One connection in so many is reserved for nodes, and as many for peers that have sent no hello yet.
 const RESERVED_ONE_IN: usize = 16;
 
-/// The first protocol that carries a configuration.
-const CONFIGURATION_PROTOCOL: u16 = 3;
+/// The first protocol with heartbeats, probes and `min_replicas`.
+pub(super) const HEARTBEAT_PROTOCOL: u16 = 4;
 
 /// An open connection.
 pub(super) struct Known {
@@ -78,10 +79,12 @@ impl Known {
         }
     }
 
-    /// Whether this is pushed a second time while the first may still wait in the queue. The connection keeps
-    /// the order and loses nothing, so that the copy would only make a slow link slower.
+    /// Whether this is pushed a second time while the first may still wait in the queue. Only for peers that
+    /// answer no probes: the proxy resends to them blindly, which would make a slow link slower.
     fn is_pushed_in_vain(&mut self, envelope: &Envelope) -> bool {
-        let Message::Push(push) = &envelope.message else { return false };
+        let (Message::Push(push), ..HEARTBEAT_PROTOCOL) = (&envelope.message, self.protocol) else {
+            return false;
+        };
         if self.connection.queued_bytes(Lane::Commit) == 0 {
             self.pushed.clear();
         }
@@ -158,9 +161,13 @@ impl Peers {
         named.filter(|known| !known.is_client).map(|known| &known.connection)
     }
 
-    /// A linked node that would not understand a changed configuration.
-    fn old_node(&self) -> Option<NodeId> {
-        let old = |known: &&Known| !known.is_client && known.protocol < CONFIGURATION_PROTOCOL;
+    pub(super) fn connection_of(&self, peer: Peer) -> Option<&Connection> {
+        Some(&self.connections.get(self.by_peer.get(&peer)?)?.connection)
+    }
+
+    /// A linked node that does not speak `protocol`.
+    fn node_below(&self, protocol: u16) -> Option<NodeId> {
+        let old = |known: &&Known| !known.is_client && known.protocol < protocol;
         self.connections.values().filter(old).find_map(|known| Some(known.peer?.node))
     }
 
@@ -238,8 +245,9 @@ impl Peers {
             tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
             if known.is_client {
                 let why = format!(
-                    "the cluster's configuration needs protocol {CONFIGURATION_PROTOCOL}, and the \
-                     peer supports {protocol}; upgrade it"
+                    "the cluster's configuration needs protocol {}, and the peer supports {protocol}; \
+                     upgrade it",
+                    envelope.message.protocol()
                 );
                 known.connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
             }
@@ -249,6 +257,11 @@ impl Peers {
             return;
         }
         let connection = known.connection.clone();
+        if known.protocol < HEARTBEAT_PROTOCOL
+            && let Some(message) = with_known_code(&envelope.message)
+        {
+            return send_on(&connection, &Envelope { message, ..*envelope });
+        }
         match &envelope.message {
             Message::Pulled(pulled) if known.is_client => {
                 if let (Some(guard), Some(caller)) = (&self.guard, &known.caller)
@@ -315,6 +328,24 @@ pub(super) fn send_on(connection: &Connection, envelope: &Envelope) {
     }
 }
 
+/// Replaces `not_enough_replicas`, which an earlier release would take for an internal error and not retry.
+fn with_known_code(message: &Message) -> Option<Message> {
+    let replace = |refusal: &Refusal| {
+        let is_new = refusal.code() == Code::NotEnoughReplicas;
+        is_new.then(|| Refusal::later(Code::Recovering, &refusal.detail, refusal.retry_after_ms))
+    };
+    match message {
+        Message::Refused(Refused { request, refusal }) => {
+            Some(Refused { request: *request, refusal: replace(refusal)? }.into())
+        }
+        Message::CommitReply(CommitReply { request, outcome: CommitOutcome::Refused(refusal) }) => {
+            let outcome = CommitOutcome::Refused(replace(refusal)?);
+            Some(CommitReply { request: *request, outcome }.into())
+        }
+        _ => None,
+    }
+}
+
 fn trace_sent(envelope: &Envelope) {
     let Envelope { from, to, epoch, message } = envelope;
     tracing::trace!(?from, ?to, %epoch, message = message.name(), "out");
@@ -354,11 +385,16 @@ impl Host {
         }
     }
 
-    fn handle_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
-        let Some((known, gone)) = self.peers.remove(id) else { return };
+    pub(super) fn handle_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
+        let Some((known, gone)) = self.peers.remove(id) else {
+            return self.handle_watch_closed(id, reason);
+        };
         self.handle_node_closed(&known, reason);
         if let Some(peer) = gone {
             self.step(NodeEvent::PeerDown(peer));
+            if !known.is_client && is_shutdown(reason) {
+                self.with_node(|node, s| node.note_dead_peer(s, peer));
+            }
         }
     }
 
@@ -432,9 +468,10 @@ impl Host {
             }
         }
         if let Message::Configure(asked) = &envelope.message
-            && let Some(old) = self.peers.old_node()
+            && let Some(old) = self.peers.node_below(envelope.message.protocol())
         {
-            let why = format!("{old} runs a release that cannot be reconfigured; upgrade it first");
+            let why =
+                format!("{old} runs a release that does not know this setting; upgrade it first");
             return self.refuse(envelope.from, asked.request, Refusal::new(Code::Unsupported, why));
         }
         if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
@@ -443,8 +480,8 @@ impl Host {
         if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
             return self.handle_status_reply(envelope.from.node, reply);
         }
-        let is_too_old = !known.is_client && known.protocol < CONFIGURATION_PROTOCOL;
-        if is_too_old && envelope.to.role == Role::Leader && self.node.leads_configured_cluster() {
+        let is_too_old = !known.is_client && known.protocol < self.node.protocol_needed();
+        if is_too_old && envelope.to.role == Role::Leader {
             // If the leader heard of it, it would be given roles that it cannot be told of.
             let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
             return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);

@@ -78,6 +78,9 @@ impl Host {
         let verdict = self.readiness.verdict(&self.node, self.now(), &self.knobs);
         report["serving"] = json!(verdict.is_ok());
         report["not_serving_reason"] = json!(verdict.err().map(node::NotReady::name));
+        let verdict = self.readiness.verdict_as_replica(&self.node, self.now(), &self.knobs);
+        report["ready"] = json!(verdict.is_ok());
+        report["not_ready_reason"] = json!(verdict.err().map(node::NotReady::name));
         let info = self.driver.info();
         let stats = self.driver.stats();
         report["disk"] = json!({
@@ -101,6 +104,7 @@ impl Host {
             "refusals": self.meters.refusals,
             "pulls_delivered": self.meters.delivered,
             "answers_refused": self.peers.answers_refused(),
+            "log_lines_dropped": crate::stderr::dropped_count(),
         });
         report["register"] = self.register.as_ref().map_or(Value::Null, RegisterThread::report);
         report["cluster"] = self.mesh.as_ref().map_or(Value::Null, Mesh::report);

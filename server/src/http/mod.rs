@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  GET /livez    200: the node's loop turns                        503: it did not within LOOP_PATIENCE
-//!  GET /readyz   200: the node's epoch commits                     503: why not, as JSON
+//!  GET /readyz   200: the node's epoch commits, with its replica   503: why not, as JSON
 //!  GET /status   what `millrace status -o json` prints
 //!  GET /metrics  the same numbers, for Prometheus
 //!  GET /         the read-only page: see `page`
@@ -182,13 +182,13 @@ async fn livez(State(desk): State<Arc<Desk>>) -> Result<&'static str, Refused> {
 
 async fn readyz(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
     let status = desk.status().await?;
-    if status["serving"] == true {
+    if status["ready"] == true {
         return Ok("ok\n".into_response());
     }
     let recovery = &status["recovery"];
     let why = json!({
         "code": "recovering",
-        "reason": status["not_serving_reason"],
+        "reason": status["not_ready_reason"],
         "phase": recovery["phase"],
         "waiting_for": recovery["waiting_for"],
     });
@@ -271,7 +271,7 @@ mod tests {
             question.answer(json!({"serving": false}));
         }
         let ready = std::thread::spawn(move || get(address, "/readyz"));
-        asked.blocking_recv().unwrap().answer(json!({"serving": false}));
+        asked.blocking_recv().unwrap().answer(json!({"serving": true, "ready": false}));
         assert_eq!(ready.join().unwrap().0, "503");
         drop(asked);
         assert!(get(address, "/livez").1.contains("is stopping"), "{address}");

@@ -85,6 +85,24 @@ pub(super) const NODE: &[Row] = &[
     ),
     row("millrace_versions_total", Counter, "/counters/versions", "Versions handed out"),
     row("millrace_refusals_total", Counter, "/counters/refusals", "Requests refused with a code"),
+    row(
+        "millrace_log_lines_dropped_total",
+        Counter,
+        "/counters/log_lines_dropped",
+        "Log lines dropped because stderr was blocked",
+    ),
+    row(
+        "millrace_broken_links",
+        Length,
+        "/connectivity/broken_links",
+        "Links that are down between nodes that both run",
+    ),
+    row(
+        "millrace_timeout_factor",
+        Gauge,
+        "/connectivity/timeout_factor",
+        "Factor by which failure timeouts have grown",
+    ),
     row("millrace_pulls_delivered_total", Counter, "/counters/pulls_delivered", "Answers to pulls"),
     row(
         "millrace_sequencer_last_version",

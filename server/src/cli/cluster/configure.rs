@@ -35,6 +35,9 @@ pub(crate) struct ConfigureArgs {
     /// Replicas of each stream.
     #[arg(long, value_name = "COUNT")]
     replication: Option<u8>,
+    /// Replicas without which no commit is acknowledged. It can be lowered while too few are reachable.
+    #[arg(long, value_name = "COUNT")]
+    min_replicas: Option<u8>,
     /// Whether to keep a stream's replicas on nodes with different labels. If log servers then share a
     /// label, clients of 894262b are refused.
     #[arg(long, value_name = "BOOL")]
@@ -74,11 +77,18 @@ pub(super) fn run(args: &ConfigureArgs, output: Output) -> Result<Exit> {
         if target["replication"] == 1 && args.replication.is_some() {
             warnings.push("with replication 1, the loss of one disk loses data");
         }
+        let is_exact = target["replication"] != 1
+            && plan["min_replicas"].as_u64() >= target["replication"].as_u64();
+        if is_exact {
+            warnings
+                .push("min_replicas equals the replication, so one absent log server stops writes");
+        }
         warnings.iter().for_each(|warning| complain(&format!("millrace: warning: {warning}")));
         let log_servers = [names(&plan["log_servers"]), names(&plan["absent"])].concat();
         let json = json!({
             "log_servers": log_servers,
             "replication": plan["replication"],
+            "min_replicas": plan["min_replicas"],
             "proxies": plan["proxies"],
             "resolvers": plan["resolvers"],
             "change": change,
@@ -105,6 +115,7 @@ impl ConfigureArgs {
         wanted.add = self.add_log_server.iter().copied().map(NodeId).collect();
         wanted.remove = self.remove_log_server.iter().copied().map(NodeId).collect();
         (wanted.replication, wanted.spread) = (self.replication, self.spread);
+        wanted.min_replicas = self.min_replicas;
         (wanted.proxy_count, wanted.resolver_count) = (self.proxies, self.resolvers);
         (wanted.allows_single_replica, wanted.cancels) = (self.allow_single_replica, self.cancel);
         wanted
@@ -147,6 +158,9 @@ fn text(json: &Value) -> String {
         format!("proxies      {}", list("proxies")),
         format!("resolvers    {}", list("resolvers")),
     ];
+    if !json["min_replicas"].is_null() {
+        lines.insert(2, format!("min replicas {}", json["min_replicas"]));
+    }
     if !json["change"].is_null() {
         lines.push(format!("changing     {}", change_text(&json["change"])));
     }

@@ -52,7 +52,8 @@ pub(crate) struct InitArgs {
     /// Cluster name; must be unique among clusters that share a PostgreSQL or etcd.
     #[arg(long, value_name = "NAME", default_value = CLUSTER_NAME)]
     name: String,
-    /// Replicas per stream (default: 3, if there are enough nodes).
+    /// Replicas per stream (default: 3, if there are enough nodes). From 3 on, commits need a majority of
+    /// them (`min_replicas`).
     #[arg(long, value_name = "COUNT")]
     replication: Option<u32>,
     #[command(flatten)]
@@ -111,8 +112,11 @@ impl InitArgs {
             "resolvers = [{ node = 1 }]\n".to_owned(),
             setting("log_servers", ids.clone()),
             setting("replication", replication),
-            setting("ca", NODE_CA_FILE),
         ];
+        if replication >= 3 {
+            lines.push(setting("min_replicas", replication / 2 + 1));
+        }
+        lines.push(setting("ca", NODE_CA_FILE));
         for (id, node) in ids.into_iter().zip(&self.nodes) {
             lines.extend([
                 "\n[[nodes]]\n".to_owned(),

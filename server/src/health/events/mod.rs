@@ -104,7 +104,9 @@ impl Events {
             let has_broken = before.as_ref().is_some_and(|before| {
                 (before.breaks, before.incarnation) != (link.breaks, link.incarnation)
             });
-            if was_up && (has_broken || !link.is_up()) {
+            if was_up && link.stop_reason.as_deref() == Some("stopped") {
+                self.throttle.push("link", Event::about("node_stopped", node, "has stopped"));
+            } else if was_up && (has_broken || !link.is_up()) {
                 let error = link.last_error.as_ref();
                 let why = error.map(|error| format!(": {}", error.what)).unwrap_or_default();
                 let lost = Event {

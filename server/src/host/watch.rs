@@ -1,0 +1,131 @@
+//! Notices at once that another node's process has ended.
+//!
+//! QUIC cannot tell a dead peer from a silent one, so each node keeps an idle TCP connection to every peer. The
+//! peer's kernel closes it when the process ends, and then refuses a new one. Nothing less counts as evidence: a
+//! port that never accepted the connection, or a host that is silent, is left to the heartbeats.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use common::quic::{
+    CloseCode, CloseReason, ConnectError, ConnectFailure, Connection, ConnectionId, Transport,
+};
+use common::{NodeId, Peer};
+use rustix::io::Errno;
+
+use super::Host;
+
+/// Marks the token of a watch connection's dial.
+pub(super) const WATCH: u64 = 1 << 62;
+/// An ending process can still accept a connection for a moment, so the dial is repeated.
+const REDIALS_MAX: u32 = 3;
+/// The pause after a failed dial, doubled each time. The peer may serve no TCP at all.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_DOUBLINGS_MAX: u32 = 9;
+
+/// One watch for each linked node.
+#[derive(Default)]
+pub(super) struct Watches(BTreeMap<NodeId, Watch>);
+
+struct Watch {
+    peer: Peer,
+    state: State,
+    failure_count: u32,
+}
+
+enum State {
+    Paused {
+        until: Instant,
+    },
+    Dialing,
+    Open(Connection),
+    /// The connection was open and has closed; so many dials are left.
+    Redialing(u32),
+}
+
+impl Host {
+    /// Watches a node that has just been linked.
+    pub(super) fn watch_node(&mut self, peer: Peer) {
+        let state = State::Paused { until: Instant::now() };
+        let old = self.watches.0.insert(peer.node, Watch { peer, state, failure_count: 0 });
+        if let Some(Watch { state: State::Open(connection), .. }) = old {
+            connection.close(CloseCode::REPLACED, "replaced by a newer connection");
+        }
+        self.dial_due_watches(Instant::now());
+    }
+
+    pub(super) fn dial_due_watches(&mut self, now: Instant) {
+        let is_due = |watch: &&Watch| {
+            matches!(watch.state, State::Paused { until } if until <= now)
+                && self.peers.connection_of(watch.peer).is_some()
+        };
+        let due: Vec<NodeId> =
+            self.watches.0.values().filter(is_due).map(|of| of.peer.node).collect();
+        due.into_iter().for_each(|node| self.dial_watch(node, State::Dialing));
+    }
+
+    pub(super) fn handle_watch_dialed(
+        &mut self,
+        node: NodeId,
+        outcome: Result<Connection, ConnectError>,
+    ) {
+        let Some(watch) = self.watches.0.get_mut(&node) else { return };
+        match (outcome, &watch.state) {
+            (Ok(connection), State::Open(_)) => connection.close(CloseCode::REPLACED, "not needed"),
+            (Ok(connection), _) => watch.state = State::Open(connection),
+            (Err(_), State::Open(_) | State::Paused { .. }) => {}
+            (Err(error), State::Redialing(_)) if is_refused(&error) => {
+                let peer = watch.peer;
+                watch.pause();
+                self.handle_dead_node(peer);
+            }
+            (Err(_), &State::Redialing(left @ 1..)) => {
+                self.dial_watch(node, State::Redialing(left - 1))
+            }
+            (Err(_), _) => watch.pause(),
+        }
+    }
+
+    pub(super) fn handle_watch_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
+        let is_it = |watch: &&mut Watch| matches!(&watch.state, State::Open(of) if of.id() == id);
+        let Some(watch) = self.watches.0.values_mut().find(is_it) else { return };
+        if matches!(reason, CloseReason::PeerGone) {
+            let node = watch.peer.node;
+            self.dial_watch(node, State::Redialing(REDIALS_MAX));
+        } else {
+            watch.failure_count = 0;
+            watch.pause();
+        }
+    }
+
+    fn dial_watch(&mut self, node: NodeId, state: State) {
+        let known = self.mesh.iter().flat_map(|mesh| mesh.nodes()).find(|known| known.id == node);
+        let (Some(known), Some(watch)) = (known, self.watches.0.get_mut(&node)) else { return };
+        watch.state = state;
+        let (address, name) = (known.address.clone(), known.tls_name.clone());
+        self.endpoint.dial_over(Transport::Tcp, WATCH | node.0, vec![address], Some(name));
+    }
+
+    /// The link is closed first, so that no heartbeat that is still queued revives the node.
+    fn handle_dead_node(&mut self, peer: Peer) {
+        if let Some(connection) = self.peers.connection_of(peer).cloned() {
+            connection.close(CloseCode::REPLACED, "its TCP port refuses connections");
+            self.handle_closed(connection.id(), &CloseReason::PeerGone);
+        }
+        self.with_node(|node, s| node.note_dead_peer(s, peer));
+    }
+}
+
+impl Watch {
+    fn pause(&mut self) {
+        let pause = PAUSE * (1 << self.failure_count.min(PAUSE_DOUBLINGS_MAX));
+        self.failure_count = self.failure_count.saturating_add(1);
+        self.state = State::Paused { until: Instant::now() + pause };
+    }
+}
+
+/// Whether every address has refused the connection.
+fn is_refused(error: &ConnectError) -> bool {
+    let refused = ConnectFailure::Local(std::io::Error::from(Errno::CONNREFUSED).to_string());
+    !error.attempts.is_empty() && error.attempts.iter().all(|(_, failure)| *failure == refused)
+}
