@@ -23,6 +23,8 @@ const INSIDE: &str = "MILLRACE_INSIDE_NETWORK";
 /// Where the test itself is.
 pub const HUB: &str = "10.77.0.254";
 const BRIDGE: &str = "bridge";
+/// A hardware address that no interface has.
+const NOBODY: &str = "02:00:00:00:00:00";
 const POLL: Duration = Duration::from_millis(10);
 /// Ten seconds: no process takes that long to be in its namespace.
 const POLLS: usize = 1000;
@@ -61,7 +63,7 @@ pub fn inside(test: &str) -> Inside {
         return Inside::Done;
     }
     let status = Command::new("unshare")
-        .args(["--net", "setpriv", "--pdeathsig", "KILL"])
+        .args(["--net", "--mount", "setpriv", "--pdeathsig", "KILL"])
         .arg(env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture", "--include-ignored"])
         .env(INSIDE, "1")
@@ -150,6 +152,35 @@ impl Network {
     /// Undoes [`Self::cut`].
     pub fn heal(&self, id: u64) {
         ip(&["link", "set", &port(id), "master", BRIDGE]);
+    }
+
+    /// Silently loses what the first node of each pair sends to the second.
+    pub fn cut_links(&self, links: &[(u64, u64)]) {
+        self.for_links(links, |address, end| {
+            format!("neigh replace {address} dev {end} lladdr {NOBODY} nud permanent")
+        });
+    }
+
+    /// Undoes [`Network::cut_links`].
+    pub fn heal_links(&self, links: &[(u64, u64)]) {
+        self.for_links(links, |address, end| format!("neigh delete {address} dev {end}"));
+    }
+
+    /// Runs an `ip` command for each link in the namespace of its sender, all at about the same time.
+    fn for_links(&self, links: &[(u64, u64)], command: impl Fn(&str, &str) -> String) {
+        let spawn = |(from, to): &(u64, u64)| {
+            let (enter, line) =
+                (self.enter(*from), command(&Self::address(*to), &format!("end-{from}")));
+            Command::new(&enter[0])
+                .args(&enter[1..])
+                .arg("ip")
+                .args(line.split_whitespace())
+                .spawn()
+                .unwrap()
+        };
+        for mut child in links.iter().map(spawn).collect::<Vec<_>>() {
+            assert!(child.wait().unwrap().success(), "{links:?}");
+        }
     }
 }
 

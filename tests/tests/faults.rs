@@ -16,6 +16,13 @@
     reason = "it is a test, and what happened is for people"
 )]
 
+#[cfg(feature = "postgres")]
+#[path = "faults/partitions.rs"]
+mod partitions;
+#[cfg(feature = "postgres")]
+#[path = "faults/pauses.rs"]
+mod pauses;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::env;
@@ -73,10 +80,16 @@ struct Town {
     /// Everybody has been answered.
     is_settled: Cell<bool>,
     settled: Notify,
+    /// Between two calls of a caller.
+    think_time: Duration,
+    /// When each caller was last acknowledged.
+    acknowledged_at: RefCell<BTreeMap<String, Instant>>,
+    /// The end and the length of every wait between two acknowledgements of one caller.
+    waits: RefCell<Vec<(Instant, Duration)>>,
 }
 
 impl Town {
-    fn new() -> Rc<Self> {
+    fn new(think_time: Duration) -> Rc<Self> {
         Rc::new(Self {
             told: RefCell::default(),
             clock: Cell::new(0),
@@ -84,6 +97,9 @@ impl Town {
             is_over: Cell::new(false),
             is_settled: Cell::new(false),
             settled: Notify::new(),
+            think_time,
+            acknowledged_at: RefCell::default(),
+            waits: RefCell::default(),
         })
     }
 
@@ -106,8 +122,14 @@ impl Town {
         let answered = self.tick();
         if matches!(verdict, Verdict::Committed(..)) {
             *self.acknowledged.borrow_mut().entry(caller.to_owned()).or_default() += 1;
+            let now = Instant::now();
+            let before = self.acknowledged_at.borrow_mut().insert(caller.to_owned(), now);
+            self.waits.borrow_mut().extend(before.map(|before| (now, now - before)));
         }
         self.told.borrow_mut().push(Told { name, sent, answered, reads, verdict });
+        if !self.think_time.is_zero() {
+            tokio::time::sleep(self.think_time).await;
+        }
     }
 
     /// A call that has nothing to commit must not fail either.
@@ -150,6 +172,7 @@ fn verdict(result: Result<Committed, Error>) -> Verdict {
         }
         // Not committed, for a reason that is the transaction's own: it read what others have changed.
         Err(error) if matches!(error.code(), Code::Conflict | Code::TooOld) => Verdict::Refused,
+        Err(Error::Wait(refusal)) if refusal.code() == Code::NotEnoughReplicas => Verdict::Refused,
         Err(error) => Verdict::Error(error.to_string()),
     }
 }
@@ -179,6 +202,7 @@ async fn transfer(town: Rc<Town>, client: Client, bank: StreamId, caller: String
             Ok((transaction, reads)) => {
                 town.commit(&client, &caller, name, reads, transaction).await;
             }
+            Err(error) if error.code() == Code::NotEnoughReplicas => {}
             Err(error) => town.note_error(name, &error),
         }
     }
@@ -281,16 +305,16 @@ impl Place {
     /// Waits until all nodes serve one epoch with every log server; what one of them says.
     async fn whole(&self) -> Value {
         self.aside(|cluster, _| {
-            let begin = Instant::now();
+            let (begin, nodes) = (Instant::now(), cluster.addresses().len() as u64);
             loop {
                 let statuses: Vec<Value> =
-                    (1..=NODES).filter_map(|id| cluster.try_status(id)).collect();
+                    (1..=nodes).filter_map(|id| cluster.try_status(id)).collect();
                 let is_whole = |status: &Value| {
                     status["serving"] == true
                         && status["epoch"] == statuses[0]["epoch"]
                         && status["plan"]["absent"] == serde_json::json!([])
                 };
-                if statuses.len() as u64 == NODES && statuses.iter().all(is_whole) {
+                if statuses.len() as u64 == nodes && statuses.iter().all(is_whole) {
                     return statuses[0].clone();
                 }
                 assert!(begin.elapsed() < HANG, "never whole again: {statuses:#?}");
@@ -370,61 +394,76 @@ async fn strike(site: &Place, town: &Rc<Town>, prng: &mut Prng, count: u64) {
 async fn town(cluster: Cluster, network: Network, faults: u64, seed: u64) {
     let site = Place { cluster: Arc::new(Mutex::new(cluster)), network: Arc::new(network) };
     let mut prng = Prng::new(seed);
-    let town = Town::new();
-    let first = site.client().await;
-    let bank = first.create_stream("bank").await.unwrap();
-    let mut streams = vec![bank];
-    for number in 0..WRITERS {
-        streams.push(first.create_stream(&format!("writer/{number}")).await.unwrap());
-    }
-    open_accounts(&town, &first, bank).await;
-
-    let mut callers: Vec<JoinHandle<()>> = Vec::new();
-    for (number, stream) in (0..WRITERS).zip(&streams[1..]) {
-        let (client, caller) = (site.client().await, format!("w{number}"));
-        callers.push(spawn_local(write(Rc::clone(&town), client, *stream, caller)));
-    }
-    for number in 0..TELLERS {
-        let (client, caller) = (site.client().await, format!("t{number}"));
-        let prng = Prng::new(prng.next());
-        callers.push(spawn_local(transfer(Rc::clone(&town), client, bank, caller, prng)));
-    }
-    let mut consumers = Vec::new();
-    for _ in 0..2 {
-        let client = site.client().await;
-        consumers.push(spawn_local(follow(Rc::clone(&town), client, streams.clone())));
-    }
-
-    strike(&site, &town, &mut prng, faults).await;
-    town.more(ACKNOWLEDGED_MIN).await;
+    let load = Load::start(&site, Duration::ZERO, &mut prng).await;
+    strike(&site, &load.town, &mut prng, faults).await;
+    load.town.more(ACKNOWLEDGED_MIN).await;
     let status = site.whole().await;
-    town.is_over.set(true);
-    for caller in callers {
-        caller.await.unwrap();
+    let acknowledged = load.finish().await;
+    println!("{faults} faults, epoch {}: {acknowledged} acknowledged", status["epoch"]);
+    assert!(acknowledged > faults * ACKNOWLEDGED_MIN, "{acknowledged} were acknowledged");
+}
+
+/// The writers, tellers and consumers.
+struct Load {
+    town: Rc<Town>,
+    first: Client,
+    /// The bank's comes first.
+    streams: Vec<StreamId>,
+    callers: Vec<JoinHandle<()>>,
+    consumers: Vec<JoinHandle<Records>>,
+}
+
+impl Load {
+    async fn start(site: &Place, think_time: Duration, prng: &mut Prng) -> Self {
+        let town = Town::new(think_time);
+        let first = site.client().await;
+        let bank = first.create_stream("bank").await.unwrap();
+        let mut streams = vec![bank];
+        for number in 0..WRITERS {
+            streams.push(first.create_stream(&format!("writer/{number}")).await.unwrap());
+        }
+        open_accounts(&town, &first, bank).await;
+
+        let mut callers = Vec::new();
+        for (number, stream) in (0..WRITERS).zip(&streams[1..]) {
+            let (client, caller) = (site.client().await, format!("w{number}"));
+            callers.push(spawn_local(write(Rc::clone(&town), client, *stream, caller)));
+        }
+        for number in 0..TELLERS {
+            let (client, caller) = (site.client().await, format!("t{number}"));
+            let prng = Prng::new(prng.next());
+            callers.push(spawn_local(transfer(Rc::clone(&town), client, bank, caller, prng)));
+        }
+        let mut consumers = Vec::new();
+        for _ in 0..2 {
+            let client = site.client().await;
+            consumers.push(spawn_local(follow(Rc::clone(&town), client, streams.clone())));
+        }
+        Self { town, first, streams, callers, consumers }
     }
-    town.is_settled.set(true);
-    town.settled.notify_waiters();
-    let late = Records::of(&first, &streams).await;
-    let mut all = vec![seen(&late)];
-    for consumer in consumers {
-        all.push(seen(&consumer.await.unwrap()));
+
+    /// Stops, and checks the whole history against the log. Returns the number of acknowledged commits.
+    async fn finish(self) -> u64 {
+        let Self { town, first, streams, callers, consumers } = self;
+        town.is_over.set(true);
+        for caller in callers {
+            caller.await.unwrap();
+        }
+        town.is_settled.set(true);
+        town.settled.notify_waiters();
+        let late = Records::of(&first, &streams).await;
+        let mut all = vec![seen(&late)];
+        for consumer in consumers {
+            all.push(seen(&consumer.await.unwrap()));
+        }
+        first.close().await;
+        let total = i64::try_from(ACCOUNTS).unwrap() * OPENED_WITH;
+        let history =
+            History { told: town.told.take(), consumers: all, bank: (streams[0].0, total) };
+        let wrong = check(&history);
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        town.acknowledged.borrow().values().sum()
     }
-    first.close().await;
-    let total = i64::try_from(ACCOUNTS).unwrap() * OPENED_WITH;
-    let history = History { told: town.told.take(), consumers: all, bank: (bank.0, total) };
-    let count =
-        |is: fn(&Verdict) -> bool| history.told.iter().filter(|told| is(&told.verdict)).count();
-    let acknowledged = count(|verdict| matches!(verdict, Verdict::Committed(..)));
-    println!(
-        "{faults} faults, epoch {}: {acknowledged} acknowledged, {} refused, {} errors, {} records",
-        status["epoch"],
-        count(|verdict| *verdict == Verdict::Refused),
-        count(|verdict| matches!(verdict, Verdict::Error(_))),
-        history.consumers[0].len()
-    );
-    let wrong = check(&history);
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert!(acknowledged as u64 > faults * ACKNOWLEDGED_MIN, "{acknowledged} were acknowledged");
 }
 
 /// Where the register is.
@@ -448,7 +487,7 @@ fn survives(test: &str, register: &Register, faults: u64, replication: u64) {
     println!("{faults} faults, {replication} copies, seed {seed}");
     local.block_on(&runtime, async {
         let reached = Reached::start(register, directory.path()).await;
-        let site = site(&network, &reached);
+        let site = site(&network, &reached, NODES);
         let (at, roles) = (directory.path().to_owned(), roles(replication));
         let started = spawn_blocking(move || Cluster::at(&at, roles, site).started());
         town(started.await.unwrap(), network, faults, seed).await;
@@ -467,11 +506,11 @@ fn roles(replication: u64) -> Roles {
     }
 }
 
-fn site(network: &Network, reached: &Reached) -> Site {
+fn site(network: &Network, reached: &Reached, nodes: u64) -> Site {
     Site {
-        addresses: (1..=NODES).map(|id| format!("{}:{PORT}", Network::address(id))).collect(),
+        addresses: (1..=nodes).map(|id| format!("{}:{PORT}", Network::address(id))).collect(),
         register: reached.url.clone(),
-        enter: (1..=NODES).map(|id| network.enter(id)).collect(),
+        enter: (1..=nodes).map(|id| network.enter(id)).collect(),
         options: reached.options.clone(),
     }
 }
