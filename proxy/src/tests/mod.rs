@@ -244,11 +244,13 @@ impl World {
                 let log = self.logs.iter_mut().find(|log| log.me == to).expect("it exists");
                 log.step(&mut cx, event);
             }
-            Role::Client | Role::Leader | Role::Node => {
-                if let Event::Message { message, .. } = event {
-                    self.told.push((self.now, to, message));
+            Role::Client | Role::Leader | Role::Node => match event {
+                Event::Message { from, epoch, message: Message::CommitProbe(probe) } => {
+                    cx.send(from, epoch, probe.reply());
                 }
-            }
+                Event::Message { message, .. } => self.told.push((self.now, to, message)),
+                _ => {}
+            },
         }
         self.carry_out(to, out);
     }

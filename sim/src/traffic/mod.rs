@@ -249,7 +249,11 @@ mod tests {
             let [idle, one, many, read, _] = &measure(&setup).unwrap()[..] else { panic!() };
             // The proxy shares n1 with one log server.
             let remote = log_servers - 1;
-            let messages = |of: &Measurement| Volume::total(of.between_nodes.values()).messages;
+            // Heartbeats grow with time, not with calls.
+            let messages = |of: &Measurement| {
+                let heartbeats = of.between_nodes.get("NodeHeartbeat").map_or(0, |of| of.messages);
+                Volume::total(of.between_nodes.values()).messages - heartbeats
+            };
 
             // Push, Durable and Announce for each remote log server.
             assert_near(messages(one), one.calls, 3 * remote);
@@ -257,6 +261,8 @@ mod tests {
             assert_near(messages(read), read.calls, 2 * remote);
             let beats = IDLE_MS / Knobs::default().leader_beat_ms;
             assert_near(idle.between_nodes["Beat"].messages, beats, remote);
+            let ticks = IDLE_MS / Knobs::default().watch_ms;
+            assert_near(idle.between_nodes["NodeHeartbeat"].messages, ticks, log_servers * remote);
 
             // A batch pays for its pushes once, however many commits it has.
             assert_near(many.between_nodes["Push"].messages, many.batches, remote);
