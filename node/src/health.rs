@@ -107,7 +107,7 @@ impl Node {
             let plan = &self.hosted.as_ref()?.plan;
             let minimum = plan.seats.configuration().min_replicas?;
             let mut missing = plan.placed();
-            missing.retain(|node| !self.connectivity.can_use(me, *node));
+            missing.retain(|node| !self.connectivity.are_linked(me, *node));
             let is_short = !plan.seats.keeps_minimum(plan.replication, missing.iter().copied());
             is_short.then_some((minimum, missing))
         };

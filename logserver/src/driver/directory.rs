@@ -253,6 +253,11 @@ impl Directory {
         self.fail("write", file, error)
     }
 
+    /// Latches that a call was given up for lack of space.
+    pub(super) fn fail_for_lack_of_space(&self) {
+        self.failure.get_or_init(|| DiskError::Full.to_string());
+    }
+
     /// An error once a write or a barrier has failed (D3).
     pub(super) fn check_sound(&self) -> Result<(), DiskError> {
         self.failure.get().map_or(Ok(()), |first| {

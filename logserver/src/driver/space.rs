@@ -1,7 +1,8 @@
 //! Waits for space where preallocation cannot reserve it.
 //!
 //! On a copy-on-write file system, overwriting a segment or renaming it needs new blocks and can fail with
-//! ENOSPC. Such a call is repeated until it succeeds. A failed barrier is never repeated (D3).
+//! ENOSPC. Such a call is repeated until it succeeds; a write with `RWF_DSYNC` is repeated whole. A failed
+//! `fdatasync` is never repeated, because the kernel may have dropped the data (D3).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -31,6 +32,10 @@ pub(super) fn when_space_allows<T>(
         result = attempt();
     }
     shared.waiting_for_space.fetch_sub(1, Ordering::Relaxed);
+    if matches!(result, Err(DiskError::Full)) {
+        // No queued write may succeed behind the one that is given up (D3).
+        shared.directory.fail_for_lack_of_space();
+    }
     result
 }
 

@@ -304,7 +304,7 @@ impl LogServer {
             Message::Announce(announce) => self.handle_announce(cx, epoch, announce),
             Message::Confirm(confirm) => self.handle_confirm(cx, from, epoch, confirm),
             Message::Lock(lock) => self.handle_lock(cx, from, epoch, lock),
-            Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, &catch_up),
+            Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, *catch_up),
             Message::Copy(copy) => self.handle_copy(cx, from, epoch, &copy, u64::MAX),
             Message::SizedCopy(sized) => {
                 self.handle_copy(cx, from, epoch, &sized.copy, sized.bytes_max)

@@ -78,7 +78,8 @@ impl Leader {
         if !(is_absent || inherits) || !caught_up.is_near {
             return;
         }
-        if cx.now < self.returns.not_before || self.is_excluded(cx, from.node) {
+        let is_usable = self.connectivity.can_use(cx.me.node, from.node);
+        if cx.now < self.returns.not_before || !is_usable || self.is_excluded(cx, from.node) {
             return;
         }
         // A recovery that waits for its minimum may need several.

@@ -163,7 +163,7 @@ impl Leader {
         self.coverage(cx, |node| self.connectivity.can_use(candidate, node))
     }
 
-    fn coverage(&self, cx: &Cx<'_>, is_usable: impl Fn(NodeId) -> bool) -> Coverage {
+    pub(super) fn coverage(&self, cx: &Cx<'_>, is_usable: impl Fn(NodeId) -> bool) -> Coverage {
         let missing = self.uncovered(&is_usable);
         let mut members = self.old_log_servers();
         members.retain(|node| !is_usable(*node));

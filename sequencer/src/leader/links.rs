@@ -74,8 +74,12 @@ impl Leader {
     }
 
     fn observe_before_plan(&mut self, cx: &mut Cx<'_>) {
-        if !self.coverage_of(cx, cx.me.node).is_enough {
+        // A disk that seems hung may only be slow, and each new attempt would give it another lock to write.
+        if !self.coverage(cx, |node| self.connectivity.are_linked(cx.me.node, node)).is_enough {
             return self.recover(cx, "node_silent");
+        }
+        if self.catch_up_plan().is_some() {
+            self.offer_to_better_candidate(cx);
         }
         self.end_finding_early(cx);
         self.end_locking_early(cx);

@@ -48,14 +48,14 @@ impl Leader {
         if last.absent.is_empty() && !last.log_servers.iter().any(has_replacement) {
             return;
         }
-        // The versions of the last generation: this plan only says whom to copy from.
+        // The epoch and the versions of the last generation: this plan only says whom to copy from.
         let start = Start {
             recovery_version: last.begin,
             first_version: last.begin.plus(FENCE_JUMP_VERSIONS),
             whole: sources,
             lagging: Vec::new(),
         };
-        let plan = self.plan_epoch(cx, &start, Vec::new());
+        let plan = EpochPlan { epoch: last.epoch, ..self.plan_epoch(cx, &start, Vec::new()) };
         if self.replicas.catch_up_plan.replace(plan).is_none() {
             cx.mark(Mark::CatchUpInRecovery);
             self.ask_to_catch_up(cx);
@@ -73,8 +73,14 @@ impl Leader {
 
     /// Records the cluster file's value if the cluster has none. Earlier releases could not read that register.
     pub(super) fn adopt_minimum(&self, cx: &Cx<'_>, membership: &mut Membership) {
-        let has_old_node =
-            self.connectivity.links().any(|(_, link)| link == LinkState::Unmonitored);
+        // A node that is out of reach may run one, unless the cluster is new.
+        let is_new = self.state.generations.is_empty();
+        let may_be_old = |(node, link)| match link {
+            LinkState::Up => false,
+            LinkState::Unmonitored => true,
+            _ => !is_new && !membership.removed.contains(&node),
+        };
+        let has_old_node = self.connectivity.links().any(may_be_old);
         let mut configuration = membership.seats.configuration().clone();
         if configuration.min_replicas.is_none() && !has_old_node {
             configuration.min_replicas = file_minimum(cx);

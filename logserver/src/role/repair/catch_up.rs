@@ -17,6 +17,11 @@
 //! before it was absent is certain up to where the first generation without it began, and up to where an
 //! epoch cut it that came to nothing.
 //!
+//! # During a recovery
+//! A recovery that lacks `min_replicas` asks for catch-up too, and names the last published epoch in its plan.
+//! Copies are written under that one, because committed frames prove to `cluster recover` that their epoch was
+//! published. A log that has already begun a later epoch copies nothing until it is recruited.
+//!
 //! # Invariants
 //! - Frames are written under the epoch that copies, in version order: the log's own chain, with the versions
 //!   in between that hold nothing of this share left out.
@@ -51,13 +56,15 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        catch_up: &CatchUp,
+        catch_up: CatchUp,
     ) {
         catch_up.plan.check();
+        let published = catch_up.plan.epoch;
+        let catch_up = &in_epoch(catch_up, epoch);
         let plan = &catch_up.plan;
         let newest = self.log.epoch().max(self.log.locked());
         let newest = newest.max(self.takeover.as_ref().map_or(Epoch::ZERO, |t| t.epoch()));
-        if epoch != plan.epoch || epoch < newest || !is_asked_to_catch_up(plan, cx.me.node) {
+        if epoch < published || epoch < newest || !is_asked_to_catch_up(plan, cx.me.node) {
             let detail = format!("{epoch} is older than {newest}, or has this log server");
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
@@ -65,9 +72,10 @@ impl LogServer {
         if let Some(segment) = self.unreadable().filter(|_| !self.log.is_stopping()) {
             return self.close_damaged(cx, segment);
         }
-        if let Some(follower) = self.follower.as_ref().filter(|follower| follower.epoch == epoch) {
+        let is_same = |of: &&Follower| of.epoch == epoch && of.published == published;
+        if let Some(follower) = self.follower.as_ref().filter(is_same) {
             // With a full disk it could not take part: an epoch for it would come to nothing.
-            let is_near = follower.is_near && self.log.state() == LogState::Open;
+            let is_near = follower.is_near && self.state() == LogState::Open;
             let through = self.log.durable().min(follower.at);
             return cx.send(from, epoch, CaughtUp { through, is_near });
         }
@@ -88,7 +96,8 @@ impl LogServer {
             return self.begin_planned_rebuild(cx, catch_up);
         }
         self.rebuild = None;
-        let certain = self.certain(cx, catch_up);
+        let log_epoch = if self.log.epoch() <= published { published } else { epoch };
+        let certain = self.certain(cx, catch_up, log_epoch);
         let (committed, member_of) = (self.log.known_committed(), self.log.member_of());
         if certain < committed || member_of > catch_up.present_in {
             let detail = format!(
@@ -100,9 +109,9 @@ impl LogServer {
             return cx.halt("forked_history", detail);
         }
         self.log.note_skipped(plan, certain);
-        let is_resumed = self.log.epoch() == epoch;
+        let is_resumed = self.log.epoch() == log_epoch;
         if !is_resumed {
-            let is_cut = self.begin_own_epoch(epoch, certain);
+            let is_cut = self.begin_own_epoch(log_epoch, certain);
             if is_cut {
                 cx.mark(Mark::CatchUpCut);
             }
@@ -112,6 +121,10 @@ impl LogServer {
         // The streams of an abandoned change may be what fills the disk.
         self.release_streams(cx, plan);
         let mut follower = Follower::new(plan, cx.me.node, Aim::Live, certain, self.locked);
+        follower.published = published;
+        if log_epoch != published {
+            follower.defer_copying();
+        }
         // Persisted before a frame of the epoch is written: the log writes meta and frames in order.
         let ticket = self.log.persist_lock(epoch);
         follower.trims = Some((ticket, Vec::new()));
@@ -119,13 +132,13 @@ impl LogServer {
     }
 
     /// The last version up to which this log is what the generations in the register say.
-    fn certain(&self, cx: &Cx<'_>, catch_up: &CatchUp) -> Version {
+    fn certain(&self, cx: &Cx<'_>, catch_up: &CatchUp, log_epoch: Epoch) -> Version {
         let (started, start) = self.log.latest_start();
         let was_live = self
             .follower
             .as_ref()
             .is_some_and(|follower| follower.is_live() && follower.epoch == self.log.epoch());
-        let certain = if was_live || started == catch_up.plan.epoch {
+        let certain = if was_live || started == log_epoch {
             self.log.last()
         } else if started >= catch_up.absent_since {
             start.max(self.log.known_committed()).min(self.log.last())
@@ -198,7 +211,7 @@ impl LogServer {
 
     pub(in crate::role) fn handle_copies_timer(&mut self, cx: &mut Cx<'_>) {
         let Some(follower) = &mut self.follower else { return };
-        if follower.is_over(self.locked) {
+        if follower.is_over(self.locked) || follower.is_deferred {
             return;
         }
         if follower.trims.is_some() || !self.log.is_open() || self.log.is_stopping() {
@@ -307,7 +320,7 @@ impl LogServer {
     /// Takes over what every source has sent: its trims are persisted.
     fn take_copies(&mut self, cx: &mut Cx<'_>, answers: Vec<Copied>) {
         let follower = self.follower.as_mut().expect("it catches up");
-        let epoch = follower.epoch;
+        let epoch = self.log.epoch();
         let through = answers.iter().map(|copied| copied.through).min().expect("somebody answered");
         let through = match &follower.aim {
             Aim::Live => through,
@@ -427,6 +440,12 @@ impl LogServer {
             cx.send(*asker, epoch, Recruited { role: Role::LogServer });
         }
     }
+}
+
+/// The request with the epoch of the leader that sent it, which fences the earlier ones.
+pub(super) const fn in_epoch(mut catch_up: CatchUp, epoch: Epoch) -> CatchUp {
+    catch_up.plan.epoch = epoch;
+    catch_up
 }
 
 pub(super) fn is_asked_to_catch_up(plan: &EpochPlan, node: NodeId) -> bool {

@@ -45,8 +45,10 @@ pub(in crate::role) enum Aim {
 /// A server that catches up.
 #[derive(Clone, Debug)]
 pub(in crate::role) struct Follower {
-    /// The epoch that frames are written under.
+    /// The epoch of the leader that has asked for it.
     pub(super) epoch: Epoch,
+    /// The same, or the last published one while that leader is still recovering.
+    pub(super) published: Epoch,
     /// What was locked when it began: a later lock ends it.
     began_under: Epoch,
     pub(super) aim: Aim,
@@ -73,6 +75,8 @@ pub(in crate::role) struct Follower {
     pub(super) trims: Option<(u64, Vec<Copied>)>,
     pub(super) is_asking: bool,
     pub(super) is_near: bool,
+    /// It copies nothing until it is recruited.
+    pub(super) is_deferred: bool,
     /// While it follows: the next round begins no sooner, so that copying leaves others their bandwidth.
     pub(super) not_before: Time,
     transfer: Transfer,
@@ -113,6 +117,7 @@ impl Follower {
         );
         Self {
             epoch: plan.epoch,
+            published: plan.epoch,
             began_under: locked,
             aim,
             whole,
@@ -129,6 +134,7 @@ impl Follower {
             trims: None,
             is_asking: false,
             is_near: false,
+            is_deferred: false,
             not_before: Time::ZERO,
             transfer: Transfer {
                 began: Time::ZERO,
@@ -139,6 +145,10 @@ impl Follower {
                 halvings: HALVINGS_MAX,
             },
         }
+    }
+
+    pub(super) const fn defer_copying(&mut self) {
+        (self.is_deferred, self.is_near) = (true, true);
     }
 
     /// Begins a round, or probes the sources that have not answered the current one.
@@ -212,8 +222,10 @@ impl Follower {
             cx.mark(Mark::CatchUpElsewhere);
         }
         self.avoided = damaged;
-        self.is_near = answers.values().all(|copied| copied.is_all);
-        self.retain(cx, &answers);
+        // A locked source stays where it is, however much more the others have.
+        let end = answers.values().map(|copied| copied.through).min().unwrap_or(self.at);
+        self.is_near = answers.values().any(|copied| copied.through == end && copied.is_all);
+        self.retain(cx, &answers, end);
         self.not_before = self.transfer.end_round(cx);
         Some(Round { answers: answers.into_values().collect(), damaged })
     }
@@ -292,8 +304,7 @@ impl Follower {
     }
 
     /// Keeps the blocks above the end of the round.
-    fn retain(&mut self, cx: &mut Cx<'_>, answers: &BTreeMap<NodeId, Copied>) {
-        let end = answers.values().map(|copied| copied.through).min().unwrap_or(self.at);
+    fn retain(&mut self, cx: &mut Cx<'_>, answers: &BTreeMap<NodeId, Copied>, end: Version) {
         for (node, copied) in answers.iter().filter(|(_, copied)| !copied.is_damaged) {
             let Some(mut rest) = after(copied, end) else { continue };
             // Its source has had time for more commits.

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use common::message::{CatchUp, Confirm, Copied, EpochPlan, Lock, LogDamaged, Message};
 use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Plant, Role, SegmentId, Timer, Version};
 
-use super::catch_up::is_asked_to_catch_up;
+use super::catch_up::{in_epoch, is_asked_to_catch_up};
 use super::follower::{Aim, Follower, Round};
 use crate::role::{COPIES, LogServer, TIMER_COUNT};
 
@@ -72,7 +72,7 @@ impl LogServer {
             Message::Recruit(_) => {
                 self.refuse_role(cx, from, epoch, Code::NotHere, "the log is damaged")
             }
-            Message::CatchUp(catch_up) => self.begin_rebuild(cx, &catch_up),
+            Message::CatchUp(catch_up) => self.begin_rebuild(cx, &in_epoch(*catch_up, epoch)),
             Message::Copied(copied) => self.handle_dry_copy(cx, from, epoch, *copied),
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
             Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),

@@ -481,3 +481,58 @@ fn versions_that_were_missed_do_not_age_ids() {
     assert_eq!(rig.server.log.versions_before(first, life), Version::ZERO);
     assert_eq!(rig.server.log.versions_before(first.plus(life), life), first);
 }
+
+/// The recovery of `epoch` lacks replicas; 3 is the last published epoch.
+fn catch_up_in_recovery(rig: &mut Rig, epoch: u64, sources: &[Endpoint]) {
+    let mut plan = plan(rig, 3, 20, false);
+    plan.log_servers = sources.to_vec();
+    let message =
+        CatchUp { plan, present_in: Epoch(1), absent_since: Epoch(3), absent_from: Version(20) };
+    rig.send(leader(), epoch, message);
+    rig.settle();
+}
+
+#[test]
+fn copies_made_during_a_recovery_do_not_prove_that_its_epoch_was_published() {
+    let mut rig = absent(1);
+    catch_up_in_recovery(&mut rig, 5, &[whole()]);
+    let copy = asked(&mut rig).remove(0);
+    rig.send(whole(), 5, copied(&copy, 60, &[(40, 2)]));
+    rig.settle();
+    assert_eq!(rig.server.status().known_committed, Version(40));
+    assert!(rig.server.log.knows_generation_after(Epoch(2)));
+    assert!(!rig.server.log.knows_generation_after(Epoch(3)));
+
+    // A return fails halfway. The next recovery drops its copies, and leaves the rest to the recruitment.
+    rig.send(leader(), 6, Recruit { role: Role::LogServer, plan: plan(&rig, 6, 90, true) });
+    rig.settle();
+    let copy = asked(&mut rig).pop().unwrap();
+    rig.send(whole(), 6, copied(&copy, 70, &[(70, 3)]));
+    rig.settle();
+    assert_eq!(rig.server.status().last, Version(70));
+    asked(&mut rig);
+    for _ in 0..2 {
+        catch_up_in_recovery(&mut rig, 7, &[whole()]);
+    }
+    assert_eq!(caught_up(&mut rig), [CaughtUp { through: Version(40), is_near: true }]);
+    assert_eq!(asked(&mut rig), []);
+    assert!(!rig.server.log.knows_generation_after(Epoch(3)));
+}
+
+#[test]
+fn it_stays_near_while_one_locked_source_knows_of_more_commits_than_the_other() {
+    let mut rig = absent(1);
+    let ahead = endpoint(3, Role::LogServer);
+    catch_up_in_recovery(&mut rig, 5, &[whole(), ahead]);
+    let copy = asked(&mut rig).remove(0);
+    rig.send(ahead, 5, copied(&copy, 60, &[(50, 2)]));
+    rig.send(whole(), 5, copied(&copy, 30, &[]));
+    for _ in 0..5 {
+        rig.settle();
+        catch_up_in_recovery(&mut rig, 5, &[whole(), ahead]);
+        assert_eq!(caught_up(&mut rig), [CaughtUp { through: Version(20), is_near: true }]);
+        rig.pass_ms(rig.knobs.copy_ms);
+        let copy = asked(&mut rig).remove(0);
+        rig.send(whole(), 5, copied(&copy, 30, &[]));
+    }
+}
