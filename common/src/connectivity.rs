@@ -53,6 +53,11 @@ impl Connectivity {
         Self { me, nodes: BTreeMap::new(), timeout_factor }
     }
 
+    /// Replaces the factor of [`Connectivity::timeout_factor`].
+    pub const fn set_timeout_factor(&mut self, timeout_factor: u32) {
+        self.timeout_factor = timeout_factor;
+    }
+
     /// Adds a node, with its latest heartbeat if its link is up.
     pub fn insert(&mut self, node: NodeId, link: LinkState, heartbeat: Option<Arc<NodeHeartbeat>>) {
         self.nodes.insert(node, (link, heartbeat));

@@ -138,7 +138,7 @@ impl Detector {
             own.hung.push(cx.me.node);
         }
         own.tick = self.tick;
-        let mut view = Connectivity::new(cx.me.node, self.timeout_factor(cx));
+        let mut view = Connectivity::new(cx.me.node, 1);
         let leads = own.leader.is_some();
         for (node, peer) in &self.peers {
             let link = peer.link(cx);
@@ -157,6 +157,7 @@ impl Detector {
             view.insert(*node, link, heartbeat);
         }
         view.insert(cx.me.node, LinkState::Up, Some(Arc::new(own)));
+        view.set_timeout_factor(self.timeout_factor(cx, &view));
         view
     }
 
@@ -175,8 +176,10 @@ impl Detector {
         self.sent = Arc::new(own.clone());
     }
 
-    fn timeout_factor(&self, cx: &Cx<'_>) -> u32 {
-        let up = self.peers.values().filter(|peer| peer.link(cx) == LinkState::Up);
+    /// A starved peer does not count: the others should go on without it, at their own pace.
+    fn timeout_factor(&self, cx: &Cx<'_>, view: &Connectivity) -> u32 {
+        let counts = |node: NodeId| view.link(node) == LinkState::Up && !view.is_starved(node);
+        let up = self.peers.iter().filter(|(node, _)| counts(**node)).map(|(_, peer)| peer);
         let longest =
             up.fold(self.own_timeout.length(cx), |of, peer| of.max(peer.timeout.length(cx)));
         longest.div_duration_f32(interval(cx) * SILENT_TICKS_MAX).round() as u32

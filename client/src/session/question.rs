@@ -28,6 +28,9 @@ use common::{
 
 use super::{Answer, Item, Key, Owner, PATIENCE_DOUBLINGS_MAX, Session, patience_ms};
 
+/// The response limit of a pull that is sent again only to ask for a watermark.
+const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
+
 /// Between two candidates that are asked whether they lead.
 const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
 
@@ -225,14 +228,17 @@ impl Session {
     /// number, so that it keeps its place.
     pub(super) fn raise_want(&mut self, key: Key, version: Version) {
         let question = self.questions.get_mut(&key).expect("it waits for an answer");
-        let Ask::Pull { want, .. } = &mut question.ask else {
+        let Ask::Pull { want, bytes_max, .. } = &mut question.ask else {
             panic!("{question:?} wants nothing")
         };
         if *want >= version {
             return;
         }
         *want = version;
-        question.target = None;
+        // If the server has records, its response is already on the way, and this request gets them again.
+        if question.target.take().is_some() {
+            *bytes_max = REPEATED_PULL_BYTES_MAX.min(*bytes_max);
+        }
         self.ready.insert(Item::Question(key));
     }
 

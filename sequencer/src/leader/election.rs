@@ -80,9 +80,7 @@ impl Leader {
         let (me, waited) = (cx.me.node, cx.now.since(self.election.since));
         let silence = self.scaled(cx.knobs.leader_silence_ms);
         let may_defer = self.election.handed_over.is_none() && waited < DEFER_SILENCES * silence;
-        let preferred = self.best_candidate(cx, |node| {
-            self.connectivity.heartbeat(node).is_some_and(|heartbeat| heartbeat.can_lead)
-        });
+        let preferred = self.best_candidate(cx, |node| self.can_lead(node));
         if let Some(candidate) = preferred.filter(|_| may_defer) {
             return Decision::Wait(Wait::Candidate(candidate));
         }
@@ -157,6 +155,10 @@ impl Leader {
         let best = rivals.max_by_key(|node| rank(*node))?;
         let is_better = rank(best) > rank(me) && self.coverage_of(cx, best).is_enough;
         (is_better && !cx.planted(Plant::LinksIgnored)).then_some(best)
+    }
+
+    pub(super) fn can_lead(&self, node: NodeId) -> bool {
+        self.connectivity.heartbeat(node).is_some_and(|heartbeat| heartbeat.can_lead)
     }
 
     pub(super) fn coverage_of(&self, cx: &Cx<'_>, candidate: NodeId) -> Coverage {

@@ -135,7 +135,9 @@ impl Leader {
 
     /// The epoch serves on meanwhile, so a candidate that cannot reach the register costs nothing.
     fn offer_to_better_candidate(&mut self, cx: &mut Cx<'_>) {
-        let Some(best) = self.best_candidate(cx, |_| true) else {
+        // One that lacked the register may have it again, and finds out only by trying.
+        let able = self.best_candidate(cx, |node| self.can_lead(node));
+        let Some(best) = able.or_else(|| self.best_candidate(cx, |_| true)) else {
             self.links.better = None;
             return;
         };

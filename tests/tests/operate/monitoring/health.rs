@@ -142,7 +142,7 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     wait_for_event(&cluster, &[1], &[r#"event="node_removed" node="n3""#]);
     cluster.kill(3);
     wait_for_event(&cluster, &[1], &["INFO", r#"event="node_lost" node="n3""#]);
-    wait_for_health(&cluster, 1, "healthy", &["single_candidate"]);
+    wait_for_health(&cluster, 1, "healthy", &["min_replicas_unset", "single_candidate"]);
     let metrics = get(&leader, "/metrics");
     assert_eq!(metrics.metric(r#"millrace_cluster_node_up{node="n3"}"#), None);
 }
