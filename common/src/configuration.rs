@@ -26,8 +26,8 @@ use crate::{Endpoint, Epoch, NodeId, StreamId};
 /// Proxies of an epoch, and resolvers.
 pub const ROLE_COUNT_MAX: u8 = 64;
 
-/// Begins the five bytes that add `min_replicas`. Without them the encoding ends in an `Option<u32>`, which has
-/// 0 or 1 in this place, so earlier releases refuse the trailer instead of ignoring it.
+/// Begins the five bytes that add `min_replicas`. Without them the encoding ends in an `Option<u32>`, which
+/// has 0 or 1 in this place, so earlier releases refuse the trailer instead of ignoring it.
 const MIN_REPLICAS_TAG: u8 = 2;
 
 /// What was changed while the cluster ran. The default is a cluster as its file describes it.

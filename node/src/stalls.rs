@@ -1,7 +1,7 @@
 //! Measures how much time this process loses because its host gives it no CPU.
 //!
-//! A late tick counts only as far as the process did not run meanwhile. A node that is late because it has much
-//! to do is not starved: moving its roles would only move the load.
+//! A late tick counts only as far as the process did not run meanwhile. A node that is late because it has
+//! much to do is not starved: moving its roles would only move the load.
 
 use core::time::Duration;
 use std::collections::VecDeque;

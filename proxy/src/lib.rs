@@ -199,7 +199,8 @@ impl Proxy {
         self.pump(cx);
     }
 
-    /// While this is set, new requests get it at once instead of waiting for log servers that are out of reach.
+    /// While this is set, new requests get it at once instead of waiting for log servers that are out of
+    /// reach.
     pub fn set_replica_shortage(&mut self, refusal: Option<Refusal>) {
         self.replica_shortage = refusal;
     }

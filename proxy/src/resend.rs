@@ -1,7 +1,7 @@
 //! Resends the requests of a batch that have gone unanswered, without flooding a slow link.
 //!
-//! A lane keeps the order of its messages. So the reply to a probe that was sent after a request shows that the
-//! request has arrived or is lost. A large request is resent only then, and less often each time.
+//! A lane keeps the order of its messages. So the reply to a probe that was sent after a request shows that
+//! the request has arrived or is lost. A large request is resent only then, and less often each time.
 
 use core::time::Duration;
 

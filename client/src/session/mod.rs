@@ -583,6 +583,7 @@ impl Session {
                     let key = self.cluster.settle_commit(proxy, number);
                     self.handle_lost(cx, key.into_iter().collect());
                 }
+                self.repeat_read_versions(cx);
                 self.reroute(cx);
             }
         }

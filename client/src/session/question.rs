@@ -356,6 +356,15 @@ impl Session {
         self.ready.insert(Item::Question(key));
     }
 
+    /// The proxies of the last epoch have ended without a response, even where a new one has their address.
+    pub(super) fn repeat_read_versions(&mut self, cx: &mut Cx<'_>) {
+        let is_lost = |of: &Question| matches!(of.ask, Ask::ReadVersion) && of.target.is_some();
+        let lost = self.questions.iter().filter(|(_, question)| is_lost(question));
+        for key in lost.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.retarget(cx, key, Duration::ZERO, false);
+        }
+    }
+
     /// The target is of no use: another one, after a while.
     fn retarget(&mut self, cx: &mut Cx<'_>, key: Key, wait: Duration, is_suspect: bool) {
         let question = self.questions.get_mut(&key).expect("the caller has looked it up");

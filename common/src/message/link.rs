@@ -31,7 +31,8 @@ pub struct NodeHeartbeat {
     pub stalled_percent: u8,
 }
 
-/// Any role to a node. The reply shows that everything sent earlier on the commit lane has arrived or is lost.
+/// Any role to a node. The reply shows that everything sent earlier on the commit lane has arrived or is
+/// lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CommitProbe {

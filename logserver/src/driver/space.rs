@@ -14,6 +14,7 @@ use super::shared::Shared;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeats `attempt` while it finds no space, or until the driver closes.
+#[expect(clippy::disallowed_methods, reason = "a thread of the driver, which may block")]
 pub(super) fn when_space_allows<T>(
     shared: &Shared,
     mut attempt: impl FnMut() -> Result<T, DiskError>,

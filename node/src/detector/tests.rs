@@ -85,7 +85,11 @@ fn a_pause_of_this_node_breaks_no_link() {
     let mut rig = Rig::linked();
     rig.tick_after(10_000);
     assert_eq!(rig.link(), LinkState::Up);
-    assert_eq!(rig.with(|detector, cx| detector.timeout_factor(cx)), 2);
+    assert_eq!(
+        rig.with(|detector, cx| detector.connectivity(cx, NodeHeartbeat::default()))
+            .timeout_factor(),
+        2
+    );
 }
 
 #[test]

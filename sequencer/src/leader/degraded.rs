@@ -2,9 +2,9 @@
 //!
 //! | evidence | from | acted on after |
 //! |---|---|---|
-//! | its disk completes nothing, and most others do | heartbeats | 10 ticks of `watch_ms`, doubled after each exclusion |
+//! | its disk completes nothing, and most others do | heartbeats | 10 ticks, doubled each time |
 //! | its flushes take `slow_flush_ms` and 5 times the others' median | heartbeats | 30 ticks |
-//! | its host gives it no CPU for much of the time, unlike the others | heartbeats | at once; it takes seconds to show |
+//! | it often waits for a CPU, unlike the others | heartbeats | at once; it takes seconds to show |
 //! | it alone delays most batches, or it alone is full | a proxy | `degraded_after_ms` |
 //!
 //! Nothing is left out below `min_replicas`, and nothing for slowness below two replicas.
@@ -116,18 +116,20 @@ impl Leader {
         (is_slow || (is_paused && plan.absent == [node])) && plan.keeps_minimum(None)
     }
 
-    /// The epoch ends because nodes fell silent. If they are back soon they may do so again, and each return
-    /// costs two epochs, so it waits a little longer each time.
+    /// The new epoch leaves out nodes that fell silent. If they are back soon they may do so again. Each
+    /// return costs two epochs, so it waits a little longer each time.
     pub(super) fn pause_silent_log_servers(&mut self, cx: &Cx<'_>) {
-        for server in self.plan.iter().flat_map(|plan| &plan.log_servers) {
-            if self.connectivity.link(server.node) == LinkState::Broken {
-                self.exclusions.pause(cx.now, server.node, cx.knobs.degraded_after_ms / 20);
+        for node in self.old_log_servers() {
+            let is_paused = self.exclusions.excluded.get(&node).is_some_and(|of| cx.now < of.until);
+            if self.connectivity.link(node) == LinkState::Broken && !is_paused {
+                self.exclusions.pause(cx.now, node, cx.knobs.degraded_after_ms / 20);
             }
         }
     }
 
     fn leave_out(&mut self, cx: &mut Cx<'_>, node: NodeId, defect: Defect) {
-        // Disks and stalls are still measured during catch-up, so the node need not stay out for long on suspicion.
+        // Disks and stalls are still measured during catch-up, so the node need not stay out for long on
+        // suspicion.
         let pause_ms = match defect {
             Defect::DelaysCommits | Defect::Full => cx.knobs.degraded_after_ms,
             Defect::SlowDisk | Defect::HungDisk | Defect::Starved => {

@@ -3,7 +3,7 @@
 //! | the candidate | it |
 //! |---|---|
 //! | hears a leader, or is linked to a node that does | follows |
-//! | is linked to a candidate that is not starved, reaches more log servers, or has a lower id | lets that one try first |
+//! | is linked to a better one: not starved, with more log servers, or a lower id | lets that one try first |
 //! | reaches too few log servers for a recovery (I9) or for `min_replicas` (I20) | waits |
 //! | is cut off from more nodes than it reaches, and those could go on | gives them time to |
 //! | otherwise | claims |
@@ -79,9 +79,14 @@ impl Leader {
         }
         let (me, waited) = (cx.me.node, cx.now.since(self.election.since));
         let silence = self.scaled(cx.knobs.leader_silence_ms);
-        let may_defer = self.election.handed_over.is_none() && waited < DEFER_SILENCES * silence;
+        // A candidate that was asked to take over passes that on only to one that is better connected.
+        let may_defer = |to: &NodeId| {
+            let passes_on =
+                |(from, _)| from != *to && self.coverage_of(cx, *to) > self.coverage_of(cx, me);
+            self.election.handed_over.is_none_or(passes_on) && waited < DEFER_SILENCES * silence
+        };
         let preferred = self.best_candidate(cx, |node| self.can_lead(node));
-        if let Some(candidate) = preferred.filter(|_| may_defer) {
+        if let Some(candidate) = preferred.filter(may_defer) {
             return Decision::Wait(Wait::Candidate(candidate));
         }
         if !self.coverage_of(cx, me).is_enough {

@@ -1,8 +1,8 @@
 //! Acts on the failure detector's view: dead nodes, broken links, and a candidate that is better connected.
 //!
-//! An epoch needs a link from the leader to every role, and from every proxy to every resolver and log server.
-//! Log servers need none to each other. So a leader can use all log servers that it reaches, if necessary with
-//! the proxies and resolvers on its own node.
+//! An epoch needs a link from the leader to every role, and from every proxy to every resolver and log
+//! server. Log servers need none to each other. So a leader can use all log servers that it reaches, if
+//! necessary with the proxies and resolvers on its own node.
 
 use core::time::Duration;
 
@@ -107,7 +107,6 @@ impl Leader {
             if cause == "link_broken" {
                 cx.mark(Mark::LinkBroken);
             }
-            self.pause_silent_log_servers(cx);
             self.recover(cx, cause);
         }
     }

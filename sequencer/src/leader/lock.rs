@@ -47,6 +47,7 @@ impl Leader {
     pub(super) fn find_nodes(&mut self, cx: &mut Cx<'_>) {
         self.lives.clear();
         self.doubted.clear();
+        self.pause_silent_log_servers(cx);
         let old = self.old_log_servers();
         // Removed ones are asked, and nobody waits for them. But one that wrote the last generation keeps its
         // seat, and its copies, until its heir is ready.

@@ -71,7 +71,8 @@ impl Leader {
         }
     }
 
-    /// Records the cluster file's value if the cluster has none. Earlier releases could not read that register.
+    /// Records the cluster file's value if the cluster has none. Earlier releases could not read that
+    /// register.
     pub(super) fn adopt_minimum(&self, cx: &Cx<'_>, membership: &mut Membership) {
         // A node that is out of reach may run one, unless the cluster is new.
         let is_new = self.state.generations.is_empty();

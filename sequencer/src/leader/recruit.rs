@@ -128,7 +128,8 @@ impl Leader {
     }
 
     /// Where the roles of one kind live: at home; or, where that is away, leaves, is shunned or lacks a link
-    /// to one of `needed`, with somebody else: first with one that has few of the kind, then with one whose failure domain has few.
+    /// to one of `needed`, with somebody else: first with one that has few of the kind, then with one whose
+    /// failure domain has few.
     ///
     /// What came to no end is not tried in the same way again, since nothing may get through between two that
     /// both live: each time all move by one.

@@ -236,7 +236,8 @@ impl Problems<'_> {
         }
         for node in &state.slow_log_servers {
             let what = format!("the disk of {node} is much slower than those of its peers");
-            let action = "Check or replace its disk. If it is slower by design, raise the knob slow_flush_ms.";
+            let action =
+                "Check or replace its disk. If it is slower by design, raise slow_flush_ms.";
             self.add(Level::Warning, "disk_slow", what, action);
         }
         for what in &state.warnings {

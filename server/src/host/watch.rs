@@ -1,8 +1,9 @@
 //! Notices at once that another node's process has ended.
 //!
-//! QUIC cannot tell a dead peer from a silent one, so each node keeps an idle TCP connection to every peer. The
-//! peer's kernel closes it when the process ends, and then refuses a new one. Nothing less counts as evidence: a
-//! port that never accepted the connection, or a host that is silent, is left to the heartbeats.
+//! QUIC cannot tell a dead peer from a silent one, so each node keeps an idle TCP connection to every peer.
+//! The peer's kernel closes it when the process ends, and then refuses a new one. Nothing less counts as
+//! evidence: a port that never accepted the connection, or a host that is silent, is left to the
+//! heartbeats.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `O20.resume` | commits pause no longer than the wave allows, in all |
 //! | `O20.epochs` | no more epochs are claimed than it allows |
-//! | `O20.latency` | commits regain half of their baseline rate |
+//! | `O20.latency` | commits return to about their baseline latency |
 //! | `O20.bytes` | a limited link carries at most 1.5 bytes for each byte needed |
 //! | `O20.rejoin` | a log server catches up over a limited link |
 //! | `O20.majority` | the larger side of a partition keeps the log |
@@ -26,10 +26,12 @@ use crate::oracle::Violation;
 use crate::timeline::Recorder;
 
 const BASELINE_MS: u64 = 1_000;
-/// Writers think for less than this, so a longer gap between commits is a pause.
+/// A gap between commits is a pause if writers wait for longer than this in it.
 const GAP_MS_MAX: u64 = 100;
 /// A slow disk must have been left out after this time.
 const SLOW_MS_MAX: u64 = 3_000;
+/// Covers the noise in a short baseline.
+const LATENCY_MARGIN_MS: u64 = 15;
 /// Bytes that any link may repeat, beyond half of those needed.
 const REPEATED_BYTES_MAX: u64 = 64 << 10;
 
@@ -47,17 +49,23 @@ pub(super) fn run_seed(seed: u64, options: &Options, recorder: Option<Recorder>)
     })
 }
 
-/// The commits that clients saw in each `LOOK_MS`.
-struct Progress(Vec<u64>);
+/// What the writers saw in each `LOOK_MS`.
+struct Progress(Vec<Look>);
+
+struct Look {
+    committed_count: u64,
+    /// The writers' calls that were open at its end.
+    open_count: u64,
+}
 
 impl Run {
     fn through_scenario(&mut self, scenario: &Scenario) -> Result<(), Violation> {
         self.count(scenario.name);
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
-        let baseline = self.watch(BASELINE_MS)?.rate_from(0);
+        let baseline_ms = self.watch(BASELINE_MS)?.latency_ms_from(0);
         for wave in &scenario.waves {
-            self.through_wave(wave, baseline)?;
+            self.through_wave(wave, baseline_ms)?;
         }
         self.world.say(|| "calm".to_owned());
         if let Some(node) = scenario.lost {
@@ -68,7 +76,7 @@ impl Run {
         self.through_end()
     }
 
-    fn through_wave(&mut self, wave: &Wave, baseline: u64) -> Result<(), Violation> {
+    fn through_wave(&mut self, wave: &Wave, baseline_ms: u64) -> Result<(), Violation> {
         self.world.calm();
         let leader = self.world.register_state().leader;
         let impairments = wave.impairments(leader);
@@ -79,8 +87,14 @@ impl Run {
         }
         let progress = self.watch(wave.ms)?;
         let state = self.world.register_state();
-        let Bounds { pause_ms_max, epochs_max, regains_rate, rejoins, outvotes_leader, is_short } =
-            wave.bounds;
+        let Bounds {
+            pause_ms_max,
+            epochs_max,
+            regains_latency,
+            rejoins,
+            outvotes_leader,
+            is_short,
+        } = wave.bounds;
         let lines = || format!("after {impairments:?}: {}", self.lines().join("; "));
         let broken =
             |rule, what: String| Err(Violation { rule, detail: format!("{what} {}", lines()) });
@@ -99,9 +113,12 @@ impl Run {
                 format!("{pause_ms} ms without commits, not {pause_ms_max},"),
             );
         }
-        let rate = progress.rate_from(SLOW_MS_MAX);
-        if regains_rate && 2 * rate < baseline {
-            return broken("O20.latency", format!("{rate} commits a second, of {baseline},"));
+        let latency_ms = progress.latency_ms_from(SLOW_MS_MAX);
+        if regains_latency && latency_ms > 2 * baseline_ms + LATENCY_MARGIN_MS {
+            return broken(
+                "O20.latency",
+                format!("commits take {latency_ms} ms, not {baseline_ms},"),
+            );
         }
         if is_short && !self.refusals.contains(&Code::NotEnoughReplicas) {
             return broken("O20.named", format!("writers got only {:?}", self.refusals));
@@ -142,27 +159,32 @@ impl Run {
     }
 
     fn watch(&mut self, ms: u64) -> Result<Progress, Violation> {
-        let mut counts = Vec::new();
+        let mut looks = Vec::new();
         for _ in 0..ms / LOOK_MS {
             let before = self.shared.borrow().committed_count;
             self.advance(LOOK_MS)?;
-            counts.push(self.shared.borrow().committed_count - before);
+            let shared = self.shared.borrow();
+            let open_count = shared.open_calls.values().sum::<usize>() as u64;
+            looks.push(Look { committed_count: shared.committed_count - before, open_count });
         }
-        Ok(Progress(counts))
+        Ok(Progress(looks))
     }
 }
 
 impl Progress {
     /// The sum of all pauses.
     fn pause_ms(&self) -> u64 {
-        let gaps = self.0.split(|count| *count > 0).map(|gap| gap.len() as u64 * LOOK_MS);
-        gaps.filter(|ms| *ms > GAP_MS_MAX).sum()
+        let gaps = self.0.split(|look| look.committed_count > 0);
+        let waits =
+            gaps.map(|gap| gap.iter().filter(|look| look.open_count > 0).count() as u64 * LOOK_MS);
+        waits.filter(|ms| *ms > GAP_MS_MAX).sum()
     }
 
-    /// Commits a second, from `ms` on.
-    fn rate_from(&self, ms: u64) -> u64 {
-        let counts = self.0.get((ms / LOOK_MS) as usize..).unwrap_or_default();
-        (counts.iter().sum::<u64>() * 1000).checked_div(counts.len() as u64 * LOOK_MS).unwrap_or(0)
+    /// The time that calls were open for each commit, from `ms` on.
+    fn latency_ms_from(&self, ms: u64) -> u64 {
+        let looks = self.0.get((ms / LOOK_MS) as usize..).unwrap_or_default();
+        let sum = |of: fn(&Look) -> u64| looks.iter().map(of).sum::<u64>();
+        sum(|look| look.open_count) * LOOK_MS / sum(|look| look.committed_count).max(1)
     }
 }
 

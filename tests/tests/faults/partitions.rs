@@ -164,7 +164,8 @@ impl Testbed {
         load.town.more(ACKNOWLEDGED_MIN).await;
         let (leader, count) = (&before["plan"]["leader"], load.finish().await);
         println!(
-            "cut {cuts:?}, led by {leader}: {outcome}, {epoch_count} epochs; n{destroyed} destroyed, {count} commits kept"
+            "cut {cuts:?}, led by {leader}: {outcome}, {epoch_count} epochs; \
+             n{destroyed} destroyed, {count} commits kept"
         );
         epoch_count
     }

@@ -74,7 +74,8 @@ fn after_kills_and_disk_faults() {
                 .map(|of| of.0)
                 .max();
             println!(
-                "fdatasync of n{node} takes {delay:?}: longest pause {} ms, the last wait over {SLOW:?} ends after {} ms",
+                "fdatasync of n{node} takes {delay:?}: longest pause {} ms, \
+                 the last wait over {SLOW:?} ends after {} ms",
                 load.town.longest_wait_since(began).as_millis(),
                 last_slow.map_or(0, |end| (end - began).as_millis())
             );

@@ -85,12 +85,21 @@ fn a_node_on_btrfs_waits_for_space_when_a_snapshot_shares_its_segments() {
         let writer = scope.spawn(|| {
             (0..20).take_while(|_| node.try_cli(&["append", "s", &value]).code == Some(0)).count()
         });
-        wait_until(|| node.stderr().contains("waiting for some"));
+        // Not even the empty batches of an idle proxy find space. The node's stderr is on that disk too.
+        wait_until(|| {
+            let status = node.cli(&["status"]).json().remove(0);
+            status["log"]["state"] == "full" && status["serving"] == false
+        });
         fs::remove_file(mount.0.join("other")).unwrap();
         run("btrfs", &["-q", "filesystem", "sync", from]);
         let acknowledged = writer.join().unwrap();
         wait_until(|| node.try_cli(&["append", "s", "last"]).code == Some(0));
-        assert_eq!(node.cli(&["pull", "s"]).json().len(), acknowledged + 1);
+        // The append that failed may have committed.
+        let count = node.cli(&["pull", "s"]).json().len();
+        assert!(
+            (acknowledged + 1..=acknowledged + 2).contains(&count),
+            "{count} of {acknowledged}"
+        );
     });
     node.stop();
 }

@@ -18,9 +18,9 @@
 //! epoch cut it that came to nothing.
 //!
 //! # During a recovery
-//! A recovery that lacks `min_replicas` asks for catch-up too, and names the last published epoch in its plan.
-//! Copies are written under that one, because committed frames prove to `cluster recover` that their epoch was
-//! published. A log that has already begun a later epoch copies nothing until it is recruited.
+//! A recovery that lacks `min_replicas` asks for catch-up too, and names the last published epoch in its
+//! plan. Copies are written under that one, because committed frames prove to `cluster recover` that their
+//! epoch was published. A log that has already begun a later epoch copies nothing until it is recruited.
 //!
 //! # Invariants
 //! - Frames are written under the epoch that copies, in version order: the log's own chain, with the versions

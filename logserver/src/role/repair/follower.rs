@@ -1,14 +1,14 @@
 //! The requests of a log server that catches up: whom it asks, for how much, and when it asks again.
 //!
-//! A round asks every source for the versions after one position, and moves to the lowest end of their responses.
-//! Each byte crosses the network once:
+//! A round asks every source for the versions after one position, and moves to the lowest end of their
+//! responses. Each byte crosses the network once:
 //!
 //! - What a response has beyond that end is retained, and stands in for its source in the next round.
-//! - An overdue response may be on a slow link. Its request is repeated only after the reply to a probe, which
-//!   travels behind the response, has arrived without it.
+//! - An overdue response may be on a slow link. Its request is repeated only after the reply to a probe,
+//!   which travels behind the response, has arrived without it.
 //!
-//! Requests are sized so that a response occupies the link for about [`TRANSFER_TIME`]. The queues that it builds
-//! there then delay commits and heartbeats by no more than that.
+//! Requests are sized so that a response occupies the link for about [`TRANSFER_TIME`]. The queues that it
+//! builds there then delay commits and heartbeats by no more than that.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

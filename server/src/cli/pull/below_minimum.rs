@@ -1,7 +1,7 @@
 //! Reads a cluster that is below `min_replicas`.
 //!
-//! It has no read versions, because nodes that are out of reach may be committing. What a log server serves is
-//! committed all the same, so `pull` prints that, and then fails to say that it may not be everything.
+//! It has no read versions, because nodes that are out of reach may be committing. What a log server serves
+//! is committed all the same, so `pull` prints that, and then fails to say that it may not be everything.
 
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@ use crate::world::{CpuBudget, Profile};
 const RESUMES: Bounds = Bounds {
     pause_ms_max: 2_000,
     epochs_max: 3,
-    regains_rate: false,
+    regains_latency: false,
     rejoins: false,
     outvotes_leader: false,
     is_short: false,
@@ -53,7 +53,7 @@ enum Faults {
 pub(super) struct Bounds {
     pub(super) pause_ms_max: u64,
     pub(super) epochs_max: u64,
-    pub(super) regains_rate: bool,
+    pub(super) regains_latency: bool,
     pub(super) rejoins: bool,
     pub(super) outvotes_leader: bool,
     pub(super) is_short: bool,
@@ -300,7 +300,8 @@ impl Draw<'_> {
 
     fn slow_disk(&mut self) -> Vec<Wave> {
         let slow = Impairment::SlowDisk { node: self.log_server(), factor: self.slow_factor() };
-        let bounds = Bounds { pause_ms_max: 3_000, epochs_max: 1, regains_rate: true, ..RESUMES };
+        let bounds =
+            Bounds { pause_ms_max: 3_000, epochs_max: 1, regains_latency: true, ..RESUMES };
         vec![Wave::new(vec![slow], 2 * WAVE_MS, bounds)]
     }
 
@@ -384,7 +385,7 @@ impl Draw<'_> {
     /// Makes a flush take 100 to 200 ms.
     fn slow_factor(&mut self) -> u64 {
         let disk = &self.config.profile.disk;
-        self.prng.between(100 * MS, 200 * MS) / (disk.barrier_ns + disk.request_ns)
+        self.prng.between(50 * MS, 200 * MS) / (disk.barrier_ns + disk.request_ns)
     }
 
     fn budget(&mut self) -> CpuBudget {

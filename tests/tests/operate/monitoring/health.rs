@@ -106,7 +106,11 @@ fn a_node_without_an_epoch_says_what_it_waits_for() {
     let mut cluster = Cluster::new(directory.path(), Roles::all(3));
     start(&mut cluster, 1);
     wait_for_health(&cluster, 1, "unavailable", &["not_serving", "node_down", "node_down"]);
-    wait_for_event(&cluster, &[1], &[r#"event="recovery_waiting""#, "waiting for nodes n2, n3"]);
+    wait_for_event(
+        &cluster,
+        &[1],
+        &[r#"event="recovery_waiting""#, "waiting for log servers n2, n3"],
+    );
     let text = status_text(directory.path(), &cluster.address(1));
     assert!(text.starts_with("verdict   UNAVAILABLE: n1 is recovering the cluster"), "{text}");
 }
