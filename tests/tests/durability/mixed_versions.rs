@@ -3,7 +3,7 @@
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -50,6 +50,11 @@ fn rolling_upgrade_with_three_replicas() {
 #[test]
 #[ignore = "needs an earlier release; run by scripts/upgrade"]
 fn deletion_needs_new_servers_and_keeps_old_clients_working() {
+    // Only 894262b cannot delete streams.
+    let help = Command::new(old_binary()).args(["stream", "delete", "--help"]).output().unwrap();
+    if help.status.success() {
+        return;
+    }
     let nodes = &mut Deployment::new(2);
     nodes.server = old_binary();
     nodes.start_all().unwrap();
