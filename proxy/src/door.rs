@@ -45,6 +45,9 @@ use crate::catalog::{Gate, makes_room};
 use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
+/// A recovery usually takes no longer. Clients back off further by themselves.
+const RECOVERING_RETRY_AFTER_MS: u32 = 10;
+
 /// Bytes of the proxy that a request has taken. It can only be got at the door and given back there.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(test, derive(Default))]
@@ -383,7 +386,7 @@ impl Proxy {
     pub(crate) fn recovering(&self) -> Refusal {
         let why = if self.is_fenced { "is over" } else { "is not serving yet" };
         let detail = format!("epoch {} {why}", self.plan.epoch);
-        Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
+        Refusal::later(Code::Recovering, detail, RECOVERING_RETRY_AFTER_MS)
     }
 
     fn enter_lane(&mut self, cx: &mut Cx<'_>, transaction: Transaction, order: LaneOrder) {

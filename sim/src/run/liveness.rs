@@ -61,6 +61,8 @@ struct Look {
 impl Run {
     fn through_scenario(&mut self, scenario: &Scenario) -> Result<(), Violation> {
         self.count(scenario.name);
+        // Their commits are not counted, so they would look like pauses.
+        self.shared.borrow_mut().forbid_deletions();
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
         let baseline_ms = self.watch(BASELINE_MS)?.latency_ms_from(0);

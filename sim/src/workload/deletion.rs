@@ -17,6 +17,7 @@ const CREATED_MAX: usize = 12;
 /// What the writers were told.
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
+    pub(super) is_off: bool,
     created: BTreeSet<StreamId>,
     last_deleted: Option<StreamId>,
 }
@@ -36,7 +37,7 @@ pub(super) enum Deleting {
 pub(super) fn share(io: &Io) -> u64 {
     let shared = io.shared.borrow();
     let is_on = Prng::derive(shared.seed, "deletion", 0).chance(1, 4);
-    u64::from(is_on && shared.deletions.created.len() < CREATED_MAX)
+    u64::from(is_on && !shared.deletions.is_off && shared.deletions.created.len() < CREATED_MAX)
 }
 
 impl Writer {

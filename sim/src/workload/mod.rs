@@ -208,6 +208,11 @@ impl Unsettled {
 pub type SharedHandle = Rc<RefCell<Shared>>;
 
 impl Shared {
+    /// Writers delete no streams in this run.
+    pub(crate) const fn forbid_deletions(&mut self) {
+        self.deletions.is_off = true;
+    }
+
     /// Nothing has happened yet.
     #[must_use]
     pub fn new(
