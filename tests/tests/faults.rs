@@ -283,6 +283,8 @@ fn seen(records: &Records) -> Vec<Seen> {
 struct Place {
     cluster: Arc<Mutex<Cluster>>,
     network: Arc<Network>,
+    /// Replaces the clients' timeout, where an outage is meant to outlast it.
+    client_timeout: Option<Duration>,
 }
 
 impl Place {
@@ -295,10 +297,13 @@ impl Place {
     }
 
     async fn client(&self) -> Client {
-        let (addresses, options) = {
+        let (addresses, mut options) = {
             let cluster = self.cluster.lock().unwrap();
             (cluster.addresses(), cluster.client_options())
         };
+        if let Some(timeout) = self.client_timeout {
+            options.knobs.client_timeout_ms = timeout.as_millis().try_into().unwrap();
+        }
         Client::connect(addresses, options).await.unwrap()
     }
 
@@ -392,7 +397,11 @@ async fn strike(site: &Place, town: &Rc<Town>, prng: &mut Prng, count: u64) {
 }
 
 async fn town(cluster: Cluster, network: Network, faults: u64, seed: u64) {
-    let site = Place { cluster: Arc::new(Mutex::new(cluster)), network: Arc::new(network) };
+    let site = Place {
+        cluster: Arc::new(Mutex::new(cluster)),
+        network: Arc::new(network),
+        client_timeout: None,
+    };
     let mut prng = Prng::new(seed);
     let load = Load::start(&site, Duration::ZERO, &mut prng).await;
     strike(&site, &load.town, &mut prng, faults).await;

@@ -107,14 +107,18 @@ fn a_node_that_can_not_serve_is_alive_and_not_ready_and_says_why() {
     let definition = cluster.definition();
     cluster.start_with(1, &["--cluster", definition.to_str().unwrap(), "--http", &http]);
     // Alone of three, it waits for the log servers that hold the only copies.
-    let waits = |status: &Value| status["recovery"]["phase"] == "finding_nodes";
+    let waits = |status: &Value| status["recovery"]["phase"] == "waiting_for_nodes";
     let status = cluster.wait_for(1, "that it finds nobody", waits);
     assert_eq!(status["serving"], false);
     assert_eq!(get(&http, "/livez"), (200, "ok\n".to_owned()));
     let (code, body) = get(&http, "/readyz");
     let why: Value = serde_json::from_str(&body).unwrap();
     assert_eq!((code, why["code"].as_str()), (503, Some("recovering")), "{body}");
-    assert_eq!(why["phase"], "finding_nodes", "{body}");
+    // It reads the register again every second.
+    assert!(
+        ["waiting_for_nodes", "reading_register"].contains(&why["phase"].as_str().unwrap()),
+        "{body}"
+    );
     let (_, text) = get(&http, "/metrics");
     assert!(metric(&text, "millrace_node_serving") < 0.5, "{text}");
 }

@@ -109,18 +109,20 @@ impl Testbed {
         Place {
             cluster: Arc::new(Mutex::new(cluster.await.unwrap())),
             network: Arc::clone(&self.network),
+            client_timeout: None,
         }
     }
 
     /// Returns the number of epochs that the pattern caused.
     async fn try_pattern(&mut self, replication: u64, cuts: &[Cut], destroyed: u64) -> u64 {
-        let (site, nodes) = (self.start(replication, SMALL_FILES).await, self.nodes);
-        let load = Load::start(&site, THINK_TIME, &mut Prng::new(self.cluster_count)).await;
-        load.town.more(ACKNOWLEDGED_MIN).await;
-        let before = site.whole().await;
+        let (mut site, nodes) = (self.start(replication, SMALL_FILES).await, self.nodes);
         let is_linked = |a: u64, b: u64| !cuts.contains(&(a, b)) && !cuts.contains(&(b, a));
         let reach = |hub: u64| (1..=nodes).filter(|node| is_linked(hub, *node)).count() as u64;
         let has_enough = (1..=nodes).any(|hub| nodes - reach(hub) <= replication / 2);
+        site.client_timeout = (!has_enough).then_some(HANG);
+        let load = Load::start(&site, THINK_TIME, &mut Prng::new(self.cluster_count)).await;
+        load.town.more(ACKNOWLEDGED_MIN).await;
+        let before = site.whole().await;
 
         let (began, all) = (Instant::now(), cuts.to_vec());
         site.aside(move |_, network| network.cut_links(&all)).await;
