@@ -141,7 +141,11 @@ impl Leader {
         let can_leave_out = match self.phase {
             // The damaged version may be unacknowledged and on no other log: RV must not depend on it.
             Phase::Recruiting { .. } => !self.replicas.lagging.is_empty(),
-            Phase::Announcing { .. } | Phase::Serving => plan.keeps_minimum([from.node]),
+            // If `min_replicas` needs every log server, writes pause so that it can be rebuilt.
+            Phase::Announcing { .. } | Phase::Serving => {
+                plan.keeps_minimum([from.node])
+                    || (plan.absent.is_empty() && plan.can_do_without(from.node))
+            }
             _ => false,
         };
         if can_leave_out {
