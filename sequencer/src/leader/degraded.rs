@@ -18,7 +18,7 @@ use common::{Cx, Endpoint, Mark, NodeId, Note, Plant, Time};
 
 use super::{Leader, Phase, doubled};
 
-/// The pause before a return grows to 16 times its first length.
+/// The pause before a return grows to eight times its first length.
 const PAUSE_DOUBLINGS_MAX: u32 = 4;
 /// An exclusion no longer lengthens the next one after this time.
 const EXCLUSION_MEMORY: Duration = Duration::from_secs(600);

@@ -382,7 +382,7 @@ impl Draw<'_> {
         self.nodes.iter().copied().filter(move |other| *other != node)
     }
 
-    /// Makes a flush take 100 to 200 ms.
+    /// Makes a flush take 50 to 200 ms.
     fn slow_factor(&mut self) -> u64 {
         let disk = &self.config.profile.disk;
         self.prng.between(50 * MS, 200 * MS) / (disk.barrier_ns + disk.request_ns)
