@@ -3,12 +3,16 @@
 //! The node's failure detector builds it from heartbeats, and the roles read it. It decides only when to
 //! recover and with whom, so a wrong entry can cost time but never data. What is not known counts as healthy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::message::NodeHeartbeat;
 use crate::{Epoch, NodeId};
 
+/// Intervals of `watch_ms` that a node may be silent for, before anything is learned about it.
+pub const SILENT_TICKS_MAX: u32 = 5;
+/// A disk that has completed nothing for so many intervals is hung.
+pub const HUNG_TICKS: u64 = 10;
 /// A node is starved if it stalls for this share of the time, and so many times as long as its peers.
 const STARVED_PERCENT: u8 = 40;
 const STARVED_RATIO: u8 = 8;
@@ -43,14 +47,15 @@ pub struct Connectivity {
     me: NodeId,
     /// This node included. A heartbeat is kept only while its link is up.
     nodes: BTreeMap<NodeId, (LinkState, Option<Arc<NodeHeartbeat>>)>,
+    late: BTreeSet<NodeId>,
     timeout_factor: u32,
 }
 
 impl Connectivity {
     /// The view of `me`, before any node is added.
     #[must_use]
-    pub const fn new(me: NodeId, timeout_factor: u32) -> Self {
-        Self { me, nodes: BTreeMap::new(), timeout_factor }
+    pub const fn new(me: NodeId) -> Self {
+        Self { me, nodes: BTreeMap::new(), late: BTreeSet::new(), timeout_factor: 1 }
     }
 
     /// Replaces the factor of [`Connectivity::timeout_factor`].
@@ -61,6 +66,17 @@ impl Connectivity {
     /// Adds a node, with its latest heartbeat if its link is up.
     pub fn insert(&mut self, node: NodeId, link: LinkState, heartbeat: Option<Arc<NodeHeartbeat>>) {
         self.nodes.insert(node, (link, heartbeat));
+    }
+
+    /// Notes that the heartbeats of `node` have recently been late.
+    pub fn set_late(&mut self, node: NodeId) {
+        self.late.insert(node);
+    }
+
+    /// A late node counts silence slowly, so it may claim to reach nodes that are gone.
+    #[must_use]
+    pub fn is_late(&self, node: NodeId) -> bool {
+        self.late.contains(&node)
     }
 
     /// Whether a failure detector has filled it.
@@ -120,6 +136,13 @@ impl Connectivity {
         fed_count > 0 && 2 * fed_count >= others().count()
     }
 
+    /// Whether this node lacks CPU time, and so do most others.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        let is_stalled = |own: &NodeHeartbeat| own.stalled_percent >= STARVED_PERCENT;
+        self.heartbeat(self.me).is_some_and(is_stalled) && !self.is_starved(self.me)
+    }
+
     /// The leaders, other than this node, that it or a linked node hears.
     pub fn leaders(&self) -> impl Iterator<Item = (NodeId, Epoch)> + '_ {
         let others = self.nodes.iter().filter(|(node, _)| **node != self.me);
@@ -153,7 +176,7 @@ mod tests {
 
     /// The view of n1; each entry is a node, its link and the nodes that it does not reach.
     fn view(nodes: &[(u64, LinkState, &[u64])]) -> Connectivity {
-        let mut view = Connectivity::new(NodeId(1), 1);
+        let mut view = Connectivity::new(NodeId(1));
         for (node, link, unreachable) in nodes {
             let unreachable = unreachable.iter().copied().map(NodeId).collect();
             let heartbeat = NodeHeartbeat { unreachable, ..NodeHeartbeat::default() };

@@ -140,8 +140,14 @@ impl Seats {
         replication: u8,
         missing: impl IntoIterator<Item = NodeId>,
     ) -> bool {
-        let minimum = self.configuration().replicas_needed(replication);
-        self.domain_count(missing) + usize::from(minimum) <= usize::from(replication)
+        self.replica_count(replication, missing)
+            >= self.configuration().replicas_needed(replication)
+    }
+
+    /// The fewest replicas that any stream has without the log servers `missing`.
+    #[must_use]
+    pub fn replica_count(&self, replication: u8, missing: impl IntoIterator<Item = NodeId>) -> u8 {
+        replication.saturating_sub(u8::try_from(self.domain_count(missing)).unwrap_or(u8::MAX))
     }
 
     /// Empty for the default.

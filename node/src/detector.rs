@@ -9,20 +9,16 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use common::connectivity::{Connectivity, LinkState};
+use common::connectivity::{Connectivity, HUNG_TICKS, LinkState, SILENT_TICKS_MAX};
 use common::message::NodeHeartbeat;
 use common::{Cx, Endpoint, Epoch, Incarnation, Mark, NodeId, Peer, Plant, Role, Time};
 
-/// Ticks of silence that a peer is allowed before anything is learned.
-const SILENT_TICKS_MAX: u32 = 5;
 /// A learned timeout stays below this, unless the configured one is longer.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time constant of the decay: a learned timeout halves in about a minute.
 const DECAY: Duration = Duration::from_secs(90);
 /// A dead peer counts as merely unreachable after so many ticks: it may have restarted behind a partition.
 const DEAD_TICKS_MAX: u32 = 100;
-/// A disk that has completed nothing for so many ticks is hung.
-const HUNG_TICKS: u64 = 10;
 
 /// The other nodes, as this one hears them.
 #[derive(Clone, Debug, Default)]
@@ -138,7 +134,7 @@ impl Detector {
             own.hung.push(cx.me.node);
         }
         own.tick = self.tick;
-        let mut view = Connectivity::new(cx.me.node, 1);
+        let mut view = Connectivity::new(cx.me.node);
         let leads = own.leader.is_some();
         for (node, peer) in &self.peers {
             let link = peer.link(cx);
@@ -153,6 +149,9 @@ impl Detector {
             let leader = heartbeat.as_ref().and_then(|of| of.leader).filter(|of| of.0 == *node);
             if !leads && leader.map(|of| of.1) > own.leader.map(|of| of.1) {
                 own.leader = leader;
+            }
+            if peer.timeout.length(cx) > Timeout::default().length(cx) {
+                view.set_late(*node);
             }
             view.insert(*node, link, heartbeat);
         }

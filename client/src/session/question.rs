@@ -357,8 +357,9 @@ impl Session {
     }
 
     /// The proxies of the last epoch have ended without a response, even where a new one has their address.
+    /// Requests that they refused need not wait out their backoff either.
     pub(super) fn repeat_read_versions(&mut self, cx: &mut Cx<'_>) {
-        let is_lost = |of: &Question| matches!(of.ask, Ask::ReadVersion) && of.target.is_some();
+        let is_lost = |of: &Question| matches!(of.ask, Ask::ReadVersion);
         let lost = self.questions.iter().filter(|(_, question)| is_lost(question));
         for key in lost.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.retarget(cx, key, Duration::ZERO, false);

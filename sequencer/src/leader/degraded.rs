@@ -12,7 +12,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use common::connectivity::LinkState;
+use common::connectivity::{HUNG_TICKS, LinkState};
 use common::message::{Degraded, DegradedReason, EpochPlan, NodeHeartbeat};
 use common::{Cx, Endpoint, Mark, NodeId, Note, Plant, Time};
 
@@ -22,9 +22,10 @@ use super::{Leader, Phase, doubled};
 const PAUSE_DOUBLINGS_MAX: u32 = 4;
 /// An exclusion no longer lengthens the next one after this time.
 const EXCLUSION_MEMORY: Duration = Duration::from_secs(600);
-const HUNG_TICKS: u64 = 10;
 const SLOW_TICKS: u64 = 30;
 const SLOW_RATIO: u64 = 5;
+/// Slowness alone leaves a stream with at least so many replicas.
+const REPLICAS_MIN: u8 = 2;
 
 /// What this leader knows of degraded log servers.
 #[derive(Clone, Debug, Default)]
@@ -110,17 +111,38 @@ impl Leader {
     /// Whether `node` stays out for now. A slow replica is better than too few.
     pub(super) fn is_excluded(&self, cx: &Cx<'_>, node: NodeId) -> bool {
         let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return false };
-        let is_paused = self.exclusions.excluded.get(&node).is_some_and(|of| cx.now < of.until);
+        let is_paused = self.exclusions.is_paused(cx.now, node);
         let is_slow = self.exclusions.slow_since.contains_key(&node) || self.is_starved(cx, node);
-        let is_slow = is_slow && replica_count(plan, None) > 1;
-        (is_slow || (is_paused && plan.absent == [node])) && plan.keeps_minimum(None)
+        let has_enough = replica_count(plan, None) >= REPLICAS_MIN;
+        let stays_out =
+            (is_slow && has_enough) || (is_paused && (has_enough || plan.absent == [node]));
+        stays_out && plan.keeps_minimum(None)
+    }
+
+    /// Whether `node` would hold up commits: it lacks CPU time, or its disk is far slower than the fastest.
+    pub(super) fn is_slow(&self, cx: &Cx<'_>, node: NodeId) -> bool {
+        let flush_us = |node: NodeId| self.connectivity.heartbeat(node)?.flush_us;
+        let is_disk_slow = |own| {
+            let fastest = self.connectivity.links().filter_map(|(other, _)| flush_us(other)).min();
+            is_slow_flush(cx, own, fastest.unwrap_or(own))
+        };
+        self.is_starved(cx, node)
+            || (cx.knobs.degraded_after_ms > 0 && flush_us(node).is_some_and(is_disk_slow))
+    }
+
+    /// Whether an epoch may leave out these log servers for being slow.
+    pub(super) fn can_leave_out_all(&self, cx: &Cx<'_>, nodes: &[NodeId]) -> bool {
+        let Some(last) = self.state.generations.last() else { return true };
+        let seats = &self.state.membership.seats;
+        self.keeps_minimum(cx, nodes)
+            && seats.replica_count(last.replication, nodes.iter().copied()) >= REPLICAS_MIN
     }
 
     /// The new epoch leaves out nodes that fell silent. If they are back soon they may do so again. Each
     /// return costs two epochs, so it waits a little longer each time.
     pub(super) fn pause_silent_log_servers(&mut self, cx: &Cx<'_>) {
         for node in self.old_log_servers() {
-            let is_paused = self.exclusions.excluded.get(&node).is_some_and(|of| cx.now < of.until);
+            let is_paused = self.exclusions.is_paused(cx.now, node);
             if self.connectivity.link(node) == LinkState::Broken && !is_paused {
                 self.exclusions.pause(cx.now, node, cx.knobs.degraded_after_ms / 20);
             }
@@ -156,9 +178,8 @@ impl Leader {
     }
 
     fn has_slow_disk(&self, cx: &Cx<'_>, plan: &EpochPlan, node: NodeId) -> bool {
-        let limit_us = cx.knobs.slow_flush_ms.saturating_mul(1000);
         let measured = self.own_and_median(plan, node, |heartbeat| heartbeat.flush_us);
-        measured.is_some_and(|(own, median)| own >= limit_us && own >= SLOW_RATIO * median)
+        measured.is_some_and(|(own, median)| is_slow_flush(cx, own, median))
     }
 
     /// A measurement of `node`, and the upper median of the other present log servers'.
@@ -177,6 +198,10 @@ impl Leader {
 }
 
 impl Exclusions {
+    fn is_paused(&self, now: Time, node: NodeId) -> bool {
+        self.excluded.get(&node).is_some_and(|exclusion| now < exclusion.until)
+    }
+
     fn pause(&mut self, now: Time, node: NodeId, first_ms: u64) -> &mut Exclusion {
         let exclusion = self.excluded.entry(node).or_default();
         exclusion.count = (exclusion.count + 1).min(PAUSE_DOUBLINGS_MAX);
@@ -205,13 +230,16 @@ impl Defect {
     }
 }
 
+fn is_slow_flush(cx: &Cx<'_>, own_us: u64, usual_us: u64) -> bool {
+    own_us >= cx.knobs.slow_flush_ms.saturating_mul(1000) && own_us >= SLOW_RATIO * usual_us
+}
+
 fn can_leave_out(plan: &EpochPlan, node: NodeId, defect: Defect) -> bool {
-    let replicas_min = if defect == Defect::Full { 1 } else { 2 };
+    let replicas_min = if defect == Defect::Full { 1 } else { REPLICAS_MIN };
     plan.keeps_minimum([node]) && replica_count(plan, Some(node)) >= replicas_min
 }
 
 /// The fewest replicas that a stream has without the absent log servers and `missing`.
-fn replica_count(plan: &EpochPlan, missing: Option<NodeId>) -> usize {
-    let missing = plan.absent.iter().copied().chain(missing);
-    usize::from(plan.replication).saturating_sub(plan.seats.domain_count(missing))
+fn replica_count(plan: &EpochPlan, missing: Option<NodeId>) -> u8 {
+    plan.seats.replica_count(plan.replication, plan.absent.iter().copied().chain(missing))
 }

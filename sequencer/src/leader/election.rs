@@ -3,9 +3,9 @@
 //! | the candidate | it |
 //! |---|---|
 //! | hears a leader, or is linked to a node that does | follows |
-//! | is linked to a better one: not starved, with more log servers, or a lower id | lets that one try first |
+//! | is linked to a better one: by [`Fitness`], more log servers, or a lower id | lets that one try first |
 //! | reaches too few log servers for a recovery (I9) or for `min_replicas` (I20) | waits |
-//! | is cut off from more nodes than it reaches, and those could go on | gives them time to |
+//! | is cut off from a larger side, which could go on | gives it time to |
 //! | otherwise | claims |
 //!
 //! A claim fences the other side's register writes and a lock ends its epoch, so neither is made in vain.
@@ -68,6 +68,14 @@ pub(super) struct Coverage {
     missing_count: Reverse<usize>,
 }
 
+/// How fast the epochs of a candidate could commit; the greater the better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Fitness {
+    has_enough_replicas: bool,
+    has_cpu: bool,
+    can_avoid_slow_replicas: bool,
+}
+
 impl Leader {
     pub(super) fn decide(&self, cx: &Cx<'_>) -> Decision {
         // An operator's change is written with a claim, whatever comes of the recovery.
@@ -93,7 +101,7 @@ impl Leader {
             let missing = self.uncovered(|node| self.connectivity.can_use(me, node));
             return Decision::Wait(Wait::LogServers(missing));
         }
-        if waited < MINORITY_SILENCES * silence && self.is_on_smaller_side(cx) {
+        if waited < self.minority_rank(cx) * MINORITY_SILENCES * silence {
             return Decision::Wait(Wait::LargerSide);
         }
         Decision::Claim
@@ -149,17 +157,56 @@ impl Leader {
         let me = cx.me.node;
         let rank = |node: NodeId| {
             let coverage = self.coverage_of(cx, node);
-            let is_fed = !self.is_starved(cx, node);
-            (coverage.is_enough, is_fed, coverage, node == me && self.is_leading, Reverse(node))
+            let is_trusted = !(self.is_leading && self.connectivity.is_late(node));
+            (
+                self.fitness_of(cx, node),
+                is_trusted,
+                coverage,
+                node == me && self.is_leading,
+                Reverse(node),
+            )
         };
-        let rivals = self.rivals(me).filter(|node| {
-            self.connectivity.link(*node) == LinkState::Up
-                && !self.state.membership.is_leaving(*node)
-                && is_eligible(*node)
-        });
+        let rivals = self.linked_rivals(me).filter(|node| is_eligible(*node));
         let best = rivals.max_by_key(|node| rank(*node))?;
         let is_better = rank(best) > rank(me) && self.coverage_of(cx, best).is_enough;
         (is_better && !cx.planted(Plant::LinksIgnored)).then_some(best)
+    }
+
+    /// This candidate was asked to take over and does not. A faster one that `leader` cannot reach is asked
+    /// instead.
+    pub(super) fn forward_hand_over(&self, cx: &mut Cx<'_>, leader: NodeId) {
+        let is_hidden = |node: &NodeId| !self.connectivity.are_linked(leader, *node);
+        let rivals = self.linked_rivals(cx.me.node).filter(|node| self.can_lead(*node));
+        let best = rivals.filter(is_hidden).max_by_key(|node| self.speed_of(cx, *node));
+        if let Some(best) = best.filter(|best| self.speed_of(cx, *best) > self.speed_of(cx, leader))
+        {
+            self.ask_to_take_over(cx, best);
+        }
+    }
+
+    /// Compares candidates without the register, of which a follower has at most an old value.
+    pub(super) fn speed_of(&self, cx: &Cx<'_>, candidate: NodeId) -> impl Ord + use<> {
+        (!self.is_starved(cx, candidate), Reverse(self.slow_or_uncovered(cx, candidate).len()))
+    }
+
+    pub(super) fn fitness_of(&self, cx: &Cx<'_>, candidate: NodeId) -> Fitness {
+        Fitness {
+            has_enough_replicas: self.coverage_of(cx, candidate).is_enough,
+            has_cpu: !self.is_starved(cx, candidate),
+            can_avoid_slow_replicas: self
+                .can_leave_out_all(cx, &self.slow_or_uncovered(cx, candidate)),
+        }
+    }
+
+    fn slow_or_uncovered(&self, cx: &Cx<'_>, candidate: NodeId) -> Vec<NodeId> {
+        self.uncovered(|node| self.connectivity.can_use(candidate, node) && !self.is_slow(cx, node))
+    }
+
+    fn linked_rivals(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+        self.rivals(me).filter(|node| {
+            self.connectivity.link(*node) == LinkState::Up
+                && !self.state.membership.is_leaving(*node)
+        })
     }
 
     pub(super) fn can_lead(&self, node: NodeId) -> bool {
@@ -192,17 +239,23 @@ impl Leader {
         nodes
     }
 
-    fn is_on_smaller_side(&self, cx: &Cx<'_>) -> bool {
-        let link = |node: NodeId| self.connectivity.link(node);
-        let is_cut_off = |node: NodeId| link(node) == LinkState::Broken;
+    /// 0 unless the nodes that are cut off may be a larger side: with more log servers, or as many and more
+    /// nodes. They may also be split among themselves, so the rank grows as this side shrinks.
+    fn minority_rank(&self, cx: &Cx<'_>) -> u32 {
+        let is_cut_off = |node: NodeId| self.connectivity.link(node) == LinkState::Broken;
         let mut nodes = self.nodes();
         nodes.retain(|node| !self.state.membership.removed.contains(node));
-        let here = nodes.iter().filter(|node| !link(**node).is_down()).count();
-        let there = nodes.iter().filter(|node| is_cut_off(**node)).count();
-        here < there
+        let size = |is_on_side: &dyn Fn(NodeId) -> bool| {
+            let node_count = nodes.iter().filter(|node| is_on_side(**node)).count();
+            (self.uncovered(|_| false).len() - self.uncovered(is_on_side).len(), node_count)
+        };
+        let (here, there) =
+            (size(&|node| !self.connectivity.link(node).is_down()), size(&is_cut_off));
+        let is_smaller = here < there
             && self.rivals(cx.me.node).any(is_cut_off)
             && self.coverage(cx, is_cut_off).is_enough
-            && !cx.planted(Plant::MinorityClaims)
+            && !cx.planted(Plant::MinorityClaims);
+        if is_smaller { (there.0 - here.0).div_ceil(2).max(1) as u32 } else { 0 }
     }
 
     /// The epoch that this node leads, unless another candidate should try instead.

@@ -88,6 +88,9 @@ impl Leader {
         if is_taken_over && self.has_register(cx.now, cx.knobs) {
             return;
         }
+        if is_taken_over {
+            self.forward_hand_over(cx, from.node);
+        }
         self.beat_at = cx.now;
         self.heard = epoch;
         self.yields = 0;
@@ -134,7 +137,14 @@ impl Leader {
             return;
         }
         self.heard = epoch;
-        self.election.handed_over = Some((from.node, epoch));
+        // A sender that hears the leader of this epoch asks on that leader's behalf.
+        let heard = self.connectivity.heartbeat(from.node).and_then(|heartbeat| heartbeat.leader);
+        let serving = heard.filter(|(_, led)| *led == epoch).map(|(leader, _)| leader);
+        // The leader takes the disks that it does not hear of for fast. This candidate may know better.
+        if let Some(leader) = serving.filter(|leader| self.is_slower_than(cx, *leader)) {
+            return self.forward_hand_over(cx, leader);
+        }
+        self.election.handed_over = Some((serving.unwrap_or(from.node), epoch));
         if self.other_leader(cx).is_some() || cx.planted(Plant::NobodyFollows) {
             self.election.handed_over = None;
             return;
@@ -144,6 +154,11 @@ impl Leader {
         }
         cx.mark(Mark::LeaderHandedOver);
         self.recover(cx, "handed_over");
+    }
+
+    fn is_slower_than(&self, cx: &Cx<'_>, leader: NodeId) -> bool {
+        self.connectivity.link(leader) == LinkState::Up
+            && self.speed_of(cx, cx.me.node) < self.speed_of(cx, leader)
     }
 
     /// Lets another candidate lead, if one is known to live. Called before a stop in good order.

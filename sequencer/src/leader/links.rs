@@ -40,6 +40,10 @@ impl Leader {
                 self.follow(cx, "newer_leader")
             }
             Phase::Waiting => self.reconsider(cx),
+            // Its own timeouts have grown, so the others would wait long for it to miss the register.
+            Phase::Reading { .. } if self.is_leading && self.is_starved(cx, cx.me.node) => {
+                self.offer_to_better_candidate(cx);
+            }
             Phase::Reading { .. } | Phase::Claiming { .. } | Phase::Publishing { .. } => {}
             Phase::Finding { .. } | Phase::Locking { .. } => self.observe_before_plan(cx),
             Phase::Recruiting { .. }
@@ -101,9 +105,13 @@ impl Leader {
             return self.observe_working_plan(cx);
         };
         let since = *self.links.broken_since.get_or_insert(cx.now);
-        let is_settled =
-            cx.now.since(since) >= Duration::from_millis(SETTLE_TICKS * cx.knobs.watch_ms);
-        if is_settled || links.contains(&LinkState::Dead) {
+        let settle_ms = SETTLE_TICKS * cx.knobs.watch_ms;
+        // A stalled node needs time to say that it hears the others again.
+        let settle = match self.connectivity.is_overloaded() {
+            true => self.scaled(2 * settle_ms),
+            false => Duration::from_millis(settle_ms),
+        };
+        if cx.now.since(since) >= settle || links.contains(&LinkState::Dead) {
             if cause == "link_broken" {
                 cx.mark(Mark::LinkBroken);
             }
@@ -140,13 +148,13 @@ impl Leader {
             self.links.better = None;
             return;
         };
+        // Starvation and slow disks are reported only after they have lasted.
+        let is_urgent = self.fitness_of(cx, best) > self.fitness_of(cx, cx.me.node);
         let now = cx.now;
         let due = |count| now.plus(doubled(BETTER_SILENCES * cx.knobs.leader_silence_ms, count));
         self.links.better = Some(match self.links.better.filter(|(node, ..)| *node == best) {
-            // Starvation is reported only after it has lasted.
-            None if self.is_starved(cx, cx.me.node) => (best, now, 0),
             None => (best, due(0), 0),
-            Some(waiting @ (_, at, _)) if now < at => waiting,
+            Some(waiting @ (_, at, count)) if now < at && (count > 0 || !is_urgent) => waiting,
             Some((_, _, count)) => {
                 self.ask_to_take_over(cx, best);
                 (best, due(count + 1), count + 1)

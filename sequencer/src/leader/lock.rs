@@ -90,10 +90,7 @@ impl Leader {
 
     /// Whether every stream has a replica outside `missing` and the absent log servers (I9).
     pub(super) fn leaves_a_replica(&self, missing: &[NodeId]) -> bool {
-        self.state.generations.last().is_some_and(|last| {
-            let missing = last.absent.iter().chain(missing).copied();
-            self.state.membership.seats.domain_count(missing) < usize::from(last.replication)
-        })
+        self.replicas_left(missing.iter().copied()) >= 1
     }
 
     /// From when on the phase may do without those that are silent.
@@ -184,16 +181,17 @@ impl Leader {
         if locks.answered_count() > 0
             && locks.silent().all(is_left_out)
             && self.judge_silence(cx, self.not_locked(locks)) == Silence::Bearable
-            && self.keeps_two_replicas(self.not_locked(locks))
+            && self.replicas_left(self.not_locked(locks)) >= 2
         {
             self.end_lock(cx);
         }
     }
 
-    fn keeps_two_replicas(&self, missing: impl Iterator<Item = NodeId>) -> bool {
-        self.state.generations.last().is_some_and(|last| {
+    /// The fewest replicas that a stream of the last generation has without `missing`.
+    fn replicas_left(&self, missing: impl Iterator<Item = NodeId>) -> u8 {
+        self.state.generations.last().map_or(0, |last| {
             let missing = last.absent.iter().copied().chain(missing);
-            self.state.membership.seats.domain_count(missing) + 2 <= usize::from(last.replication)
+            self.state.membership.seats.replica_count(last.replication, missing)
         })
     }
 

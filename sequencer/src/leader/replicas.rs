@@ -163,7 +163,10 @@ impl Leader {
     }
 
     fn leave_out_degraded(&self, cx: &Cx<'_>, start: &mut Start) {
-        for node in &self.replicas.degraded {
+        // An epoch with a starved node would be ended at once.
+        let mut starved = self.old_log_servers();
+        starved.retain(|node| *node != cx.me.node && self.is_starved(cx, *node));
+        for node in self.replicas.degraded.iter().chain(&starved) {
             let is_whole = |other: NodeId| other != *node && start.whole.contains(&other);
             let stays = |other: NodeId| {
                 is_whole(other) || (other != *node && start.lagging.contains(&other))
@@ -172,7 +175,11 @@ impl Leader {
                 self.old_log_servers().into_iter().filter(|other| !is_whole(*other)).collect();
             let missing: Vec<NodeId> =
                 self.placed().into_iter().filter(|other| !stays(*other)).collect();
-            if self.leaves_a_replica(&incomplete) && self.keeps_minimum(cx, &missing) {
+            let has_enough = match self.replicas.degraded.contains(node) {
+                true => self.keeps_minimum(cx, &missing),
+                false => self.can_leave_out_all(cx, &missing),
+            };
+            if self.leaves_a_replica(&incomplete) && has_enough {
                 start.whole.retain(|other| other != node);
                 start.lagging.retain(|other| other != node);
             }

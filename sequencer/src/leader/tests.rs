@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use common::connectivity::SILENT_TICKS_MAX;
 use common::message::{ClusterView, CommitOutcome, CommitReply, Recruited, Refused, Serving};
 use common::register::{RegisterAnswer, RegisterOp, RegisterOutcome};
 use common::{
@@ -10,7 +11,6 @@ use common::{
     WallTime,
 };
 
-use super::watch::SILENT_TICKS_MAX;
 use super::*;
 
 mod absent;

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeSet;
 
+use common::connectivity::SILENT_TICKS_MAX;
 use common::message::{EpochPlan, FindCluster, Serve};
 use common::{Cx, Endpoint, Epoch, Mark, NodeId, Peer, Plant, Role};
 
@@ -20,8 +21,6 @@ use super::lock::whoever;
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
-/// Ticks without an answer after which a peer counts as gone.
-pub(super) const SILENT_TICKS_MAX: u32 = 5;
 /// A phase that needs answers of roles takes so many times as long as Finding, at first.
 pub(super) const LATE_FINDINGS: u64 = 10;
 
