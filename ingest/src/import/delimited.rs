@@ -1,84 +1,138 @@
 //! Reads CSV. Every cell stays text, because `007` and `1,250` do not say what they are.
 
-use std::io::Read;
+use std::cmp::Ordering;
+use std::io::{BufRead, Read};
 
 use anyhow::{Context, Result};
 use common::Refusal;
-use csv::{ErrorKind, StringRecord};
 
 use super::file::Format;
-use super::quoting::StrictQuotes;
-use super::rows::{Cell, Row, RowBuilder, not_utf8};
-use super::{Import, dialect, malformed};
+use super::rows::{Cell, Row, RowBuilder, is_same_name};
+use super::splitter::{Fields, Splitter};
+use super::{Import, Quoting, ambiguous, dialect, malformed};
+
+/// Recognizes later rows that are headers.
+struct Header<'a> {
+    names: Vec<&'a str>,
+    sorted: Vec<&'a str>,
+    key_column: Option<usize>,
+}
 
 pub(super) fn read(
     sample: &[u8],
-    rest: impl Read,
+    rest: impl BufRead,
     import: &Import,
     mut visit: impl FnMut(&Row<'_>) -> Result<()>,
 ) -> Result<Format> {
     let dialect = dialect::detect(sample, import)?;
-    let header_line = dialect.header_line;
-    let input = StrictQuotes::new(sample[dialect.start..].chain(rest), dialect);
-    let mut reader = dialect::reader(dialect.delimiter).from_reader(input);
-    // Returns the row's last line.
-    let mut next = |record: &mut StringRecord| -> Result<Option<u64>> {
-        let read = reader.read_record(record);
-        let line = header_line + reader.position().line() - 2;
-        match read {
-            Ok(is_row) => Ok(is_row.then_some(line)),
-            Err(error) if matches!(error.kind(), ErrorKind::Utf8 { .. }) => {
-                Err(not_utf8()).context(format!("line {line}"))
-            }
-            Err(error) => Err(malformed(error.to_string()).into()),
-        }
-    };
-    let (mut header, mut record) = (StringRecord::new(), StringRecord::new());
-    next(&mut header)?;
-    let columns = columns(&header);
+    let (header_line, quoting) = (dialect.header_line, import.quoting.unwrap_or(Quoting::Csv));
+    let input = sample[dialect.start..].chain(rest);
+    let mut splitter = Splitter::new(input, dialect, quoting, !import.has_one_header);
+    let (mut first, mut fields) = (Fields::default(), Fields::default());
+    splitter.next(&mut first)?;
+    let header = first.cells().with_context(|| format!("line {header_line}"))?;
+    let header = &header[..width(&header)];
+    let (columns, known) = (columns(header), Header::new(header, import));
     let names = Vec::from_iter(columns.iter().map(|(name, _)| name.as_str()));
     let mut builder =
         RowBuilder::new(import, &names).with_context(|| format!("line {header_line}"))?;
-    let mut last_line = None;
-    while let Some(line) = next(&mut record)? {
-        // Concatenated files repeat the header, each perhaps with a byte order mark.
-        let is_header = record.iter().map(|cell| cell.trim_start_matches('\u{feff}')).eq(&header);
-        if width(&record) == 0 || (is_header && columns.len() > 1) {
-            continue;
-        }
+    let (mut unterminated_line, mut blank_line) = (None, None);
+    while splitter.next(&mut fields)? {
+        let line = fields.line;
         let mut read_row = || {
-            check_width(&record, columns.len(), header_line)?;
-            visit(&builder.build(line, columns.iter().map(|(_, at)| Cell::Text(&record[*at])))?)
+            let cells = fields.cells()?;
+            if width(&cells) == 0 {
+                blank_line = blank_line.or((cells.len() >= header.len()).then_some(line));
+                return Ok(());
+            }
+            if !import.has_one_header && known.is_repeated(&cells, fields.has_mark)? {
+                return Ok(());
+            }
+            check_width(&cells, header.len(), header_line)?;
+            unterminated_line = (!fields.has_line_end).then_some(line);
+            visit(&builder.build(line, columns.iter().map(|(_, at)| cells[*at]))?)
         };
         read_row().with_context(|| format!("line {line}"))?;
-        last_line = Some(line);
     }
-    let unterminated_line = last_line.filter(|line| reader.get_ref().end_line == Some(*line));
-    Ok(Format::Csv { header_line, unterminated_line })
+    if import.quoting.is_none() {
+        splitter.evidence().check()?;
+    }
+    Ok(Format::Csv { header_line, unterminated_line, blank_line })
 }
 
 /// Names and field numbers, sorted by name.
-fn columns(header: &StringRecord) -> Vec<(String, usize)> {
-    let mut columns = Vec::from_iter((0..width(header)).map(|at| match header[at].trim() {
+fn columns(header: &[Cell<'_>]) -> Vec<(String, usize)> {
+    let named = header.iter().enumerate().map(|(at, cell)| match cell.trimmed() {
         "" => (format!("column_{}", at + 1), at),
         name => (name.to_owned(), at),
-    }));
+    });
+    let mut columns = Vec::from_iter(named);
     columns.sort_unstable();
     columns
 }
 
-/// The number of fields without the blank ones at the end.
-fn width(record: &StringRecord) -> usize {
-    record.len() - record.iter().rev().take_while(|cell| cell.trim().is_empty()).count()
+impl<'a> Header<'a> {
+    fn new(cells: &[Cell<'a>], import: &Import) -> Self {
+        let names = Vec::from_iter(cells.iter().map(Cell::trimmed));
+        let mut sorted = Vec::from_iter(names.iter().copied().filter(|name| !name.is_empty()));
+        sorted.sort_unstable_by(|one, other| compare(one, other));
+        let is_key = |name: &&str| import.key.as_ref().is_some_and(|key| is_same_name(name, key));
+        Self { key_column: names.iter().position(is_key), names, sorted }
+    }
+
+    /// Concatenated files repeat the header. Under another one, values would go into the wrong columns.
+    fn is_repeated(&self, cells: &[Cell<'_>], has_mark: bool) -> Result<bool, Refusal> {
+        let cells = &cells[..width(cells)];
+        let is_same = cells.iter().map(Cell::trimmed).eq(self.names.iter().copied());
+        // With one column, nothing but the mark tells a header from a value.
+        if is_same && (self.names.len() > 1 || has_mark) {
+            return Ok(true);
+        }
+        if has_mark || is_same || self.resembles(cells) {
+            return Err(ambiguous(
+                "the row may be the header of another file; import the files one by one, or give \
+                 --one-header if it is data",
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Whether the key is its column's name, or half of the cells are names: two, or one in its own column.
+    fn resembles(&self, cells: &[Cell<'_>]) -> bool {
+        let is_own = |column: usize| {
+            let cell = cells.get(column).map_or("", Cell::trimmed);
+            !cell.is_empty() && cell.eq_ignore_ascii_case(self.names[column])
+        };
+        let needed = self.names.len().div_ceil(2);
+        if self.key_column.is_some_and(is_own) || (needed == 1 && (0..self.names.len()).any(is_own))
+        {
+            return true;
+        }
+        let is_name = |cell: &str| self.sorted.binary_search_by(|name| compare(name, cell)).is_ok();
+        let mut others = cells.iter().filter(|cell| !is_name(cell.trimmed()));
+        cells.len().checked_sub(needed.max(2)).is_some_and(|spare| others.nth(spare).is_none())
+    }
 }
 
-fn check_width(record: &StringRecord, columns: usize, header_line: u64) -> Result<(), Refusal> {
-    if (width(record)..=record.len()).contains(&columns) {
+/// Ignores case. The length comes first, because that usually settles it.
+fn compare(one: &str, other: &str) -> Ordering {
+    let lower = u8::to_ascii_lowercase;
+    let by_bytes = || one.as_bytes().iter().map(lower).cmp(other.as_bytes().iter().map(lower));
+    one.len().cmp(&other.len()).then_with(by_bytes)
+}
+
+/// The number of cells without the blank ones at the end.
+fn width(cells: &[Cell<'_>]) -> usize {
+    cells.iter().rposition(|cell| !cell.trimmed().is_empty()).map_or(0, |last| last + 1)
+}
+
+fn check_width(cells: &[Cell<'_>], columns: usize, header_line: u64) -> Result<(), Refusal> {
+    if (width(cells)..=cells.len()).contains(&columns) {
         return Ok(());
     }
     Err(malformed(format!(
         "the row has {} fields, but the header in line {header_line} has {columns}; fix the row, or give \
-         --header-line or --delimiter",
-        record.len()
+         --header-line, --delimiter or --quoting",
+        cells.len()
     )))
 }

@@ -3,7 +3,7 @@
 use common::Refusal;
 
 use super::rows::is_same_name;
-use super::{Import, ambiguous, malformed, quoted};
+use super::{Import, Quoting, ambiguous, malformed, quoted};
 
 const DELIMITERS: &[u8] = b",;\t|";
 const SAMPLE_ROWS_MAX: usize = 200;
@@ -42,7 +42,7 @@ pub(super) fn detect(sample: &[u8], import: &Import) -> Result<Dialect, Refusal>
     candidates.sort_by_key(Candidate::rank);
     let best = match &candidates[..] {
         [] => return Err(malformed("the file has no header")),
-        [one, other, ..] if one.rank() == other.rank() && one.header().filled() > 1 => {
+        [one, other, ..] if one.rank() == other.rank() && one.header().width() > 1 => {
             let [one, other] = [one, other].map(|of| char::from(of.delimiter));
             return Err(ambiguous(format!(
                 "the delimiter may be {one:?} or {other:?}; give --delimiter"
@@ -50,25 +50,23 @@ pub(super) fn detect(sample: &[u8], import: &Import) -> Result<Dialect, Refusal>
         }
         [best, ..] => best,
     };
-    let Sampled { start, line, ref cells } = *best.header();
+    let Sampled { start, line, .. } = *best.header();
     if let Some(doubt) = best.doubt().filter(|_| import.header_line.is_none() && !best.is_named) {
         let detail =
             format!("line {line} may not be the header, because {doubt}; give --header-line");
         return Err(ambiguous(detail));
     }
-    let is_padded = cells[1..].iter().all(|cell| cell.starts_with(' '));
-    Ok(Dialect { delimiter: best.delimiter, is_padded, start, header_line: line })
-}
-
-pub(super) fn reader(delimiter: u8) -> csv::ReaderBuilder {
-    let mut builder = csv::ReaderBuilder::new();
-    builder.delimiter(delimiter).has_headers(false).flexible(true);
-    builder
+    Ok(Dialect {
+        delimiter: best.delimiter,
+        is_padded: best.header().is_padded(),
+        start,
+        header_line: line,
+    })
 }
 
 impl Candidate {
     fn new(sample: &[u8], delimiter: u8, import: &Import) -> Option<Self> {
-        let rows = sample_rows(sample, delimiter, import.header_line.map_or(1, u64::from));
+        let rows = sample_rows(sample, delimiter, import);
         let possible =
             rows.get(..if import.header_line.is_some() { 1 } else { rows.len().max(1) })?;
         let names = Vec::from_iter(import.key.iter().chain(&import.event_time));
@@ -77,9 +75,8 @@ impl Candidate {
                 && names.iter().all(|name| row.cells.iter().any(|cell| is_same_name(cell, name)))
         };
         let named = possible.iter().position(has_names);
-        // A title has a single cell.
-        let header =
-            named.or_else(|| possible.iter().position(|row| row.filled() > 1)).unwrap_or(0);
+        // A title has a single cell, in the first column.
+        let header = named.or_else(|| possible.iter().position(|row| row.width() > 1)).unwrap_or(0);
         Some(Self { delimiter, rows, header, is_named: named.is_some() })
     }
 
@@ -95,31 +92,85 @@ impl Candidate {
     fn rank(&self) -> impl Ord + use<> {
         let header = self.header();
         let fitting = self.data().iter().filter(|row| row.cells.len() >= header.filled()).count();
-        (!self.is_named, header.filled() < 2, 2 * fitting < self.data().len(), header.line)
+        (!self.is_named, header.width() < 2, 2 * fitting < self.data().len(), header.line)
     }
 
     fn doubt(&self) -> Option<String> {
         let header = self.header();
-        let is_value = |cell: &&String| {
-            cell.trim_start_matches([' ', '-']).starts_with(|first: char| first.is_ascii_digit())
-        };
-        if let Some(value) = header.cells.iter().find(is_value) {
+        let is_pair_above =
+            |above: &Sampled| above.cells.len() == 2 && above.line + 1 == header.line;
+        if let Some(value) = header.cells.iter().find(|cell| is_value(cell)) {
             Some(format!("{} looks like a value", quoted(value)))
+        } else if let Some(value) = self.recurring_name() {
+            Some(format!("{} is also a value of its column", quoted(value)))
         } else if self.data().first().is_some_and(|next| next.line > header.line + 1) {
             Some("no row follows it directly".to_owned())
+        } else if self.is_above_header() {
+            Some("the next line looks like one".to_owned())
+        } else if header.filled() < header.width() && header.filled() == 1 {
+            Some("it has only one name".to_owned())
+        } else if header.width() == 2 && self.rows[..self.header].last().is_some_and(is_pair_above)
+        {
+            Some("the line above may be one with an unnamed column".to_owned())
         } else {
             (self.header > self.data().len()).then(|| "most lines are above it".to_owned())
         }
     }
+
+    /// A cell of the header that a row has too. Rows that may be repeated headers are judged later.
+    fn recurring_name(&self) -> Option<&String> {
+        let names = &self.header().cells;
+        let is_name = |cell: &&String| !cell.trim().is_empty() && names.contains(cell);
+        let rows = self.data().iter().filter(|row| row.cells.iter().filter(is_name).count() == 1);
+        let mut pairs = rows
+            .filter(|row| !row.cells[0].starts_with('\u{feff}'))
+            .flat_map(|row| row.cells.iter().zip(names));
+        pairs.find(|(cell, name)| cell == name && is_name(cell)).map(|(cell, _)| cell)
+    }
+
+    /// Whether the first row has only names, unlike the rows below or in another spacing than the header.
+    fn is_above_header(&self) -> bool {
+        let Some((first, rest)) = self.data().split_first() else { return false };
+        let has_values = |column: usize| {
+            let has_value =
+                |row: &Sampled| row.cells.get(column).is_some_and(|cell| is_value(cell));
+            !rest.is_empty() && rest.iter().all(has_value)
+        };
+        first.filled() == first.width()
+            && !first.cells.iter().any(|cell| is_value(cell))
+            && ((0..first.width()).any(has_values)
+                || (self.header().is_padded() && !first.is_padded()))
+    }
 }
 
 impl Sampled {
+    /// The number of cells without the blank ones at the end.
+    fn width(&self) -> usize {
+        self.cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |last| last + 1)
+    }
+
+    fn is_padded(&self) -> bool {
+        self.cells[1..].iter().all(|cell| cell.starts_with(' '))
+    }
+
     fn filled(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.trim().is_empty()).count()
     }
 }
 
-fn sample_rows(sample: &[u8], delimiter: u8, first_line: u64) -> Vec<Sampled> {
+/// Names of columns rarely look like numbers, dates, addresses or booleans.
+fn is_value(cell: &str) -> bool {
+    let cell = cell.trim();
+    let is_uuid = cell.len() == 36 && cell.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
+    cell.trim_start_matches(['-', '+', '$']).starts_with(|first: char| first.is_ascii_digit())
+        || cell.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'))
+        || cell.contains("://")
+        || ["true", "false", "null", "\\N"].iter().any(|word| cell.eq_ignore_ascii_case(word))
+        || is_uuid
+}
+
+fn sample_rows(sample: &[u8], delimiter: u8, import: &Import) -> Vec<Sampled> {
+    let first_line = import.header_line.map_or(1, u64::from);
     let ends_line = |at: &usize| {
         sample[*at] == b'\n' || (sample[*at] == b'\r' && sample.get(at + 1) != Some(&b'\n'))
     };
@@ -127,7 +178,10 @@ fn sample_rows(sample: &[u8], delimiter: u8, first_line: u64) -> Vec<Sampled> {
         [0].into_iter().chain((0..sample.len()).filter(ends_line).map(|end| end + 1));
     let base = line_starts.nth(first_line as usize - 1).unwrap_or(sample.len());
     let (mut counted, mut line) = (base, first_line);
-    let records = reader(delimiter).from_reader(&sample[base..]).into_byte_records();
+    let mut reader = csv::ReaderBuilder::new();
+    reader.delimiter(delimiter).has_headers(false).flexible(true);
+    reader.quoting(import.quoting.is_none_or(Quoting::has_quotes));
+    let records = reader.from_reader(&sample[base..]).into_byte_records();
     let rows = records.map_while(Result::ok).map(|record| {
         // A record's position precedes the empty lines before it.
         let before = base + record.position().map_or(0, csv::Position::byte) as usize;

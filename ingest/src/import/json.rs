@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::rows::{Cell, Row, RowBuilder, not_utf8};
+use super::rows::{Cell, ROW_BYTES_MAX, Row, RowBuilder, check_size, not_utf8};
 use super::{Import, malformed, quoted};
 use crate::lines::Lines;
 
@@ -23,6 +23,9 @@ pub(super) fn read(
     // Reused while consecutive lines have the same keys.
     let mut cached: Option<(Vec<String>, RowBuilder<'_>)> = None;
     let mut read_line = |line, bytes: &[u8]| {
+        if bytes.len() > ROW_BYTES_MAX {
+            check_size(normalized_bytes_min(bytes))?;
+        }
         let Object(fields) = parse(str::from_utf8(bytes).map_err(|_| not_utf8())?)?;
         let names = Vec::from_iter(fields.iter().map(|(name, _)| &*name.0));
         let (_, builder) = match &mut cached {
@@ -52,6 +55,19 @@ pub(super) fn read(
     Ok(())
 }
 
+/// Parsing takes many times the memory of a line, so a row that cannot fit is refused without it.
+fn normalized_bytes_min(json: &[u8]) -> usize {
+    let (mut count, mut is_text, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        count += usize::from(is_text || !byte.is_ascii_whitespace());
+        is_text ^= *byte == b'"';
+        if *byte == b'\\' && bytes.next() == Some(&b'u') {
+            bytes.nth(3);
+        }
+    }
+    count
+}
+
 fn normalize(json: &str, depth: u32) -> Result<Cow<'_, str>> {
     if depth > DEPTH_MAX {
         bail!(malformed(format!("a value is nested deeper than the limit of {DEPTH_MAX}")));
@@ -68,10 +84,12 @@ fn normalize(json: &str, depth: u32) -> Result<Cow<'_, str>> {
             format!("{{{}}}", fields.collect::<Result<Vec<_>>>()?.join(",")).into()
         }
         Some(b'[') => {
-            let items = parse::<Vec<&RawValue>>(json)?
-                .into_iter()
-                .map(|raw| normalize(raw.get(), depth + 1));
-            format!("[{}]", items.collect::<Result<Vec<_>>>()?.join(",")).into()
+            let mut array = String::from("[");
+            for (at, raw) in parse::<Vec<&RawValue>>(json)?.into_iter().enumerate() {
+                array.extend((at > 0).then_some(','));
+                array.push_str(&normalize(raw.get(), depth + 1)?);
+            }
+            (array + "]").into()
         }
         Some(b'"') => serde_json::to_string(&parse::<Text<'_>>(json)?.0)?.into(),
         _ => json.into(),

@@ -144,9 +144,16 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    async fn verify_and_commit(&self, batch: &Batch, is_unknown: bool) -> Result<Version> {
+    /// A write without conflict keys can slip in before any commit, also the last.
+    pub(super) async fn check_last_commit(&self) -> Result<()> {
+        if self.is_exclusive {
+            retry(|| self.positions_if_alone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn positions_if_alone(&self) -> Result<Vec<Position>> {
         // In this order, the positions cover all imported records that the length includes.
-        let version = self.client.read_version().await?;
         let length = self.length_if_exclusive().await?;
         let positions = read(self.client, self.target).await?;
         if length > Some(total_rows(&positions)) {
@@ -154,7 +161,12 @@ impl<'a> Ledger<'a> {
                           older ones; accept that with --overwrite";
             bail!(Refusal::new(Code::Conflict, detail));
         }
-        let (stored, others) = self.position.find_in(positions);
+        Ok(positions)
+    }
+
+    async fn verify_and_commit(&self, batch: &Batch, is_unknown: bool) -> Result<Version> {
+        let version = self.client.read_version().await?;
+        let (stored, others) = self.position.find_in(self.positions_if_alone().await?);
         if others == self.others && stored == self.position.prefix {
             return Ok(self.commit_at(version, batch).await?);
         }

@@ -10,20 +10,24 @@
 mod delimited;
 mod dialect;
 mod digests;
+mod encoding;
 mod file;
 mod json;
 mod ledger;
 mod plan;
 mod quoting;
 mod rows;
+mod splitter;
 mod target;
 #[cfg(test)]
 mod tests;
 mod throttle;
 mod time;
 
+use std::fs::File;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
@@ -32,10 +36,12 @@ use common::{Code, Refusal, StreamId};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+pub use self::encoding::Encoding;
 use self::ledger::Ledger;
 use self::plan::{Batch, Plan};
+pub use self::quoting::Quoting;
 use self::throttle::{BATCHES_MAX, Throttle};
-pub use self::time::{TimeFormat, parse_offset, parse_time_us};
+pub use self::time::{TimeFormat, TimeZone, parse_offset, parse_time_us};
 use crate::ensure_stream;
 use crate::ingester::{client_code, retry};
 
@@ -46,7 +52,7 @@ pub const BACKFILL: (&str, &str) = ("backfill", "true");
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Import {
-    /// A regular file: plain, gzip or zstd.
+    /// A file, a pipe, or `-` for standard input: plain, gzip or zstd.
     pub path: PathBuf,
     /// The column with the records' keys.
     pub key: Option<String>,
@@ -62,6 +68,16 @@ pub struct Import {
     pub keeps_time_text: bool,
     /// The zone of times that name none. Default: UTC, with a warning.
     pub utc_offset_seconds: Option<i32>,
+    /// The same, with daylight saving time. It takes precedence.
+    pub time_zone: Option<TimeZone>,
+    /// Default: UTF-8, or UTF-16 with a byte order mark.
+    pub encoding: Option<Encoding>,
+    /// Default: CSV's, unless the file is as valid with another, and differs.
+    pub quoting: Option<Quoting>,
+    /// Takes every row after the header for data, even one that looks like a header.
+    pub has_one_header: bool,
+    /// Imports a last CSV row that has no line end, although it may be cut off.
+    pub allows_unterminated: bool,
     /// The CSV delimiter. Default: detected.
     pub delimiter: Option<u8>,
     /// The line of the CSV header. Default: detected.
@@ -72,6 +88,8 @@ pub struct Import {
     pub rate: Option<NonZeroU64>,
     /// Validates the file and writes nothing.
     pub is_dry_run: bool,
+    /// The content of `path`, if that cannot be read twice.
+    spooled: Option<Arc<File>>,
 }
 
 /// The state of an import, in rows.
@@ -132,7 +150,12 @@ impl Import {
         self.commit_all(&mut ledger, batches, committed).await?;
         reader.await??;
         ledger.compact().await;
+        ledger.check_last_commit().await?;
         Ok(progress)
+    }
+
+    fn default_zone(&self) -> Option<TimeZone> {
+        self.time_zone.or(self.utc_offset_seconds.map(TimeZone::fixed))
     }
 
     async fn plan(
@@ -141,7 +164,9 @@ impl Import {
         target: Target<'_>,
         report: impl Fn(u64) + Send + 'static,
     ) -> Result<Plan> {
-        let import = self.clone();
+        let path = self.path.clone();
+        let spooled = spawn_blocking(move || file::spool(&path)).await??.map(Arc::new);
+        let import = Self { spooled, ..self.clone() };
         let validate = |earlier| spawn_blocking(move || Plan::new(import, earlier, &report));
         let Target::Stream(stream) = target else { return validate(Vec::new()).await? };
         target::check_kind(client, stream, self).await?;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
 use common::record::{Record, decode_records};
 use common::{Code, Refusal};
@@ -10,11 +10,14 @@ use common::{Code, Refusal};
 use super::digests::{Digest, Pass};
 use super::file::{self, Format};
 use super::ledger::{Position, Prefix};
-use super::{Import, TimeFormat};
+use super::time::ZoneError;
+use super::{Import, TimeFormat, ambiguous};
 
 /// Small, because a live commit may have to wait for one batch. A larger row is a batch of its own.
 const BATCH_BYTES_MAX: usize = 48 << 10;
 const ROWS_PER_REPORT: u64 = 1 << 14;
+/// Stands for the path in the position of standard input or a pipe.
+const PIPE_PATH: &str = "a pipe";
 
 pub(super) struct Plan {
     /// With the order of day and month settled.
@@ -59,7 +62,15 @@ impl Plan {
     ) -> Result<Self> {
         let survey = Survey::with_date_order(&mut import, &earlier, report)?;
         let is_terminated = survey.unterminated_line().is_none();
-        let path = import.path.canonicalize()?.to_string_lossy().into_owned();
+        if let Some(line) = survey.unterminated_line().filter(|_| !import.allows_unterminated) {
+            bail!(ambiguous(format!(
+                "line {line} has no line end, so it may be cut off; give --allow-unterminated if it is whole"
+            )));
+        }
+        let path = match import.spooled {
+            Some(_) => PIPE_PATH.to_owned(),
+            None => import.path.canonicalize()?.to_string_lossy().into_owned(),
+        };
         if !import.allows_overlap {
             survey.check_overlap(&earlier, &path)?;
         }
@@ -135,7 +146,8 @@ impl Survey {
         let mut readings = [TimeFormat::DayFirst, TimeFormat::MonthFirst].map(read_as);
         readings.sort_by_key(|(survey, _, outcome)| (outcome.is_ok(), survey.whole.rows));
         let [(.., other_outcome), (survey, settled, outcome)] = readings;
-        if other_outcome.is_ok() {
+        // A change of the clocks is no evidence against an order.
+        if other_outcome.err().is_none_or(|other| other.is::<ZoneError>()) {
             return Err(error);
         }
         *import = settled;
@@ -187,7 +199,8 @@ impl Survey {
     }
 
     fn check_overlap(&self, earlier: &[Position], path: &str) -> Result<(), Refusal> {
-        let (old, sign) = match (self.overlap, earlier.iter().find(|old| old.path == path)) {
+        let same_path = earlier.iter().find(|old| old.path == path && path != PIPE_PATH);
+        let (old, sign) = match (self.overlap, same_path) {
             (Some((at, line)), _) => (&earlier[at], format!("repeats one of them in line {line}")),
             (None, Some(old)) if self.resumed.is_none() => (old, "has the same path".to_owned()),
             _ => return Ok(()),
@@ -202,19 +215,17 @@ impl Survey {
     }
 
     fn warn(&self, import: &Import) {
-        if let Some(line) = self.unterminated_line() {
-            tracing::warn!(
-                "line {line} has no line end and is taken as complete; it may be cut off"
-            );
+        if let Some(Format::Csv { blank_line: Some(line), .. }) = self.format {
+            tracing::warn!("rows without any value, as in line {line}, are not imported");
         }
         if let (Some(Format::Csv { header_line: line @ 2.., .. }), None) =
             (self.format, import.header_line)
         {
             tracing::warn!("the header is in line {line}; the lines above it are not imported");
         }
-        if let (Some(line), None) = (self.line_without_zone, import.utc_offset_seconds) {
+        if let (Some(line), None) = (self.line_without_zone, import.default_zone()) {
             tracing::warn!(
-                "times without a zone, as in line {line}, are read as UTC; see --utc-offset"
+                "times without a zone, as in line {line}, are read as UTC; see --time-zone"
             );
         }
     }

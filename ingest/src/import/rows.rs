@@ -81,12 +81,14 @@ impl<'a> RowBuilder<'a> {
             }
             let is_time = self.time_column == Some(column);
             if is_time {
-                let Import { time_format, utc_offset_seconds, .. } = self.import;
-                time = Some(time::parse(
-                    cell.required("event time")?,
-                    time_format,
-                    *utc_offset_seconds,
-                )?);
+                let text = cell.required("event time")?;
+                let format = &self.import.time_format;
+                time = Some(match time::parse(text, format, self.import.default_zone()) {
+                    Err(error) if time::is_calendar_time(text, format) => {
+                        return Err(anyhow::Error::new(error).context(time::ZoneError));
+                    }
+                    parsed => parsed?,
+                });
             }
             match (cell, time) {
                 (Cell::Text(text), Some(time)) if is_time => {
@@ -99,10 +101,7 @@ impl<'a> RowBuilder<'a> {
             }
         }
         value.push(b'}');
-        if value.len() > ROW_BYTES_MAX {
-            let detail = format!("the row has {} bytes; the limit is {ROW_BYTES_MAX}", value.len());
-            bail!(Refusal::new(Code::LimitExceeded, detail));
-        }
+        check_size(value.len())?;
         let row = Row { line, key, time, value, normalized: value };
         let Some((span, text)) = respelled.filter(|_| self.import.keeps_time_text) else {
             return Ok(row);
@@ -115,6 +114,11 @@ impl<'a> RowBuilder<'a> {
 }
 
 impl<'a> Cell<'a> {
+    pub(super) fn trimmed(&self) -> &'a str {
+        let (Self::Text(text) | Self::Json(text)) = self;
+        text.trim()
+    }
+
     fn required(self, what: &str) -> Result<&'a str, Refusal> {
         match self {
             Self::Text("") | Self::Json("null") => Err(malformed(format!("the {what} is empty"))),
@@ -146,6 +150,14 @@ impl Row<'_> {
     }
 }
 
+pub(super) fn check_size(bytes: usize) -> Result<(), Refusal> {
+    if bytes <= ROW_BYTES_MAX {
+        return Ok(());
+    }
+    let detail = format!("the row has at least {bytes} bytes; the limit is {ROW_BYTES_MAX}");
+    Err(Refusal::new(Code::LimitExceeded, detail))
+}
+
 /// Whether two names differ at most in case and word separators.
 pub(super) fn is_same_name(one: &str, other: &str) -> bool {
     let plain = |name: &str| {
@@ -168,5 +180,5 @@ fn find_column(names: &[&str], wanted: &str) -> Result<usize, Refusal> {
 }
 
 pub(super) fn not_utf8() -> Refusal {
-    malformed("the text is not UTF-8; convert it, for example with iconv -f WINDOWS-1252 -t UTF-8")
+    malformed("the text is not UTF-8; give its --encoding, such as windows-1252")
 }

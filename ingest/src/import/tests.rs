@@ -63,6 +63,7 @@ fn other_ways_to_save_a_file_give_the_same_records() {
         PLAIN.replace('\n', "\r"),
         PLAIN.replace('\n', ",\n"),
         PLAIN.replace("\n8", "\n\n,,\n  \n\u{feff}id,at,note\n8"),
+        PLAIN.replace("\n8", "\n\u{feff}\"id\",\"at\",\"note\"\n8"),
         format!("Orders,,\n\n{PLAIN},,"),
     ];
     for text in &layouts {
@@ -81,6 +82,10 @@ fn other_ways_to_save_a_file_give_the_same_records() {
     ];
     for text in layouts.iter().chain(&others) {
         assert_eq!(read(text, keyed()), expected, "{text}");
+    }
+    let marked = || "\u{feff}".encode_utf16().chain(PLAIN.encode_utf16());
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        assert_eq!(read(Vec::from_iter(marked().flat_map(to_bytes)), keyed()), expected);
     }
     assert_eq!(read([gzip(&PLAIN[..20]), gzip(&PLAIN[20..])].concat(), keyed()), expected);
     assert_eq!(read(zstd::encode_all(PLAIN.as_bytes(), 1).unwrap(), keyed()), expected);
@@ -106,6 +111,55 @@ fn values_are_exact() {
 }
 
 #[test]
+fn options_settle_what_a_file_does_not() {
+    let value = |content: &[u8], import| read(content, import).remove(0).value;
+    let quoting = |style: &str| Import { quoting: style.parse().ok(), ..Import::default() };
+    let quoted = b"a\tb\n\"x\\ty\"\t\\N\n";
+    assert_eq!(value(quoted, quoting("none")), r#"{"a":"\"x\\ty\"","b":"\\N"}"#);
+    assert_eq!(value(quoted, quoting("csv")), r#"{"a":"x\\ty","b":"\\N"}"#);
+    assert_eq!(value(quoted, quoting("backslash")), r#"{"a":"\"x\ty\"","b":null}"#);
+    assert_eq!(value(quoted, quoting("csv-backslash")), r#"{"a":"x\ty","b":null}"#);
+    assert_eq!(
+        value(b"a\tb\nC:\\new\\dir\t1\n", Import::default()),
+        r#"{"a":"C:\\new\\dir","b":"1"}"#
+    );
+
+    assert_eq!(value(b"a\tb\n1\tx\r\n", quoting("backslash")), r#"{"a":"1","b":"x\r"}"#);
+    let latin = Import { encoding: "windows-1252".parse().ok(), ..Import::default() };
+    assert_eq!(value(b"a,b\n\xe9,\x80\n", latin.clone()), r#"{"a":"é","b":"€"}"#);
+    assert!(plan("a,b\né,x\n".as_bytes(), latin).is_err());
+    let swapped = Import { has_one_header: true, ..Import::default() };
+    assert_eq!(value(b"a,b\nb,a\n", swapped), r#"{"a":"b","b":"a"}"#);
+}
+
+#[test]
+fn named_zones_have_daylight_saving_time() {
+    let berlin = "Europe/Berlin".parse().ok();
+    let utc =
+        |text| time::parse(text, &TimeFormat::Auto, berlin).map(|time| format!("{:?}", time.utc));
+    assert_eq!(utc("2024-01-01 12:00").unwrap(), "2024-01-01T11:00:00Z");
+    assert_eq!(utc("2024-07-01 12:00").unwrap(), "2024-07-01T10:00:00Z");
+    assert_eq!(utc("2024-07-01 12:00 America/New_York").unwrap(), "2024-07-01T16:00:00Z");
+    assert_eq!(utc("2024-10-27T02:30+01:00[Europe/Berlin]").unwrap(), "2024-10-27T01:30:00Z");
+    assert_eq!(utc("2024-10-27 02:30").unwrap_err().code(), Code::AmbiguousInput);
+    assert_eq!(utc("2024-03-31 02:30").unwrap_err().code(), Code::Malformed);
+
+    // That hour occurs twice on 3 November, which does not make it 11 March.
+    let new_york = Import { time_zone: "America/New_York".parse().ok(), ..keyed() };
+    let error = plan(b"id,at\n1,11/03/2024 01:30\n", new_york).err().unwrap();
+    assert!(format!("{error:#}").contains("dmy or mdy"), "{error:#}");
+}
+
+#[test]
+fn an_oversized_json_row_is_refused_but_its_spacing_does_not_count() {
+    let long = format!("{{\"a\":[{}0]}}", "0,".repeat(rows::ROW_BYTES_MAX / 2));
+    let error = plan(long.as_bytes(), Import::default()).err().unwrap();
+    assert_eq!(error.downcast_ref().map(Refusal::code), Some(Code::LimitExceeded));
+    let spaced = format!("{{\"a\":{}1}}", " ".repeat(rows::ROW_BYTES_MAX));
+    assert_eq!(read(spaced, Import::default())[0].value, r#"{"a":1}"#);
+}
+
+#[test]
 fn a_refusal_names_the_line_and_the_cause() {
     let deep = format!("{{\"a\":{}{}}}", "[".repeat(99), "]".repeat(99));
     let timed: &[(&[u8], &str)] = &[
@@ -115,6 +169,7 @@ fn a_refusal_names_the_line_and_the_cause() {
         (b"id,at\r\n\r\n1,1709251200\r\n", "line 3: .* no unit"),
         (b"Title\rid,at\r1,2024-02-30", "line 3: .* not a valid time"),
         (b"id,at\n1,2024-03-01\nTotal,", "line 3: .* event time is empty"),
+        (b"id,at,a,b,c\n1,2024-03-01,x,y,z\nid,2024-03-01,d,e,f\n", "line 3: .* another file"),
         (b"key,at\n", "line 1: .* no column is named \"id\""),
         (b"\n{\"id\":null,\"at\":\"2024-03-01\"}", "line 2: .* key is empty"),
     ];
@@ -132,7 +187,21 @@ fn a_refusal_names_the_line_and_the_cause() {
         (b"{}\n{\"a\":1,\"a\":2}", "line 2: .* repeated"),
         (deep.as_bytes(), "line 1: .* nested"),
         (&gzip(PLAIN)[..40], "cannot read"),
-        (b"\xff\xfea\0", "UTF-16"),
+        (b"a\0,\0b\0", "UTF-16 .* --encoding"),
+        (b"\xff\xfea\0\n\0\x00\xd8\n\0", "not valid UTF-16LE"),
+        (b"PAR1\x15\x04", "Parquet"),
+        (b"a,b\n1,2", "line 2 .* --allow-unterminated"),
+        (b"a\tb\n1\t\"x\n2\t7\"\n", "line 2 .* --quoting"),
+        (b"a\tb\n1\t\"x\t\n2\t7\"\t\n \n", "line 2 .* --quoting"),
+        (b"a,b\n1,\"x\n2,7\"\n", "line 2 .* --quoting"),
+        (b"a\tb\n1\t\"x\"\n", "line 2 .* --quoting"),
+        (b"a\tb\n1\tx\\ty\n", "line 2 .* backslash"),
+        (b"id,a,b\n1,x,y\nid,b,a\n2,y,x\n", "line 3: .* another file"),
+        (b"id,a\n1,x\n\xef\xbb\xbfno,b\n2,y\n", "line 3: .* another file"),
+        (b",city\nann,Oslo\n", "line 1 .* only one name"),
+        (b"Orders,March\nid,n\n1,2\n", "line 1 .* the next line"),
+        (b"Ann,Oslo\nBob,Oslo\n", "line 1 .* also a value"),
+        (b"Ann,ann@example.org\nBob,\n", "line 1 .* looks like a value"),
         (b"[{}]", "JSON array"),
         (b"\n", "empty"),
     ];
@@ -162,6 +231,13 @@ fn times_have_one_reading_or_none() {
     let wrong = "|é|2024-03|1/3/2024|01-Mar-24|2024-03-01 00:00 CST|2024-03-01 13:00 PM|2024-03-01 0:00+25|\
         2024-03-01 00:00:00.0000000001|@1709251200000|@1e9|1709251200";
     wrong.split('|').for_each(|text| assert!(parse_time_us(text).is_err(), "{text}"));
+    for (text, pattern) in [
+        ("02/03/24 1230", "%d/%m/%Y %H%M"),
+        ("241111", "%Y%m%d"),
+        ("20240305 13005", "%Y%m%d %H%M%S"),
+    ] {
+        assert!(time::parse(text, &pattern.parse().unwrap(), None).is_err(), "{text}");
+    }
     for (text, pattern) in [("20240301", "%Y%m%d"), ("1/3/24 01h00 +0100", "%d/%m/%y %Hh%M %z")] {
         let time = time::parse(text, &pattern.parse().unwrap(), None).unwrap();
         assert_eq!(time.utc.timestamp_micros(), MARCH_1_US);
@@ -203,7 +279,10 @@ fn a_file_that_is_still_being_written_gives_only_whole_rows() {
     for text in texts {
         let whole = read(&text, Import::default());
         for end in 0..text.len() {
-            if let Ok((file, plan)) = plan(&text.as_bytes()[..end], Import::default()) {
+            if let Ok((file, plan)) = plan(
+                &text.as_bytes()[..end],
+                Import { allows_unterminated: true, ..Import::default() },
+            ) {
                 fs::write(&file, &text).unwrap();
                 match records_of(&plan) {
                     Ok(records) => assert!(whole.starts_with(&records), "{:?}", &text[..end]),
@@ -215,7 +294,10 @@ fn a_file_that_is_still_being_written_gives_only_whole_rows() {
             }
         }
     }
-    assert_eq!(read(PLAIN.trim_end(), keyed()), read(PLAIN, keyed()));
+    assert_eq!(
+        read(PLAIN.trim_end(), Import { allows_unterminated: true, ..keyed() }),
+        read(PLAIN, keyed())
+    );
 }
 
 #[test]

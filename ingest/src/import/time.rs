@@ -2,8 +2,11 @@
 
 use std::str::FromStr;
 
-use chrono::format::{Item, Parsed, StrftimeItems};
-use chrono::{DateTime, Month, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Utc, Weekday};
+use chrono::format::{Item, Numeric, Parsed, StrftimeItems};
+use chrono::{
+    DateTime, MappedLocalTime, Month, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Utc, Weekday,
+};
+use chrono_tz::Tz;
 use common::Refusal;
 
 use super::{ambiguous, malformed, quoted};
@@ -29,14 +32,73 @@ pub enum TimeFormat {
     Pattern(String),
 }
 
+/// An offset such as `+01:00`, or an IANA zone such as `Europe/Berlin`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeZone(Zone);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Zone {
+    /// Seconds east of UTC.
+    Fixed(i32),
+    Named(Tz),
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timestamp {
     pub(super) utc: DateTime<Utc>,
     pub(super) has_zone: bool,
 }
 
-/// A local time, and its offset from UTC in seconds if the text has one.
-type Local = (NaiveDateTime, Option<i32>);
+/// Marks the error for a time that is valid, except in its zone.
+#[derive(Debug)]
+pub(super) struct ZoneError;
+
+/// A local time, and its zone if the text has one.
+type Local = (NaiveDateTime, Option<TimeZone>);
+
+impl std::fmt::Display for ZoneError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the event time")
+    }
+}
+
+impl FromStr for TimeZone {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        // Abbreviations such as CST mean different zones in different places.
+        let named = || text.parse().ok().filter(|_| text.contains('/')).map(Zone::Named);
+        let zone = parse_offset(text).map(Zone::Fixed).or_else(named);
+        zone.map(Self).ok_or("expected a zone such as Europe/Berlin, UTC or +01:00")
+    }
+}
+
+impl TimeZone {
+    pub(super) const fn fixed(offset_seconds: i32) -> Self {
+        Self(Zone::Fixed(offset_seconds))
+    }
+
+    fn to_utc(self, local: NaiveDateTime, text: &str) -> Result<DateTime<Utc>, Refusal> {
+        match self.0 {
+            Zone::Fixed(seconds) => {
+                let utc = local.checked_sub_signed(TimeDelta::seconds(seconds.into()));
+                Ok(utc
+                    .ok_or_else(|| malformed(format!("{} is out of range", quoted(text))))?
+                    .and_utc())
+            }
+            Zone::Named(zone) => match local.and_local_timezone(zone) {
+                MappedLocalTime::Single(time) => Ok(time.to_utc()),
+                MappedLocalTime::Ambiguous(..) => Err(ambiguous(format!(
+                    "{} occurs twice in {zone}, when the clocks go back; add its offset",
+                    quoted(text)
+                ))),
+                MappedLocalTime::None => {
+                    Err(malformed(format!("the clocks of {zone} skip {}", quoted(text))))
+                }
+            },
+        }
+    }
+}
 
 impl FromStr for TimeFormat {
     type Err = &'static str;
@@ -50,7 +112,7 @@ impl FromStr for TimeFormat {
             "epoch-us" => Self::Epoch(3),
             "epoch-ns" => Self::Epoch(0),
             _ if text.contains("%Z") => {
-                return Err("%Z would ignore the zone; use %z or --utc-offset");
+                return Err("%Z would ignore the zone; use %z or --time-zone");
             }
             _ if text.contains('%') && StrftimeItems::new(text).all(|item| item != Item::Error) => {
                 Self::Pattern(text.to_owned())
@@ -98,7 +160,7 @@ pub fn parse_offset(text: &str) -> Option<i32> {
 pub(super) fn parse(
     text: &str,
     format: &TimeFormat,
-    default_offset: Option<i32>,
+    default_zone: Option<TimeZone>,
 ) -> Result<Timestamp, Refusal> {
     let text = text.trim();
     let local = match format {
@@ -106,14 +168,14 @@ pub(super) fn parse(
         TimeFormat::Pattern(pattern) => from_pattern(text, pattern),
         order => from_calendar(text, order),
     };
-    let time = local.and_then(|(local, offset)| {
-        let ahead = TimeDelta::seconds(offset.or(default_offset).unwrap_or(0).into());
-        Some(Timestamp {
-            utc: local.checked_sub_signed(ahead)?.and_utc(),
-            has_zone: offset.is_some(),
-        })
-    });
-    time.ok_or_else(|| explain(text, format))
+    let (local, zone) = local.ok_or_else(|| explain(text, format))?;
+    let utc = zone.or(default_zone).unwrap_or(TimeZone::fixed(0)).to_utc(local, text)?;
+    Ok(Timestamp { utc, has_zone: zone.is_some() })
+}
+
+/// Whether `text` is a valid local time, which [`parse`] can refuse only for its zone.
+pub(super) fn is_calendar_time(text: &str, order: &TimeFormat) -> bool {
+    from_calendar(text.trim(), order).is_some()
 }
 
 fn explain(text: &str, format: &TimeFormat) -> Refusal {
@@ -134,8 +196,8 @@ fn explain(text: &str, format: &TimeFormat) -> Refusal {
              %Y%m%d. Save a spreadsheet's day numbers as dates"
         )),
         _ => malformed(format!(
-            "{shown} is not a valid time with a four-digit year and a numeric zone, if any; fix it, or \
-             give a --time-format such as '%d/%m/%y %H:%M'"
+            "{shown} is not a valid time with a four-digit year and an offset or IANA zone, if any; fix \
+             it, or give a --time-format such as '%d/%m/%y %H:%M'"
         )),
     }
 }
@@ -149,17 +211,42 @@ fn from_epoch(text: &str, unit: u32) -> Option<Local> {
     let time = DateTime::from_timestamp(seconds, ns.rem_euclid(NS_PER_SECOND) as u32)?.naive_utc();
     // A year of five digits means that the unit is wrong.
     (rest.0.is_empty() && time.date() <= NaiveDate::from_ymd_opt(9999, 12, 31)?)
-        .then_some((time, Some(0)))
+        .then_some((time, Some(TimeZone::fixed(0))))
 }
 
 fn from_pattern(text: &str, pattern: &str) -> Option<Local> {
     let mut parsed = Parsed::new();
     chrono::format::parse(&mut parsed, text, StrftimeItems::new(pattern)).ok()?;
-    let offset = parsed.offset().or_else(|| parsed.timestamp().map(|_| 0));
-    if (parsed.hour_mod_12(), parsed.minute(), parsed.timestamp()) == (None, None, None) {
-        return Some((parsed.to_naive_date().ok()?.into(), offset));
+    // The parser takes fewer digits for any number: `24` for a year, and `241111` for 2411-1-1.
+    let is_short = |year: i32| year < 1000 && !text.contains(&format!("{year:04}"));
+    let mut runs = text.split(|c: char| !c.is_ascii_digit()).map(str::len);
+    let has_all_digits =
+        joined_digits(pattern).into_iter().all(|width| runs.any(|run| run >= width));
+    if parsed.year().or(parsed.isoyear()).is_some_and(is_short) || !has_all_digits {
+        return None;
     }
-    Some((parsed.to_naive_datetime_with_offset(offset.unwrap_or(0)).ok()?, offset))
+    let offset = parsed.offset().or_else(|| parsed.timestamp().map(|_| 0));
+    let zone = offset.map(TimeZone::fixed);
+    if (parsed.hour_mod_12(), parsed.minute(), parsed.timestamp()) == (None, None, None) {
+        return Some((parsed.to_naive_date().ok()?.into(), zone));
+    }
+    Some((parsed.to_naive_datetime_with_offset(offset.unwrap_or(0)).ok()?, zone))
+}
+
+/// The digits of each run of numbers that `pattern` does not separate.
+fn joined_digits(pattern: &str) -> Vec<usize> {
+    let widths = Vec::from_iter(StrftimeItems::new(pattern).map(|item| match item {
+        Item::Numeric(Numeric::Year | Numeric::IsoYear, _) => 4,
+        Item::Numeric(Numeric::Ordinal, _) => 3,
+        Item::Numeric(Numeric::WeekdayFromMon | Numeric::NumDaysFromSun, _) => 1,
+        Item::Numeric(..) => 2,
+        _ => 0,
+    }));
+    widths
+        .split(|width| *width == 0)
+        .filter(|run| run.len() > 1)
+        .map(|run| run.iter().sum())
+        .collect()
 }
 
 fn from_calendar(text: &str, order: &TimeFormat) -> Option<Local> {
@@ -170,8 +257,12 @@ fn from_calendar(text: &str, order: &TimeFormat) -> Option<Local> {
     }
     rest.take(|c| c.is_whitespace() || matches!(c, 'T' | 't' | ',' | ':'));
     let time = rest.time()?;
-    let offset = if rest.0.is_empty() { None } else { Some(parse_offset(rest.0.trim_start())?) };
-    Some((date.and_time(time), offset))
+    // In `+01:00[Europe/Berlin]`, the offset says it all.
+    let zone = match rest.0.trim_start().strip_suffix(']').and_then(|zone| zone.split_once('[')) {
+        Some(("", zone) | (zone, _)) => zone,
+        None => rest.0.trim_start(),
+    };
+    Some((date.and_time(time), if zone.is_empty() { None } else { Some(zone.parse().ok()?) }))
 }
 
 fn two_digits(text: &str) -> Option<u32> {
@@ -209,7 +300,9 @@ impl<'a> Scanner<'a> {
             (second, ns) = (two_digits(self.digits())?, self.fraction(NANOSECOND_DIGITS)?);
         }
         self.take(char::is_whitespace);
-        if let Some(half) = ["AM", "PM"].iter().position(|half| self.eat(half)) {
+        // Not the start of `America/`.
+        let is_word = !self.0.get(2..).is_some_and(|rest| rest.starts_with(char::is_alphabetic));
+        if let Some(half) = ["AM", "PM"].iter().position(|half| is_word && self.eat(half)) {
             hour = (1..=12).contains(&hour).then_some(hour % 12 + 12 * half as u32)?;
         }
         NaiveTime::from_hms_nano_opt(hour, minute, second, ns)

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use ingest::import::{Import, Progress, Target, TimeFormat, parse_offset};
+use ingest::import::{
+    Encoding, Import, Progress, Quoting, Target, TimeFormat, TimeZone, parse_offset,
+};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -19,7 +21,7 @@ use super::output::{Output, progress};
     millrace import clicks.jsonl --stream clicks --event-time ts --time-format epoch-ms --dir ./data\n\n\
     The whole file is validated before the first commit. Running again adds only the missing rows.")]
 pub(crate) struct ImportArgs {
-    /// CSV with a header, or JSON Lines; plain, gzip or zstd.
+    /// CSV with a header, or JSON Lines; plain, gzip or zstd. `-` is standard input.
     file: PathBuf,
     /// Stream name, or an id such as `s17`. A missing stream is created.
     #[arg(long, value_name = "NAME")]
@@ -42,16 +44,32 @@ pub(crate) struct ImportArgs {
     /// Keeps the text of the event time column, instead of rewriting it as RFC 3339 in UTC.
     #[arg(long, requires = "event_time")]
     keep_time_text: bool,
-    /// The zone of times that name none, such as +01:00 (default: UTC).
+    /// The zone of times that name none, such as Europe/Berlin (default: UTC).
+    #[arg(long, value_name = "ZONE", requires = "event_time", allow_hyphen_values = true)]
+    time_zone: Option<TimeZone>,
+    /// The same as a fixed offset, such as +01:00.
     #[arg(long, value_name = "OFFSET", requires = "event_time", allow_hyphen_values = true,
+        conflicts_with = "time_zone",
         value_parser = |text: &str| parse_offset(text).ok_or("expected UTC or an offset such as +01:00"))]
     utc_offset: Option<i32>,
+    /// Such as windows-1252 (default: UTF-8, or UTF-16 with a byte order mark).
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<Encoding>,
+    /// csv, none, backslash or csv-backslash (default: csv, unless the file is ambiguous).
+    #[arg(long, value_name = "STYLE")]
+    quoting: Option<Quoting>,
     /// The CSV delimiter: one character, or `tab` (default: detected).
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
     delimiter: Option<u8>,
     /// The line of the CSV header, from 1 (default: detected).
     #[arg(long, value_name = "LINE")]
     header_line: Option<NonZeroU64>,
+    /// Takes every row after the header for data, even one that looks like a header.
+    #[arg(long)]
+    one_header: bool,
+    /// Imports a last CSV row that has no line end, although it may be cut off.
+    #[arg(long)]
+    allow_unterminated: bool,
     /// Imports a file that shares rows or its path with an earlier import that it does not continue.
     #[arg(long)]
     allow_overlap: bool,
@@ -111,6 +129,11 @@ impl ImportArgs {
         import.time_format = self.time_format.clone().unwrap_or_default();
         import.keeps_time_text = self.keep_time_text;
         import.utc_offset_seconds = self.utc_offset;
+        import.time_zone = self.time_zone;
+        import.encoding = self.encoding;
+        import.quoting = self.quoting;
+        import.has_one_header = self.one_header;
+        import.allows_unterminated = self.allow_unterminated;
         import.delimiter = self.delimiter;
         import.header_line = self.header_line;
         import.allows_overlap = self.allow_overlap;

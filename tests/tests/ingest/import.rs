@@ -63,6 +63,17 @@ fn assert_refused(ended: Ended, cause: &str) {
 }
 
 #[test]
+fn standard_input_resumes_like_a_file() {
+    let harness = Harness::start();
+    let directory = harness.node.directory().to_str().unwrap();
+    let arguments = [&["import", "-", "-o", "json", "--dir", directory], &OPTIONS[..]].concat();
+    for (numbers, count) in [(0..5, 5), (0..8, 3), (20..22, 2)] {
+        assert_imported(tests::millrace_with_stdin(&arguments, &csv(numbers)), count);
+    }
+    assert_eq!(harness.imported(), Vec::from_iter((0..8).chain(20..22)));
+}
+
+#[test]
 fn a_file_is_recognized_by_its_rows() {
     let harness = Harness::start();
     let all = csv(0..2000);

@@ -3,6 +3,8 @@
 
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "mariadb"))]
 mod databases;
+#[cfg(any(feature = "postgres", feature = "mysql", feature = "mariadb"))]
+mod dialects;
 mod harness;
 mod import;
 mod keys;
