@@ -6,6 +6,7 @@
 //!
 //! tokio-postgres reads neither variables nor files and knows only three of the six TLS modes.
 
+mod common_name;
 mod parameters;
 mod passfile;
 mod tls;
@@ -158,6 +159,11 @@ fn hosts(url: &ServerUrl, parameters: &Parameters) -> Result<Vec<Host>, UrlError
         Ok(Host { name, address, port })
     };
     names.into_iter().enumerate().map(host).collect()
+}
+
+/// Says that a login succeeded in plaintext after it had failed with TLS.
+pub fn warn_of_plaintext(tls_failure: &dyn std::fmt::Display) {
+    tracing::warn!("connected without TLS, which sslmode=prefer allows, after: {tls_failure}");
 }
 
 fn fill_in(url: &ServerUrl, parameters: &Parameters, hosts: &[Host]) -> ServerUrl {

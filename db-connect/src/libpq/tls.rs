@@ -15,17 +15,19 @@ use std::sync::Arc;
 
 use common::quic::tls::{self, Identity, TlsError};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     SupportedProtocolVersion,
 };
 use tokio_postgres::config::SslMode;
 
+use super::common_name::CommonNameCertificate;
 use super::parameters::Parameters;
 use crate::url::UrlError;
 use crate::{SettingsError, TlsFiles};
@@ -139,25 +141,42 @@ fn client_config(
         .with_protocol_versions(versions)
         .expect("ring supports TLS 1.2 and 1.3");
     let builder = match ca_file(parameters, flags)?.as_deref().map(tls::roots).transpose()? {
-        Some(roots) if mode == Mode::VerifyFull => builder.with_root_certificates(roots),
         None if mode >= Mode::VerifyCa => {
             let rule =
                 "needs a CA: sslrootcert, PGSSLROOTCERT or, for a register, --register-tls-ca";
             return Err(parameters.error("sslmode", rule).into());
         }
         roots => {
-            let verifier = Arc::new(AnyHostName { roots, algorithms });
+            let verifier =
+                Arc::new(Verifier { roots, checks_name: mode == Mode::VerifyFull, algorithms });
             builder.dangerous().with_custom_certificate_verifier(verifier)
         }
     };
     let mut config = match identity(parameters, flags)? {
         None => builder.with_no_client_auth(),
-        Some(Identity { certificate, key }) => builder
-            .with_client_auth_cert(tls::certificates(&certificate)?, tls::key(&key)?)
-            .map_err(|error| TlsError::Unusable { path: certificate, why: error.to_string() })?,
+        Some(identity) => builder
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified(identity)?))),
     };
     config.enable_sni = parameters.text("sslsni") != Some("0");
     Ok(config)
+}
+
+fn certified(Identity { certificate, key }: Identity) -> Result<CertifiedKey, TlsError> {
+    let (chain, key) = (tls::certificates(&certificate)?, tls::key(&key)?);
+    let provider = rustls::crypto::ring::default_provider();
+    // rustls cannot compare the key with such a certificate. The server does.
+    let certified = match chain.first().and_then(version_1) {
+        Some(_) => provider
+            .key_provider
+            .load_private_key(key)
+            .map(|key| CertifiedKey::new(chain.clone(), key)),
+        None => CertifiedKey::from_der(chain.clone(), key, &provider),
+    };
+    certified.map_err(|error| TlsError::Unusable { path: certificate, why: error.to_string() })
+}
+
+fn version_1<'a>(der: &'a CertificateDer<'_>) -> Option<CommonNameCertificate<'a>> {
+    CommonNameCertificate::parse(der).filter(CommonNameCertificate::is_version_1)
 }
 
 fn ca_file(parameters: &Parameters, flags: Option<&TlsFiles>) -> Result<Option<PathBuf>, TlsError> {
@@ -196,26 +215,59 @@ fn identity(
     }
 }
 
-/// The verifier of the modes below `verify-full`. Checks the chain if there are roots, and always checks the
-/// handshake signature, which channel binding depends on.
+/// Checks the chain if there are roots. Always checks the handshake signature, which channel binding depends
+/// on.
 #[derive(Debug)]
-struct AnyHostName {
+struct Verifier {
     roots: Option<RootCertStore>,
+    checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for AnyHostName {
+impl Verifier {
+    /// `None` unless the certificate has version 1, which rustls does not parse.
+    fn verify_version_1(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Option<Result<HandshakeSignatureValid, Error>> {
+        let certificate = version_1(certificate)?;
+        let mut schemes =
+            self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        let is_valid = schemes
+            .any(|(_, algorithms)| certificate.has_signed(message, signed.signature(), algorithms));
+        Some(
+            is_valid
+                .then(HandshakeSignatureValid::assertion)
+                .ok_or(CertificateError::BadSignature.into()),
+        )
+    }
+}
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
+        server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(roots) = &self.roots {
-            let (leaf, all) = (ParsedCertificate::try_from(end_entity)?, self.algorithms.all);
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
+        let all = self.algorithms.all;
+        let standard = ParsedCertificate::try_from(end_entity).and_then(|leaf| {
             verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, all)?;
+            if self.checks_name { verify_server_name(&leaf, server_name) } else { Ok(()) }
+        });
+        if let Err(error) = standard {
+            let leaf = CommonNameCertificate::parse(end_entity).ok_or(error)?;
+            leaf.verify_chain(intermediates, &roots.roots, now, all)?;
+            if self.checks_name && leaf.has_alternative_names() {
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+            } else if self.checks_name {
+                leaf.verify_name(server_name)?;
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -226,7 +278,9 @@ impl ServerCertVerifier for AnyHostName {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        self.verify_version_1(message, certificate, signed).unwrap_or_else(|| {
+            verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        })
     }
 
     fn verify_tls13_signature(
@@ -235,7 +289,14 @@ impl ServerCertVerifier for AnyHostName {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        use SignatureScheme::{RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512};
+        // TLS 1.3 forbids these, and rustls says so.
+        let is_allowed =
+            ![RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512].contains(&signed.scheme);
+        let verified = self.verify_version_1(message, certificate, signed).filter(|_| is_allowed);
+        verified.unwrap_or_else(|| {
+            verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

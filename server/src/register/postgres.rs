@@ -32,10 +32,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::register::{RegisterOp, RegisterOutcome, Revision};
-use db_connect::libpq::{Settings, process_environment};
+use db_connect::libpq::{self, Settings, process_environment};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::config::LoadBalanceHosts;
+use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, NoTls, Row};
@@ -282,6 +283,7 @@ impl PostgresRegister {
             // Advanced beforehand: if this server hangs, the next request starts with another.
             self.first = (index + 1) % servers.len();
             let mut config = servers[index].config.clone();
+            let mut tls_failure = None;
             for &mode in servers[index].attempts {
                 config.ssl_mode(mode);
                 let connected = match tls.clone().map(MakeRustlsConnect::new) {
@@ -290,12 +292,16 @@ impl PostgresRegister {
                 };
                 let error = match connected {
                     Ok(link) => {
+                        if let Some(failure) = &tls_failure {
+                            libpq::warn_of_plaintext(failure);
+                        }
                         self.first = index;
                         return Ok(link);
                     }
                     Err(error) => error,
                 };
                 failures.push(describe(&error));
+                tls_failure = (mode == SslMode::Prefer).then(|| describe(&error));
                 if !may_depend_on_tls(&error) {
                     break;
                 }
@@ -319,6 +325,10 @@ fn revision_of(row: &Row) -> Result<Revision, String> {
 
 /// Whether the handshake or the login failed, as opposed to the server being unreachable or read-only.
 fn may_depend_on_tls(error: &Error) -> bool {
+    // The server is starting, stopping or full.
+    if error.code().is_some_and(|state| matches!(state.code().get(..2), Some("53" | "57"))) {
+        return false;
+    }
     let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
     cause.is_none_or(|cause| {
         matches!(

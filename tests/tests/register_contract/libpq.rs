@@ -12,7 +12,7 @@ use tests::{POSTGRES_PASSWORD, RegisterServer, binary, run};
 use super::read_patiently;
 use super::servers::{PATIENT_MS, open};
 
-type Variables<'a> = &'a [(&'a str, &'a str)];
+pub(super) type Variables<'a> = &'a [(&'a str, &'a str)];
 
 /// Reads the register with only these variables set; a later one overrides an earlier one.
 fn read_with(url: &str, variables: Variables<'_>) -> Result<(), String> {
@@ -29,7 +29,7 @@ fn read_with(url: &str, variables: Variables<'_>) -> Result<(), String> {
 }
 
 /// Each case is a URL, variables on top of those that reach `server`, and part of the error, if any.
-fn check(server: &RegisterServer, cases: &[(&str, Variables<'_>, Option<&str>)]) {
+pub(super) fn check(server: &RegisterServer, cases: &[(&str, Variables<'_>, Option<&str>)]) {
     run(read_patiently(&mut open(server, "ready", PATIENT_MS)));
     let port = server.port().to_string();
     let mut base = vec![

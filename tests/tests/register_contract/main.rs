@@ -24,6 +24,9 @@ mod libpq;
 #[cfg(feature = "postgres")]
 #[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod postgres;
+#[cfg(feature = "postgres")]
+#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+mod recipes;
 #[cfg(any(feature = "postgres", feature = "etcd"))]
 #[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod servers;
