@@ -6,7 +6,7 @@ use std::io::{BufRead, Read};
 use common::{Code, Refusal};
 
 /// Room for the old and the new version of the largest row that fits a commit.
-const LINE_BYTES_MAX: usize = 128 << 20;
+pub(crate) const LINE_BYTES_MAX: usize = 128 << 20;
 /// The step by which the buffer grows, and its size between long lines.
 const CHUNK_BYTES: usize = 1 << 20;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";

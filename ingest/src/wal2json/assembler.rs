@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use common::{Code, Refusal};
 
 use super::message::{Message, malformed, timestamp_us};
+use super::multiline::Multiline;
 use crate::change::{Action, UpstreamTransaction};
 use crate::lines::Lines;
 use crate::position::Lsn;
@@ -22,6 +23,8 @@ const NO_KEY: &str = "no primary key information, so changes are stored as appen
                       table has one, capture with -o include-pk=1";
 const FORMAT_1: &str =
     "wal2json format 1 omits TRUNCATE and the NULLs of old rows; prefer -o format-version=2";
+const NO_IDENTITY: &str = "the transaction has neither an xid nor an LSN, so it is stored again if a \
+    restarted pg_recvlogical repeats it; capture with -o include-lsn=1";
 const BAD_TIMESTAMP: &str =
     "the timestamp is not ISO 8601 with a UTC offset, so records get no event time";
 
@@ -29,6 +32,7 @@ pub(crate) struct Assembler {
     open: Option<Open>,
     /// The start of the unparsed part of the current line.
     offset: usize,
+    multiline: Option<Multiline>,
     /// The source's stored LSN. The tail of a transaction up to it needs no begin line.
     ingested_through: Option<Lsn>,
     /// A transaction with more bytes of new rows cannot commit, so it is refused before they are copied.
@@ -53,6 +57,7 @@ impl Assembler {
         Self {
             open: None,
             offset: 0,
+            multiline: None,
             ingested_through,
             row_bytes_max,
             recent_xids: VecDeque::new(),
@@ -71,6 +76,9 @@ impl Assembler {
 
     /// Checks that the input did not end inside a transaction.
     pub(crate) fn finish(&mut self) -> Result<()> {
+        if let Some(object) = self.multiline.take() {
+            self.interrupt(&object)?;
+        }
         let Some(Open { transaction, .. }) = self.open.take() else { return Ok(()) };
         let detail = format!(
             "{} has no end: the capture is cut off. Run again when it is complete, or use --follow",
@@ -79,12 +87,9 @@ impl Assembler {
         Err(malformed(detail)).context(transaction.origin)
     }
 
-    fn read(
-        &mut self,
-        lines: &mut Lines<impl BufRead>,
-    ) -> Result<Option<UpstreamTransaction>, Refusal> {
+    fn read(&mut self, lines: &mut Lines<impl BufRead>) -> Result<Option<UpstreamTransaction>> {
         loop {
-            while let Some(message) = Message::parse(lines.current(), &mut self.offset)? {
+            while let Some(message) = self.next_message(lines.current(), &*lines)? {
                 if let Some(transaction) = self.handle(message, &*lines)? {
                     return Ok(Some(transaction));
                 }
@@ -93,7 +98,46 @@ impl Assembler {
             if !lines.advance()? {
                 return Ok(None);
             }
+            if let Some(transaction) = self.continue_multiline(lines.current())? {
+                return Ok(Some(transaction));
+            }
         }
+    }
+
+    /// `None` at the end of the line, which may be inside an object.
+    fn next_message<'a>(
+        &mut self,
+        line: &'a [u8],
+        at: &dyn Display,
+    ) -> Result<Option<Message<'a>>, Refusal> {
+        let rest = line.get(self.offset..).unwrap_or_default();
+        Message::parse(line, &mut self.offset).or_else(|error| {
+            self.multiline = Some(Multiline::begin(rest, at.to_string()).ok_or(error)?);
+            Ok(None)
+        })
+    }
+
+    fn continue_multiline(&mut self, line: &[u8]) -> Result<Option<UpstreamTransaction>> {
+        let Some(mut object) = self.multiline.take() else { return Ok(None) };
+        if Multiline::is_start(line) {
+            return self.interrupt(&object).map(|()| None);
+        }
+        let end = object.push(line)?;
+        self.offset = end.unwrap_or(line.len());
+        if end.is_none() {
+            self.multiline = Some(object);
+            return Ok(None);
+        }
+        let Some(message) = Message::parse(&object.text, &mut 0)? else { return Ok(None) };
+        Ok(self.handle(message, &object.origin)?)
+    }
+
+    /// The object has no end. It counts as a begin without a commit, which only a restart may follow.
+    fn interrupt(&mut self, object: &Multiline) -> Result<()> {
+        let cut_off = || malformed("the line is cut off");
+        let head = object.head().ok_or_else(cut_off).context(object.origin.clone())?;
+        let message = Message::parse(&head, &mut 0)?.ok_or_else(cut_off)?;
+        Ok(self.begin(&message, None, &object.origin)?)
     }
 
     fn handle(
@@ -153,6 +197,9 @@ impl Assembler {
                     broken.origin
                 )));
             }
+        }
+        if xid == 0 && lsn.is_none() {
+            self.warn_once(NO_IDENTITY, at);
         }
         let origin = at.to_string();
         let transaction =
@@ -214,8 +261,25 @@ impl Assembler {
 
 /// Moves to the next begin or commit. Errors are left for the pass that ingests the file.
 pub(crate) fn next_boundary(lines: &mut Lines<impl BufRead>) -> Option<Boundary> {
+    let mut multiline: Option<Multiline> = None;
     while lines.advance().ok()? {
-        let Some(message) = Message::parse(lines.current(), &mut 0).ok()? else { continue };
+        let line = lines.current();
+        let joined;
+        let parsed = match multiline.take().filter(|_| !Multiline::is_start(line)) {
+            Some(mut object) => {
+                if object.push(line).ok()?.is_none() {
+                    multiline = Some(object);
+                    continue;
+                }
+                joined = object.text;
+                Message::parse(&joined, &mut 0)
+            }
+            None => Message::parse(line, &mut 0).inspect_err(|_| {
+                multiline =
+                    Multiline::begin(line, String::new()).filter(|_| Multiline::is_start(line));
+            }),
+        };
+        let Ok(Some(message)) = parsed else { continue };
         let is_boundary = matches!(message.action.as_deref(), Some("B" | "C"));
         if is_boundary || message.nextlsn.is_some() {
             return Some(Boundary(message.nextlsn.or(message.lsn)));

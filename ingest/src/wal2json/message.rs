@@ -84,7 +84,7 @@ impl<'a> Message<'a> {
         *offset += if parsed.is_ok() { objects.byte_offset() } else { rest.len() };
         parsed.map_err(|error| {
             let hint = if error.is_eof() {
-                "the line is cut off, or was captured with pretty-print or write-in-chunks"
+                "the line is cut off"
             } else if str::from_utf8(rest).is_err() {
                 "the line is not UTF-8; convert the capture from the database's encoding"
             } else {

@@ -5,6 +5,7 @@
 
 mod assembler;
 mod message;
+mod multiline;
 
 use std::io::BufRead;
 
@@ -138,6 +139,22 @@ mod tests {
             format!("{:#}", read("{\"action\":\"B\"}\nnonsense").unwrap_err()).contains("line 2")
         );
         assert!(read("{\"action\":\"C\"}").is_err());
+    }
+
+    #[test]
+    fn an_interrupted_transaction_in_chunks_must_be_repeated() {
+        let begin =
+            |number: u32| format!("{{\"xid\":{number},\"nextlsn\":\"0/{number}\",\"change\":[\n");
+        let row = r#"{"kind":"insert","table":"t","columnnames":["a"],"columnvalues":["} \" {"]}"#;
+        let whole = |number| format!("{}{row}\n,{row}\n]}}\n", begin(number));
+        let cut = format!("{}{row}\n", begin(7));
+        let all = read(&format!("{cut}{}", whole(7))).unwrap();
+        assert_eq!((all.len(), all[0].changes.len()), (1, 2));
+        assert_eq!(all[0].changes[1].record.value, r#"{"a":"} \" {"}"#);
+        for (text, cause) in [(format!("{cut}{}", whole(8)), "has no commit"), (cut, "has no end")]
+        {
+            assert!(format!("{:#}", read(&text).unwrap_err()).contains(cause), "{text}");
+        }
     }
 
     #[test]

@@ -49,9 +49,18 @@ const COLUMNS: [(&str, &str, &str); 22] = [
     ("bits", "bit(9)", "(random() * 511)::int::bit(9)"),
 ];
 
-/// The captures of one round in formats 1 and 2, and each table's rows after it.
+/// Sources and their options. The last one consumes the changes.
+const FORMATS: [(&str, &str); 5] = [
+    ("format-1", "'format-version', '1'"),
+    ("pretty", "'pretty-print', '1'"),
+    ("chunks", "'write-in-chunks', '1'"),
+    ("pretty-chunks", "'pretty-print', '1', 'write-in-chunks', '1'"),
+    ("format-2", "'format-version', '2'"),
+];
+
+/// The captures of one round in each format, and each table's rows after it.
 struct Round {
-    captures: [String; 2],
+    captures: Vec<String>,
     rows: Vec<Vec<Row>>,
 }
 
@@ -62,9 +71,9 @@ fn random_dml_folds_to_the_databases_rows() {
     assert!(rounds.iter().flat_map(|round| &round.rows).flatten().count() > 100);
     let harness = Harness::start();
     for (number, round) in rounds.iter().enumerate() {
-        for (source, capture) in ["format-1", "format-2"].into_iter().zip(&round.captures) {
+        for ((source, _), capture) in FORMATS.into_iter().zip(&round.captures) {
             // Format 1 omits the last round's TRUNCATE.
-            if source == "format-1" && number == ROUNDS - 1 {
+            if source != "format-2" && number == ROUNDS - 1 {
                 continue;
             }
             // The second copy is what a restarted `pg_recvlogical` writes.
@@ -115,7 +124,11 @@ async fn run_workload(seed: u64) -> Vec<Round> {
                 assert_eq!(error.code(), Some(&SqlState::UNIQUE_VIOLATION), "{error:?}");
             }
         }
-        let captures = [changes(&database, "peek", 1).await, changes(&database, "get", 2).await];
+        let mut captures = Vec::new();
+        for (source, options) in FORMATS {
+            let function = if source == "format-2" { "get" } else { "peek" };
+            captures.push(changes(&database, function, options).await);
+        }
         let mut rows = Vec::new();
         for (table, ..) in TABLES {
             let mut found = query(&database, &format!("SELECT * FROM {table}")).await;
@@ -150,9 +163,9 @@ fn statement(prng: &mut Prng) -> String {
     }
 }
 
-async fn changes(database: &Client, function: &str, format: u32) -> String {
+async fn changes(database: &Client, function: &str, options: &str) -> String {
     let select = format!(
-        "SELECT data FROM pg_logical_slot_{function}_changes('slot', NULL, NULL, 'format-version', '{format}',
+        "SELECT data FROM pg_logical_slot_{function}_changes('slot', NULL, NULL, {options},
          'include-pk', '1', 'include-lsn', '1', 'include-xids', '1', 'include-timestamp', '1')"
     );
     query(database, &select).await.iter().flat_map(|row| [row["data"].as_str(), "\n"]).collect()

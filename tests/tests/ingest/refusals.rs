@@ -15,7 +15,7 @@ fn ingestion_stops_exactly_at_the_invalid_transaction() {
     let cases = [
         (b"hello\n".to_vec(), 4, "one wal2json object per line"),
         (b"{}\n".to_vec(), 4, "not wal2json"),
-        (b"{\n".to_vec(), 4, "pretty-print"),
+        (b"{\n".to_vec(), 4, "cut off"),
         (b"{\"table\":\"\xe9\"}\n".to_vec(), 4, "not UTF-8"),
         (b"\xff\xfe{\0".to_vec(), 4, "UTF-16"),
         (with("0/2", "two"), 4, "expected an LSN"),
