@@ -58,7 +58,16 @@ impl RegisterServer {
     /// When PostgreSQL is not installed or does not start.
     #[must_use]
     pub fn postgres() -> Self {
-        start_postgres(false)
+        start_postgres(false, None)
+    }
+
+    /// The same of a major version that `scripts/setup` installs beside the distribution's.
+    ///
+    /// # Panics
+    /// As [`Self::postgres`].
+    #[must_use]
+    pub fn postgres_release(major: u32) -> Self {
+        start_postgres(false, Some(major))
     }
 
     /// One that takes TLS connections only, and only with a certificate of its CA.
@@ -67,7 +76,7 @@ impl RegisterServer {
     /// As [`Self::postgres`].
     #[must_use]
     pub fn postgres_with_tls() -> Self {
-        start_postgres(true)
+        start_postgres(true, None)
     }
 
     /// An etcd of one member.
@@ -106,10 +115,15 @@ impl RegisterServer {
         let owner = Owner::of_postgres();
         let directory = tempfile::tempdir().unwrap();
         owner.give(directory.path());
+        let major = fs::read_to_string(self.directory().join("data/PG_VERSION"))
+            .unwrap()
+            .trim()
+            .parse()
+            .ok();
         let backup = Command::new("setpriv")
             .args(["--pdeathsig", "INT"])
             .args(owner.arguments())
-            .arg(program("pg_basebackup"))
+            .arg(postgres_program("pg_basebackup", major))
             .args(["--no-sync", "--checkpoint=fast", "--write-recovery-conf"])
             .args(["--host=127.0.0.1", "--username=millrace"])
             .arg(format!("--port={}", self.port))
@@ -119,7 +133,7 @@ impl RegisterServer {
             .output()
             .unwrap();
         assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
-        run_postgres(&owner, directory, None)
+        run_postgres(&owner, directory, None, major)
     }
 
     /// The server's private directory, which holds PostgreSQL's Unix socket.
@@ -285,11 +299,11 @@ impl Drop for RegisterServer {
     }
 }
 
-fn start_postgres(with_tls: bool) -> RegisterServer {
+fn start_postgres(with_tls: bool, major: Option<u32>) -> RegisterServer {
     let owner = Owner::of_postgres();
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    initialise(&owner, directory.path(), &data);
+    initialise(&owner, directory.path(), &data, major);
     let mut settings = "fsync = off\nshared_buffers = 8MB\n\
         listen_addresses = '127.0.0.1'\n"
         .to_owned();
@@ -310,13 +324,14 @@ fn start_postgres(with_tls: bool) -> RegisterServer {
     }
     let file = File::options().append(true).open(data.join("postgresql.conf"));
     std::io::Write::write_all(&mut file.unwrap(), settings.as_bytes()).unwrap();
-    run_postgres(&owner, directory, certificates)
+    run_postgres(&owner, directory, certificates, major)
 }
 
 fn run_postgres(
     owner: &Owner,
     directory: TempDir,
     certificates: Option<Certificates>,
+    major: Option<u32>,
 ) -> RegisterServer {
     let (data, sockets) = (directory.path().join("data"), directory.path().display().to_string());
     let mut server = RegisterServer {
@@ -340,7 +355,7 @@ fn run_postgres(
     };
     server.start_on_a_free_port(|port| {
         let mut arguments = owner.arguments();
-        arguments.push(program("postgres").display().to_string());
+        arguments.push(postgres_program("postgres", major).display().to_string());
         arguments.extend(["-D".to_owned(), data.display().to_string()]);
         arguments.extend(["-p".to_owned(), port.to_string(), "-k".to_owned(), sockets.clone()]);
         arguments
@@ -349,7 +364,7 @@ fn run_postgres(
 }
 
 /// Makes the data directory.
-fn initialise(owner: &Owner, directory: &Path, data: &Path) {
+fn initialise(owner: &Owner, directory: &Path, data: &Path, major: Option<u32>) {
     let secret = directory.join("password");
     fs::write(&secret, POSTGRES_PASSWORD).unwrap();
     owner.give(directory);
@@ -357,7 +372,7 @@ fn initialise(owner: &Owner, directory: &Path, data: &Path) {
     let initdb = Command::new("setpriv")
         .args(["--pdeathsig", "INT"])
         .args(owner.arguments())
-        .arg(program("initdb"))
+        .arg(postgres_program("initdb", major))
         .args(["--no-sync", "--no-instructions", "--auth=scram-sha-256", "--encoding=UTF8"])
         .args(["--locale=C", "--username=millrace"])
         .arg(format!("--pwfile={}", secret.display()))
@@ -476,6 +491,18 @@ impl Owner {
         let (user, group) = (format!("--reuid={user}"), format!("--regid={group}"));
         vec![user, group, "--clear-groups".to_owned()]
     }
+}
+
+/// Root installs releases outside the checkout, which the user `postgres` may be unable to enter.
+fn postgres_program(name: &str, major: Option<u32>) -> PathBuf {
+    let roots = [
+        Path::new("/opt/millrace-tests").into(),
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"),
+    ];
+    let mut files = major.into_iter().flat_map(|major| {
+        roots.iter().map(move |root: &PathBuf| root.join(format!("postgres-{major}/bin/{name}")))
+    });
+    files.find(|file| file.is_file()).unwrap_or_else(|| program(name))
 }
 
 /// A program where `scripts/setup` has put it, as in `/usr/lib/postgresql/15/bin`, or on the path.

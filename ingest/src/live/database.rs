@@ -45,8 +45,19 @@ pub(super) trait Database {
         Ok(())
     }
 
-    /// Begins a transaction that sees these tables as of the returned point.
-    async fn begin_snapshot(&mut self, tables: &[TableName]) -> Result<Point>;
+    /// Begins a transaction that sees these tables as of the returned point, unless other transactions block
+    /// that for now.
+    async fn begin_snapshot(&mut self, tables: &[TableName]) -> Result<Option<Point>>;
+
+    /// Whether those transactions still run.
+    async fn is_snapshot_blocked(&mut self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// The server lacks transactions that the log has. Fails as an outage if it may still receive them.
+    async fn check_lag(&mut self) -> Result<()> {
+        Ok(())
+    }
 
     /// Visits a table's rows in the snapshot.
     async fn scan(
@@ -89,15 +100,28 @@ pub(super) type Synced = BTreeMap<TableName, Definition>;
 pub(super) enum Event {
     /// All transactions before this point have been sent.
     Reached(Point),
+    /// Where the next transaction stands in MySQL's binlog.
+    Located(BinlogPosition),
     Begin(Header),
     Change(Arc<TableName>, KeyedChange),
     /// The table changed in a way that only a snapshot can capture, for this reason.
     Unsynced(TableName, &'static str),
+    /// The table may have changed without row events. Its other changes can be stored until a snapshot.
+    Unverified(TableName, &'static str),
     /// DDL changed the table's columns.
     Altered(TableName),
     /// A change cannot be decoded. That is harmless if a snapshot covers it.
     Unreadable(TableName, Error),
     Commit(Point),
+}
+
+/// Differs between the servers of a replica set, so it is not part of a checkpoint.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BinlogPosition {
+    pub(super) server_id: u64,
+    /// As a JSON string.
+    pub(super) file: Arc<str>,
+    pub(super) offset: u64,
 }
 
 /// The database that a source reads.
@@ -117,6 +141,8 @@ pub(super) struct Table {
     /// Why it cannot be captured, with the remedy.
     pub(super) blocker: Option<String>,
     pub(super) is_published: bool,
+    /// Publishing it does not make the database refuse the application's updates.
+    pub(super) can_stay_published: bool,
     /// MySQL's character set of each column, or an empty string.
     #[serde(skip)]
     pub(super) charsets: Vec<String>,
@@ -151,11 +177,12 @@ pub(super) struct Column {
     pub(super) type_revision: Option<u64>,
 }
 
-/// PostgreSQL's identifiers for a table. All are zero for MySQL, whose binlog has the DDL instead.
+/// PostgreSQL's identifiers for a table. MySQL's catalog gives zeros, and its binlog has the DDL instead.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Relation {
     pub(super) oid: u32,
-    /// Changes if the table leaves the publication and returns, or the publication's options change.
+    /// Differs from the catalog's if changes may be missing: the table left the publication and returned, the
+    /// publication's options changed, or MySQL logged a statement.
     pub(super) membership: u64,
     /// Includes dropped columns, so it shows that one was dropped and added again.
     pub(super) column_count: u32,

@@ -35,6 +35,7 @@ impl<D: Database> Session<'_, '_, D> {
         if let Some(Part { transaction, .. }) = &checkpoint.part
             && transaction.from.covers(&self.database.head().await?)
         {
+            self.database.check_lag().await?;
             return Err(missing(transaction));
         }
         let (mut feed, start) = self.database.open_feed(&checkpoint, self.sink.synced()).await?;
@@ -76,7 +77,10 @@ impl<D: Database> Session<'_, '_, D> {
                 self.tick(feed).await?;
                 if until.is_none() && planned.elapsed() >= interval {
                     let plan = within(SILENCE_MAX, self.plan()).await?;
-                    until = (!plan.is_empty()).then(|| self.checkpoint().at.clone());
+                    let is_due = plan.is_urgent()
+                        || ((self.is_waiting || !plan.is_empty())
+                            && !within(SILENCE_MAX, self.database.is_snapshot_blocked()).await?);
+                    until = is_due.then(|| self.checkpoint().at.clone());
                     planned = Instant::now();
                 }
                 ticked = Instant::now();
@@ -89,6 +93,7 @@ impl<D: Database> Session<'_, '_, D> {
         let is_open = sink.batcher.transaction().is_some();
         match event {
             Event::Reached(point) if !is_open => sink.batcher.advance(point)?,
+            Event::Located(position) => sink.binlog_position = position,
             Event::Begin(header) => sink.batcher.begin(header)?,
             Event::Commit(point) => sink.batcher.commit(point)?,
             Event::Change(..) if !is_open => {
@@ -100,6 +105,14 @@ impl<D: Database> Session<'_, '_, D> {
             Event::Unsynced(table, reason) if sink.is_synced(&table) => {
                 tracing::warn!("{table} needs a new snapshot: {reason}");
                 sink.set_state(&table, TableState::Pending);
+            }
+            Event::Unverified(table, reason) => {
+                if let Some(TableState::Synced(definition)) = sink.tables().get(&table)
+                    && *definition != definition.unverified()
+                {
+                    tracing::warn!("{table} will be compared with a snapshot: {reason}");
+                    sink.set_state(&table, TableState::Synced(definition.unverified()));
+                }
             }
             Event::Altered(table) => {
                 if let Some(TableState::Synced(definition)) = sink.tables().get(&table) {

@@ -30,6 +30,8 @@ pub(super) struct Session<'s, 'a, D> {
     pub(super) options: &'a Options,
     /// A head that the checkpoint has not reached yet, and when it was read, in microseconds.
     pub(super) sampled_head: Option<(Point, i64)>,
+    /// The last snapshot could not begin.
+    pub(super) is_waiting: bool,
     warned: BTreeSet<TableName>,
 }
 
@@ -38,7 +40,9 @@ pub(super) struct Session<'s, 'a, D> {
 pub(super) struct Plan {
     selected: Vec<Table>,
     outdated: Vec<TableName>,
+    /// Also partitions that were selected through a parent and have left it.
     dropped: Vec<TableName>,
+    detached: Vec<TableName>,
     deselected: Vec<TableName>,
     /// A table that was captured is now blocked, so its stream would become stale.
     is_stalled: bool,
@@ -46,7 +50,14 @@ pub(super) struct Plan {
 
 impl<'s, 'a, D: Database> Session<'s, 'a, D> {
     pub(super) const fn new(database: D, sink: &'s mut Sink<'a>, options: &'a Options) -> Self {
-        Self { database, sink, options, sampled_head: None, warned: BTreeSet::new() }
+        Self {
+            database,
+            sink,
+            options,
+            sampled_head: None,
+            is_waiting: false,
+            warned: BTreeSet::new(),
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<()> {
@@ -102,7 +113,12 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
     }
 
     async fn synchronize(&mut self, plan: Plan) -> Result<()> {
-        let point = self.database.begin_snapshot(&plan.outdated).await?;
+        let Some(point) = self.database.begin_snapshot(&plan.outdated).await? else {
+            self.is_waiting = true;
+            self.follow(None).await?;
+            self.is_waiting = false;
+            return Ok(());
+        };
         // The catalog may have changed since the plan. The next round handles what this one leaves.
         let current = self.plan().await?;
         self.follow(Some(&point)).await?;
@@ -111,7 +127,14 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
         }
         for table in current.dropped.iter().filter(|table| plan.dropped.contains(table)) {
             self.database.check_dropped(table).await?;
-            self.sink.set_state(table, TableState::Pending);
+            // After a restart, only its definition shows that a detached partition was selected.
+            let state = match self.sink.tables().get(table) {
+                Some(TableState::Synced(stored)) if current.detached.contains(table) => {
+                    TableState::Synced(stored.unverified())
+                }
+                _ => TableState::Pending,
+            };
+            self.sink.set_state(table, state);
             self.sink.write(table, KeyedChange::Truncate).await?;
             self.sink.set_state(table, TableState::Retired);
         }
@@ -171,7 +194,12 @@ impl Plan {
         for table in catalog {
             let (name, state) = (table.name.clone(), active.remove(&table.name));
             if !options.tables.selects(&name, &table.definition) {
-                plan.deselected.extend(state.map(|_| name));
+                match state {
+                    Some(TableState::Synced(stored)) if options.tables.selects(&name, stored) => {
+                        plan.detached.push(name);
+                    }
+                    _ => plan.deselected.extend(state.map(|_| name)),
+                }
                 continue;
             }
             let is_current = |stored: &Definition| {
@@ -187,15 +215,23 @@ impl Plan {
         }
         plan.dropped = active.into_keys().cloned().collect();
         plan.deselected.extend(plan.dropped.extract_if(.., |table| options.tables.excludes(table)));
+        plan.dropped.extend_from_slice(&plan.detached);
         plan
     }
 
-    /// A blocked table stays published, so that no change is missed, unless it has no key: then PostgreSQL
-    /// could refuse the application's updates.
+    /// A blocked table stays published, so that no change is missed, unless that harms the application.
     fn to_publish(&self) -> Vec<&TableName> {
-        let stays = |table: &Table| table.is_published && !table.definition.key.is_empty();
+        let stays = |table: &Table| table.is_published && table.can_stay_published;
         let tables = self.selected.iter().filter(|table| table.blocker.is_none() || stays(table));
         tables.map(|table| &table.name).collect()
+    }
+
+    /// Whether it must not wait for a snapshot: a stream gets stale, or the application's updates fail.
+    pub(super) fn is_urgent(&self) -> bool {
+        let is_harmful = |table: &Table| {
+            table.blocker.is_some() && table.is_published && !table.can_stay_published
+        };
+        self.is_stalled || self.selected.iter().any(is_harmful)
     }
 
     pub(super) const fn is_empty(&self) -> bool {

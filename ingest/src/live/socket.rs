@@ -6,9 +6,11 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use bytes::BytesMut;
 use common::{Code, Refusal};
+use db_connect::libpq;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
+use tokio_postgres::config::SslMode;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -21,6 +23,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// The time for connecting and logging in to one host.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(10);
+const FIRST_REPORT: Duration = Duration::from_secs(5);
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 256 << 10;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -80,19 +84,44 @@ impl Socket {
     }
 }
 
-/// The first attempt that succeeds. If all fail, a transient error wins: that host may come back.
-pub(super) async fn first_login<A, T>(
-    attempts: impl IntoIterator<Item = A>,
-    log_in: impl AsyncFn(A) -> Result<T>,
+/// The first host and mode that succeed. If all fail, a transient error wins: that host may come back.
+pub(super) async fn first_login<'a, H: Copy, T>(
+    hosts: impl IntoIterator<Item = (H, &'a [SslMode])>,
+    log_in: impl AsyncFn(H, SslMode) -> Result<T>,
 ) -> Result<T> {
-    let mut errors = Vec::new();
-    for attempt in attempts {
-        match within(LOGIN_TIMEOUT, log_in(attempt)).await {
-            Ok(connection) => return Ok(connection),
-            Err(error) => errors.push(error),
+    let mut errors = Vec::<Error>::new();
+    for (host, modes) in hosts {
+        for (index, mode) in modes.iter().copied().enumerate() {
+            match within(LOGIN_TIMEOUT, log_in(host, mode)).await {
+                Ok(connection) => {
+                    if let Some(error) =
+                        errors.last().filter(|_| index > 0 && mode == SslMode::Disable)
+                    {
+                        libpq::warn_of_plaintext(error);
+                    }
+                    return Ok(connection);
+                }
+                Err(error) => errors.push(error),
+            }
+            // A server that comes up between two attempts must not be reached in plaintext.
+            if errors.last().is_some_and(is_interruption) {
+                break;
+            }
         }
     }
     Err(errors.into_iter().min_by_key(|error| !is_interruption(error)).expect("a URL has a host"))
+}
+
+/// Awaits `request`, and warns at intervals that it waits for `what`.
+pub(super) async fn reporting<T>(what: &str, request: impl Future<Output = T>) -> T {
+    let (mut request, mut interval) = (std::pin::pin!(request), FIRST_REPORT);
+    loop {
+        match tokio::time::timeout(interval, request.as_mut()).await {
+            Ok(outcome) => return outcome,
+            Err(_) => tracing::warn!("no changes are captured while waiting for {what}"),
+        }
+        interval = REPORT_INTERVAL;
+    }
 }
 
 pub(super) async fn within<T>(

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::checkpoint::Header;
-use super::database::{Definition, Origin};
+use super::database::{Definition, Origin, Relation};
 use super::{Format, Options, refuse};
 use crate::change::TableName;
 use crate::ingester::{OWNER_KEY, retry};
@@ -128,6 +128,13 @@ impl TableState {
             return Self::Pending;
         }
         Self::Synced(Definition { is_altered: true, ..definition.clone() })
+    }
+}
+
+impl Definition {
+    /// The same table, in need of a snapshot.
+    pub(super) fn unverified(&self) -> Self {
+        Self { relation: Relation { membership: u64::MAX, ..self.relation }, ..self.clone() }
     }
 }
 

@@ -22,13 +22,15 @@ use super::statement::{Effect, Statement};
 use crate::change::TableName;
 use crate::keyed::KeyedChange;
 use crate::live::checkpoint::{Header, Point};
-use crate::live::database::{Event, Synced, unexpected};
+use crate::live::database::{BinlogPosition, Event, Synced, unexpected};
 use crate::live::socket::{Reader, utf8};
 use crate::live::{Format, refuse};
 
 pub(super) const HEADER_BYTES: usize = 19;
 /// The statement used a temporary table, which may have the name of a captured one.
 const THREAD_SPECIFIC_FLAG: u64 = 4;
+/// The fields that LOAD DATA has beyond those of a query.
+const LOAD_FIELDS_BYTES: usize = 13;
 const IGNORABLE_FLAG: u64 = 0x80;
 const MARIADB_STANDALONE_FLAG: u8 = 1;
 const MARIADB_XA_FLAG: u8 = 64;
@@ -64,6 +66,8 @@ pub(super) mod kind {
 pub(super) struct Decoder {
     /// Includes the open transaction.
     position: Point,
+    /// The binlog file, as a JSON string.
+    file: Arc<str>,
     tables: Synced,
     server: Server,
     format: Format,
@@ -84,14 +88,10 @@ enum Group {
 }
 
 impl Decoder {
-    pub(super) const fn new(
-        position: Point,
-        tables: Synced,
-        server: Server,
-        format: Format,
-    ) -> Self {
+    pub(super) fn new(position: Point, tables: Synced, server: Server, format: Format) -> Self {
         Self {
             position,
+            file: "null".into(),
             tables,
             server,
             format,
@@ -99,6 +99,10 @@ impl Decoder {
             mapped: BTreeMap::new(),
             layouts: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn set_file(&mut self, name: &[u8]) {
+        self.file = serde_json::Value::from(String::from_utf8_lossy(name)).to_string().into();
     }
 
     /// The position, unless a transaction is open.
@@ -114,7 +118,12 @@ impl Decoder {
     pub(super) fn decode(&mut self, event: &[u8], events: &mut VecDeque<Event>) -> Result<()> {
         let mut body = Reader(event);
         let (time_s, kind, server) = (body.little_endian(4)?, body.byte()?, body.little_endian(4)?);
-        let (_size_and_offset, flags) = (body.take(8)?, body.little_endian(2)?);
+        let (size, end, flags) =
+            (body.little_endian(4)?, body.little_endian(4)?, body.little_endian(2)?);
+        if matches!(kind, kind::GTID | kind::TAGGED_GTID | kind::MARIADB_GTID) {
+            let (file, offset) = (Arc::clone(&self.file), end.saturating_sub(size));
+            events.push_back(Event::Located(BinlogPosition { server_id: server, file, offset }));
+        }
         if let Some(rows) = RowsKind::of(kind) {
             return self.rows(rows, body, events);
         }
@@ -132,10 +141,15 @@ impl Decoder {
             }
             kind::XID | kind::XA_PREPARE => self.commit(events),
             kind::TABLE_MAP => self.table_map(body)?,
-            kind::QUERY | kind::COMPRESSED_QUERY => self.query(kind, flags, body, events)?,
-            kind::LOAD_QUERY => self.unsync_all(BY_STATEMENT, events),
+            kind::QUERY | kind::COMPRESSED_QUERY | kind::LOAD_QUERY => {
+                self.query(kind, flags, body, events)?
+            }
             kind::INCIDENT => {
-                self.unsync_all("the server reports that it failed to log changes", events);
+                self.verify_all(
+                    "the server reports that it failed to log changes",
+                    |_| true,
+                    events,
+                );
                 self.end_statement(events);
             }
             _ if kind::WITHOUT_CHANGES.contains(&kind) || flags & IGNORABLE_FLAG != 0 => {}
@@ -237,7 +251,8 @@ impl Decoder {
         mut body: Reader<'_>,
         events: &mut VecDeque<Event>,
     ) -> Result<()> {
-        let _thread_to_status = (body.take(11)?, body.prefixed(2)?);
+        let (_thread_to_error, status_bytes) = (body.take(11)?, body.little_endian(2)? as usize);
+        body.take(status_bytes + if kind == kind::LOAD_QUERY { LOAD_FIELDS_BYTES } else { 0 })?;
         let database = utf8(body.terminated()?)?;
         let sql = inflate(body.0, kind == kind::COMPRESSED_QUERY)?;
         let statement = Statement::parse(&sql, database, self.server.folds_case);
@@ -269,7 +284,9 @@ impl Decoder {
             Effect::ReplaceRows => {
                 events.extend(named.map(|it| Event::Unsynced(it, "DDL replaced its rows")))
             }
-            Effect::Unknown => self.unsync_all(BY_STATEMENT, events),
+            Effect::Unknown => {
+                self.verify_all(BY_STATEMENT, |table| statement.names(table), events)
+            }
         }
         self.end_statement(events);
         Ok(())
@@ -288,8 +305,20 @@ impl Decoder {
         self.report_position(events);
     }
 
-    /// Through triggers and views, a statement may write to any table.
-    fn unsync_all(&self, reason: &'static str, events: &mut VecDeque<Event>) {
-        events.extend(self.tables.keys().map(|table| Event::Unsynced(table.clone(), reason)));
+    /// Through triggers and views, a statement may write to any table, so all get a snapshot. Their row
+    /// events are stored meanwhile, except for a table that `is_written` if those depend on its earlier rows.
+    fn verify_all(
+        &self,
+        reason: &'static str,
+        is_written: impl Fn(&TableName) -> bool,
+        events: &mut VecDeque<Event>,
+    ) {
+        events.extend(self.tables.iter().map(|(table, definition)| {
+            let has_puts = self.format == Format::Rows && !definition.key.is_empty();
+            match is_written(table) && !has_puts {
+                true => Event::Unsynced(table.clone(), reason),
+                false => Event::Unverified(table.clone(), reason),
+            }
+        }));
     }
 }

@@ -92,7 +92,14 @@ impl Server {
             let (name, definition) = (TableName { schema, name }, Definition::default());
             tables.insert(
                 name.name.clone(),
-                Table { name, definition, blocker, is_published: true, charsets: Vec::new() },
+                Table {
+                    name,
+                    definition,
+                    blocker,
+                    is_published: true,
+                    can_stay_published: true,
+                    charsets: Vec::new(),
+                },
             );
         }
         let keys: BTreeSet<[String; 2]> = connection.query(KEYS).await?.into_iter().collect();
@@ -152,6 +159,7 @@ async fn cascading(connection: &mut Connection) -> Result<Vec<String>> {
 }
 
 async fn check_filters(connection: &mut Connection, database: &str) -> Result<()> {
+    static FILTER_WARNING: std::sync::Once = std::sync::Once::new();
     // MySQL 8.2 renamed the statement.
     let is_renamed = connection.query("SELECT 0 /*!80200 + 1 */").await? == [["1"]];
     let sql = if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" };
@@ -163,6 +171,14 @@ async fn check_filters(connection: &mut Connection, database: &str) -> Result<()
             "binlog-do-db or binlog-ignore-db leaves out {database:?}; remove it from my.cnf"
         );
         return refuse(Code::SourceSetting, detail);
+    }
+    if !only.is_empty() || !ignored.is_empty() {
+        FILTER_WARNING.call_once(|| {
+            tracing::warn!(
+                "the binlog has a database filter, so it lacks the DDL and TRUNCATE of sessions whose \
+                 default database is filtered out"
+            );
+        });
     }
     Ok(())
 }

@@ -41,6 +41,9 @@ const ERROR: u8 = 0xff;
 
 pub(super) struct Connection {
     pub(super) socket: Socket,
+    /// Its index in the URL. All connections of a session go to one server: locks, snapshot and binlog must
+    /// agree.
+    pub(super) host: usize,
     pub(super) is_mariadb: bool,
     /// The server's error for the last command.
     pub(super) error_number: Option<u16>,
@@ -56,14 +59,18 @@ struct Login<'a> {
 }
 
 impl Connection {
-    pub(super) async fn open(source: &MysqlSource) -> Result<Self> {
-        let hosts = source.url.hosts.iter();
-        let attempts = hosts.flat_map(|host| source.attempts.iter().map(move |mode| (host, *mode)));
-        first_login(attempts, async |((host, port), mode)| {
+    /// Connects to the first of these hosts of the URL that answers.
+    pub(super) async fn open(
+        source: &MysqlSource,
+        hosts: impl IntoIterator<Item = usize>,
+    ) -> Result<Self> {
+        first_login(hosts.into_iter().map(|index| (index, source.attempts)), async |index, mode| {
+            let (host, port) = &source.url.hosts[index];
             let (socket, mut codec) = (Socket::connect(host, *port).await?, PacketCodec::default());
             codec.max_allowed_packet = MESSAGE_BYTES_MAX;
             let connection = Self {
                 socket,
+                host: index,
                 is_mariadb: false,
                 error_number: None,
                 codec,

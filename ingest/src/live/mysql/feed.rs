@@ -25,8 +25,8 @@ const REPLICA: &str = "SET @master_binlog_checksum = 'CRC32', @source_binlog_che
     @mariadb_slave_capability = 4";
 const FIRST_EVENT_OFFSET: u32 = 4;
 
-/// A connection that sends the binlog, and for MariaDB the start of the next existing file.
-type Dump = (Connection, Option<Point>);
+/// A connection that sends the binlog, its first packet, and for MariaDB the start of the next existing file.
+type Dump = (Connection, Bytes, Option<Point>);
 
 pub(in crate::live) struct BinlogFeed<'a> {
     source: &'a MysqlSource,
@@ -45,9 +45,10 @@ impl<'a> BinlogFeed<'a> {
         source: &'a MysqlSource,
         connection: Connection,
         start: &Point,
-        decoder: Decoder,
+        mut decoder: Decoder,
     ) -> Result<Self> {
-        let (connection, next_file) = request(connection, start).await?;
+        let (connection, first, next_file) = request(connection, start).await?;
+        decoder.set_file(file_name(&first));
         Ok(Self {
             source,
             connection,
@@ -77,17 +78,12 @@ impl<'a> BinlogFeed<'a> {
     }
 
     fn verified(&self, event: Bytes) -> Result<Bytes> {
-        let Some((body, checksum)) = event.split_last_chunk().filter(|_| self.has_checksums) else {
+        if !self.has_checksums {
             return Ok(event);
-        };
-        let mut crc = flate2::Crc::new();
-        crc.update(body);
-        if crc.sum() != u32::from_le_bytes(*checksum) {
-            return Err(unexpected(
-                "a binlog event with a wrong checksum; if it recurs, use --resnapshot",
-            ));
         }
-        Ok(event.slice(..body.len()))
+        let wrong =
+            || unexpected("a binlog event with a wrong checksum; if it recurs, use --resnapshot");
+        Ok(event.slice_ref(without_checksum(&event).ok_or_else(wrong)?))
     }
 }
 
@@ -115,9 +111,11 @@ impl Feed for BinlogFeed<'_> {
                 self.has_checksums = matches!(event[..], [.., 1, _, _, _, _]);
                 self.decoder.report_position(events);
             }
-            kind::ROTATE | kind::HEARTBEAT | kind::HEARTBEAT_V2 => {
-                self.decoder.report_position(events)
+            kind::ROTATE => {
+                self.decoder.set_file(file_name(&packet));
+                self.decoder.report_position(events);
             }
+            kind::HEARTBEAT | kind::HEARTBEAT_V2 => self.decoder.report_position(events),
             kind::PAYLOAD => self.payload = Some(open_payload(&self.verified(event)?)?),
             _ => self.decoder.decode(&self.verified(event)?, events)?,
         }
@@ -128,11 +126,13 @@ impl Feed for BinlogFeed<'_> {
         let Some(start) = self.next_file.clone().filter(|_| self.is_at_next_file()) else {
             return self.connection.socket.receive().await;
         };
-        let source = self.source;
-        let reopen = async move { request(Connection::open(source).await?, &start).await };
+        let (source, host) = (self.source, self.connection.host);
+        let reopen = async move { request(Connection::open(source, [host]).await?, &start).await };
         let dump = self.reopening.get_or_insert_with(|| Box::pin(reopen)).await;
         self.reopening = None;
-        (self.connection, self.next_file) = dump?;
+        let first;
+        (self.connection, first, self.next_file) = dump?;
+        self.decoder.set_file(file_name(&first));
         Ok(())
     }
 
@@ -157,8 +157,23 @@ async fn request(mut connection: Connection, start: &Point) -> Result<Dump> {
     };
     connection.command(&request).await?;
     // The response is an error, or an event with the first file's name.
-    connection.packet().await?;
-    Ok((connection, next_file))
+    let first = connection.packet().await?;
+    Ok((connection, first, next_file))
+}
+
+/// The name in a packet with a rotate event. The first comes before it is known if events have checksums.
+fn file_name(packet: &[u8]) -> &[u8] {
+    const OFFSET_BYTES: usize = 8;
+    let event = packet.get(1..).unwrap_or_default();
+    without_checksum(event).unwrap_or(event).get(HEADER_BYTES + OFFSET_BYTES..).unwrap_or_default()
+}
+
+/// `None` unless the event ends in its checksum.
+fn without_checksum(event: &[u8]) -> Option<&[u8]> {
+    let (body, checksum) = event.split_last_chunk()?;
+    let mut crc = flate2::Crc::new();
+    crc.update(body);
+    (crc.sum() == u32::from_le_bytes(*checksum)).then_some(body)
 }
 
 async fn next_file(connection: &mut Connection, after: &Point) -> Result<Option<Point>> {

@@ -100,7 +100,7 @@ impl MysqlSource {
         metrics: &Metrics,
     ) -> Result<()> {
         let connect = async || {
-            let mut connection = Connection::open(self).await?;
+            let mut connection = Connection::open(self, 0..self.url.hosts.len()).await?;
             let server = Server::check(&mut connection, self).await?;
             let connector = if connection.is_mariadb { "mariadb" } else { "mysql" }.to_owned();
             let origin = Origin { connector, database: self.url.path.clone(), details: [].into() };
@@ -176,8 +176,8 @@ impl<'a> Database for Mysql<'a> {
     }
 
     /// A second connection blocks writes to the tables until both the snapshot and its position are fixed.
-    async fn begin_snapshot(&mut self, tables: &[TableName]) -> Result<Point> {
-        let mut locker = Connection::open(self.source).await?;
+    async fn begin_snapshot(&mut self, tables: &[TableName]) -> Result<Option<Point>> {
+        let mut locker = Connection::open(self.source, [self.connection.host]).await?;
         if !tables.is_empty() {
             let locks: Vec<_> =
                 tables.iter().map(|table| format!("{} READ", quote(&table.name))).collect();
@@ -190,7 +190,19 @@ impl<'a> Database for Mysql<'a> {
         let point = self.head().await?;
         // Success proves that the locks were held until now.
         locker.execute("UNLOCK TABLES").await?;
-        Ok(point)
+        Ok(Some(point))
+    }
+
+    async fn check_lag(&mut self) -> Result<()> {
+        let is_read_only = self.connection.query("SELECT @@global.read_only + 0").await? != [["0"]];
+        // The state of the receiving thread. Not every version and account can ask for it.
+        let states = self.connection.query("SHOW REPLICA STATUS").await.unwrap_or_default();
+        if is_read_only || states.iter().any(|[state]| !state.is_empty()) {
+            return Err(interrupted(
+                "the server is a replica that has not yet applied all that the log has",
+            ));
+        }
+        Ok(())
     }
 
     async fn scan(
@@ -239,6 +251,7 @@ impl<'a> Database for Mysql<'a> {
         }
         let head = self.head().await?;
         if !head.covers(stored) {
+            self.check_lag().await?;
             return Err(diverged(format!("the log is at {stored}, but the database is at {head}")));
         }
         let open =
@@ -252,7 +265,7 @@ impl<'a> Database for Mysql<'a> {
 
 impl<'a> Mysql<'a> {
     async fn feed_at(&self, start: &Point, tables: Synced) -> Result<BinlogFeed<'a>> {
-        let mut connection = Connection::open(self.source).await?;
+        let mut connection = Connection::open(self.source, [self.connection.host]).await?;
         // A setting may have changed, which would otherwise cause one snapshot after another.
         let server = Server::check(&mut connection, self.source).await?;
         let decoder = Decoder::new(start.clone(), tables, server, self.format);

@@ -85,8 +85,8 @@ impl Statement {
             .skip(keyword + 1)
             .take_while(|word| matches!(**word, "IF" | "EXISTS"))
             .count();
-        let mut targets =
-            qualified_names(tokens.get(keyword + 1 + skipped..).unwrap_or_default(), database);
+        let named = tokens.get(keyword + 1 + skipped..written_end(&words));
+        let mut targets = qualified_names(named.unwrap_or_default(), database);
         let is_action =
             |words: &[&str]| matches!(words, ["ON", "DELETE" | "UPDATE", "CASCADE" | "SET"]);
         let adds_cascade = effect != Effect::ReplaceRows
@@ -131,6 +131,17 @@ fn effect(words: &[&str]) -> Effect {
         [verb, ..] if HARMLESS.contains(verb) => Effect::Nothing,
         _ => Effect::Unknown,
     }
+}
+
+/// Where a write stops naming the tables that it writes, and goes on to values and tables that it reads.
+fn written_end(words: &[&str]) -> usize {
+    let ends: &[&str] = match words.first() {
+        Some(&("INSERT" | "REPLACE")) => &["(", "VALUES", "VALUE", "SELECT", "SET"],
+        Some(&"UPDATE") => &["SET"],
+        Some(&"DELETE") => &["WHERE"],
+        _ => &[],
+    };
+    words.iter().position(|word| ends.contains(word)).unwrap_or(words.len())
 }
 
 fn alteration(words: &[&str]) -> Effect {
@@ -253,6 +264,18 @@ mod tests {
             let statement = Statement::parse(sql.as_bytes(), "shop", false);
             let applies = statement.effect == Unknown || statement.names(&table);
             assert_eq!(if applies { statement.effect } else { Nothing }, expected, "{sql}");
+        }
+        for (sql, is_written) in [
+            ("REPLACE INTO sums.all (db, tbl) SELECT 'shop', 't' FROM shop.t", false),
+            ("UPDATE sums.all SET n = 1 WHERE tbl = 't'", false),
+            ("INSERT INTO t SELECT * FROM u", true),
+            ("UPDATE u JOIN t USING (id) SET t.n = 1", true),
+        ] {
+            assert_eq!(
+                Statement::parse(sql.as_bytes(), "shop", false).names(&table),
+                is_written,
+                "{sql}"
+            );
         }
         assert!(Statement::parse(b"TRUNCATE Shop.T", "", true).names(&table));
     }

@@ -18,12 +18,12 @@ use x509_cert::der::oid::db::rfc5912 as oids;
 
 use crate::live::database::{history_lost, interrupted, unexpected};
 use crate::live::refuse;
-use crate::live::socket::{MESSAGE_BYTES_MAX, Reader, Socket, first_login};
+use crate::live::socket::{MESSAGE_BYTES_MAX, Reader, Socket, first_login, utf8};
 
 /// These override the server's and the role's settings, so that a value always has the same text, no
 /// timeout ends a snapshot, and no row security policy hides rows. `lc_monetary` stays, because it defines
 /// where the decimal point of `money` is.
-const SESSION: [(&str, &str); 15] = [
+const SESSION: [(&str, &str); 12] = [
     ("replication", "database"),
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO"),
@@ -33,13 +33,15 @@ const SESSION: [(&str, &str); 15] = [
     ("bytea_output", "hex"),
     ("search_path", "pg_catalog"),
     ("row_security", "off"),
-    ("jit", "off"),
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
-    ("idle_in_transaction_session_timeout", "0"),
-    ("wal_sender_timeout", "60s"),
     ("standard_conforming_strings", "on"),
 ];
+/// The same for settings that not every version has. At the start they would fail the login.
+const LATER_SETTINGS: &str = "SELECT set_config(name, value, false) FROM pg_settings JOIN (VALUES \
+    ('jit', 'off'), ('wal_sender_timeout', '60s'), ('idle_in_transaction_session_timeout', '0'), \
+    ('idle_session_timeout', '0'), ('transaction_timeout', '0')) wanted(name, value) USING (name)";
+const VERSION_MIN: u32 = 14;
 
 // Authentication methods.
 const TRUSTED: u32 = 0;
@@ -49,17 +51,25 @@ const SASL: u32 = 10;
 
 pub(super) struct Connection {
     pub(super) socket: Socket,
+    /// The server's major version.
+    pub(super) major: u32,
 }
 
 impl Connection {
     /// Connects to the first host that is a primary.
     pub(super) async fn open(settings: &Settings) -> Result<Self> {
-        let servers = settings.servers.iter();
-        let attempts =
-            servers.flat_map(|it| it.attempts.iter().map(move |mode| (&it.config, *mode)));
-        first_login(attempts, async |(config, mode)| {
+        let hosts = settings.servers.iter().map(|it| (&it.config, it.attempts));
+        first_login(hosts, async |config, mode| {
             let (mut connection, binding) = Self::connect(settings, config, mode).await?;
             connection.log_in(config, binding).await?;
+            if connection.major < VERSION_MIN {
+                let detail = format!(
+                    "the server is PostgreSQL {}; {VERSION_MIN} is needed",
+                    connection.major
+                );
+                return refuse(Code::SourceSetting, detail);
+            }
+            connection.execute(LATER_SETTINGS).await?;
             if connection.row("SELECT pg_is_in_recovery()").await? == ["t"] {
                 return Err(interrupted(
                     "the server is a standby; the URL must include the primary",
@@ -94,6 +104,11 @@ impl Connection {
             match self.message().await? {
                 (b'D', body) if body.len() >= 2 => return Ok(Some(body.slice(2..))),
                 (b'Z' | b'W', _) => return Ok(None),
+                (b'S', body) => {
+                    let Some(version) = body.strip_prefix(b"server_version\0") else { continue };
+                    let digits = version.split(|byte| !byte.is_ascii_digit()).next();
+                    self.major = utf8(digits.unwrap_or_default())?.parse().map_err(unexpected)?;
+                }
                 _ => {}
             }
         }
@@ -148,7 +163,7 @@ impl Connection {
             config.get_hostaddrs().first().map_or_else(|| host.clone(), ToString::to_string);
         let mut socket = Socket::connect(&address, port).await?;
         let Some(tls) = settings.tls.as_ref().filter(|_| mode != SslMode::Disable) else {
-            return Ok((Self { socket }, None));
+            return Ok((Self { socket, major: 0 }, None));
         };
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
@@ -156,7 +171,7 @@ impl Connection {
         socket.receive().await?;
         match socket.input.get_u8() {
             b'S' => {}
-            b'N' if mode == SslMode::Prefer => return Ok((Self { socket }, None)),
+            b'N' if mode == SslMode::Prefer => return Ok((Self { socket, major: 0 }, None)),
             b'N' => {
                 return refuse(
                     Code::SourceRefused,
@@ -166,7 +181,7 @@ impl Connection {
             _ => return Err(interrupted("it did not answer as PostgreSQL does")),
         }
         let (socket, certificate) = socket.start_tls(tls, &host).await?;
-        Ok((Self { socket }, certificate.as_deref().and_then(certificate_hash)))
+        Ok((Self { socket, major: 0 }, certificate.as_deref().and_then(certificate_hash)))
     }
 
     async fn log_in(&mut self, config: &Config, binding: Option<Vec<u8>>) -> Result<()> {
@@ -266,6 +281,7 @@ fn server_error(body: &[u8]) -> Error {
         ("53400", _) => {
             refusal(Code::SourceSetting, "; a source needs two slots during a snapshot")
         }
+        ("55P03", _) => refusal(Code::Locked, ""),
         ("58P01", _) => history_lost(text),
         ("22021" | "22P05", _) => {
             refusal(Code::SourceTable, "; correct the value, then use --resnapshot")

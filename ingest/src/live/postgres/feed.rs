@@ -11,8 +11,8 @@ use bytes::{BufMut, BytesMut};
 use postgres_protocol::message::frontend;
 
 use super::connection::Connection;
-use super::parse_point;
 use super::pgoutput::{Decoder, EPOCH_US};
+use super::{FAILOVER_VERSION, parse_point};
 use crate::live::checkpoint::{Checkpoint, Point};
 use crate::live::database::{Event, Feed, diverged, history_lost, interrupted, unexpected};
 use crate::live::metrics::now_us;
@@ -47,6 +47,10 @@ impl SlotFeed {
             return Err(diverged(format!(
                 "the database has an older slot {slot} than the source created"
             )));
+        }
+        let sql = format!("SELECT failover FROM pg_replication_slots WHERE slot_name = '{slot}'");
+        if connection.major >= FAILOVER_VERSION && connection.row(&sql).await? == ["f"] {
+            connection.execute(&format!("ALTER_REPLICATION_SLOT \"{slot}\" (FAILOVER)")).await?;
         }
         let last =
             checkpoint.last.as_ref().map(|last| &last.from).filter(|from| from.covers(&confirmed));

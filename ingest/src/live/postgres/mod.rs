@@ -3,6 +3,7 @@
 mod connection;
 mod feed;
 mod pgoutput;
+mod snapshot;
 mod types;
 
 use std::collections::BTreeSet;
@@ -18,16 +19,19 @@ use postgres_protocol::message::frontend;
 use self::connection::{Connection, field};
 use self::feed::SlotFeed;
 use self::pgoutput::Decoder;
+use self::snapshot::Blockers;
 use super::checkpoint::{Checkpoint, Point};
 use super::database::{Database, Origin, Synced, Table, history_lost, interrupted, unexpected};
-use super::socket::Reader;
+use super::socket::{Reader, reporting};
 use super::values::{Shape, Values};
 use super::{Format, Metrics, Options, invalid_url, refuse, strip_scheme};
 use crate::change::TableName;
 use crate::keyed::Image;
 use crate::position::Lsn;
 
-const VERSION_MIN: u32 = 140_000;
+/// The first versions with failover slots, and with generated columns in publications.
+const FAILOVER_VERSION: u32 = 17;
+const GENERATED_VERSION: u32 = 18;
 const NAME_BYTES_MAX: usize = 63;
 
 /// A PostgreSQL database to capture.
@@ -37,7 +41,7 @@ pub struct PostgresSource {
     pub slot: Option<String>,
     /// An existing publication to read. By default the ingester maintains one with the slot's name.
     pub publication: Option<String>,
-    /// Capture tables without their generated columns, which PostgreSQL does not replicate.
+    /// Capture tables without the generated columns that PostgreSQL does not replicate.
     pub ignores_generated_columns: bool,
 }
 
@@ -49,6 +53,7 @@ struct Postgres<'a> {
     publication: &'a str,
     origin: Origin,
     format: Format,
+    blockers: Blockers,
 }
 
 impl PostgresSource {
@@ -103,6 +108,7 @@ impl PostgresSource {
                 publication,
                 origin,
                 format: options.format,
+                blockers: Blockers::default(),
             })
         };
         super::run(client, options, metrics, connect).await
@@ -135,15 +141,27 @@ impl Database for Postgres<'_> {
         let Self { slot, publication, .. } = *self;
         // pgoutput looks the publication up as of each change, so it must be older than the slot.
         if !self.has_publication().await? {
-            self.connection.execute(&format!("CREATE PUBLICATION \"{publication}\"")).await?;
+            let options = match self.publishes_generated() {
+                true => "WITH (publish_generated_columns = stored)",
+                false => "",
+            };
+            self.connection
+                .execute(&format!("CREATE PUBLICATION \"{publication}\" {options}"))
+                .await?;
         }
         let sql = format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
              WHERE slot_name = '{slot}' AND database = current_database()"
         );
         self.connection.execute(&sql).await?;
-        let at =
-            self.create_slot(&format!("\"{slot}\" LOGICAL pgoutput NOEXPORT_SNAPSHOT")).await?;
+        let options = match self.connection.major >= FAILOVER_VERSION {
+            true => "(SNAPSHOT 'nothing', FAILOVER)",
+            false => "NOEXPORT_SNAPSHOT",
+        };
+        let sql = format!("CREATE_REPLICATION_SLOT \"{slot}\" LOGICAL pgoutput {options}");
+        let what = "the server's running write transactions to end, which a new slot needs";
+        let [_, lsn] = reporting(what, self.connection.row(&sql)).await?;
+        let at = parse_point(lsn)?;
         Ok(Checkpoint { slot_start: Some(at.clone()), ..Checkpoint::at(at) })
     }
 
@@ -158,7 +176,8 @@ impl Database for Postgres<'_> {
             .replace("$1", &escape_literal(self.publication))
             .replace("$2", &(self.format == Format::Debezium).to_string())
             .replace("$3", &self.source.publication.is_none().to_string())
-            .replace("$4", &self.source.ignores_generated_columns.to_string());
+            .replace("$4", &self.source.ignores_generated_columns.to_string())
+            .replace("$5", &(self.connection.major >= GENERATED_VERSION).to_string());
         let rows = self.connection.query(&sql).await?;
         rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected)).collect()
     }
@@ -168,6 +187,9 @@ impl Database for Postgres<'_> {
             return Ok(());
         }
         let wanted: BTreeSet<_> = tables.iter().copied().collect();
+        if self.publishes_generated() {
+            self.publish_generated_columns(tables).await?;
+        }
         for Table { name, is_published, .. } in self.tables().await? {
             if is_published != wanted.contains(&name) {
                 let verb = if is_published { "DROP" } else { "ADD" };
@@ -176,20 +198,19 @@ impl Database for Postgres<'_> {
                     self.publication,
                     quote(&name)
                 );
-                self.connection.execute(&sql).await?;
+                let what = format!("a lock on {name}, to change the publication");
+                reporting(&what, self.connection.execute(&sql)).await?;
             }
         }
         Ok(())
     }
 
-    async fn begin_snapshot(&mut self, _tables: &[TableName]) -> Result<Point> {
-        let [slot] = self.connection.row("SELECT 'millrace_snapshot_' || pg_backend_pid()").await?;
-        self.connection.execute("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ").await?;
-        let point =
-            self.create_slot(&format!("{slot} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT")).await?;
-        // The transaction keeps the snapshot.
-        self.connection.execute(&format!("DROP_REPLICATION_SLOT {slot}")).await?;
-        Ok(point)
+    async fn begin_snapshot(&mut self, _tables: &[TableName]) -> Result<Option<Point>> {
+        self.blockers.begin_snapshot(&mut self.connection).await
+    }
+
+    async fn is_snapshot_blocked(&mut self) -> Result<bool> {
+        self.blockers.are_running(&mut self.connection).await
     }
 
     async fn scan(
@@ -203,7 +224,10 @@ impl Database for Postgres<'_> {
             "SELECT FROM ONLY {name} LIMIT 0; SELECT pg_relation_filenode({})",
             escape_literal(&name)
         );
-        if self.connection.row(&sql).await? != [definition.relation.file.to_string()] {
+        let what = format!("a lock on {}, which another transaction holds", table.name);
+        if reporting(&what, self.connection.row(&sql)).await?
+            != [definition.relation.file.to_string()]
+        {
             return Err(interrupted("the table was truncated or rewritten during the snapshot"));
         }
         let names = definition.names();
@@ -245,12 +269,25 @@ impl Database for Postgres<'_> {
 }
 
 impl Postgres<'_> {
-    async fn create_slot(&mut self, arguments: &str) -> Result<Point> {
-        tracing::info!(
-            "creating a slot, which waits for the database's running write transactions"
+    const fn publishes_generated(&self) -> bool {
+        self.source.publication.is_none() && self.connection.major >= GENERATED_VERSION
+    }
+
+    /// Upgrades a publication from before PostgreSQL 18, once a table needs that. It costs a snapshot of all.
+    async fn publish_generated_columns(&mut self, tables: &[&TableName]) -> Result<()> {
+        let name = self.publication;
+        let sql = format!(
+            "SELECT nspname, relname FROM pg_publication, pg_attribute JOIN pg_class c ON c.oid = attrelid \
+             JOIN pg_namespace n ON n.oid = relnamespace \
+             WHERE pubname = '{name}' AND pubgencols <> 's' AND attgenerated = 's'"
         );
-        let [_, lsn] = self.connection.row(&format!("CREATE_REPLICATION_SLOT {arguments}")).await?;
-        parse_point(lsn)
+        let mut generating = self.connection.query(&sql).await?.into_iter();
+        if generating.any(|[schema, name]| tables.contains(&&TableName { schema, name })) {
+            let sql =
+                format!("ALTER PUBLICATION \"{name}\" SET (publish_generated_columns = stored)");
+            self.connection.execute(&sql).await?;
+        }
+        Ok(())
     }
 
     /// Refuses a publication that would omit changes, and a missing one that the user has named.
@@ -274,14 +311,7 @@ impl Postgres<'_> {
 }
 
 async fn check_server(connection: &mut Connection) -> Result<()> {
-    let sql = "SELECT current_setting('server_version_num'), current_setting('wal_level')";
-    let [version, level] = connection.row(sql).await?;
-    if version.parse::<u32>()? < VERSION_MIN {
-        return refuse(
-            Code::SourceSetting,
-            format!("server_version_num is {version}; {VERSION_MIN} is needed"),
-        );
-    }
+    let [level] = connection.row("SELECT current_setting('wal_level')").await?;
     if level != "logical" {
         let remedy = "run ALTER SYSTEM SET wal_level = logical and restart PostgreSQL";
         return refuse(Code::SourceSetting, format!("wal_level is {level}; {remedy}"));

@@ -1,7 +1,13 @@
 -- One JSON object for each user table. $1 is the publication, $2 whether old rows must be complete, $3
--- whether the ingester maintains the publication, and $4 whether generated columns may be left out. The key
--- is the replica identity's index, or else the primary key unless that is deferrable.
-WITH RECURSIVE published AS MATERIALIZED (
+-- whether the ingester maintains the publication, $4 whether generated columns may be left out, and $5
+-- whether the server can publish them. The key is the replica identity's index, or else the primary key
+-- unless that is deferrable.
+WITH RECURSIVE replicated AS MATERIALIZED (
+    -- The values of attgenerated whose columns are in the changes.
+    SELECT CASE WHEN $5 AND ($3 OR EXISTS (
+        SELECT FROM pg_publication pub WHERE pubname = $1 AND to_jsonb(pub) ->> 'pubgencols' = 's'))
+        THEN ARRAY['', 's'] ELSE ARRAY[''] END AS kinds
+), published AS MATERIALIZED (
     SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = $1
 ), type_parts(root, oid) AS (
     -- User-defined column types, with the types that they contain.
@@ -25,6 +31,8 @@ WITH RECURSIVE published AS MATERIALIZED (
 SELECT json_build_object(
     'name', json_build_object('schema', n.nspname, 'name', c.relname),
     'is_published', p.tablename IS NOT NULL,
+    'can_stay_published',
+        NOT $3 OR (a.key IS NOT NULL AND NOT ($5 AND g.is_omitted AND c.relreplident = 'f')),
     'definition', json_build_object(
         'columns', coalesce(a.list, '[]'),
         'key', coalesce(a.key, '[]'),
@@ -40,8 +48,6 @@ SELECT json_build_object(
     'blocker', CASE
         WHEN c.relpersistence = 'u'
             THEN format('it is unlogged; run ALTER TABLE %s SET LOGGED', c.oid::regclass)
-        WHEN NOT $3 AND p.tablename IS NULL
-            THEN format('it is not published; run ALTER PUBLICATION %I ADD TABLE %s', $1, c.oid::regclass)
         WHEN $3 AND p.tablename IS NULL AND NOT pg_has_role(c.relowner, 'USAGE')
             THEN 'only its owner can publish it; connect as the owner, or use --publication'
         WHEN NOT (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT'))
@@ -50,15 +56,27 @@ SELECT json_build_object(
             THEN format('it has row security; run ALTER ROLE %I BYPASSRLS', current_user)
         WHEN m.is_filtered
             THEN 'the publication has a row filter or column list for it; publish the whole table'
-        WHEN NOT $4 AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '') THEN
+        -- From version 18, PostgreSQL refuses UPDATE and DELETE of such a table while it is published.
+        WHEN $5 AND g.is_omitted AND (c.relreplident = 'f' OR $2 OR a.key IS NULL)
+            THEN 'REPLICA IDENTITY FULL needs all generated columns published; make them STORED'
+                || CASE WHEN $3 THEN '' ELSE ', and set publish_generated_columns = stored' END
+        WHEN NOT $4 AND g.is_omitted THEN
             'PostgreSQL does not replicate its generated columns; accept that with --ignore-generated-columns'
         WHEN c.relreplident <> 'f' AND ($2 OR a.key IS NULL)
             THEN format('%s; run ALTER TABLE %s REPLICA IDENTITY FULL',
                 CASE WHEN $2 THEN '--format debezium needs its old rows' ELSE 'it has no usable key' END,
                 c.oid::regclass)
+        -- Last, because publishing a table with one of the faults above can break its updates.
+        WHEN NOT $3 AND p.tablename IS NULL
+            THEN format('it is not published; run ALTER PUBLICATION %I ADD TABLE %s', $1, c.oid::regclass)
     END)
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
+CROSS JOIN replicated
+CROSS JOIN LATERAL (
+    SELECT coalesce(bool_or(attgenerated::text <> ALL (kinds)), false) AS is_omitted
+    FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped
+) g
 LEFT JOIN published p ON (p.schemaname, p.tablename) = (n.nspname, c.relname)
 CROSS JOIN LATERAL (
     SELECT sum(pub.xmin::text::int8 + coalesce(r.oid::int8, 0)) AS revision,
@@ -85,7 +103,8 @@ LEFT JOIN pg_index i
     ON i.indrelid = c.oid AND i.indimmediate AND i.indisvalid
     AND CASE c.relreplident WHEN 'i' THEN i.indisreplident WHEN 'n' THEN false ELSE i.indisprimary END
     AND NOT EXISTS (
-        SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (i.indkey) AND attgenerated <> '')
+        SELECT FROM pg_attribute
+        WHERE attrelid = c.oid AND attnum = ANY (i.indkey) AND attgenerated::text <> ALL (kinds))
 CROSS JOIN LATERAL (
     SELECT json_agg(json_build_object('name', attname, 'kind', atttypid::text, 'type_revision', t.revision)
             ORDER BY attnum) AS list,
@@ -95,7 +114,7 @@ CROSS JOIN LATERAL (
     FROM pg_attribute
     LEFT JOIN type_revisions t ON t.root = atttypid
     CROSS JOIN LATERAL (SELECT attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])) k(is_key)
-    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated::text = ANY (kinds)
 ) a
 WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema')
 ORDER BY n.nspname, c.relname

@@ -161,6 +161,11 @@ impl Batcher {
         self.open.as_mut().map_or(&mut self.group, |open| &mut open.batch).add(stream, records);
     }
 
+    /// The open transaction's earlier changes of this table.
+    pub(super) fn change_count(&self, table: &TableName) -> u64 {
+        self.open.as_ref().and_then(|open| open.added.get(table).copied()).unwrap_or(0)
+    }
+
     /// Counts a change once all of its records are added.
     pub(super) fn count(&mut self, table: &TableName) {
         let Some(open) = &mut self.open else { return self.group.counts.snapshot_rows += 1 };

@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout_at};
 
 use self::batcher::{Batcher, Counts};
 use super::checkpoint::Checkpoint;
-use super::database::Synced;
-use super::debezium::Envelopes;
+use super::database::{BinlogPosition, Synced};
+use super::debezium::{Envelopes, Logged};
 use super::metrics::now_us;
 use super::state::{self, Settings, TableState, state_stream, table_record};
 use super::{Format, Metrics, Options};
@@ -39,6 +39,7 @@ pub(super) struct Sink<'a> {
     pub(super) metrics: &'a Metrics,
     pipeline: Pipeline<'a>,
     pub(super) batcher: Batcher,
+    pub(super) binlog_position: BinlogPosition,
     commit_bytes_max: usize,
     state_stream: StreamId,
     tables: BTreeMap<TableName, TableState>,
@@ -70,6 +71,7 @@ impl<'a> Sink<'a> {
             metrics,
             pipeline: Pipeline::new(ingester, drop),
             batcher: Batcher::new(state_stream, commit_bytes_max, None),
+            binlog_position: BinlogPosition::default(),
             commit_bytes_max,
             state_stream,
             tables: BTreeMap::new(),
@@ -226,7 +228,11 @@ impl<'a> Sink<'a> {
         let ((stream, envelopes), transaction) = (&self.outputs[table], self.batcher.transaction());
         let mut records = match self.options.format {
             Format::Rows => change.into_records(),
-            Format::Debezium => envelopes.records(change, transaction),
+            Format::Debezium => {
+                let (index, binlog) = (self.batcher.change_count(table), &self.binlog_position);
+                envelopes
+                    .records(change, transaction.map(|header| Logged { header, index, binlog }))
+            }
         };
         for record in &mut records {
             record.event_time_us = transaction.map(|header| header.time_us);

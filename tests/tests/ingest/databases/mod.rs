@@ -33,3 +33,5 @@ mod rig;
 mod scenarios;
 #[cfg(feature = "postgres")]
 mod streams;
+#[cfg(feature = "postgres-releases")]
+mod versions;

@@ -98,6 +98,30 @@ mod on_mysql {
         lost_privileges(&mut rig);
         refusals(&mut rig);
     }
+
+    #[test]
+    fn exports_import_equal_or_are_refused() {
+        let rig = rig();
+        let export = |table: &_| rig.export(table, &["--skip-raw"], "SELECT * FROM t");
+        crate::dialects::check(&rig.harness, "batch", "backslash", export);
+    }
+
+    #[test]
+    fn a_lagging_replica_is_an_outage_and_a_lagging_primary_has_diverged() {
+        let mut rig = rig();
+        let mut other = Rig::new(RegisterServer::mysql(), "mysql");
+        other.begin("lag", "rows");
+        other.sql("SET GLOBAL read_only = ON");
+        rig.begin("lag", "rows");
+        rig.create("t", 2);
+        rig.once(&[]);
+        std::mem::swap(&mut rig.server, &mut other.server);
+        let follower = rig.follow();
+        wait_until(|| follower.output().contains("is a replica"));
+        rig.sql("SET GLOBAL read_only = OFF");
+        follower.assert_exits(5);
+        assert_eq!(rig.rows("t").len(), 2);
+    }
 }
 
 #[cfg(feature = "mariadb")]
@@ -164,7 +188,26 @@ mod on_mariadb {
     }
 }
 
+/// A statement that may have written anywhere costs a snapshot, but no row event.
+fn statement_elsewhere(rig: &mut Rig) {
+    rig.begin("outbox", "debezium");
+    rig.create("t", 0);
+    rig.sql("CREATE DATABASE tools; CREATE TABLE tools.sums (id int PRIMARY KEY)");
+    rig.once(&[]);
+    rig.sql("SET binlog_format = STATEMENT; USE tools; REPLACE INTO sums VALUES (1)");
+    rig.sql(&format!("BEGIN; {} DELETE FROM t; COMMIT", insert("t", 0..2, 1)));
+    assert_eq!(rig.once(&[]), [0, 4]);
+    let source = &rig.envelope("t", "d")["source"];
+    let file = &rig.sql("SHOW BINARY LOGS").pop().unwrap()["Log_name"];
+    assert_eq!(source["file"], file.as_str());
+    assert!(
+        source["server_id"] == 1 && source["row"] == 2 && source["pos"].as_u64() > Some(4),
+        "{source}"
+    );
+}
+
 fn changes_without_row_events(rig: &mut Rig) {
+    statement_elsewhere(rig);
     rig.begin("events", "debezium");
     rig.create("t", 9);
     rig.sql("CREATE TABLE split (id int, v int AS (id + 1)) PARTITION BY HASH (id) PARTITIONS 2");

@@ -9,6 +9,7 @@ use super::{kills, scenarios};
 
 /// Logical decoding, and output settings that the ingester must override.
 const SETTINGS: &str = "wal_level = logical\nmax_replication_slots = 30\nautovacuum = off\n\
+    max_prepared_transactions = 1\n\
     timezone = '<+0530>-5:30'\ndatestyle = German\nextra_float_digits = -3\nbytea_output = escape\n";
 
 const VALUES: &[(&str, &str, &str)] = &[
@@ -36,7 +37,7 @@ pub(super) fn rig() -> Rig {
     rig
 }
 
-fn configure(rig: &mut Rig) {
+pub(super) fn configure(rig: &mut Rig) {
     rig.server.stop();
     fs::write(rig.server.directory().join("data/postgresql.auto.conf"), SETTINGS).unwrap();
     rig.start_server();
@@ -79,6 +80,47 @@ fn values_and_table_kinds() {
     rig.assert_equal(&["low", "indexed"]);
     changes_without_row_events(&mut rig);
     indirect_publication(&mut rig);
+    detached_partition(&mut rig);
+}
+
+#[test]
+fn exports_import_equal_or_are_refused() {
+    let rig = Rig::new(RegisterServer::postgres(), "postgres");
+    for (name, quoting, query) in [
+        ("text", "backslash", "COPY t TO STDOUT (HEADER)"),
+        ("pipes", "backslash", "COPY t TO STDOUT (HEADER, DELIMITER '|')"),
+        ("csv", "csv", "COPY t TO STDOUT (FORMAT csv, HEADER)"),
+        ("tsv", "csv", "COPY t TO STDOUT (FORMAT csv, HEADER, DELIMITER E'\\t')"),
+        ("unaligned", "none", "SELECT * FROM t"),
+    ] {
+        crate::dialects::check(&rig.harness, name, quoting, |table| rig.export(table, &[], query));
+    }
+}
+
+/// A partition that was selected through its parent is split in two, and dropped later.
+pub(super) fn detached_partition(rig: &mut Rig) {
+    rig.begin("detached", "debezium");
+    let partition = |name: &str, bounds: &str| {
+        format!(
+            "CREATE TABLE {name} PARTITION OF whole {bounds}; ALTER TABLE {name} REPLICA IDENTITY FULL;"
+        )
+    };
+    let old = partition("old", "DEFAULT");
+    rig.sql(&format!("CREATE TABLE whole (id int PRIMARY KEY) PARTITION BY LIST (id); {old}"));
+    rig.once(&["--table", "whole"]);
+    rig.sql("INSERT INTO whole VALUES (1), (2)");
+    let (low, high) = (partition("low", "FOR VALUES IN (1)"), partition("high", "DEFAULT"));
+    rig.sql(&format!(
+        "ALTER TABLE whole DETACH PARTITION old; {low} {high} INSERT INTO whole TABLE old"
+    ));
+    rig.once(&["--table", "whole"]);
+    assert_eq!(rig.rows("old"), []);
+    rig.assert_equal(&["low", "high"]);
+
+    let source = &rig.envelope("old", "c")["source"];
+    assert_eq!(source["sequence"], format!(r#"["{}","0"]"#, source["lsn"]));
+    assert_eq!(source["ts_us"].as_i64().unwrap() / 1000, source["ts_ms"]);
+    assert_eq!(source["version"], env!("CARGO_PKG_VERSION"));
 }
 
 fn changes_without_row_events(rig: &mut Rig) {

@@ -13,6 +13,7 @@ use tempfile::NamedTempFile;
 use tests::{Ended, HANG, POSTGRES_PASSWORD, RegisterServer, binary};
 
 use super::consumer;
+use crate::dialects::Table;
 use crate::harness::{Harness, Row, parse_row};
 
 pub(super) struct Rig {
@@ -142,6 +143,31 @@ impl Rig {
         }
     }
 
+    /// The first record of a Debezium stream with this `op`.
+    pub(super) fn envelope(&self, table: &str, op: &str) -> Value {
+        let records = self.records(table).into_iter();
+        let mut all =
+            records.filter_map(|record| serde_json::from_slice::<Value>(&record.value).ok());
+        all.find(|envelope| envelope["op"] == op).unwrap()
+    }
+
+    /// What the database's client prints for `query` on a table with these rows.
+    pub(super) fn export(&self, table: &Table, options: &[&str], query: &str) -> Vec<u8> {
+        let text = |cell: &String| {
+            let hex: String = cell.bytes().map(|byte| format!("{byte:02x}")).collect();
+            match self.verb {
+                "mysql" => format!("_utf8mb4 x'{hex}'"),
+                _ => format!("convert_from('\\x{hex}', 'UTF8')"),
+            }
+        };
+        let rows = table.iter().map(|row| format!("({})", row.each_ref().map(text).join(",")));
+        let sql = format!(
+            "CREATE TEMPORARY TABLE t (id text, a text, b text); INSERT INTO t VALUES {}; {query}",
+            rows.collect::<Vec<_>>().join(",")
+        );
+        run_sql(self.server.sql_client(&self.name).args(options), &sql).unwrap().into_bytes()
+    }
+
     fn arguments(&self, extra: &[&str]) -> Vec<String> {
         let Self { verb, user, name, format, url_options, .. } = self;
         let url = format!("{verb}://{user}@127.0.0.1:{}/{name}?{url_options}", self.server.port());
@@ -192,7 +218,7 @@ impl Follower {
         assert_eq!(self.child.wait().unwrap().code(), Some(code), "{}", self.output());
     }
 
-    fn output(&self) -> String {
+    pub(super) fn output(&self) -> String {
         fs::read_to_string(self.output.path()).unwrap()
     }
 }
