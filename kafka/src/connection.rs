@@ -7,7 +7,7 @@ use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeRe
 
 use crate::authorize::{Authorizer, Guard};
 use crate::budget::Reservation;
-use crate::delayed::SentAfter;
+use crate::delayed::{OffsetCommits, SentAfter};
 use crate::error::{Close, Kafka};
 use crate::wire::{ELEMENTS_MAX, Request};
 use crate::{Gateway, fetch, message, produce};
@@ -19,6 +19,7 @@ pub struct Connection {
     client_host: String,
     producer: produce::Progress,
     sent: SentAfter,
+    offset_commits: OffsetCommits,
     guard: Guard,
 }
 
@@ -39,6 +40,7 @@ impl Connection {
         Self {
             fetcher: fetch::Fetcher::new(gateway.runtime.random()),
             sent: gateway.sent_after_now(),
+            offset_commits: OffsetCommits::new(gateway.sent_after_now()),
             gateway,
             client_host,
             producer: produce::Progress::default(),
@@ -57,6 +59,11 @@ impl Connection {
     /// # Errors
     /// If the connection must be closed.
     pub async fn handle(&mut self, frames: &[Bytes]) -> Result<Handled, Close> {
+        if self.offset_commits.is_refused.get() {
+            return Err(Close(
+                "OffsetCommit: it may have been delayed past a reconnect".to_owned(),
+            ));
+        }
         let (first, others) = frames.split_first().expect("the caller has a frame");
         let (request, mut out, mut frame_count) =
             (Request::parse(first.clone())?, BytesMut::new(), 1);
@@ -72,22 +79,28 @@ impl Connection {
             frame_count = requests.len();
             self.gateway.produce(&mut self.producer, &self.guard, requests, &mut out).await?;
         } else {
-            // A producer has one of these in flight; offset commits can be pipelined.
-            let is_awaited = match request.key {
-                ApiKey::InitProducerId
-                | ApiKey::AddPartitionsToTxn
-                | ApiKey::AddOffsetsToTxn
-                | ApiKey::TxnOffsetCommit
-                | ApiKey::EndTxn => true,
-                key => key == ApiKey::OffsetCommit && others.is_empty(),
-            };
+            let key = request.key;
             Box::pin(self.dispatch(request, &mut out)).await?;
-            if is_awaited {
-                self.sent = self.gateway.sent_after_now();
-            }
+            self.note_response(key);
         }
         let _reservation = self.gateway.fetch_budget.reserve(out.len());
         Ok(Handled { frame_count, responses: out.freeze(), _reservation })
+    }
+
+    /// Moves the bounds for [delayed requests](crate::delayed) past a response that clients wait for.
+    fn note_response(&mut self, key: ApiKey) {
+        let (now, commits) = (self.gateway.sent_after_now(), &mut self.offset_commits);
+        match key {
+            ApiKey::InitProducerId
+            | ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::TxnOffsetCommit
+            | ApiKey::EndTxn => self.sent = now,
+            ApiKey::SyncGroup => commits.sent = now,
+            ApiKey::OffsetFetch if !commits.has_begun => commits.sent = now,
+            ApiKey::OffsetCommit => commits.has_begun = true,
+            _ => {}
+        }
     }
 
     async fn dispatch(&self, request: Request, out: &mut BytesMut) -> Result<(), Close> {
@@ -133,7 +146,7 @@ impl Connection {
             ApiKey::SyncGroup => answer!(sync_group),
             ApiKey::Heartbeat => answer!(heartbeat),
             ApiKey::LeaveGroup => answer!(leave_group, version),
-            ApiKey::OffsetCommit => answer!(offset_commit, self.sent),
+            ApiKey::OffsetCommit => answer!(offset_commit, &self.offset_commits),
             ApiKey::OffsetFetch => answer!(offset_fetch),
             ApiKey::OffsetDelete => answer!(offset_delete),
             ApiKey::ListGroups => answer!(list_groups),

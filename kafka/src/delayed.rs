@@ -1,24 +1,52 @@
 //! Refuses requests that their client may have abandoned and sent again through another connection.
 //!
 //! Successive transactions share an epoch, and offset commits a generation, so a delayed copy looks current.
-//! But a connection knows a version that was committed before its next request was sent. If that does not
-//! rule out a delay, the request gets a retriable error. Only a client that still waits sends it again.
+//! But a connection knows a version that was committed before its next request was sent. If something has
+//! happened since that a client does after giving up, the request gets a retriable error. Only a client that
+//! still waits sends it again.
+//!
+//! | request | is refused if since then |
+//! |---|---|
+//! | EndTxn | the open transaction began |
+//! | AddPartitionsToTxn, AddOffsetsToTxn | a transaction ended |
+//! | TxnOffsetCommit | another one was stored, or a transaction was aborted |
+//! | OffsetCommit | another connection stored another offset |
+//!
+//! Offset commits are pipelined, so a response does not show when the next one was sent. Their bound moves
+//! only when the client gets its partitions, and a refusal ends the connection with whatever waits on it.
 
-use common::{GatewayPlant, Version};
+use core::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use common::{GatewayPlant, Position, Version};
 
 use crate::Gateway;
 use crate::error::{Kafka, Result};
-use crate::state::State;
-use crate::state::rows::{Status, TransactionRow};
+use crate::state::rows::{OffsetRow, TransactionRow};
+use crate::state::{State, Stored};
+
+/// Offsets whose last commit one connection remembers. Forgetting one costs its client a reconnect.
+const OWN_OFFSETS_MAX: usize = 16_384;
 
 /// A version that was committed before the client sent its request.
 #[derive(Clone, Copy)]
 pub(crate) struct SentAfter(Version);
 
+/// The offset commits of one connection.
+pub(crate) struct OffsetCommits {
+    pub(crate) sent: SentAfter,
+    pub(crate) has_begun: bool,
+    pub(crate) is_refused: Cell<bool>,
+    positions: RefCell<BTreeMap<OffsetKey, Position>>,
+}
+
+/// The checksum of a group's name, and a stream.
+pub(crate) type OffsetKey = (u32, u64);
+
 impl Gateway {
     /// The bound for requests that have not been sent yet.
     pub(crate) fn sent_after_now(&self) -> SentAfter {
-        SentAfter(self.store.state().through)
+        SentAfter(self.store.known_committed())
     }
 
     /// While the others had removed this broker, its clients went on through them.
@@ -28,11 +56,24 @@ impl Gateway {
 
     /// An EndTxn must not end a transaction that began after it was sent.
     pub(crate) fn check_begun(&self, row: &TransactionRow, sent: SentAfter) -> Result<()> {
-        let is_open = matches!(row.status, Status::Ongoing | Status::OverLimit);
-        if !is_open || self.planted(GatewayPlant::DelayedEndAccepted) {
+        self.check_sent_after(Version(if row.is_open() { row.begun } else { 0 }), sent)
+    }
+
+    pub(crate) fn check_offset_current(
+        &self,
+        key: OffsetKey,
+        stored: &Stored<OffsetRow>,
+        own: &OffsetCommits,
+    ) -> Result<()> {
+        if own.positions.borrow().get(&key) == Some(&stored.position) {
             return Ok(());
         }
-        sent.check(Version(row.begun))
+        let checked = self.check_sent_after(stored.position.version, own.sent);
+        checked.inspect_err(|_| own.is_refused.set(true))
+    }
+
+    pub(crate) fn check_sent_after(&self, event: Version, sent: SentAfter) -> Result<()> {
+        if self.planted(GatewayPlant::DelayedEndAccepted) { Ok(()) } else { sent.check(event) }
     }
 }
 
@@ -40,5 +81,19 @@ impl SentAfter {
     /// Clients retry this code on the same connection.
     fn check(self, event: Version) -> Result<()> {
         if event <= self.0 { Ok(()) } else { Err(Kafka::CoordinatorLoadInProgress.into()) }
+    }
+}
+
+impl OffsetCommits {
+    pub(crate) fn new(sent: SentAfter) -> Self {
+        Self { sent, has_begun: false, is_refused: Cell::new(false), positions: RefCell::default() }
+    }
+
+    pub(crate) fn add(&self, keys: Vec<OffsetKey>, position: Position) {
+        let mut positions = self.positions.borrow_mut();
+        positions.extend(keys.into_iter().map(|key| (key, position)));
+        while positions.len() > OWN_OFFSETS_MAX {
+            positions.pop_first();
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! Groups and their lag, for the CLI and for metrics.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::handle::SessionHandle;
-use common::Knobs;
+use common::{Knobs, Offset, StreamId};
 use serde::Serialize;
 
 use crate::error::Failure;
@@ -43,6 +44,33 @@ pub struct PartitionLag {
     pub end_offset: u64,
     /// Their difference, or zero.
     pub lag: u64,
+}
+
+/// Follows the groups' committed offsets. Needs no running gateway, and commits nothing.
+pub struct GroupOffsets(Rc<Store>);
+
+impl GroupOffsets {
+    /// Reads nothing yet.
+    #[must_use]
+    pub fn new(session: SessionHandle, runtime: Rc<dyn Runtime>) -> Self {
+        Self(Store::new(session, runtime))
+    }
+
+    /// The lowest committed offset of each stream that has one.
+    ///
+    /// # Errors
+    /// If the cluster does not respond.
+    pub async fn lowest(&self) -> Result<BTreeMap<StreamId, Offset>, Failure> {
+        self.0.refresh().await?;
+        let mut lowest = BTreeMap::new();
+        for ((_, stream), stored) in &self.0.state().offsets {
+            if let Ok(offset) = u64::try_from(stored.row.offset).map(Offset) {
+                let known = lowest.entry(StreamId(*stream)).or_insert(offset);
+                *known = offset.min(*known);
+            }
+        }
+        Ok(lowest)
+    }
 }
 
 /// All groups, read from the cluster. Needs no running gateway, and commits nothing.

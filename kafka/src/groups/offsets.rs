@@ -25,7 +25,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::membership::Outcome;
 use super::{NAME_BYTES_MAX, check_name, identity};
-use crate::delayed::SentAfter;
+use crate::delayed::{OffsetCommits, OffsetKey};
 use crate::error::{Kafka, Result, group_status};
 use crate::state::rows::{GroupRow, OffsetRow, Phase};
 use crate::state::{Changes, State, Stored};
@@ -42,7 +42,7 @@ impl Gateway {
     pub(crate) async fn offset_commit(
         &self,
         mut request: OffsetCommitRequest,
-        sent: SentAfter,
+        own: &OffsetCommits,
     ) -> OffsetCommitResponse {
         if self.planted(GatewayPlant::CommitUnfenced)
             && let Some(group) = self.store.state().groups.get(request.group_id.as_str())
@@ -64,11 +64,19 @@ impl Gateway {
         );
         for some in Vec::from_iter(all).chunks(self.rows_per_commit()) {
             let committed = self.store.commit(None, |state, changes| {
-                self.check_not_removed(state, sent)?;
-                commit(state, changes, &request, some, self.runtime.wall())
+                self.check_not_removed(state, own.sent)
+                    .inspect_err(|_| own.is_refused.set(true))?;
+                let check = |key, stored: &_| self.check_offset_current(key, stored, own);
+                commit(state, changes, &request, some, self.runtime.wall(), check)
             });
             match committed.await {
-                Ok((results, _)) => codes.extend(results.iter().map(group_status)),
+                Ok((results, committed)) => {
+                    if let Some(committed) = committed {
+                        let keys = results.iter().flatten().copied();
+                        own.add(keys.collect(), committed.position);
+                    }
+                    codes.extend(results.into_iter().map(|result| group_status(&result.map(drop))));
+                }
                 Err(failure) => codes.extend(some.iter().map(|_| failure.group_code())),
             }
         }
@@ -216,10 +224,11 @@ fn commit(
     request: &OffsetCommitRequest,
     partitions: &[(&TopicName, &OffsetCommitRequestPartition)],
     now: common::WallTime,
-) -> Result<Vec<Result<()>>> {
+    check_current: impl Fn(OffsetKey, &Stored<OffsetRow>) -> Result<()>,
+) -> Result<Vec<Result<OffsetKey>>> {
     let name = request.group_id.to_string();
     let group = state.groups.get(&name).map(|stored| &stored.row);
-    let authorized = authorize(group, request);
+    let (authorized, checksum) = (authorize(group, request), crc32c::crc32c(name.as_bytes()));
     let results = partitions.iter().map(|(topic, partition)| {
         let (stream, _) = state.partition(topic, partition.partition_index)?;
         authorized?;
@@ -228,9 +237,12 @@ fn commit(
             partition.committed_leader_epoch,
             partition.committed_metadata.as_ref(),
         )?;
-        changes.put(&state.offsets, &(name.clone(), stream.0), &row)
+        let key = (name.clone(), stream.0);
+        let other = state.offsets.get(&key).filter(|stored| stored.row != row);
+        other.map_or(Ok(()), |stored| check_current((checksum, stream.0), stored))?;
+        changes.put(&state.offsets, &key, &row).map(|()| (checksum, stream.0))
     });
-    let results: Vec<Result<()>> = results.collect();
+    let results: Vec<Result<_>> = results.collect();
     if results.iter().any(Result::is_ok) {
         keep_group(state, changes, &name, now)?;
     }

@@ -9,7 +9,7 @@ use common::record::Record;
 use common::retention::managed;
 
 use super::rows::{BrokerRow, FORMAT, Row, Status, TransactionRow, encode};
-use super::{STREAM_NAME, State, Table};
+use super::{OFFSETS_HEADER, STREAM_NAME, State, Table};
 use crate::error::{Kafka, Result, fail};
 
 /// Beyond this size, rows can only be deleted or rewritten without much growth.
@@ -19,6 +19,8 @@ pub(crate) struct Changes {
     pub(crate) transaction: Transaction,
     /// Set if an answer rests on something that the commit does not validate, such as a missing topic.
     pub(crate) needs_fresh_state: bool,
+    /// Set by a TxnOffsetCommit.
+    pub(crate) has_pending_offsets: bool,
     stream: Option<StreamId>,
     is_full: bool,
     appended: BTreeSet<StreamId>,
@@ -32,6 +34,7 @@ impl Changes {
         Self {
             transaction,
             needs_fresh_state: false,
+            has_pending_offsets: false,
             stream: state.stream,
             is_full,
             appended: BTreeSet::new(),
@@ -61,8 +64,11 @@ impl Changes {
             );
             return fail(Kafka::PolicyViolation, message);
         }
-        let key = self.write::<R>(key)?;
-        self.transaction.put(self.stream()?, key, value);
+        let mut record = Record::put(self.write::<R>(key)?, value);
+        if self.has_pending_offsets && R::KIND == TransactionRow::KIND {
+            record.headers.push((OFFSETS_HEADER.into(), Bytes::new()));
+        }
+        self.transaction.record(self.stream()?, &record);
         Ok(())
     }
 

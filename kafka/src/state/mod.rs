@@ -15,12 +15,15 @@ use common::{Code, Position, StreamId, Version, WallTime};
 
 pub(crate) use self::changes::{Changes, STATE_BYTES_MAX};
 use self::rows::{
-    BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, TopicRow, TransactionRow,
+    BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, Status, TopicRow,
+    TransactionRow,
 };
 pub(crate) use self::store::{READ_TIMEOUT, Store};
 
 /// The stream of the gateway's state. It is not a legal topic name, so Kafka clients cannot see it.
 pub const STREAM_NAME: &str = common::catalog::KAFKA_STATE;
+/// Marks a transaction's row that a TxnOffsetCommit wrote. A repeated one does not change the row.
+const OFFSETS_HEADER: &str = "offsets";
 /// Memory of a row beside its encoded size, roughly.
 const ROW_OVERHEAD_BYTES: usize = 200;
 
@@ -112,8 +115,21 @@ impl State {
     }
 
     fn apply_transaction(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
-        apply(&mut self.transactions, &mut self.bytes, run, record)?;
         let id: String = postcard::from_bytes(&record.key[1..]).ok()?;
+        let old = self.transactions.get(&id).map(|old| (old.row.status, old.row.history));
+        let (old_status, mut history) = old.unwrap_or_default();
+        apply(&mut self.transactions, &mut self.bytes, run, record)?;
+        if let Some(Stored { row, .. }) = self.transactions.get_mut(&id) {
+            let has_ended = !row.is_open() && row.status != old_status;
+            if has_ended {
+                history.ended = run.position.version;
+            }
+            let has_offsets = record.headers().any(|(name, _)| name == OFFSETS_HEADER.as_bytes());
+            if has_offsets || (has_ended && row.status == Status::Aborted) {
+                history.offsets_settled = run.position.version;
+            }
+            row.history = history;
+        }
         match self.transactions.get_mut(&id).filter(|stored| stored.row.is_unfinished()) {
             Some(Stored { row, .. }) => {
                 if row.begun == 0 {

@@ -139,6 +139,16 @@ pub(crate) struct TransactionRow {
     pub(crate) partitions: BTreeMap<u64, u64>,
     /// Pending offsets, by group and stream.
     pub(crate) groups: BTreeMap<String, BTreeMap<u64, OffsetRow>>,
+    #[serde(skip)]
+    pub(crate) history: TransactionHistory,
+}
+
+/// What readers derive from the successive rows of a transactional id, for [`crate::delayed`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TransactionHistory {
+    pub(crate) ended: common::Version,
+    /// The last TxnOffsetCommit or abort.
+    pub(crate) offsets_settled: common::Version,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,6 +242,7 @@ mod tests {
         frozen("g".into(), group, [b"\x05\x01g", value]);
         let offset = OffsetRow { offset: 4, leader_epoch: -1, metadata: "x".into() };
         let transaction = TransactionRow {
+            history: TransactionHistory::default(),
             producer: Producer { id: 1, epoch: 3 },
             previous: Some(Producer { id: 1, epoch: 2 }),
             timeout_ms: 9,

@@ -29,16 +29,30 @@ pub(crate) struct Store {
     reader: Cell<Option<Reader>>,
     rounds: Rounds<Version, ()>,
     refreshed_at: Cell<Option<Time>>,
+    last_commit: Cell<Version>,
 }
 
 impl Store {
     pub(crate) fn new(session: SessionHandle, runtime: Rc<dyn Runtime>) -> Rc<Self> {
-        let (state, reader, refreshed_at) = Default::default();
-        Rc::new(Self { session, runtime, state, reader, rounds: Rounds::new(), refreshed_at })
+        let (state, reader, refreshed_at, last_commit) = Default::default();
+        Rc::new(Self {
+            session,
+            runtime,
+            state,
+            reader,
+            rounds: Rounds::new(),
+            refreshed_at,
+            last_commit,
+        })
     }
 
     pub(crate) fn state(&self) -> Ref<'_, State> {
         self.state.borrow()
+    }
+
+    /// The state may not show this gateway's last commit yet.
+    pub(crate) fn known_committed(&self) -> Version {
+        self.state().through.max(self.last_commit.get())
     }
 
     /// The state includes every commit that was acknowledged longer ago than this.
@@ -136,7 +150,10 @@ impl Store {
                 .timeout(COMMIT_TIMEOUT, self.session.commit(changes.transaction))
                 .await
             {
-                Some(Ok(committed)) => return Ok((output, Some(committed))),
+                Some(Ok(committed)) => {
+                    self.last_commit.update(|last| last.max(committed.position.version));
+                    return Ok((output, Some(committed)));
+                }
                 Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {}
                 Some(Err(error)) => return Err(error.into()),
                 None => {

@@ -76,7 +76,7 @@ impl Gateway {
             .flat_map(|topic| topic.partitions.iter().map(|index| (topic.name.as_str(), *index)));
         let ranges = self.ranges.of_partitions(&Vec::from_iter(names)).await;
         let added = self.update_transaction(&id, producer, sent, |state, changes, row| {
-            self.begin(state, changes, row)?;
+            self.begin(state, changes, row, sent)?;
             for (range, _) in ranges.iter().flatten() {
                 row.partitions.entry(range.state.stream.0).or_insert(range.end.0);
             }
@@ -113,7 +113,7 @@ impl Gateway {
             producer,
             sent,
             |state, changes, row| {
-                self.begin(state, changes, row)?;
+                self.begin(state, changes, row, sent)?;
                 row.groups.entry(request.group_id.to_string()).or_default();
                 Ok(())
             },
@@ -129,6 +129,8 @@ impl Gateway {
         let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
         let results = self
             .update_transaction(&request.transactional_id, producer, sent, |state, changes, row| {
+                self.check_sent_after(row.history.offsets_settled, sent)?;
+                changes.has_pending_offsets = true;
                 self.add_offsets(state, changes, row, &request)
             })
             .await;
@@ -214,7 +216,14 @@ impl Gateway {
         started.await
     }
 
-    fn begin(&self, state: &State, changes: &mut Changes, row: &mut TransactionRow) -> Result<()> {
+    fn begin(
+        &self,
+        state: &State,
+        changes: &mut Changes,
+        row: &mut TransactionRow,
+        sent: SentAfter,
+    ) -> Result<()> {
+        self.check_sent_after(row.history.ended, sent)?;
         match row.status {
             Status::Ongoing | Status::OverLimit => return Ok(()),
             Status::Committing => return Err(Kafka::ConcurrentTransactions.into()),

@@ -16,6 +16,11 @@ impl TransactionRow {
         matches!(self.status, Status::Ongoing | Status::Committing)
     }
 
+    /// Whether its producer has yet to end it.
+    pub(crate) const fn is_open(&self) -> bool {
+        matches!(self.status, Status::Ongoing | Status::OverLimit)
+    }
+
     pub(crate) const fn closed(&self, status: Status) -> Self {
         Self { status, partitions: BTreeMap::new(), groups: BTreeMap::new(), ..*self }
     }

@@ -42,7 +42,7 @@ pub(super) struct History {
 
 struct Commit {
     generation: i32,
-    /// Commits from this index on were sent after its acknowledgement.
+    /// Commits from this index on were sent after its acknowledgement, or after its client gave up.
     precedes: usize,
 }
 
@@ -185,9 +185,17 @@ impl Workload {
         let (offset, highest) = (self.group.borrow().commits.len(), self.group.borrow().generation);
         self.group.borrow_mut().commits.push(Commit { generation, precedes: usize::MAX });
         let request = commit_request(GROUP, PARTITIONS[0], offset as i64).with_member_id(member_id);
-        let response =
-            self.connect().call(request.with_generation_id_or_member_epoch(generation)).await?;
-        (response.topics[0].partitions[0].error_code == 0).then(|| {
+        let request = request.with_generation_id_or_member_epoch(generation);
+        let code = loop {
+            let response = self.connect().call(request.clone()).await;
+            let code = response.map(|response| response.topics[0].partitions[0].error_code);
+            if code != Some(Kafka::CoordinatorLoadInProgress.code()) {
+                break code;
+            }
+        };
+        let count = self.group.borrow().commits.len();
+        self.group.borrow_mut().commits[offset].precedes = count;
+        (code? == 0).then(|| {
             require!(
                 self,
                 "K5.fenced",

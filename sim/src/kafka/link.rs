@@ -18,7 +18,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use super::Workload;
 
 /// The only reasons for closing a connection whose requests are well formed.
-const EXPECTED_CLOSES: [&str; 2] = ["Metadata: ", "Produce with acks=0"];
+const EXPECTED_CLOSES: [&str; 3] = ["Metadata: ", "OffsetCommit: ", "Produce with acks=0"];
 
 /// Holds at most a producer's window of frames. `None` from a method means that it must be replaced.
 pub(super) struct Link {

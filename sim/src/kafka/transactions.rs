@@ -18,7 +18,7 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
-    ProduceRequest, TxnOffsetCommitRequest,
+    TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
@@ -50,11 +50,10 @@ struct Epoch {
     producer: (i64, i16),
     timeout_ticks: u32,
     sequences: [i32; 2],
-    /// A request that adds to a transaction may still be on its way. As in Kafka, only a new epoch keeps it
-    /// out of the next transaction.
-    is_in_doubt: bool,
     /// A copy of the last EndTxn, which the network delivers during the next transaction.
     delayed_end: Option<(Link, EndTxnRequest)>,
+    /// The same of a TxnOffsetCommit, which arrives after that transaction's own.
+    delayed_offset: Option<(Link, TxnOffsetCommitRequest)>,
 }
 
 #[derive(Default, Debug)]
@@ -88,7 +87,7 @@ impl Producer<'_> {
         self.restart().await;
         for number in (0..).take_while(|_| workload.is_working()) {
             let mut attempt = Attempt { number, outcome: Some(false), ..Attempt::default() };
-            if self.transact(&mut attempt).await.is_none() || self.epoch.is_in_doubt {
+            if self.transact(&mut attempt).await.is_none() {
                 let zombie = self.add_offsets_request();
                 self.restart().await;
                 let is_refused =
@@ -207,7 +206,14 @@ impl Producer<'_> {
             producer_epoch,
             topics
         });
-        self.call(request, |of| of.topics[0].partitions[0].error_code).await.map(drop)
+        let copy = self.workload.fault(2).then(|| (self.workload.connect(), request.clone()));
+        self.call(request, |of| of.topics[0].partitions[0].error_code).await?;
+        if let Some((mut link, request)) = core::mem::replace(&mut self.epoch.delayed_offset, copy)
+        {
+            self.workload.count("kafka.delayed_offsets");
+            link.call(request).await;
+        }
+        Some(())
     }
 
     fn add_offsets_request(&self) -> AddOffsetsToTxnRequest {
@@ -290,7 +296,6 @@ impl Producer<'_> {
                     }
                 }
             }
-            self.epoch.is_in_doubt |= ![EndTxnRequest::KEY, ProduceRequest::KEY].contains(&R::KEY);
             self.workload.pause(2).await;
         }
     }

@@ -51,12 +51,13 @@ fn a_removed_broker_refuses_requests_that_may_predate_its_removal() {
     assert_eq!(producer.call(&init_request(HOUR_MS)).error_code, 0);
     assert_eq!(consumer.commit_offset("t", 1), 0);
 
-    let (_other, address) = start_gateway(&node, |config| config.broker_id = 2);
-    let mut other = Wire::connect_to(&address);
+    let (_other, other_address) = start_gateway(&node, |config| config.broker_id = 2);
+    let mut other = Wire::connect_to(&other_address);
     wait_until(|| other.call(&MetadataRequest::default()).brokers.len() == 1);
     let refused_once = [Kafka::CoordinatorLoadInProgress.code(), 0];
     assert_eq!([(); 2].map(|()| producer.call(&init_request(HOUR_MS)).error_code), refused_once);
-    assert_eq!([(); 2].map(|()| consumer.commit_offset("t", 2)), refused_once);
+    let codes = [consumer.commit_offset("t", 2), Wire::connect_to(&address).commit_offset("t", 2)];
+    assert_eq!(codes, refused_once);
 }
 
 fn start_node() -> (TempDir, Node) {

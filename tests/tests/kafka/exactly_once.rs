@@ -96,6 +96,36 @@ fn a_delayed_end_leaves_the_next_transaction_open() {
 }
 
 #[test]
+fn requests_on_abandoned_connections_take_no_effect() {
+    let (_directory, node, mut wire) = start(SMALL_FILES);
+    let (open, retry) = (Open::begin(&mut wire, HOUR_MS), Kafka::CoordinatorLoadInProgress.code());
+    let offset = || node.cli(&["kafka", "groups"]).one_json()["partitions"][0]["offset"].clone();
+    let connect = || {
+        let mut wire = Wire::connect(&node);
+        wire.read_all("t");
+        wire
+    };
+    let [mut partitions, mut group, mut offsets, mut plain, mut coordinator] =
+        [(); 5].map(|()| connect());
+    assert_eq!([open.add_group(&mut wire), open.commit_offset(&mut coordinator, 10)], [0, 0]);
+    assert_eq!(open.end(&mut wire, true), 0);
+    assert_eq!([open.try_add_partition(&mut partitions), open.add_group(&mut group)], [retry; 2]);
+
+    // The group's coordinator has a connection of its own, which needs no retry.
+    assert_eq!([open.add_group(&mut wire), open.commit_offset(&mut coordinator, 5)], [0, 0]);
+    assert_eq!(open.commit_offset(&mut offsets, 10), retry);
+    assert_eq!(open.end(&mut wire, true), 0);
+    assert_eq!((plain.commit_offset("t", 1), offset()), (retry, 5.into()));
+    // Whatever was pipelined behind it is dropped.
+    plain.send(&kafka_protocol::messages::MetadataRequest::default());
+    assert_eq!(plain.receive(), None);
+    let mut again = connect();
+    assert_eq!([again.commit_offset("t", 1), again.commit_offset("t", 2)], [0, 0]);
+    assert_eq!((connect().commit_offset("t", 3), again.commit_offset("t", 2)), (0, retry));
+    assert_eq!(offset(), 3);
+}
+
+#[test]
 fn a_plain_native_append_conflicts_with_readers_of_the_end_only() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     assert_eq!(wire.produce("t", batch(&[Record::append("v")], None)), Ok(0));

@@ -4,8 +4,12 @@ use common::record::Record;
 use kafka::message;
 use kafka::wire::string;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProducerId,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
+    ProducerId, TxnOffsetCommitRequest,
 };
 use tests::Node;
 
@@ -29,16 +33,34 @@ impl Open {
     }
 
     pub(crate) fn add_partition(&self, wire: &mut Wire) {
+        assert_eq!(self.try_add_partition(wire), 0);
+    }
+
+    pub(crate) fn add_group(&self, wire: &mut Wire) -> i16 {
+        let (transactional_id, producer_id, group_id) =
+            (string("x"), self.producer_id, string("g"));
+        wire.call(&message!(AddOffsetsToTxnRequest { transactional_id, producer_id, group_id }))
+            .error_code
+    }
+
+    pub(crate) fn commit_offset(&self, wire: &mut Wire, committed_offset: i64) -> i16 {
+        let partitions = vec![message!(TxnOffsetCommitRequestPartition { committed_offset })];
+        let topics = vec![message!(TxnOffsetCommitRequestTopic { name: string("t"), partitions })];
+        let (transactional_id, producer_id, group_id) =
+            (string("x"), self.producer_id, string("g"));
+        let request =
+            message!(TxnOffsetCommitRequest { transactional_id, producer_id, group_id, topics });
+        wire.call(&request).topics[0].partitions[0].error_code
+    }
+
+    pub(crate) fn try_add_partition(&self, wire: &mut Wire) -> i16 {
         let topic = message!(AddPartitionsToTxnTopic { name: string("t"), partitions: vec![0] });
         let response = wire.call(&message!(AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: string("x"),
             v3_and_below_producer_id: self.producer_id,
             v3_and_below_topics: vec![topic]
         }));
-        assert_eq!(
-            response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code,
-            0
-        );
+        response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
     }
 
     pub(crate) fn produce(
