@@ -131,6 +131,17 @@ impl SessionHandle {
         self.with(|session, _| read(session.known_catalog())).await
     }
 
+    /// Fails with [`Code::UnknownStream`] if one of these streams has been deleted.
+    pub async fn check_not_deleted(&self, streams: Vec<StreamId>) -> Result<(), Error> {
+        let check = move |catalog: &Catalog| {
+            let Some(stream) = streams.iter().find(|id| catalog.is_deleted(**id)) else {
+                return Ok(());
+            };
+            Err(Error::new(Code::UnknownStream, format!("stream {stream} was deleted")))
+        };
+        self.catalog(check).await?
+    }
+
     /// The stream of this name, if there is one; [`Code::WrongKind`] if it has another kind.
     pub async fn find_of_kind(&self, name: String, kind: Kind) -> Result<Option<StreamId>, Error> {
         let find = move |catalog: &Catalog| {

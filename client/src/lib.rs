@@ -48,5 +48,5 @@ pub use face::{
 pub use interactive::ReadTransaction;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
 pub use slice::Slice;
-pub use transaction::Transaction;
+pub use transaction::{Repeat, Transaction};
 pub use view::{View, ViewLoader};

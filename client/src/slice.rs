@@ -3,7 +3,7 @@
 use common::{Filter, StreamId, Version};
 
 use crate::handle::{Reader, SessionHandle};
-use crate::{Batch, Error, PullFrom};
+use crate::{Batch, Error, PullFrom, snapshot};
 
 /// The matching records that a stream held when [`SessionHandle::slice`] was called, in commit order.
 #[derive(Debug)]
@@ -18,7 +18,10 @@ impl SessionHandle {
     /// [`Filter::within`], log servers skip what their time index excludes.
     pub async fn slice(&self, stream: StreamId, filter: Filter) -> Result<Slice, Error> {
         let through = self.read_version().await?;
-        let position = self.describe_at(vec![stream], through).await?[0].trimmed_through;
+        let state = self.describe_at(vec![stream], through).await?.remove(0);
+        self.check_not_deleted(vec![stream]).await?;
+        snapshot::check_pull_is_whole(self, &state).await?;
+        let position = state.trimmed_through;
         let reader = self.reader(PullFrom::after(vec![stream], position).filter(filter)).await?;
         Ok(Slice { reader, position, through })
     }

@@ -9,6 +9,8 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use common::message::{CommitKind, CommitRequest, SectionEntry};
@@ -50,9 +52,26 @@ pub struct Transaction {
     writes: KeyList,
     sections: BTreeMap<StreamId, Records>,
     id: IdChoice,
+    repeat: Option<Repeat>,
     report_conflicts: bool,
     conflict_on_keys: bool,
     error: Option<Refusal>,
+}
+
+/// Tells whether a commit was a repeat; see [`Transaction::watch_repeat`].
+#[derive(Clone, Debug, Default)]
+pub struct Repeat(Arc<AtomicBool>);
+
+impl Repeat {
+    /// Whether the commit stored nothing, and returned the result of an earlier call with the same id.
+    #[must_use]
+    pub fn happened(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Release);
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -176,9 +195,9 @@ impl Transaction {
         self
     }
 
-    /// The transaction's name: it commits at most once under it (I16), whoever asks, for as long as the log
-    /// remembers ids (`id_life_versions`, `ids_max`). Looked up before the commit, which costs a round trip;
-    /// see [`Transaction::fresh_idempotency_id`].
+    /// The transaction's name: a principal commits at most once under it (I16) for `id_life_versions`. A
+    /// repeat that writes to other streams fails with [`Code::IdReused`]. The id is looked up before the
+    /// commit, which costs a round trip; see [`Transaction::fresh_idempotency_id`].
     pub const fn idempotency_id(&mut self, id: IdempotencyId) -> &mut Self {
         self.id = IdChoice::Caller(id);
         self
@@ -188,6 +207,11 @@ impl Transaction {
     pub const fn fresh_idempotency_id(&mut self, id: IdempotencyId) -> &mut Self {
         self.id = IdChoice::CallerFresh(id);
         self
+    }
+
+    /// Returns a flag to read once the commit has succeeded. Clones of the transaction share it.
+    pub fn watch_repeat(&mut self) -> Repeat {
+        self.repeat.insert(Repeat::default()).clone()
     }
 
     /// No idempotency id: cheaper for the log, but a broken connection leaves [`Error::Unknown`].
@@ -264,7 +288,7 @@ impl Transaction {
             );
             return Err(Error::new(Code::TransactionTooLarge, detail));
         }
-        Ok(Sealed { request, id: self.id, pinned, bytes })
+        Ok(Sealed { request, id: self.id, repeat: self.repeat, pinned, bytes })
     }
 }
 
@@ -273,6 +297,7 @@ impl Transaction {
 pub(crate) struct Sealed {
     pub(crate) request: CommitRequest,
     pub(crate) id: IdChoice,
+    pub(crate) repeat: Option<Repeat>,
     /// Whether the read version is the caller's: something was read at it.
     pub(crate) pinned: bool,
     pub(crate) bytes: u64,

@@ -167,6 +167,8 @@ codes! {
     /// Rows that were already imported have changed in the file. Restore them, or import the corrections
     /// from a separate file.
     241 InputChanged "input_changed" FixRequest,
+    /// The idempotency id belongs to a commit that wrote to other streams. Use a new id for each transaction.
+    242 IdReused "id_reused" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.
     300 DiskFull "disk_full" Wait,
     /// No epoch is serving. Wait; `millrace status` shows the recovery phase.

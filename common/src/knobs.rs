@@ -198,8 +198,11 @@ knobs! {
     pushes_waiting_max = 1024, 4 => 64;
     /// Time to live of idempotency ids, in versions; the default is about 10 minutes.
     id_life_versions = 600_000_000, 10_000_000 => 60_000_000;
-    /// Maximum idempotency ids in memory; the oldest are evicted first.
+    /// Maximum idempotency ids in memory that clients generated; the oldest are evicted first.
     ids_max = 4_000_000, 1000 => 1000;
+    /// Maximum idempotency ids in memory that applications chose. Beyond it, the principal with the most gets
+    /// `limit_exceeded`.
+    application_ids_max = 32_000_000, 1000 => 1000;
 
     ["Resolver"]
     /// Maximum out-of-order batches buffered by a resolver.

@@ -31,6 +31,7 @@ pub mod durable;
 pub mod error;
 mod filter;
 mod gather;
+mod id_scope;
 mod ids;
 pub mod joined;
 mod knobs;
@@ -68,6 +69,7 @@ pub use cover::{Cover, OwnWrites};
 pub use error::{Class, Code, Refusal};
 pub use filter::{FILTER_BYTES_MAX, FILTER_HEADERS_MAX, FILTER_PREFIXES_MAX, Filter};
 pub use gather::{Gather, Gathered};
+pub use id_scope::IdScope;
 pub use ids::{
     Endpoint, Epoch, IdempotencyId, Incarnation, NodeId, Offset, Peer, Position, RequestId, Role,
     SegmentId, Sequence, StreamId, Version,

@@ -36,8 +36,8 @@ use common::message::{EpochPlan, NodeAddress};
 use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
 use common::{
-    Endpoint, Epoch, Halt, Knobs, Mark, NodeId, Note, Output, Peer, Prng, Role, Time, Timer,
-    WallTime,
+    Endpoint, Epoch, Halt, IdScope, Knobs, Mark, NodeId, Note, Output, Peer, Prng, Role, Time,
+    Timer, WallTime,
 };
 use logserver::LogServer;
 use proxy::Proxy;
@@ -147,6 +147,8 @@ pub struct Node {
     outputs: Vec<Output>,
     /// Clients that asked who serves, and are told when that changes.
     watchers: BTreeSet<Endpoint>,
+    /// Of the connected clients that have chosen idempotency ids.
+    id_scopes: BTreeMap<Peer, IdScope>,
     /// The cluster's name.
     cluster: String,
     /// Where the nodes of the definition are.
@@ -178,6 +180,7 @@ impl Node {
             local: VecDeque::new(),
             outputs: Vec::new(),
             watchers: BTreeSet::new(),
+            id_scopes: BTreeMap::new(),
             cluster: String::new(),
             addresses: Vec::new(),
             joined: JoinedNodes::default(),

@@ -3,7 +3,8 @@
 use common::message::{Message, Refused};
 use common::wire::Envelope;
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, Incarnation, Output, Peer, Refusal, RequestId, Role, Timer,
+    Code, Cx, Endpoint, Epoch, Event, IdScope, Incarnation, Output, Peer, Refusal, RequestId, Role,
+    Timer,
 };
 use logserver::LogServer;
 use sequencer::leader::Leader;
@@ -11,6 +12,11 @@ use sequencer::leader::Leader;
 use crate::{CONTINUE, LOCAL_MESSAGES_MAX, Node, NodeOutput, Surroundings, TimerKey};
 
 impl Node {
+    /// Tells whose idempotency ids a client sends, until it disconnects.
+    pub fn set_id_scope(&mut self, client: Peer, scope: IdScope) {
+        self.id_scopes.insert(client, scope);
+    }
+
     pub(crate) fn drain_local(&mut self, s: &mut Surroundings<'_>) {
         for _ in 0..LOCAL_MESSAGES_MAX {
             let Some(envelope) = self.local.pop_front() else { return };
@@ -37,6 +43,11 @@ impl Node {
         match to.role {
             Role::Node => self.handle_node_message(s, from, epoch, message),
             Role::LogServer => {
+                if let (Message::FindId(_), Some(scope)) =
+                    (&message, self.id_scopes.get(&from.peer()))
+                {
+                    self.log_server.set_id_scope(from.peer(), *scope);
+                }
                 let event = Event::Message { from, epoch, message };
                 self.with_log_server(s, |log_server, cx| log_server.step(cx, event));
             }
@@ -144,6 +155,7 @@ impl Node {
 
     pub(crate) fn handle_peer_down(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
         self.watchers.retain(|watcher| watcher.peer() != peer);
+        self.id_scopes.remove(&peer);
         if let Some(detector) = &mut self.detector {
             detector.note_closed(peer);
         }
@@ -198,6 +210,12 @@ impl Node {
             }
             Role::Proxy(index) => {
                 if let Some(proxy) = hosted.proxies.get_mut(&index) {
+                    if let Event::Message { from, message: Message::CommitRequest(_), .. } = &event
+                    {
+                        proxy.set_id_scope(
+                            self.id_scopes.get(&from.peer()).copied().unwrap_or_default(),
+                        );
+                    }
                     proxy.step(&mut cx, event);
                 }
             }

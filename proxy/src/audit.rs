@@ -207,6 +207,7 @@ mod tests {
         let transactions = transactions.map(|(request, failed)| Transaction {
             client: Peer { node: NodeId(9), incarnation: Incarnation(1) }.endpoint(Role::Client),
             request,
+            id_scope: common::IdScope::default(),
             arrived: common::Time::ZERO,
             charge: Charge::default(),
             definitions: Vec::new(),

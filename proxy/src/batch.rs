@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use common::catalog::Entry;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
-use common::{Cx, Endpoint, Mark, ShareMove, Time, Version, WallTime};
+use common::{Cx, Endpoint, IdScope, Mark, ShareMove, Time, Version, WallTime};
 
 use crate::door::{Charge, lane_broken};
 use crate::push::Pushed;
@@ -52,6 +52,7 @@ impl Phase {
 pub(crate) struct Transaction {
     pub(crate) client: Endpoint,
     pub(crate) request: CommitRequest,
+    pub(crate) id_scope: IdScope,
     pub(crate) arrived: Time,
     /// What it takes of the proxy's bytes.
     pub(crate) charge: Charge,

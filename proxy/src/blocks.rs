@@ -16,6 +16,8 @@
 //!                      ordinal
 //!  12     4  count     records of the section
 //! ```
+//!
+//! A header names the id's [owner](common::IdScope), if it has one.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +73,8 @@ pub(crate) fn assemble(
         if let (Some(id), CommitKind::User) = (transaction.request.id, transaction.request.kind) {
             ids.put_slice(&id.0);
             let key = ids.split().freeze();
-            Record::put(key, value).encode(&mut ids);
+            let headers = transaction.id_scope.to_headers();
+            Record { headers, ..Record::put(key, value) }.encode(&mut ids);
             let piece = Piece { index, record_count: 1, records: ids.split().freeze() };
             streams.entry(StreamId::IDS).or_default().push(piece);
         }

@@ -302,6 +302,7 @@ impl Proxy {
         let bytes = if refusal.is_none() { request_bytes(&request) } else { 0 };
         let transaction = Transaction {
             client,
+            id_scope: request.id.map(|id| self.id_scope.of(id)).unwrap_or_default(),
             request,
             arrived: cx.now,
             charge: self.door.take(bytes),

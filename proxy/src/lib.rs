@@ -70,8 +70,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{CommitOutcome, EpochPlan};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, Message, NodeId, Plant, Refusal, Role, ShareMove, Shares,
-    Time, Timer, Version,
+    Code, Cx, Endpoint, Epoch, Event, IdScope, Message, NodeId, Plant, Refusal, Role, ShareMove,
+    Shares, Time, Timer, Version,
 };
 
 pub use batch::Phase;
@@ -104,6 +104,8 @@ pub struct Proxy {
     is_serving: bool,
     /// A log server is locked: the epoch is over, nothing of it will commit any more.
     is_fenced: bool,
+    /// Of the client whose request is handled.
+    id_scope: IdScope,
     /// The recovery transaction's commit. It outlasts the leader's connection, unlike other outcomes: log
     /// servers would take a second version of the epoch as proof that it was published (I10).
     recovery_outcome: Option<CommitOutcome>,
@@ -148,6 +150,7 @@ impl Proxy {
             index,
             is_serving: false,
             is_fenced: false,
+            id_scope: IdScope::default(),
             recovery_outcome: None,
             door: Door::default(),
             gathering: Gathering::default(),
@@ -217,6 +220,11 @@ impl Proxy {
         let absent: Vec<String> = self.plan.absent.iter().map(ToString::to_string).collect();
         let detail = format!("min_replicas is {minimum}, and {} are absent", absent.join(", "));
         Some(Refusal::later(Code::NotEnoughReplicas, detail, RETRY_AFTER_MS))
+    }
+
+    /// Tells whose idempotency id the next request carries.
+    pub const fn set_id_scope(&mut self, scope: IdScope) {
+        self.id_scope = scope;
     }
 
     /// Clients speak for no epoch; everybody else must speak for this one.

@@ -119,7 +119,13 @@ impl Process for NodeProcess {
         let mut s = Surroundings { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {
             Input::Boot => node.start(&mut s),
-            Input::Message(envelope) => node.step(&mut s, NodeEvent::Message(*envelope)),
+            Input::Message(envelope) => {
+                if envelope.from.role == Role::Client {
+                    let principal = crate::workload::principal(envelope.from.node).into();
+                    node.set_id_scope(envelope.from.peer(), common::IdScope::new(principal, true));
+                }
+                node.step(&mut s, NodeEvent::Message(*envelope));
+            }
             Input::PeerDown(peer) => node.step(&mut s, NodeEvent::PeerDown(peer)),
             Input::Timer(TimerKey { role, epoch, timer }) => {
                 node.step(&mut s, NodeEvent::Timer(node::TimerKey { role, epoch, timer }));

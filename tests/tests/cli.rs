@@ -320,3 +320,27 @@ fn a_reader_that_goes_ends_a_verb_quietly() {
         assert_eq!(String::from_utf8_lossy(&ended.stderr), "");
     }
 }
+
+#[test]
+fn a_read_in_a_script_protects_a_tables_row() {
+    let stage = Stage::new();
+    stage.node.cli(&["table", "create", "seats"]);
+    stage.node.cli(&["stream", "create", "mail"]);
+    let seen = stage.txn("put seats 12A free").with_code(0).one_json()["version"].clone();
+    let booked =
+        ["id 1\nput seats 12A first"; 2].map(|script| stage.txn(script).with_code(0).one_json());
+    assert_eq!(booked.map(|result| result["repeat"].clone()), [false, true]);
+    for script in [
+        "read 12A\nput seats 12A second",
+        "read 12 13\ndelete seats 12B",
+        "read-row seats 12A\nappend mail booked",
+        "read 12A\nappend mail booked",
+    ] {
+        let result = stage.txn(&format!("at {seen}\nread other\n{script}")).with_code(1).one_json();
+        let is_too_old = result["outcome"] == "too_old";
+        assert!(
+            is_too_old || result["conflicting_reads"] == serde_json::json!([1]),
+            "{script}: {result}"
+        );
+    }
+}

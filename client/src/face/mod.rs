@@ -225,13 +225,14 @@ impl Client {
         self.pull_from(PullFrom::after(streams.into_iter().collect(), after)).await
     }
 
-    /// Pulls with expected offsets, or only what a [`Filter`](common::Filter) wants.
+    /// Pulls with expected offsets, or only what a [`Filter`](common::Filter) wants. Every pull of a client
+    /// ends [when a stream is deleted](PullFrom::until_deleted).
     ///
     /// # Errors
     /// As [`Client::pull`].
     pub async fn pull_from(&self, from: PullFrom) -> Result<Pull, Error> {
         let (reply, opened) = oneshot::channel();
-        let command = Command::OpenPuller(Box::new(from), self.clone(), reply);
+        let command = Command::OpenPuller(Box::new(from.until_deleted()), self.clone(), reply);
         self.commands.send(command).await.map_err(|_| closed())?;
         opened.await.map_err(|_| closed())?
     }

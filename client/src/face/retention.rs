@@ -127,8 +127,21 @@ impl Client {
         ages: Arc<VersionAges>,
         served_for: Duration,
     ) -> Result<Enforced, Error> {
+        self.enforce_retention_within(stream, (ages, served_for), Version::MAX).await
+    }
+
+    /// See [`Session::enforce_retention_within`].
+    ///
+    /// # Errors
+    /// As for [`Client::trim`].
+    pub async fn enforce_retention_within(
+        &self,
+        stream: StreamId,
+        clock: (Arc<VersionAges>, Duration),
+        read_through: Version,
+    ) -> Result<Enforced, Error> {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
-            session.enforce_retention_measured(cx, call, stream, ages, served_for);
+            session.enforce_retention_within(cx, call, stream, clock, read_through);
         };
         expect_answer!(self.call(call).await?, Answer::Enforced)
     }

@@ -6,7 +6,7 @@
 //!                         conflict, exists: somebody defined the name or the id; again with a new R
 //! ```
 
-use common::catalog::{Catalog, Kind, check_name};
+use common::catalog::{Catalog, Entry, Kind, check_name};
 use common::retention::{Change, Policy};
 use common::{Code, Cx, StreamId, Version};
 
@@ -67,6 +67,8 @@ impl Errand {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     pub(super) catalog: Catalog,
+    /// In commit order.
+    pub(super) deletions: Vec<(Version, StreamId)>,
     through: Version,
     puller: Option<PullerId>,
 }
@@ -177,8 +179,8 @@ impl Session {
         errand.is_asking = true;
         let deadline = errand.deadline;
         self.bytes += sealed.bytes;
-        let seen = self.seen.map(|(_, highest)| highest);
-        self.start_commit(cx, Owner::Errand(key), None, sealed, (deadline, seen));
+        let began = self.call_start(cx);
+        self.start_commit(cx, Owner::Errand(key), None, sealed, (deadline, began));
     }
 
     /// The definition, or the change of a retention, has its verdict.
@@ -214,6 +216,13 @@ impl Session {
         }
     }
 
+    /// Waits for changes of the catalog, which may end pullers.
+    pub(super) fn watch_catalog(&mut self, cx: &mut Cx<'_>) {
+        if !self.catalog.puller.is_some_and(|puller| self.is_pulling(puller)) {
+            self.follow_catalog(cx, Version::ZERO);
+        }
+    }
+
     fn follow_catalog(&mut self, cx: &mut Cx<'_>, read_version: Version) {
         let puller = match self.catalog.puller {
             Some(puller) => puller,
@@ -241,6 +250,9 @@ impl Session {
                 for key in waiting {
                     self.ready.insert(Item::Errand(key));
                 }
+                if self.pullers.iter().any(|(id, of)| of.ends_at_deletion && self.is_pulling(*id)) {
+                    self.watch_catalog(cx);
+                }
             }
             Err(error) => {
                 if let Some(puller) = self.catalog.puller.take() {
@@ -256,10 +268,23 @@ impl Session {
         }
     }
 
+    fn note_deletion(&mut self, version: Version, stream: StreamId) {
+        self.catalog.deletions.push((version, stream));
+        for (id, puller) in &mut self.pullers {
+            if puller.note_deletion(version, stream) {
+                self.ready.insert(Item::Puller(*id));
+            }
+        }
+    }
+
     fn take_catalog(&mut self, pulled: &Pulled) -> Result<(), Error> {
         for batch in &pulled.batches {
             for delivered in batch.records()? {
                 self.catalog.catalog.apply(&delivered.record)?;
+                let entry = Entry::from_record(&delivered.record)?;
+                if entry.is_deletion() {
+                    self.note_deletion(batch.version, entry.stream);
+                }
             }
         }
         assert!(pulled.through >= self.catalog.through, "the catalog goes backwards");

@@ -43,11 +43,12 @@ use common::{
     Ranges, Refusal, RequestId, Time, Version,
 };
 
+use super::call_start::CallStart;
 use super::lane::{LaneId, Turn};
 use super::question::{Ask, Reply, unexpected};
 use super::{Answer, Committed, Item, Key, Owner, Session, patience_ms};
 use crate::Error;
-use crate::transaction::{IdChoice, Sealed};
+use crate::transaction::{IdChoice, Repeat, Sealed};
 
 /// A transaction is sent again after a definite refusal or a proven absence, at most so often.
 const ATTEMPTS_MAX: u32 = 16;
@@ -67,6 +68,7 @@ pub(super) struct Commit {
     /// Without numbers; with the id and the read version of the current attempt.
     request: CommitRequest,
     id: IdChoice,
+    repeat: Option<Repeat>,
     pinned: bool,
     bytes: u64,
     deadline: Time,
@@ -77,6 +79,8 @@ pub(super) struct Commit {
     timeouts: u32,
     /// Whether a fence of the current id has been sent.
     fenced: bool,
+    /// A copy without a response may be the commit that a lookup finds.
+    is_in_doubt: bool,
     /// Whether the caller's id is known unused at the read version.
     is_checked: bool,
     /// The question to a log server that is on its way: one at a time, so an answer fits the phase.
@@ -84,8 +88,7 @@ pub(super) struct Commit {
     /// The id counts as unused at or below this version, whatever the log forgets later. A caller's id counts
     /// so at the beginning: who uses one again must do so while the log remembers it.
     absent_through: Version,
-    /// The highest version that was known when the call was made: recoveries jump far while it waits.
-    began: Option<Version>,
+    began: CallStart,
 }
 
 #[derive(Clone, Debug)]
@@ -186,11 +189,11 @@ impl Session {
         owner: Owner,
         lane: Option<LaneId>,
         sealed: Sealed,
-        (deadline, began): (Time, Option<Version>),
+        (deadline, began): (Time, CallStart),
     ) {
-        let Sealed { mut request, id, pinned, bytes } = sealed;
+        let Sealed { mut request, id, repeat, pinned, bytes } = sealed;
         request.id = match id {
-            IdChoice::Session => Some(IdempotencyId(cx.rng.bytes16())),
+            IdChoice::Session => Some(IdempotencyId::generated(cx.rng.bytes16())),
             IdChoice::Caller(id) | IdChoice::CallerFresh(id) => Some(id),
             IdChoice::None => None,
         };
@@ -202,6 +205,7 @@ impl Session {
             lane,
             request,
             id,
+            repeat,
             pinned,
             bytes,
             deadline,
@@ -210,6 +214,7 @@ impl Session {
             attempts: 0,
             timeouts: 0,
             fenced: false,
+            is_in_doubt: false,
             is_checked: false,
             asked: None,
             absent_through: Version::ZERO,
@@ -279,8 +284,7 @@ impl Session {
             // Another call may be using a caller's at this time. What log servers had to forget that soon
             // makes the error; of what is older the caller knows how long ids are remembered.
             IdChoice::Caller(_) if commit.attempts == 0 => {
-                let first = self.seen.map(|(first, _)| first);
-                let began = commit.began.or(first).unwrap_or(read_version).min(read_version);
+                let began = commit.began.version(cx, self.cluster.epoch(), read_version);
                 began.minus_saturating(OTHER_CALL_VERSIONS)
             }
             IdChoice::Caller(_) => commit.absent_through,
@@ -335,6 +339,7 @@ impl Session {
         let sent = Sent { proxy, number, answered_below, epoch, since: cx.now, wait };
         commit.phase = if is_fence { Phase::FenceSent(sent) } else { Phase::Sent(sent) };
         commit.fenced |= is_fence;
+        commit.is_in_doubt |= is_fence;
         cx.send(proxy, epoch, request);
         self.wake_sent(cx, key);
     }
@@ -405,7 +410,7 @@ impl Session {
                 continue;
             }
             if cx.planted(Plant::NewIdOnRetry) && matches!(commit.phase, Phase::Sent(_)) {
-                commit.request.id = Some(IdempotencyId(cx.rng.bytes16()));
+                commit.request.id = Some(IdempotencyId::generated(cx.rng.bytes16()));
                 commit.phase = Phase::Send;
                 self.alarms.clear(Item::Commit(key));
                 self.ready.insert(Item::Commit(key));

@@ -35,6 +35,7 @@
 //! the proxies of another; everything else speaks for no epoch.
 
 mod alarms;
+mod call_start;
 mod catalog;
 mod cluster;
 mod commit;
@@ -68,6 +69,7 @@ pub use retention::{CursorStart, Enforced, NewCursor};
 use crate::transaction::Sealed;
 use crate::{Batch, Error, Transaction};
 use alarms::{Alarms, TICK};
+use call_start::CallStart;
 use cluster::{Cluster, Learned, QUESTION_NUMBERS};
 use commit::Commit;
 use errand::Errand;
@@ -228,9 +230,7 @@ pub struct Completion {
 #[derive(Clone, Debug)]
 struct Waiting {
     call: CallId,
-    submitted: Time,
-    /// The highest version that was known then.
-    seen: Option<Version>,
+    began: CallStart,
     task: Task,
 }
 
@@ -274,8 +274,8 @@ pub struct Session {
     serves_since: (WallTime, Time),
     /// The newest version that is known durable everywhere, and when that became known.
     newest: Option<(Version, Time)>,
-    /// The first version that was ever known so, and the highest, of whatever epoch.
-    seen: Option<(Version, Version)>,
+    /// The highest that was ever known so, of whatever epoch.
+    seen: Version,
     /// The question for a newer one.
     floor: Option<Key>,
     shared_reads: SharedReads,
@@ -311,7 +311,7 @@ impl Session {
             retention: retention::Follower::default(),
             serves_since: (WallTime(0), Time::ZERO),
             newest: None,
-            seen: None,
+            seen: Version::ZERO,
             floor: None,
             shared_reads: SharedReads::default(),
             ready: BTreeSet::new(),
@@ -488,8 +488,7 @@ impl Session {
             return self.refuse_call(cx, call, lane, Error::new(Code::Overloaded, detail));
         }
         self.bytes += bytes;
-        let seen = self.seen.map(|(_, highest)| highest);
-        self.waiting.push_back(Waiting { call, submitted: cx.now, seen, task });
+        self.waiting.push_back(Waiting { call, began: self.call_start(cx), task });
         self.pump(cx);
     }
 
@@ -633,25 +632,24 @@ impl Session {
     fn admit(&mut self, cx: &mut Cx<'_>) {
         while (self.in_flight.len() as u64) < cx.knobs.client_in_flight_max {
             let Some(waiting) = self.waiting.pop_front() else { break };
-            let Waiting { call, submitted, seen, task } = waiting;
+            let Waiting { call, began, task } = waiting;
             self.in_flight.insert(call);
             let wait = core::time::Duration::from_millis(cx.knobs.client_timeout_ms);
-            self.start(cx, call, (submitted.plus(wait), seen), task);
+            self.start(cx, call, (began.at.plus(wait), began), task);
         }
     }
 
-    /// Starts a call that was made while `seen` was the highest version that was known.
     fn start(
         &mut self,
         cx: &mut Cx<'_>,
         call: CallId,
-        (deadline, seen): (Time, Option<Version>),
+        (deadline, began): (Time, CallStart),
         task: Task,
     ) {
         let owner = Owner::Call(call);
         match task {
             Task::Commit(sealed, lane) => {
-                self.start_commit(cx, owner, lane, *sealed, (deadline, seen))
+                self.start_commit(cx, owner, lane, *sealed, (deadline, began))
             }
             Task::ReadVersion => {
                 self.ask(cx, owner, question::Ask::ReadVersion, Some(deadline));
@@ -722,8 +720,7 @@ impl Session {
     }
 
     fn saw(&mut self, version: Version, now: Time) {
-        let (first, highest) = self.seen.unwrap_or((version, version));
-        self.seen = Some((first.min(version), highest.max(version)));
+        self.seen = self.seen.max(version);
         if self.newest.is_none_or(|(newest, _)| newest < version) {
             self.newest = Some((version, now));
         }

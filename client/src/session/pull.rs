@@ -55,6 +55,7 @@ pub struct PullFrom {
     filter: Filter,
     bytes_max: Option<u64>,
     is_raw: bool,
+    ends_at_deletion: bool,
 }
 
 impl PullFrom {
@@ -95,6 +96,14 @@ impl PullFrom {
     #[must_use]
     pub const fn raw(mut self) -> Self {
         self.is_raw = true;
+        self
+    }
+
+    /// Fails with [`Code::UnknownStream`] on reaching the deletion of one of the streams, instead of waiting
+    /// for ever. The session follows the catalog for this. A [raw](PullFrom::raw) pull ignores it.
+    #[must_use]
+    pub const fn until_deleted(mut self) -> Self {
+        self.ends_at_deletion = true;
         self
     }
 }
@@ -162,9 +171,22 @@ pub(super) struct Puller {
     /// Those that refused or did not answer: asked again when there is no other.
     busy: BTreeSet<Endpoint>,
     failed: Option<Error>,
+    pub(super) ends_at_deletion: bool,
+    /// The first known deletion of one of its streams, if it ends there.
+    deletion: Option<(Version, StreamId)>,
 }
 
 impl Puller {
+    /// Returns whether this ends the puller earlier.
+    pub(super) fn note_deletion(&mut self, version: Version, stream: StreamId) -> bool {
+        let is_read = self.ends_at_deletion && self.streams.binary_search(&stream).is_ok();
+        let is_first = is_read && self.deletion.is_none();
+        if is_first {
+            (self.deletion, self.want) = (Some((version, stream)), self.want.max(version));
+        }
+        is_first
+    }
+
     pub(super) fn check(&self) {
         for group in &self.groups {
             let first = group.fetched.front().map_or(group.through, |batch| batch.version);
@@ -219,7 +241,8 @@ impl Session {
 
     pub(super) fn insert_puller(&mut self, cx: &mut Cx<'_>, from: PullFrom) -> PullerId {
         let puller = PullerId(self.key().0);
-        let PullFrom { streams, after, expected, filter, bytes_max, is_raw } = from;
+        let PullFrom { streams, after, expected, filter, bytes_max, is_raw, ends_at_deletion } =
+            from;
         let filter = if is_raw { Filter::default() } else { filter };
         self.pullers.insert(
             puller,
@@ -242,8 +265,14 @@ impl Session {
                 avoided: BTreeSet::new(),
                 busy: BTreeSet::new(),
                 failed: None,
+                ends_at_deletion: ends_at_deletion && !is_raw,
+                deletion: None,
             },
         );
+        let new = self.pullers.get_mut(&puller).expect("it was just inserted");
+        for (version, stream) in self.catalog.deletions.iter().take_while(|_| ends_at_deletion) {
+            new.note_deletion(*version, *stream);
+        }
         puller
     }
 
@@ -257,7 +286,10 @@ impl Session {
                     Error::new(Code::LimitExceeded, "this puller already has a pending pull");
                 self.complete(call, Err(error));
             }
-            Some(_) => {
+            Some(found) => {
+                if found.ends_at_deletion {
+                    self.watch_catalog(cx);
+                }
                 self.want_pull(puller, Waiter::Call(call), want);
                 self.pump(cx);
             }
@@ -292,6 +324,10 @@ impl Session {
         }
     }
 
+    pub(super) fn is_pulling(&self, puller: PullerId) -> bool {
+        self.pullers.get(&puller).is_some_and(|found| found.waiter.is_some())
+    }
+
     pub(super) fn want_pull(&mut self, puller: PullerId, waiter: Waiter, want: Version) {
         let found = self.pullers.get_mut(&puller).expect("the caller has looked it up");
         found.waiter = Some(waiter);
@@ -304,6 +340,11 @@ impl Session {
         let Some(found) = self.pullers.get_mut(&puller) else { return true };
         if found.failed.is_some() {
             self.deliver_pulled(cx, puller);
+            return true;
+        }
+        if let Some((version, stream)) = found.deletion.filter(|(at, _)| found.position >= *at) {
+            let detail = format!("stream {stream} was deleted at {version}");
+            self.fail_puller(cx, puller, Error::new(Code::UnknownStream, detail));
             return true;
         }
         if found.groups.is_empty() && (found.waiter.is_none() || !self.gather_groups(puller)) {

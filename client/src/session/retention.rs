@@ -95,7 +95,8 @@ pub(super) enum Want {
     ManagedTrim {
         through: Version,
     },
-    Enforce(Clock),
+    /// With the version beyond which cursors alone must not trim.
+    Enforce(Clock, Version),
     Tidy,
 }
 
@@ -220,7 +221,7 @@ impl Session {
         stream: StreamId,
         served_since: WallTime,
     ) {
-        self.retain(cx, call, stream, Want::Enforce(Clock::Wall { served_since }));
+        self.retain(cx, call, stream, Want::Enforce(Clock::Wall { served_since }, Version::MAX));
     }
 
     /// Trims a stream as far as its cursors and its policy allow, by measured ages: no wall clock matters.
@@ -233,7 +234,21 @@ impl Session {
         ages: Arc<VersionAges>,
         served_for: Duration,
     ) {
-        self.retain(cx, call, stream, Want::Enforce(Clock::Measured { ages, served_for }));
+        self.enforce_retention_within(cx, call, stream, (ages, served_for), Version::MAX);
+    }
+
+    /// Like [`Session::enforce_retention_measured`], for a stream with readers that have no cursor and have
+    /// passed `read_through`. They hold data as a cursor does, unless the stream has a policy.
+    pub fn enforce_retention_within(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        stream: StreamId,
+        (ages, served_for): (Arc<VersionAges>, Duration),
+        read_through: Version,
+    ) {
+        let clock = Clock::Measured { ages, served_for };
+        self.retain(cx, call, stream, Want::Enforce(clock, read_through));
     }
 
     /// Lets the records go that the ledger does not need any more.
@@ -429,9 +444,9 @@ impl Session {
             Want::Trim { through } | Want::ManagedTrim { through } => {
                 decide_trim(cx, stream, &entry, through.min(read_version))
             }
-            Want::Enforce(clock) => {
-                let entry = (entry, &clock);
-                self.decide_enforce(cx, stream, entry, &located, read_version)
+            Want::Enforce(clock, read_through) => {
+                let limit = if entry.policy.is_none() { read_through } else { Version::MAX };
+                self.decide_enforce(cx, stream, (entry, &clock), &located, read_version.min(limit))
             }
             Want::Tidy => self.decide_tidy(read_version, has_written),
         }
@@ -445,7 +460,7 @@ impl Session {
         stream: StreamId,
         (mut entry, clock): (Retention, &Clock),
         located: &[Version],
-        read_version: Version,
+        floor_max: Version,
     ) -> Decision {
         // A policy that is changed meanwhile is a conflict.
         if let Some(place) = places(&entry.policy, clock, cx.wall).nth(located.len()) {
@@ -472,7 +487,7 @@ impl Session {
             *by_age = ages.older_than(Duration::from_millis(entry.policy.age_ms)).min(*by_age);
         }
         let by_policy = bounds.into_iter().max();
-        let mut floor = entry.allowed(by_policy).min(read_version).max(entry.floor);
+        let mut floor = entry.allowed(by_policy).min(floor_max).max(entry.floor);
         if cx.planted(Plant::FloorOverCursors) {
             let highest = entry.cursors.values().map(|cursor| cursor.through).max();
             floor = floor.max(highest.unwrap_or(floor));
@@ -544,7 +559,7 @@ impl Session {
         let Work::Retention(work) = &mut errand.work else { panic!("{key:?} retains") };
         transaction.read_version(work.read_version.expect("the ledger is known through it"));
         let to_record = match work.want {
-            Want::ManagedPolicy(_) | Want::ManagedTrim { .. } | Want::Enforce(_) | Want::Tidy => {
+            Want::ManagedPolicy(_) | Want::ManagedTrim { .. } | Want::Enforce(..) | Want::Tidy => {
                 Change::to_managed_record
             }
             _ => Change::to_record,
@@ -561,8 +576,8 @@ impl Session {
         errand.is_asking = true;
         let deadline = errand.deadline;
         self.bytes += sealed.bytes;
-        let seen = self.seen.map(|(_, highest)| highest);
-        self.start_commit(cx, Owner::Errand(key), None, sealed, (deadline, seen));
+        let began = self.call_start(cx);
+        self.start_commit(cx, Owner::Errand(key), None, sealed, (deadline, began));
     }
 
     /// The change has its verdict.

@@ -82,6 +82,37 @@ pub async fn load<S: Default>(
     .await
 }
 
+/// Whether a stream's oldest records are in its snapshot, so that a pull from its trim would miss them.
+///
+/// # Errors
+/// As [`Snapshot::latest`].
+pub async fn holds_oldest(handle: &SessionHandle, state: &StreamState) -> Result<bool, Error> {
+    if state.first_offset == Offset::ZERO {
+        return Ok(false);
+    }
+    Ok(Snapshot::latest(handle, state.stream).await?.is_some_and(|snapshot| {
+        snapshot.record_count > 0
+            && snapshot.start_offset < state.first_offset
+            && snapshot.covers(state.first_offset)
+    }))
+}
+
+/// Fails with [`Code::Trimmed`] if the snapshot [holds the oldest records](holds_oldest).
+///
+/// # Errors
+/// Also as [`Snapshot::latest`].
+pub async fn check_pull_is_whole(handle: &SessionHandle, state: &StreamState) -> Result<(), Error> {
+    if !holds_oldest(handle, state).await? {
+        return Ok(());
+    }
+    let detail = format!(
+        "the oldest records of {} are in its snapshot, which only tables, views and Kafka consumers read; \
+         for the later ones, start after version {}",
+        state.stream, state.trimmed_through.0
+    );
+    Err(Error::new(Code::Trimmed, detail))
+}
+
 /// Estimates the size of a stream's records from `offset` on, by their mean size.
 #[must_use]
 pub fn bytes_from(state: &StreamState, offset: Offset) -> u64 {

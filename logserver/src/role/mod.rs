@@ -210,6 +210,7 @@ impl LogServer {
             Event::PeerDown(peer) => {
                 self.pulls.forget(peer);
                 self.seeks.forget(peer);
+                self.ids.forget_asker(peer);
                 self.mends.forget(peer);
             }
         }

@@ -34,6 +34,20 @@ pub(crate) enum Principal {
     Anonymous,
 }
 
+impl Principal {
+    /// Stored with its idempotency ids, so it must not change. Zero stands for any principal.
+    pub(crate) fn id_owner(&self) -> u64 {
+        match self {
+            Self::Anonymous => 1,
+            Self::Node => 2,
+            Self::Named(name) => {
+                let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+                u64::from_le_bytes(*hash.as_ref().first_chunk().expect("32 bytes")).max(3)
+            }
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Protocol {
     Native,

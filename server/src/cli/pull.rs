@@ -34,7 +34,7 @@ pub(crate) struct PullArgs {
     #[arg(long, value_name = "VERSION")]
     from: Option<u64>,
     /// Starts at this cursor and advances it past the printed records.
-    #[arg(long, value_name = "NAME", conflicts_with = "from")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["from", "until"])]
     cursor: Option<String>,
     /// Keeps printing new commits.
     #[arg(long, short)]
@@ -125,7 +125,9 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 }
                 (None, BTreeMap::from([(Version(from), streams)]))
             }
-            (None, None, _) => (None, by_trim_position(&client, &streams).await?),
+            (None, None, _) => {
+                (None, by_trim_position(&client, &streams, shortage.is_none()).await?)
+            }
         };
         let mut printer = Printer { args, output, client, names, cursor, printed: 0 };
         // A pull has one start for all its streams, so it is reopened wherever more streams begin.
@@ -173,8 +175,15 @@ async fn check_committed(client: &Client, from: Version) -> Result<()> {
 async fn by_trim_position(
     client: &Client,
     streams: &[StreamId],
+    has_catalog: bool,
 ) -> Result<BTreeMap<Version, Vec<StreamId>>> {
     let states = client.describe_streams(streams.iter().copied()).await?;
+    if has_catalog {
+        client.handle().check_not_deleted(streams.to_vec()).await?;
+        for state in &states {
+            client::snapshot::check_pull_is_whole(client.handle(), state).await?;
+        }
+    }
     let mut starts: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (stream, state) in streams.iter().zip(states) {
         starts.entry(state.trimmed_through).or_default().push(*stream);

@@ -1,12 +1,14 @@
 //! `millrace txn`: a small script of reads and writes, for trying conflicts by hand.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use client::Transaction;
 use client::face::Client;
-use common::{Code, IdempotencyId, Refusal, Version};
+use client::{Transaction, conflict_key};
+use common::catalog::{Catalog, Kind};
+use common::{Code, IdempotencyId, Refusal, StreamId, Version};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -24,12 +26,14 @@ const STATEMENT_WORDS_MAX: usize = 4;
 #[command(after_help = "Statements, one per line:\n  \
     at VERSION | at now           sets the read version (default: now)\n  \
     read KEY | read BEGIN END     declares a read of a key or half-open range\n  \
+    read-row TABLE KEY            declares a read of a table's row\n  \
     write KEY | write BEGIN END   declares a write of a key or half-open range\n  \
     append STREAM VALUE           adds a record without a key\n  \
     put STREAM KEY VALUE          adds a keyed record\n  \
     delete STREAM KEY             adds a tombstone\n  \
     id 32-HEX-DIGITS              sets the idempotency id\n  \
     commit                        commits and prints the outcome; implied at the end\n\n\
+    `read` also covers the rows with those keys in all tables.\n\
     A line that starts with # is a comment. In keys and values, \\xNN is a byte and \\_ a space.\n\
     A conflict does not stop the script; the exit code is that of the last commit.\n\n\
     Example:\n  printf 'read a\\nwrite a\\nput orders a 1\\ncommit\\n' | millrace txn --dir ./data")]
@@ -93,10 +97,18 @@ fn with_code(error: anyhow::Error) -> anyhow::Error {
 struct Draft {
     transaction: Transaction,
     read_version: Option<Version>,
-    has_reads: bool,
+    /// In the order of the script.
+    reads: Vec<Read>,
+    repeat: Option<client::Repeat>,
     /// The total size of the keys and values.
     bytes: usize,
     last_line: Option<u64>,
+}
+
+enum Read {
+    Key(Vec<u8>),
+    Range(Vec<u8>, Vec<u8>),
+    Row,
 }
 
 impl Draft {
@@ -118,12 +130,22 @@ impl Draft {
                 self.read_version = Some(Version(number.context("expected a version or `now`")?));
             }
             ["read", key] => {
-                self.has_reads = true;
-                self.transaction.read_point(&bytes(key)?);
+                let key = bytes(key)?;
+                self.transaction.read_point(&key);
+                self.reads.push(Read::Key(key));
             }
             ["read", begin, end] => {
-                self.has_reads = true;
-                self.transaction.read(&bytes(begin)?, &bytes(end)?);
+                let (begin, end) = (bytes(begin)?, bytes(end)?);
+                self.transaction.read(&begin, &end);
+                self.reads.push(Read::Range(begin, end));
+            }
+            ["read-row", name, key] => {
+                let table = client.handle().find_of_kind(name.to_owned(), Kind::Table).await?;
+                let missing =
+                    || Refusal::new(Code::UnknownStream, format!("no table is named {name:?}"));
+                self.transaction
+                    .read_point(&conflict_key(table.ok_or_else(missing)?, &bytes(key)?));
+                self.reads.push(Read::Row);
             }
             ["write", key] => {
                 self.transaction.write_point(&bytes(key)?);
@@ -142,13 +164,17 @@ impl Draft {
                 self.transaction.delete(find_stream(client, stream).await?, bytes(key)?);
             }
             ["id", id] => {
-                self.transaction.idempotency_id(parse_id(id)?);
+                self.repeat = Some(self.transaction.idempotency_id(parse_id(id)?).watch_repeat());
             }
             // Keys and values may start with #, so a trailing comment would be ambiguous.
             _ if words.iter().any(|word| word.starts_with('#')) => {
                 bail!("a comment needs its own line")
             }
-            ["at" | "read" | "write" | "append" | "put" | "delete" | "id" | "commit", ..] => {
+            [
+                "at" | "read" | "read-row" | "write" | "append" | "put" | "delete" | "id"
+                | "commit",
+                ..,
+            ] => {
                 bail!(r"wrong number of arguments (write a space as \_); see `millrace txn --help`")
             }
             _ => bail!("unknown statement; see `millrace txn --help`"),
@@ -156,8 +182,29 @@ impl Draft {
         Ok(())
     }
 
+    /// A table's rows conflict under keys of their own. Returns the statement of each declared read.
+    async fn read_rows(&mut self, client: &Client) -> Result<Vec<u32>> {
+        let mut statements = Vec::from_iter((0..).take(self.reads.len()));
+        if self.reads.iter().all(|read| matches!(read, Read::Row)) {
+            return Ok(statements);
+        }
+        for table in visible_tables(client).await? {
+            for (statement, read) in (0..).zip(&self.reads) {
+                let row = |key: &[u8]| conflict_key(table, key);
+                match read {
+                    Read::Key(key) => self.transaction.read_point(&row(key)),
+                    Read::Range(begin, end) => self.transaction.read(&row(begin), &row(end)),
+                    Read::Row => continue,
+                };
+                statements.push(statement);
+            }
+        }
+        Ok(statements)
+    }
+
     async fn commit(mut self, client: &Client, output: Output) -> Result<Exit> {
-        if self.has_reads && self.read_version.is_none() {
+        let statements = self.read_rows(client).await?;
+        if !self.reads.is_empty() && self.read_version.is_none() {
             self.read_version = Some(client.read_version().await?);
         }
         if let Some(version) = self.read_version {
@@ -171,20 +218,25 @@ impl Draft {
                     .iter()
                     .map(|(stream, offset)| json!([stream.0, offset.map(|offset| offset.0)]))
                     .collect();
+                let is_repeat = self.repeat.is_some_and(|repeat| repeat.happened());
                 let json = json!({
                     "outcome": "committed",
+                    "repeat": is_repeat,
                     "version": committed.position.version.0,
                     "index": committed.position.index,
                     "offsets": offsets,
                 });
-                output.print(&json, || format!("committed at {}", committed.position))?;
+                let note = if is_repeat { " (a repeat; nothing was stored)" } else { "" };
+                output.print(&json, || format!("committed at {}{note}", committed.position))?;
                 Ok(Exit::Done)
             }
             Err(error) if matches!(error.code(), Code::Conflict | Code::TooOld) => {
-                let ranges = match &error {
-                    client::Error::Retry { conflicts, .. } => conflicts.clone(),
-                    _ => Vec::new(),
+                let conflicts = match &error {
+                    client::Error::Retry { conflicts, .. } => &conflicts[..],
+                    _ => &[],
                 };
+                let ranges = conflicts.iter().filter_map(|index| statements.get(*index as usize));
+                let ranges = Vec::from_iter(BTreeSet::from_iter(ranges));
                 let name = error.code().name();
                 let json = json!({"outcome": name, "conflicting_reads": ranges});
                 output.print(&json, || format!("{name}: {error} (reads {ranges:?})"))?;
@@ -193,6 +245,23 @@ impl Draft {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// The tables on which this principal has a grant. It cannot have read the others.
+async fn visible_tables(client: &Client) -> Result<Vec<StreamId>> {
+    let select = |catalog: &Catalog| Vec::from_iter(catalog.tables());
+    let all = client.handle().catalog(select).await?;
+    if all.is_empty() || client.describe_streams(all.clone()).await.is_ok() {
+        return Ok(all);
+    }
+    let mut visible = Vec::new();
+    for table in all {
+        match client.describe_streams([table]).await {
+            Err(error) if error.code() == Code::PermissionDenied => {}
+            described => visible.push(described.map(|_| table)?),
+        }
+    }
+    Ok(visible)
 }
 
 fn parse_id(hex: &str) -> Result<IdempotencyId> {

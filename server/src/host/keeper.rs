@@ -34,6 +34,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
+use super::groups::Groups;
 use super::purge::Purge;
 use super::tables;
 
@@ -93,7 +94,7 @@ impl KeeperThread {
         let thread = std::thread::Builder::new()
             .name("retention".to_owned())
             .spawn(move || {
-                runtime.block_on(async {
+                tokio::task::LocalSet::new().block_on(&runtime, async {
                     tokio::select! {
                         biased;
                         _ = stopped => {}
@@ -143,6 +144,7 @@ struct Done {
     ages: AgesFile,
     /// The floors that were enforced, by stream.
     carried_out: BTreeMap<StreamId, Version>,
+    groups: Groups,
     purge: Purge,
     audit: AuditRetention,
     duty: watch::Sender<tables::Duty>,
@@ -155,6 +157,7 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
         served_since: Instant::now(),
         ages: options.ages.clone(),
         carried_out: BTreeMap::new(),
+        groups: Groups::default(),
         purge: Purge::new(options.pull_streams_max),
         audit: options.audit.clone(),
         duty: watch::Sender::new(None),
@@ -247,9 +250,15 @@ async fn pass(
             is_held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
         };
         let due: Vec<StreamId> = all.iter().filter(is_due).map(|(stream, _)| *stream).collect();
+        let passed = done.groups.passed(client, &all).await;
+        // Policies are enforced even if the groups' offsets are unknown.
+        let known = passed.as_ref().ok();
+        let read_through =
+            |stream| known.and_then(|passed| passed.get(&stream)).copied().unwrap_or(Version::ZERO);
         for some in due.chunks(IN_FLIGHT) {
-            failed = enforce(client, some, report, done).await.err().or(failed);
+            failed = enforce(client, some, read_through, report, done).await.err().or(failed);
         }
+        failed = passed.err().or(failed);
         // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
         failed = done.purge.pass(client, &all).await.err().or(failed);
         failed = tidy(client).await.err().or(failed);
@@ -276,15 +285,17 @@ pub(super) fn is_held(retention: &Retention) -> bool {
 async fn enforce(
     client: &Client,
     streams: &[StreamId],
+    read_through: impl Fn(StreamId) -> Version,
     report: &Mutex<Report>,
     done: &mut Done,
 ) -> Result<()> {
     let served_for = done.served_since.elapsed();
     let mut enforcing = tokio::task::JoinSet::new();
     for stream in streams.iter().copied() {
-        let (client, ages) = (client.clone(), done.ages.ages());
+        let (client, clock, limit) =
+            (client.clone(), (done.ages.ages(), served_for), read_through(stream));
         enforcing.spawn(async move {
-            (stream, client.enforce_retention_measured(stream, ages, served_for).await)
+            (stream, client.enforce_retention_within(stream, clock, limit).await)
         });
     }
     let mut result = Ok(());

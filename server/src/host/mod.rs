@@ -18,6 +18,7 @@ mod certificate;
 mod directory;
 mod expiry;
 mod gateway;
+mod groups;
 mod guard;
 mod identity;
 mod idle;

@@ -23,15 +23,18 @@ use common::quic::{
 };
 use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN, WireError};
 use common::{
-    Code, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Refusal, RequestId, Role, Version,
+    Code, Endpoint, Epoch, IdScope, Incarnation, Message, NodeId, Peer, Refusal, RequestId, Role,
+    Version,
 };
 use node::NodeEvent;
 
 use super::Host;
 use super::guard::Guard;
 use super::mesh::is_shutdown;
-use crate::access::Caller;
+use crate::access::{Caller, Principal};
 
+/// From this protocol on, clients mark the idempotency ids that they generate.
+const GENERATED_IDS_PROTOCOL: u16 = 4;
 /// Answers to pulls that wait to be sent, of all clients together: there may be many on slow links. The
 /// second half is for those that have nothing waiting, so that a few can't take all of it.
 const ANSWERS_BYTES_MAX: usize = 1 << 30;
@@ -485,6 +488,20 @@ impl Host {
             // If the leader heard of it, it would be given roles that it cannot be told of.
             let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
             return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
+        }
+        let id = match &envelope.message {
+            Message::CommitRequest(request) => request.id,
+            Message::FindId(find) => Some(find.id),
+            _ => None,
+        };
+        if known.is_client && id.is_some_and(|id| !id.is_generated()) {
+            let principal = match &known.caller {
+                Some(caller) => caller.principal.id_owner(),
+                None if self.peers.guard.is_some() => Principal::Node.id_owner(),
+                None => 0,
+            };
+            let scope = IdScope::new(principal, known.protocol >= GENERATED_IDS_PROTOCOL);
+            self.node.set_id_scope(envelope.from.peer(), scope);
         }
         let is_old_node = !known.is_client && known.protocol == 1;
         if !known.is_client {

@@ -1,11 +1,12 @@
 //! Writers race to create, append to and delete one name. Each new stream must have an unused id and start
 //! at offset 0. Once a deletion has returned, every writer tries to append through its proxy and must fail.
+//! A reader at the stream's end must fail too.
 
 use std::collections::BTreeSet;
 
-use client::session::{Answer, Session};
+use client::session::{Answer, PullFrom, PullerId, Session};
 use client::{Error, Transaction};
-use common::{Code, Cx, Offset, Prng, StreamId};
+use common::{Code, Cx, Offset, Prng, StreamId, Version};
 
 use super::actor::Io;
 use super::writer::{Doing, Writer};
@@ -31,6 +32,19 @@ pub(super) enum Deleting {
     Append(StreamId),
     Delete(StreamId),
     AppendAfter(StreamId),
+    Read(PullerId),
+    /// After the deletion: a version above it, and then the catalog at that version.
+    ReadVersion(StreamId),
+    ReadCatalog(StreamId, Version),
+}
+
+/// A pull at the end of a stream.
+#[derive(Debug)]
+pub(super) struct Reader {
+    puller: PullerId,
+    stream: StreamId,
+    /// The session knows that the stream was deleted at or below this version.
+    deleted_by: Option<Version>,
 }
 
 /// The operation's share of the mix. A quarter of the seeds have it.
@@ -76,11 +90,47 @@ impl Writer {
             (Deleting::Append(stream), Ok(Answer::Committed(committed)))
                 if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO) =>
             {
+                self.read_from_end(cx, session, io, stream, committed.position.version);
                 Deleting::Delete(stream)
             }
             (Deleting::Delete(stream), Ok(Answer::Retained)) => {
                 io.shared.borrow_mut().deletions.last_deleted = Some(stream);
-                return self.write_to_deleted(cx, session, io);
+                self.write_to_deleted(cx, session, io);
+                Deleting::ReadVersion(stream)
+            }
+            (Deleting::ReadVersion(stream), Ok(Answer::ReadVersion(version))) => {
+                Deleting::ReadCatalog(stream, version)
+            }
+            (Deleting::ReadCatalog(stream, version), Ok(Answer::Resolved(_))) => {
+                if let Some(reader) = self.reader.as_mut().filter(|reader| reader.stream == stream)
+                {
+                    reader.deleted_by = Some(version);
+                }
+                return;
+            }
+            (Deleting::Read(puller), _)
+                if self.reader.as_ref().is_none_or(|of| of.puller != puller) =>
+            {
+                return;
+            }
+            (Deleting::Read(puller), Ok(Answer::Pulled(pulled)))
+                if self
+                    .reader
+                    .as_ref()
+                    .and_then(|of| of.deleted_by)
+                    .is_none_or(|by| pulled.after < by) =>
+            {
+                Deleting::Read(puller)
+            }
+            (Deleting::Read(puller), Err(error)) if is_expected(&error) => {
+                self.reader = None;
+                return session.close_puller(cx, puller);
+            }
+            (Deleting::Delete(stream), Err(error)) if is_expected(&error) => {
+                if let Some(reader) = self.reader.take_if(|reader| reader.stream == stream) {
+                    session.close_puller(cx, reader.puller);
+                }
+                return;
             }
             (_, Err(error)) if is_expected(&error) => return,
             (step, result) => {
@@ -89,6 +139,23 @@ impl Writer {
         };
         if !io.shared.borrow().is_stopping {
             self.call_deleting(cx, session, io, next);
+        }
+    }
+
+    fn read_from_end(
+        &mut self,
+        cx: &mut Cx<'_>,
+        session: &mut Session,
+        io: &mut Io,
+        stream: StreamId,
+        end: Version,
+    ) {
+        if self.reader.is_none()
+            && let Ok(puller) =
+                session.open_puller(cx, PullFrom::after(vec![stream], end).until_deleted())
+        {
+            self.reader = Some(Reader { puller, stream, deleted_by: None });
+            self.call_deleting(cx, session, io, Deleting::Read(puller));
         }
     }
 
@@ -101,7 +168,11 @@ impl Writer {
     ) {
         let call = self.start(io, Doing::Delete(step));
         match step {
-            Deleting::Resolve(_) => session.resolve_stream(cx, call, NAME),
+            Deleting::Resolve(_) | Deleting::ReadCatalog(..) => {
+                session.resolve_stream(cx, call, NAME)
+            }
+            Deleting::Read(puller) => session.pull(cx, call, puller, Version::ZERO),
+            Deleting::ReadVersion(_) => session.read_version(cx, call),
             Deleting::Create => session.create_stream(cx, call, NAME),
             Deleting::Delete(stream) => session.delete_streams(cx, call, vec![stream]),
             Deleting::Append(stream) | Deleting::AppendAfter(stream) => {

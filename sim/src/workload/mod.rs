@@ -172,6 +172,8 @@ pub struct Shared {
     /// How many operations each client has begun.
     pub begun: BTreeMap<u64, u64>,
     deletions: deletion::Deletions,
+    /// How many idempotency ids each principal has chosen.
+    id_counts: BTreeMap<u8, u64>,
     pub(crate) expiry: expiry::ExpiryCheck,
     /// If set, every client is a Kafka gateway.
     pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
@@ -191,17 +193,20 @@ pub struct Shared {
 struct Unsettled {
     plan: Plan,
     newest: Version,
-    named: u64,
 }
 
 impl Unsettled {
     /// Whether the log is sure to remember its id still.
     const fn is_remembered(&self, shared: &Shared) -> bool {
         let passed = shared.newest.0.saturating_sub(self.newest.0);
-        let named = shared.next_txn - self.named;
-        // An epoch that nobody has seen yet, and ids that clients draw for themselves, must fit in as well.
-        passed < shared.knobs.id_life_versions / 4 && named < shared.knobs.ids_max / 8
+        // An epoch that nobody has seen yet must fit in as well.
+        passed < shared.knobs.id_life_versions / 4
     }
+}
+
+/// Clients belong to one of two principals.
+pub(crate) const fn principal(client: NodeId) -> u8 {
+    1 + (client.0 % 2) as u8
 }
 
 /// The handle that actors share; a run is one thread.
@@ -241,6 +246,7 @@ impl Shared {
             begun: BTreeMap::new(),
             expiry: expiry::ExpiryCheck::default(),
             deletions: deletion::Deletions::default(),
+            id_counts: BTreeMap::new(),
             kafka: None,
             tables: None,
             auditor: None,

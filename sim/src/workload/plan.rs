@@ -29,7 +29,8 @@ pub(super) enum Span {
 pub(super) enum Naming {
     /// The session's own.
     Session,
-    /// The application's: tried again under the same one.
+    /// The application's: tried again under the same one. Its first byte is the principal, which the cluster
+    /// is not sent, so that the ids of two principals collide.
     Application(IdempotencyId),
     /// None.
     None,
@@ -70,7 +71,10 @@ impl Plan {
         let mut transaction = Transaction::new();
         match self.naming {
             Naming::Session => {}
-            Naming::Application(id) => drop(transaction.idempotency_id(id)),
+            Naming::Application(mut id) => {
+                id.0[0] = 0;
+                transaction.idempotency_id(id);
+            }
             Naming::None => drop(transaction.at_most_once()),
         }
         if let Some(version) = self.read_version {

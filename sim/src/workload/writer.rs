@@ -9,7 +9,7 @@ use common::ages::VersionAges;
 use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 
 use super::actor::{Caller, Io};
-use super::deletion::Deleting;
+use super::deletion::{Deleting, Reader};
 use super::keeper::Keeping;
 use super::plan::{
     Naming, Plan, Span, Write, balance_of, balance_value, event_value, list_of, list_value,
@@ -82,6 +82,8 @@ pub(super) struct Writer {
     has_resubmitted: bool,
     /// The deleted stream that this writer last tried to write to.
     pub(super) tried_deleted: Option<StreamId>,
+    /// Reads the stream that this writer is deleting.
+    pub(super) reader: Option<Reader>,
     /// For enforcing retention.
     pub(super) ages: VersionAges,
 }
@@ -192,7 +194,7 @@ impl Writer {
             Some(3) => self.read_then(cx, session, io, Next::Ranges),
             Some(4) => {
                 let mut plan = events(io, mix);
-                plan.naming = Naming::Application(IdempotencyId(io.rng.bytes16()));
+                plan.naming = next_id(io);
                 self.submit(cx, session, io, plan.clone());
                 self.submit(cx, session, io, plan);
             }
@@ -230,7 +232,7 @@ impl Writer {
             _ => {
                 let mut plan = events(io, mix);
                 if io.rng.chance(1, 2) {
-                    plan.naming = Naming::Application(IdempotencyId(io.rng.bytes16()));
+                    plan.naming = next_id(io);
                 }
                 self.submit(cx, session, io, plan);
             }
@@ -283,9 +285,9 @@ impl Writer {
         session.commit(cx, call, plan.transaction());
         if matches!(plan.naming, Naming::Application(_)) {
             let mut shared = io.shared.borrow_mut();
-            let (newest, named) = (shared.newest, shared.next_txn);
+            let newest = shared.newest;
             let mine = shared.unsettled.entry(io.me.node).or_default();
-            mine.entry(plan.txn).or_insert(Unsettled { plan, newest, named });
+            mine.entry(plan.txn).or_insert(Unsettled { plan, newest });
         }
     }
 
@@ -426,7 +428,8 @@ impl Writer {
             Code::LaneBroken,
             Code::TransactionTooLarge,
         ];
-        if !expected.contains(&code) {
+        let is_evicted = error.refusal().detail.contains("application_ids_max");
+        if !expected.contains(&code) && !is_evicted {
             io.broken(format!("{txn:?} was refused: {error}"));
         }
         let version = match code {
@@ -631,4 +634,14 @@ fn verdict_version(detail: &str) -> Option<Version> {
 /// The epoch that the client knows of.
 fn known_epoch(session: &Session) -> Epoch {
     session.view().map_or(Epoch::ZERO, |view| view.epoch)
+}
+
+/// Each principal numbers its ids from 1.
+fn next_id(io: &Io) -> Naming {
+    let (principal, mut shared) = (super::principal(io.me.node), io.shared.borrow_mut());
+    let count = shared.id_counts.entry(principal).or_default();
+    *count += 1;
+    Naming::Application(IdempotencyId(
+        (u128::from(principal) << 120 | u128::from(*count)).to_be_bytes(),
+    ))
 }

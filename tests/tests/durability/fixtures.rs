@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use tests::{binary, millrace};
 
@@ -53,6 +54,20 @@ fn every_stored_directory_opens_and_takes_appends() {
             assert!(!nodes.logs().contains(warning), "an intact log caused {warning}");
         }
     }
+}
+
+/// 1d1356f stores them in the same way.
+#[test]
+fn idempotency_ids_without_an_owner_still_deduplicate() {
+    let (nodes, _) = &mut unpack(&Path::new(FOLDER).join("894262b-r1-clean.tar.zst"));
+    nodes.start_all().unwrap();
+    let stored = nodes.cli(&["pull", "s0"]).unwrap().pop().unwrap();
+    let id = BASE64_STANDARD.decode(stored["key_base64"].as_str().unwrap()).unwrap();
+    let id = u128::from_be_bytes(id.try_into().unwrap());
+    nodes.cli(&["stream", "create", "other"]).unwrap();
+    let script = format!("id {id:032x}\nappend other x");
+    let refused = nodes.run(nodes.command(&["txn"]), &script).map(drop).unwrap_err();
+    assert!(format!("{refused:?}").contains("id_reused"), "{refused:?}");
 }
 
 #[test]

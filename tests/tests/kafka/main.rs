@@ -98,12 +98,41 @@ fn consumers_and_views_read_a_compacted_stream() {
         assert_eq!(rows, [("a".into(), "3".into()), ("c".into(), "5".into())]);
         assert_eq!(transaction.value(live.view(), other, b"x").unwrap().unwrap(), "y");
 
+        // A plain pull would leave out `a`.
+        assert!(node.try_cli(&["pull", "t"]).stderr.contains("snapshot"));
+        let slice = client.handle().slice(stream, common::Filter::new()).await;
+        assert_eq!(slice.unwrap_err().code(), Code::Trimmed);
+
         // A trim beyond the snapshot must not bring old values back.
         client.trim(stream, Version::MAX).await.unwrap();
+        node.cli(&["pull", "t"]);
         let mut live = client.live_view([stream]).await.unwrap();
         assert_eq!(live.begin().await.unwrap_err().code(), Code::Trimmed);
         assert_eq!(wire.fetch("t", 2).error_code, Kafka::OffsetOutOfRange.code());
     });
+}
+
+#[test]
+fn a_group_holds_back_a_cursor_but_not_a_policy() {
+    let (_directory, node, mut wire) =
+        start(&[SMALL_FILES, &["--retention-seconds", "1"]].concat());
+    for offset in 0..6 {
+        assert_eq!(wire.produce("t", batch(&[Record::append("v")], None)), Ok(offset));
+    }
+    assert_eq!(wire.commit_offset("t", 2), 0);
+    node.cli(&["cursor", "create", "t", "native"]);
+    node.cli(&["pull", "t", "--cursor", "native"]);
+    let trimmed_from = |old: u64| {
+        let first =
+            || node.cli(&["stream", "describe", "t"]).one_json()["first_offset"].as_u64().unwrap();
+        wait_until(|| first() > old);
+        first()
+    };
+    assert_eq!(trimmed_from(0), 2);
+    assert_eq!(wire.commit_offset("t", 3), 0);
+    assert_eq!(trimmed_from(2), 3);
+    node.cli(&["stream", "retain", "t", "--bytes", "1"]);
+    assert!(trimmed_from(3) >= 5);
 }
 
 #[test]

@@ -88,3 +88,27 @@ fn a_frontend_waits_until_the_consumer_has_applied_its_write() {
         db.wait_applied("other", &streams, version).await.unwrap();
     });
 }
+
+#[test]
+fn readers_of_a_deleted_stream_fail() {
+    with_node(async |node, db| {
+        let (kept, doomed) = (db.stream("kept").await.unwrap(), db.stream("doomed").await.unwrap());
+        let both = [&kept, &doomed];
+        db.run(async |tx| both.iter().try_for_each(|stream| tx.append(stream, "x"))).await.unwrap();
+        let mut subscription = db.subscribe("engine", &both, Start::Oldest).await.unwrap();
+        assert_eq!(values(subscription.next_batch().await.unwrap()), "xx");
+        let client = node.client().await;
+        let mut pull =
+            client.pull([doomed.id()], client.read_version().await.unwrap()).await.unwrap();
+
+        node.cli(&["stream", "delete", "doomed", "--force"]);
+        assert_eq!(code(subscription.next_batch().await), Code::UnknownStream);
+        let ended = loop {
+            if let Err(error) = pull.next().await {
+                break error;
+            }
+        };
+        assert_eq!(ended.code(), Code::UnknownStream);
+        assert_eq!(code(db.pull(&both, PullOptions::new()).await), Code::UnknownStream);
+    });
+}

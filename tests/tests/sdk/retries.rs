@@ -98,12 +98,52 @@ fn an_idempotency_id_commits_once_and_forbids_reads() {
     with_node(async |_, db| {
         let (stream, table) = (db.stream("s").await.unwrap(), db.table("t").await.unwrap());
         let options = RunOptions::new().idempotency_id([7; 16]);
-        for _ in 0..2 {
+        for is_repeat in [false, true] {
             let committed =
                 db.run_with(options, async |tx| tx.append(&stream, "once")).await.unwrap();
-            assert_eq!(committed.offset(&stream), Some(Offset(0)));
+            assert_eq!(
+                (committed.offset(&stream), committed.is_repeat),
+                (Some(Offset(0)), is_repeat)
+            );
         }
         assert_eq!(db.offsets(&stream).await.unwrap().end, Offset(1));
         assert_eq!(code(db.run_with(options, |tx| increment(tx, &table)).await), Code::Malformed);
+    });
+}
+
+#[test]
+fn a_cancelled_range_deletion_dooms_its_transaction() {
+    with_node(async |_, db| {
+        let table = db.table("t").await.unwrap();
+        let outcome = db.run(async |tx| {
+            let deletion = tx.delete_range(&table, Range::all());
+            assert!(futures_util::FutureExt::now_or_never(deletion).is_none());
+            tx.put(&table, "new", "1")
+        });
+        assert_eq!(code(outcome.await), Code::Malformed);
+        assert_eq!(rows(&db, &table).await, "");
+    });
+}
+
+#[test]
+fn a_fresh_id_commits_on_a_connection_that_was_idle_for_longer_than_ids_live() {
+    let directory = tempfile::tempdir().unwrap();
+    let knobs = ["--knob", "id_life_versions=14000000", "--retention-seconds", "1"];
+    let node = Node::start(directory.path(), &knobs);
+    run(async {
+        let (idle, other) = (connect(&node).await, node.client().await);
+        let stream = idle.stream("s").await.unwrap();
+        let append = |id| {
+            idle.run_with(RunOptions::new().idempotency_id([id; 16]), async |tx| {
+                tx.append(&stream, "x")
+            })
+        };
+        let first = append(1).await.unwrap().version;
+        while other.describe_streams([common::StreamId::IDS]).await.unwrap()[0].trimmed_through
+            < first
+        {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        assert_eq!(append(2).await.unwrap().offset(&stream), Some(Offset(1)));
     });
 }

@@ -70,7 +70,7 @@ impl Session {
         assert!(commit.asked.take().is_some(), "{key:?} is told in {:?}", commit.phase);
         match (commit.phase.clone(), reply) {
             (Phase::Check, Reply::Message(Message::IdFound(reply))) => match reply.found {
-                Some(found) => self.locate(cx, key, found, 0),
+                Some(found) => self.handle_found(cx, key, found),
                 None => {
                     let commit = self.commits.get_mut(&key).expect("looked up above");
                     if let Err(error) = commit.prove_absent(&reply) {
@@ -89,7 +89,7 @@ impl Session {
                         if was_unknown {
                             cx.mark(Mark::UnknownCommitted);
                         }
-                        self.locate(cx, key, found, 0);
+                        self.handle_found(cx, key, found);
                     }
                     None => {
                         if was_unknown {
@@ -116,6 +116,23 @@ impl Session {
         }
     }
 
+    /// Unless a response was lost, the commit under the id is another call's.
+    fn handle_found(&mut self, cx: &mut Cx<'_>, key: Key, found: FoundId) {
+        let commit = &self.commits[&key];
+        let own = commit.request.sections.iter().map(|section| section.stream);
+        if commit.has_callers_id() && !own.eq(found.sections.iter().map(|section| section.stream)) {
+            let detail = format!(
+                "the commit at {} has used this idempotency id, and wrote to other streams",
+                found.position
+            );
+            return self.finish_commit(cx, key, Err(Error::new(Code::IdReused, detail)));
+        }
+        if let Some(repeat) = commit.repeat.as_ref().filter(|_| !commit.is_in_doubt) {
+            repeat.set();
+        }
+        self.locate(cx, key, found, 0);
+    }
+
     /// The id is not used at or below `through`, and nothing of the past can commit any more.
     fn handle_absent(&mut self, cx: &mut Cx<'_>, key: Key, reply: &IdFound) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
@@ -130,9 +147,10 @@ impl Session {
             let detail = "the response was lost, and the transaction did not commit";
             return self.finish_commit(cx, key, Err(Error::new(Code::Conflict, detail)));
         }
+        commit.is_in_doubt = false;
         if commit.pinned {
             // The fences have written the old id above the read version; nobody else knows the new one.
-            commit.request.id = Some(IdempotencyId(cx.rng.bytes16()));
+            commit.request.id = Some(IdempotencyId::generated(cx.rng.bytes16()));
             commit.fenced = false;
             commit.absent_through = commit.request.read_version;
         } else {

@@ -60,12 +60,13 @@ fn elsewhere(fake: &mut Fake, key: &[u8], id: Option<IdempotencyId>) -> Version 
 /// The same while nothing that is on its way gets on.
 fn elsewhere_now(fake: &mut Fake, key: &[u8], id: Option<IdempotencyId>) -> Version {
     let read_version = fake.newest();
-    let outcome = fake.commit_directly(&CommitRequest {
-        read_version,
-        id,
-        writes: Ranges::from_ranges([KeyRange::point(key)]),
-        ..CommitRequest::empty(CommitKind::User, RequestId(1))
-    });
+    // A repeat names the same streams.
+    let rest = match id {
+        Some(_) => line().seal(&common::Knobs::default()).unwrap().request,
+        None => CommitRequest::empty(CommitKind::User, RequestId(1)),
+    };
+    let writes = Ranges::from_ranges([KeyRange::point(key)]);
+    let outcome = fake.commit_directly(&CommitRequest { read_version, id, writes, ..rest });
     match outcome {
         CommitOutcome::Committed { position, .. } => position.version,
         other => panic!("{other:?}"),

@@ -5,6 +5,7 @@
 //! ```text
 //! put  key    16 bytes, the id               the section's index is the transaction's place in the batch
 //!      value  for each of its sections: u64 stream | u32 ordinal | u32 count      little-endian
+//!      header the id's owner, if it has one
 //! ```
 //!
 //! `ordinal` is how many records of that stream earlier transactions of the same batch have: the block's
@@ -13,6 +14,7 @@
 
 mod known;
 mod recall;
+mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,11 +23,12 @@ use bytes::{Buf, Bytes};
 use common::message::{FindId, FoundId, FoundSection, IdFound};
 use common::record::{Record, records, sections};
 use common::{
-    Code, Cx, Endpoint, IdempotencyId, Note, Plant, Position, RequestId, StreamId, Time, Version,
+    Code, Cx, Endpoint, IdScope, IdempotencyId, Note, Peer, Plant, Position, StreamId, Time,
+    Version,
 };
 
-use self::known::KnownIds;
 use self::recall::Recall;
+use self::scopes::Scopes;
 use super::repair::mend::Finder;
 use super::seek::Then;
 use super::{FINDS, LogServer};
@@ -60,7 +63,9 @@ pub(super) struct Asked {
 /// The ids of recent transactions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ids {
-    known: KnownIds,
+    known: Scopes,
+    /// Of the connected clients that have asked.
+    askers: BTreeMap<Peer, IdScope>,
     /// What was found when the log was opened and is not entered yet.
     pub(super) recall: Recall,
     reading: BTreeMap<ReadId, Asked>,
@@ -70,7 +75,7 @@ pub(super) struct Ids {
     next: u64,
     armed: Option<Time>,
     trimmed_through: Version,
-    /// Ids at or below this version have been forgotten, or could not be read.
+    /// Ids at or below this version could not be read.
     forgotten_through: Version,
 }
 
@@ -103,21 +108,27 @@ impl Ids {
 
     /// Enters a block of ids.
     pub(super) fn enter(&mut self, cx: &mut Cx<'_>, version: Version, body: &Bytes) {
-        let mut ids = Vec::new();
-        if let Err(what) = parse_block(body, |_, id, _| ids.push(id)) {
+        let mut ids = BTreeMap::<IdScope, Vec<_>>::new();
+        let add =
+            |_, id, record: Record| ids.entry(IdScope::from_record(&record)).or_default().push(id);
+        if let Err(what) = parse_block(body, add) {
             self.forget_through(version);
             let detail = format!("the block of ids at {version}: {what}");
             return cx.note(Note::Warning { code: "bad_ids", detail });
         }
-        self.known.enter(version, &ids);
-        while self.known.len() as u64 > cx.knobs.ids_max {
-            self.forget_first();
-        }
+        self.known.enter(cx.knobs, version, &ids);
     }
 
-    fn forget_first(&mut self) {
-        let version = self.known.forget_first().expect("there are ids");
-        self.forget_through(version);
+    pub(super) fn forget_asker(&mut self, client: Peer) {
+        self.askers.remove(&client);
+    }
+
+    fn scope_of(&self, from: Endpoint, id: IdempotencyId) -> IdScope {
+        self.askers.get(&from.peer()).map(|scope| scope.of(id)).unwrap_or_default()
+    }
+
+    fn find(&self, from: Endpoint, id: IdempotencyId, through: Version) -> Option<Version> {
+        self.known.find(self.scope_of(from, id), id, through)
     }
 
     /// Versions above `version` are no part of history.
@@ -151,6 +162,11 @@ impl Ids {
 }
 
 impl LogServer {
+    /// Tells whose idempotency ids a client looks up, until it disconnects.
+    pub fn set_id_scope(&mut self, client: Peer, scope: IdScope) {
+        self.ids.askers.insert(client, scope);
+    }
+
     pub(super) fn handle_find_id(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId) {
         let limit = self.served_limit();
         if limit < find.at_least && cx.planted(Plant::FindTooEarly) {
@@ -208,12 +224,12 @@ impl LogServer {
             return self.refuse(cx, from, find.request, code, detail);
         }
         // What is above may still be replaced.
-        let Some(version) = self.ids.known.find(find.id, through) else {
-            return self.tell_found(cx, from, find.request, None, through);
+        let Some(version) = self.ids.find(from, find.id, through) else {
+            return self.tell_found(cx, from, find, None, through);
         };
         let block = match self.log.block(StreamId::IDS, version) {
             Ok(Some(block)) => block,
-            Ok(None) => return self.tell_found(cx, from, find.request, None, through),
+            Ok(None) => return self.tell_found(cx, from, find, None, through),
             Err(missing) => return self.hear_later(cx, missing, (from, self.epoch()), find),
         };
         let asked = Asked { from, find, through, block };
@@ -255,11 +271,11 @@ impl LogServer {
     pub(super) fn tell_asked(&mut self, cx: &mut Cx<'_>, asked: Asked, body: Bytes) {
         let Asked { from, find, through, block } = asked;
         // Meanwhile it may have been dropped or trimmed.
-        if self.ids.known.find(find.id, through) != Some(block.version) {
+        if self.ids.find(from, find.id, through) != Some(block.version) {
             return self.answer_find(cx, from, find, through.min(self.served_limit()));
         }
         match self.found_in(find.id, &block, &body) {
-            Ok(found) => self.tell_found(cx, from, find.request, found, through),
+            Ok(found) => self.tell_found(cx, from, find, found, through),
             Err(missing) => self.seek(cx, missing, Then::Tell { asked, body }),
         }
     }
@@ -272,9 +288,9 @@ impl LogServer {
         body: &Bytes,
     ) -> Found<Option<FoundId>> {
         let mut found = None;
-        let parsed = parse_block(body, |index, of, value| {
+        let parsed = parse_block(body, |index, of, record| {
             if of == id {
-                found = Some((index, value));
+                found = Some((index, record.value));
             }
         });
         parsed.expect("it was parsed when it was entered");
@@ -295,16 +311,32 @@ impl LogServer {
         Ok(Some(FoundId { position, commit_time, sections: sections.collect() }))
     }
 
+    /// An application's id counts as unused only if none that might be it has left before its time.
     fn tell_found(
-        &self,
+        &mut self,
         cx: &mut Cx<'_>,
         to: Endpoint,
-        request: RequestId,
+        FindId { request, id, .. }: FindId,
         found: Option<FoundId>,
         through: Version,
     ) {
-        let trimmed_through = self.log.index().trimmed_through(StreamId::IDS);
-        let forgotten_through = self.ids.forgotten_through.max(trimmed_through);
+        let scope = self.ids.scope_of(to, id);
+        let expired = self.ids.trimmed_through.max(self.log.index().trimmed_through(StreamId::IDS));
+        let (unread, evicted) = (self.ids.forgotten_through, self.ids.known.evicted_through(scope));
+        if found.is_none() && scope.is_application && evicted > expired {
+            let detail = format!(
+                "this principal's idempotency ids through {evicted} were evicted, so a repeat cannot be \
+                 ruled out; application_ids_max is {}",
+                cx.knobs.application_ids_max
+            );
+            return self.refuse(cx, to, request, Code::LimitExceeded, detail);
+        }
+        // Another log server may know.
+        if found.is_none() && scope.is_application && unread > expired {
+            let detail = format!("idempotency ids through {unread} could not be read");
+            return self.refuse(cx, to, request, Code::Recovering, detail);
+        }
+        let forgotten_through = expired.max(unread).max(evicted);
         cx.send(to, self.epoch(), IdFound { request, found, through, forgotten_through });
     }
 
@@ -320,28 +352,27 @@ impl LogServer {
             return;
         }
         self.ids.trimmed_through = through;
-        while self.ids.known.first().is_some_and(|first| first <= through) {
-            self.ids.forget_first();
-        }
+        self.ids.known.expire_through(through);
         self.begin_trim(cx, None, StreamId::IDS, through);
     }
 }
 
-/// Visits the ids of a block with the index and the value of each; all of them have been checked or none is
+/// Visits the ids of a block with the index and the record of each; all of them have been checked or none is
 /// of use.
 fn parse_block(
     body: &Bytes,
-    mut visit: impl FnMut(u16, IdempotencyId, Bytes),
+    mut visit: impl FnMut(u16, IdempotencyId, Record),
 ) -> Result<(), String> {
     for section in sections(body).map_err(|error| error.to_string())? {
         for record in records(&section.records) {
-            let Record { key, value, .. } = record.map_err(|error| error.to_string())?;
+            let record = record.map_err(|error| error.to_string())?;
+            let Record { key, value, .. } = &record;
             let id = <[u8; 16]>::try_from(&key[..])
                 .map_err(|_| format!("an id of {} bytes", key.len()))?;
             if !value.len().is_multiple_of(SECTION_BYTES) {
                 return Err(format!("a value of {} bytes", value.len()));
             }
-            visit(section.index, IdempotencyId(id), value);
+            visit(section.index, IdempotencyId(id), record);
         }
     }
     Ok(())

@@ -28,7 +28,9 @@ async fn commit(db: &Database, streams: &[Stream], id: u128, statement: &[&str])
     let committed = db.run_with(options, async |tx| {
         changes.iter().try_for_each(|(stream, change)| tx.append(stream, change))
     });
-    Ok(format!("committed at {}", committed.await?.version.0))
+    let committed = committed.await?;
+    let note = if committed.is_repeat { " (a repeat; nothing was stored)" } else { "" };
+    Ok(format!("committed at {}{note}", committed.version.0))
 }
 
 fn parse<'a>(streams: &'a [Stream], words: &[&str]) -> Result<(&'a Stream, Vec<u8>)> {

@@ -2,11 +2,11 @@
 //!
 //! A pull has one start, so a stream joins it when the others have reached that stream's start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use client::PullFrom;
 use client::handle::Reader;
-use common::catalog::Kind;
+use client::{PullFrom, snapshot};
+use common::catalog::{Catalog, Kind};
 
 use super::{Batch, Start};
 use crate::{Code, Database, Error, Filter, Result, Stream, StreamId, Version};
@@ -64,7 +64,7 @@ impl Follower {
     async fn open(&self) -> Result<Reader> {
         let started = self.starts.iter().filter(|(_, start)| **start <= self.through);
         let from = PullFrom::after(started.map(|(stream, _)| *stream).collect(), self.through);
-        Ok(self.db.0.session.reader(from.filter(self.filter.clone())).await?)
+        Ok(self.db.0.session.reader(from.filter(self.filter.clone()).until_deleted()).await?)
     }
 }
 
@@ -83,9 +83,10 @@ pub(super) async fn starts(
         Start::Oldest => super::cursors::ledger(db).await?,
         _ => BTreeMap::new(),
     };
+    let compacted = compacted(db, streams, start).await?;
     for stream in streams {
         let after = match start {
-            Start::Oldest if stream.kind == Kind::Table => Version::ZERO,
+            Start::Oldest if compacted.contains(&stream.id) => Version::ZERO,
             Start::Oldest => {
                 ledger.get(&stream.id).map_or(Version::ZERO, |retention| retention.floor)
             }
@@ -94,5 +95,38 @@ pub(super) async fn starts(
         };
         starts.insert(stream.id_in(db)?, after);
     }
+    // Afterwards: a purged stream would start at its end, and its transactions would come in part.
+    db.0.session.check_not_deleted(starts.keys().copied().collect()).await?;
     Ok((starts, latest))
+}
+
+/// The streams whose trim is not the [`Start::Oldest`] of their records: tables, and those with a snapshot.
+pub(super) async fn compacted(
+    db: &Database,
+    streams: &[&Stream],
+    start: Start,
+) -> Result<BTreeSet<StreamId>> {
+    let tables = streams.iter().filter(|stream| stream.kind == Kind::Table);
+    let mut compacted = BTreeSet::from_iter(tables.map(|table| table.id));
+    if start != Start::Oldest {
+        return Ok(compacted);
+    }
+    let plain = streams.iter().map(|stream| stream.id).filter(|id| !compacted.contains(id));
+    let (plain, session) = (Vec::from_iter(plain), &db.0.session);
+    let with_store = || {
+        let mut plain = plain.clone();
+        session.catalog(move |catalog: &Catalog| {
+            plain.retain(|id| catalog.snapshot_stream(*id).is_some());
+            plain
+        })
+    };
+    for id in db.retrying(with_store).await? {
+        let holds_oldest = || async {
+            let state =
+                session.describe_at(vec![id], session.read_version().await?).await?.remove(0);
+            snapshot::holds_oldest(session, &state).await
+        };
+        compacted.extend(db.retrying(holds_oldest).await?.then_some(id));
+    }
+    Ok(compacted)
 }

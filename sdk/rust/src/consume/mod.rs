@@ -31,8 +31,8 @@ pub struct Batch {
 #[non_exhaustive]
 pub enum Start {
     /// At each stream's oldest retained record, so the first transactions may lack their records in a stream
-    /// that is trimmed further than the others. A table that compaction has trimmed fails with
-    /// [`Trimmed`](crate::Code::Trimmed): scan it, and start after that transaction's version.
+    /// that is trimmed further than the others. A stream that compaction has trimmed fails with
+    /// [`Trimmed`](crate::Code::Trimmed): scan a table, and start after that transaction's version.
     #[default]
     Oldest,
     /// After every commit acknowledged so far.

@@ -5,11 +5,10 @@ use core::task::{Context, Poll, ready};
 use std::sync::{Arc, Mutex};
 
 use client::PullFrom;
-use common::catalog::Kind;
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::cursors::Cursors;
-use super::follower::{Follower, starts};
+use super::follower::{Follower, compacted, starts};
 use super::{Batch, Pull, Start};
 use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
 
@@ -55,12 +54,11 @@ impl Database {
     ) -> Result<Subscription> {
         let (starts, _) = starts(self, streams, start).await?;
         let cursors = Cursors::new(self, consumer, starts.keys().copied())?;
-        let is_plain =
-            |id| streams.iter().any(|stream| stream.id == id && stream.kind == Kind::Plain);
+        let compacted = compacted(self, streams, start).await?;
         let positions = cursors.open(|id, floor, position| match (start, position) {
             (Start::After(version), _) | (_, Some(version)) => version,
             // The oldest record may have been trimmed since.
-            (Start::Oldest, None) if is_plain(id) => floor,
+            (Start::Oldest, None) if !compacted.contains(&id) => floor,
             (_, None) => starts[&id],
         });
         let follower = Follower::new(self, positions.await?, Filter::new());

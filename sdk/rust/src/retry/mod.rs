@@ -38,6 +38,9 @@ pub struct Committed<T = ()> {
     pub version: Version,
     /// How often the closure ran.
     pub attempts: u32,
+    /// An earlier call had committed under the same [id](RunOptions::idempotency_id). This one stored
+    /// nothing, and has that call's version and offsets.
+    pub is_repeat: bool,
     offsets: Vec<(StreamId, Option<Offset>)>,
 }
 
@@ -225,7 +228,13 @@ impl Attempts {
                 Some(version) => version,
                 None => self.db.latest_version().await?,
             };
-            return Ok(Committed { value, version, attempts, offsets: Vec::new() });
+            return Ok(Committed {
+                value,
+                version,
+                attempts,
+                is_repeat: false,
+                offsets: Vec::new(),
+            });
         }
         let is_queued_for = |range| buffer.writes_within(range) && self.db.0.queues.exists(range);
         if self.turn.is_none()
@@ -234,13 +243,21 @@ impl Attempts {
             let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
             return Err(Failure::conflict(error, &buffer, &[read]));
         }
-        let error =
-            match self.send(buffer.take_request(self.db.0.knobs.transaction_ranges_max)).await {
-                Ok(client::Committed { position, offsets, .. }) => {
-                    return Ok(Committed { value, version: position.version, attempts, offsets });
-                }
-                Err(error) => error,
-            };
+        let mut request = buffer.take_request(self.db.0.knobs.transaction_ranges_max);
+        let repeat = self.id.map(|id| request.idempotency_id(id).watch_repeat());
+        let error = match self.send(request).await {
+            Ok(client::Committed { position, offsets, .. }) => {
+                let is_repeat = repeat.is_some_and(|repeat| repeat.happened());
+                return Ok(Committed {
+                    value,
+                    version: position.version,
+                    attempts,
+                    is_repeat,
+                    offsets,
+                });
+            }
+            Err(error) => error,
+        };
         let client::Error::Retry { conflicts, .. } = &error else {
             return Err(Error::from(error).into());
         };
@@ -252,13 +269,7 @@ impl Attempts {
         Err(Failure::conflict(error.into(), &buffer, &lost))
     }
 
-    async fn send(
-        &self,
-        mut request: client::Transaction,
-    ) -> Result<client::Committed, client::Error> {
-        if let Some(id) = self.id {
-            request.idempotency_id(id);
-        }
+    async fn send(&self, request: client::Transaction) -> Result<client::Committed, client::Error> {
         // A definite answer is worth waiting past the deadline: long enough for the session's own timeout.
         let grace = Duration::from_millis(2 * self.db.0.knobs.client_timeout_ms);
         let deadline = self.deadline.max(self.db.deadline(grace));
@@ -355,8 +366,9 @@ impl RunOptions {
         Self { timeout: Some(timeout), ..self }
     }
 
-    /// Commits at most once under this id, across calls and processes, while the cluster remembers it (ten
-    /// minutes or four million commits). A repeated call gets the first commit's version and offsets.
+    /// Commits at most once under this id, across the calls and processes of one principal, for ten minutes.
+    /// A repeated call gets the first commit's version and offsets, or [`Code::IdReused`] if it writes to
+    /// other streams.
     ///
     /// The transaction cannot read, because a repeated call would see the first one's writes and decide
     /// otherwise. Let such a transaction check for its id in a row, and write that row.

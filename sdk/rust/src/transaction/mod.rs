@@ -39,6 +39,8 @@ struct Attempt {
 struct Open {
     buffer: Buffer,
     guard: Option<ReadVersionGuard>,
+    /// Calls of `delete_range` that have begun and not returned. One that was dropped stays.
+    deletion_count: i64,
 }
 
 impl Transaction {
@@ -66,13 +68,21 @@ impl Transaction {
 
     /// Scans a range and deletes its rows, so consumers see each key. Returns their number.
     pub async fn delete_range(&self, table: &Table, range: Range) -> Result<usize> {
-        self.read(table, |buffer, view| {
+        let count_open = |change| {
+            self.update(|open| {
+                open.deletion_count += change;
+                Ok(())
+            })
+        };
+        count_open(1)?;
+        let deleted = self.read(table, |buffer, view| {
             let rows = buffer.scan(view, &table.stream, &range, Isolation::Serializable)?;
             let count = rows.len();
             rows.into_iter().for_each(|(key, _)| buffer.write(table.stream.id, key, None));
             Ok(count)
-        })
-        .await
+        });
+        let count = deleted.await?;
+        count_open(-1).map(|()| count)
     }
 
     /// Appends an event to a stream.
@@ -144,7 +154,8 @@ impl Transaction {
     pub(crate) fn begin(db: &Database, deadline: Duration) -> Self {
         let session = db.0.session.clone();
         let read_version = async move { Ok(session.read_version().await?) }.boxed().shared();
-        let state = Mutex::new(Ok(Open { buffer: Buffer::default(), guard: None }));
+        let state =
+            Mutex::new(Ok(Open { buffer: Buffer::default(), guard: None, deletion_count: 0 }));
         let attempt = Attempt { db: db.clone(), deadline, read_version, state };
         Self { attempt: attempt.into(), isolation: Isolation::Serializable }
     }
@@ -160,7 +171,11 @@ impl Transaction {
     /// Makes later calls on any clone fail, so that no write is dropped silently.
     pub(crate) fn end(&self) -> Result<Buffer> {
         let ended = Err(Error::new(Code::Malformed, "the transaction has ended"));
-        core::mem::replace(&mut *lock(&self.attempt.state), ended).map(|open| open.buffer)
+        let open = core::mem::replace(&mut *lock(&self.attempt.state), ended)?;
+        if open.deletion_count > 0 {
+            return Err(Error::new(Code::Malformed, "a call of delete_range was cancelled"));
+        }
+        Ok(open.buffer)
     }
 
     async fn read<T>(

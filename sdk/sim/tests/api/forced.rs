@@ -107,6 +107,23 @@ fn an_idempotency_id_outlasts_40_recoveries() {
 }
 
 #[test]
+fn a_client_that_was_idle_for_longer_than_ids_live_commits_a_fresh_one() {
+    without_faults().seeds(0..1).time_limit(Duration::from_secs(12 * 60)).run(async |sim| {
+        let (db, events) = (sim.db(), sim.db().stream("events").await?);
+        let send = async |id| {
+            let options = RunOptions::new().idempotency_id([id; 16]);
+            db.run_with(options, async |tx| tx.append(&events, "order")).await
+        };
+        assert!(!send(1).await?.is_repeat);
+        sim.sleep(Duration::from_secs(11 * 60)).await;
+        assert!(!send(2).await?.is_repeat);
+        assert!(send(2).await?.is_repeat);
+        assert_eq!(event_count(db).await?, 2);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_force_that_never_applies_fails_the_test() {
     let failure = without_faults().check(async |sim| {
         sim.force(Force::LostReply);

@@ -4,6 +4,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod http_cells;
+mod ids;
 mod kafka_cells;
 mod matrix;
 mod native_cells;

@@ -58,6 +58,7 @@ fn statement(id: u64) -> String {
 fn commit_and_select(frontend: &mut Processes, engine: &mut Processes, id: u64) {
     let response = frontend.call(0, &statement(id));
     let version = response.strip_prefix("committed at ").expect(&response);
+    let version = version.trim_end_matches(" (a repeat; nothing was stored)");
     let expected = format!("ordered {}, paid {}", (1..=id).sum::<u64>(), 2 * id);
     assert_eq!(engine.call(0, &format!("select ann {version}")), expected);
 }

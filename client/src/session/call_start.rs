@@ -1,0 +1,43 @@
+//! Estimates the newest version at the time of a call, which may have waited since.
+
+use core::time::Duration;
+
+use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Time, Version};
+
+use super::Session;
+
+/// A version that was learned so recently stands for the newest.
+const RECENT: Duration = Duration::from_secs(1);
+
+/// What the session knew when a call was made.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallStart {
+    pub(super) at: Time,
+    /// Zero before the first connection.
+    epoch: Epoch,
+    seen: Version,
+    is_recent: bool,
+}
+
+impl Session {
+    pub(super) fn call_start(&self, cx: &Cx<'_>) -> CallStart {
+        let is_recent = self.newest.is_some_and(|(_, since)| cx.now.since(since) < RECENT);
+        CallStart { at: cx.now, epoch: self.cluster.epoch(), seen: self.seen, is_recent }
+    }
+}
+
+impl CallStart {
+    /// What an idle session saw last may be far older, so then this counts back from a version of `epoch`.
+    pub(super) fn version(self, cx: &Cx<'_>, epoch: Epoch, newest: Version) -> Version {
+        if self.is_recent {
+            return self.seen.min(newest);
+        }
+        let waited_ms = cx.now.since(self.at).as_millis() as u64;
+        let recovery_count =
+            if self.epoch == Epoch::ZERO { 0 } else { epoch.0.saturating_sub(self.epoch.0) };
+        let counted_back = newest
+            .minus_saturating(waited_ms.saturating_mul(cx.knobs.versions_per_second) / 1000)
+            .minus_saturating(recovery_count.saturating_mul(FENCE_JUMP_VERSIONS));
+        counted_back.max(self.seen).min(newest)
+    }
+}

@@ -1,0 +1,44 @@
+//! How far the offsets of Kafka groups let cursors trim their streams.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, anyhow};
+use client::face::Client;
+use common::message::Place;
+use common::retention::Retention;
+use common::{StreamId, Version};
+use kafka::report::GroupOffsets;
+use kafka_listener::TokioRuntime;
+
+/// Follows the gateways' state from the first pass that needs it.
+#[derive(Default)]
+pub(super) struct Groups(Option<GroupOffsets>);
+
+impl Groups {
+    /// For each stream with cursors, the last version that all of its groups have passed, if that is known.
+    pub(super) async fn passed(
+        &mut self,
+        client: &Client,
+        all: &[(StreamId, Retention)],
+    ) -> Result<BTreeMap<StreamId, Version>> {
+        let mut passed = BTreeMap::new();
+        let with_cursors = || all.iter().filter(|(_, retention)| !retention.cursors.is_empty());
+        if with_cursors().next().is_none() {
+            return Ok(passed);
+        }
+        let open = || GroupOffsets::new(client.handle().clone(), TokioRuntime::new());
+        let lowest = self.0.get_or_insert_with(open).lowest().await;
+        let lowest = lowest.map_err(|failure| anyhow!("the offsets of Kafka groups: {failure}"))?;
+        for (stream, _) in with_cursors() {
+            let Some(offset) = lowest.get(stream) else {
+                passed.insert(*stream, Version::MAX);
+                continue;
+            };
+            match client.handle().locate(*stream, Place::Offset(*offset)).await {
+                Ok((version, _)) => drop(passed.insert(*stream, version)),
+                Err(error) => tracing::warn!("cursors do not trim {stream} in this pass: {error}"),
+            }
+        }
+        Ok(passed)
+    }
+}
