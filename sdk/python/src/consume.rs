@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use millrace_client::{self as sdk, Bytes, Filter, Op, TimeKind, TimeRange, Version};
 use pyo3::prelude::*;
+use pyo3::types::PyList;
 
 use crate::call::Call;
 use crate::connection::{Connection, Exclusive, Handle};
@@ -12,6 +13,7 @@ use crate::transaction::{Attempts, Options};
 
 /// The fields of `millrace.Record`, with the stream's id for its name.
 type RecordFields = (u64, u64, u16, u8, Bytes, Bytes, Option<i64>, Vec<(Bytes, Bytes)>);
+type BatchFields = (u64, u64, Vec<RecordFields>);
 
 #[pyclass(frozen, module = "millrace._native")]
 pub(crate) struct Reader(Exclusive<Batches>);
@@ -24,6 +26,9 @@ pub(crate) struct Service(pub(crate) Handle<sdk::Service>);
 
 #[pyclass(frozen, module = "millrace._native")]
 pub(crate) struct Feed(pub(crate) Exclusive<sdk::Feed>);
+
+/// Appends its batch to the list as it becomes a Python object. No signal handler can run in between.
+struct Taken(Option<BatchFields>, Py<PyList>);
 
 enum Batches {
     Pull(sdk::Pull),
@@ -46,13 +51,13 @@ pub(crate) struct FilterTerms {
 
 #[pymethods]
 impl Reader {
-    fn next_batch(&self, timeout: Option<Timeout>) -> Result<Call> {
+    fn next_batch(&self, timeout: Option<Timeout>, taken: Py<PyList>) -> Result<Call> {
         let next = self.0.locked(|mut batches| async move {
             let batch = match &mut *batches {
                 Batches::Pull(pull) => pull.next_batch().await?,
                 Batches::Subscription(subscription) => Some(subscription.next_batch().await?),
             };
-            Ok(batch.map(batch_fields))
+            Ok(Taken(batch.map(batch_fields), taken))
         })?;
         Ok(Call::new(self.0.connection(), async move {
             let Some(Timeout(timeout)) = timeout else { return next.await };
@@ -111,6 +116,17 @@ impl Feed {
     }
 }
 
+impl<'py> IntoPyObject<'py> for Taken {
+    type Target = PyList;
+    type Output = Bound<'py, PyList>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let list = self.1.into_bound(py);
+        self.0.map_or(Ok(()), |fields| list.append(fields)).map(|()| list)
+    }
+}
+
 impl From<Start> for sdk::Start {
     fn from(start: Start) -> Self {
         match start {
@@ -139,7 +155,7 @@ impl From<FilterTerms> for Filter {
     }
 }
 
-fn batch_fields(batch: sdk::Batch) -> (u64, u64, Vec<RecordFields>) {
+fn batch_fields(batch: sdk::Batch) -> BatchFields {
     (batch.version.0, batch.commit_time.0, batch.records.into_iter().map(record_fields).collect())
 }
 

@@ -141,6 +141,11 @@ impl Commit {
         self.0.attempts
     }
 
+    #[getter]
+    fn is_repeat(&self) -> bool {
+        self.0.is_repeat
+    }
+
     fn offset(&self, stream: Source) -> Option<u64> {
         self.0.offset(&stream.0).map(|offset| offset.0)
     }

@@ -6,9 +6,10 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Concatenate, ParamSpec, TypeVar
 from uuid import UUID
 
-from . import aio
+from . import _native, aio
 from ._results import Batch, Committed, Update
 from .aio._database import open_database, with_mode
+from .aio._tracking import tracked
 from .aio._transaction import Runner, Writes
 
 P = ParamSpec("P")
@@ -59,13 +60,13 @@ class Transaction(Writes):
     __doc__ = aio.Transaction.__doc__
 
     def __init__(self, inner: aio.Transaction) -> None:
-        super().__init__(inner._handle)
+        super().__init__(inner._handle, inner._calls)
         self._inner = inner
 
-    get = _method(aio.Transaction.get)
-    scan = _method(aio.Transaction.scan)
-    delete_range = _method(aio.Transaction.delete_range)
-    read_version = _method(aio.Transaction.read_version)
+    get = tracked(_method(aio.Transaction.get))
+    scan = tracked(_method(aio.Transaction.scan))
+    delete_range = tracked(_method(aio.Transaction.delete_range))
+    read_version = tracked(_method(aio.Transaction.read_version))
 
 
 class _Wrapper:
@@ -116,12 +117,28 @@ class _Runner(_Wrapper):
 class Pull(_Closing, Iterator[Batch]):
     __doc__ = aio.Pull.__doc__
 
-    next_batch = _method(aio.Pull.next_batch)
+    _inner: aio.Pull
+
+    # These repeat `aio.Pull`'s handlers, which must be in the outermost frame.
+    def next_batch(self, timeout: float | None = None) -> Batch | None:
+        taken: list[_native._Batch] = []
+        try:
+            return _finish(self._inner._take(timeout, taken))
+        except BaseException:
+            self._inner._unread[:0] = taken
+            raise
 
     def __next__(self) -> Batch:
-        if batch := self.next_batch():
-            return batch
+        taken: list[_native._Batch] = []
+        try:
+            if batch := _finish(self._inner._take(None, taken)):
+                return batch
+        except BaseException:
+            self._inner._unread[:0] = taken
+            raise
         raise StopIteration
+
+    next_batch.__doc__ = aio.Pull.next_batch.__doc__
 
 
 class Subscription(Pull):

@@ -28,6 +28,11 @@ class Committed(Generic[T]):
     """How often the body ran."""
     _commit: _native.Commit = field(repr=False, compare=False)
 
+    @property
+    def is_repeat(self) -> bool:
+        """An earlier call had committed under the same idempotency id, so this one stored nothing."""
+        return self._commit.is_repeat
+
     def offset(self, stream: Stream | Table) -> int | None:
         """The offset of the transaction's first record in a stream.
 

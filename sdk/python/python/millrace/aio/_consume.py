@@ -16,22 +16,42 @@ from ._transaction import Runner
 class Pull(Closing, AsyncIterator[Batch]):
     """An iterator over whole versions. It waits through failovers and outages."""
 
+    # A signal handler can raise after any call. So the outermost frame of each read holds the batch in
+    # `taken` and puts it back on any exception, and a batch moves between the lists without a call.
+
     def __init__(self, reader: _native.Reader, decode: Decoder) -> None:
         self._reader, self._decode = reader, decode
+        self._unread: list[_native._Batch] = []
 
     async def __anext__(self) -> Batch:
-        if batch := await self.next_batch():
-            return batch
+        taken: list[_native._Batch] = []
+        try:
+            if batch := await self._take(None, taken):
+                return batch
+        except BaseException:
+            self._unread[:0] = taken
+            raise
         raise StopAsyncIteration
 
     async def next_batch(self, timeout: float | None = None) -> Batch | None:
-        """The next version, or None at the end. A `TimedOutError` or a cancellation loses nothing."""
-        fields = await wait(self._reader.next_batch(timeout))
-        return None if fields is None else self._decode(fields)
+        """The next version, or None at the end. A timeout, cancellation or interrupt loses nothing."""
+        taken: list[_native._Batch] = []
+        try:
+            return await self._take(timeout, taken)
+        except BaseException:
+            self._unread[:0] = taken
+            raise
 
     def close(self) -> None:
         """Stops reading. Waiting and later reads raise `ClosedError`."""
         self._reader.close()
+        self._unread.clear()
+
+    async def _take(self, timeout: float | None, taken: list[_native._Batch]) -> Batch | None:
+        taken[:], self._unread[:1] = self._unread[:1], []
+        if not taken:
+            await wait(self._reader.next_batch(timeout, taken))
+        return self._decode(taken[0]) if taken else None
 
 
 class Subscription(Pull):

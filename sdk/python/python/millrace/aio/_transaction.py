@@ -13,6 +13,7 @@ from .._errors import ClosedError, OutcomeUnknownError
 from .._native import Stream, Table
 from .._results import Committed
 from ._calls import complete, wait
+from ._tracking import Calls, tracked
 
 T = TypeVar("T")
 
@@ -48,8 +49,9 @@ class Runner:
         """Runs `body` as a strictly serializable transaction, commits it once, and returns its result.
 
         After a conflict or a failover, `body` runs again for up to `timeout` seconds, so it should have no
-        other effects. An exception of its own ends the transaction without a commit. Calls that share an
-        `idempotency_id` commit at most once while the cluster remembers it; they cannot read.
+        other effects. An exception ends the transaction without a commit, even one from a call of the
+        transaction that `body` catches. A principal's calls that share an `idempotency_id` commit at most
+        once in ten minutes; they cannot read.
         """
         return (await self.commit(body, timeout=timeout, idempotency_id=idempotency_id)).value
 
@@ -79,9 +81,10 @@ class Runner:
         """Like `run`, but also returns the version and offsets."""
         with closing(self._handle.attempts((timeout, id_bytes(idempotency_id)))) as attempts:
             while True:
-                transaction = Transaction(await wait(attempts.begin()))
+                transaction = Transaction(await wait(attempts.begin()), Calls())
                 try:
                     value = await complete(body(transaction))
+                    transaction._calls.check()
                 except Exception:
                     if not await wait(attempts.abort()):
                         raise
@@ -93,17 +96,20 @@ class Runner:
 class Writes:
     """The calls of a transaction that only buffer, and so are the same in both APIs."""
 
-    def __init__(self, handle: _native.Transaction) -> None:
-        self._handle = handle
+    def __init__(self, handle: _native.Transaction, calls: Calls) -> None:
+        self._handle, self._calls = handle, calls
 
+    @tracked
     def put(self, table: Table, key: Data, value: Data) -> None:
         """Sets the value of a key."""
         self._handle.put(table, key, value)
 
+    @tracked
     def delete(self, table: Table, key: Data) -> None:
         """Deletes a key, if it exists."""
         self._handle.delete(table, key)
 
+    @tracked
     def append(
         self,
         stream: Stream,
@@ -116,6 +122,7 @@ class Writes:
         """Appends an event to a stream."""
         self._handle.append(stream, value, key, microseconds("event_time", event_time), header_list(headers))
 
+    @tracked
     def read_lock(self, name: Data) -> None:
         """Conflicts if a write or append lock of this name has committed since the read version.
 
@@ -123,10 +130,12 @@ class Writes:
         """
         self._handle.read_lock(name)
 
+    @tracked
     def append_lock(self, name: Data) -> None:
         """Makes concurrent transactions with a read or write lock of this name conflict."""
         self._handle.append_lock(name)
 
+    @tracked
     def write_lock(self, name: Data) -> None:
         """Both a read lock and an append lock."""
         self._handle.write_lock(name)
@@ -135,10 +144,12 @@ class Writes:
 class Transaction(Writes):
     """Reads at one version, with the transaction's own writes on top. Valid until the body returns."""
 
+    @tracked
     async def get(self, table: Table, key: Data, *, snapshot: bool = False) -> bytes | None:
         """The value of a key. A snapshot read causes no conflict."""
         return await wait(self._reader(snapshot).get(table, key))
 
+    @tracked
     async def scan(
         self,
         table: Table,
@@ -153,6 +164,7 @@ class Transaction(Writes):
         """The rows from `begin` to `end` (exclusive), or with `prefix`. Concurrent inserts conflict too."""
         return await wait(self._reader(snapshot).scan(table, bounds(begin, end, prefix), limit, reverse))
 
+    @tracked
     async def delete_range(
         self, table: Table, begin: Data | None = None, end: Data | None = None, *, prefix: Data | None = None
     ) -> int:
@@ -161,6 +173,7 @@ class Transaction(Writes):
             raise ValueError('give begin, end or prefix; prefix="" deletes every row')
         return await wait(self._handle.delete_range(table, bounds(begin, end, prefix)))
 
+    @tracked
     async def read_version(self) -> int:
         """The version that all reads see."""
         return await wait(self._handle.read_version())
