@@ -17,6 +17,8 @@ use common::{Cx, Endpoint, Epoch, Incarnation, Mark, NodeId, Peer, Plant, Role, 
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time constant of the decay: a learned timeout halves in about a minute.
 const DECAY: Duration = Duration::from_secs(90);
+/// The sign of a process's end has its own connection, and can overtake heartbeats by up to so many ticks.
+const OVERTAKEN_TICKS: u32 = 2;
 /// A dead peer counts as merely unreachable after so many ticks: it may have restarted behind a partition.
 const DEAD_TICKS_MAX: u32 = 100;
 
@@ -82,7 +84,11 @@ impl Detector {
         let peer = self.peers.entry(from.node).or_default();
         let last = peer.heartbeat.clone().filter(|_| peer.incarnation == from.incarnation);
         let is_outdated = last.as_ref().is_some_and(|last| heartbeat.tick < last.tick);
-        if from.incarnation < peer.incarnation || is_outdated {
+        let is_overtaken = peer.is_dead
+            && peer.heartbeat.is_none()
+            && from.incarnation == peer.incarnation
+            && peer.silent_ticks < OVERTAKEN_TICKS;
+        if from.incarnation < peer.incarnation || is_outdated || is_overtaken {
             return false;
         }
         let link = peer.link(cx);

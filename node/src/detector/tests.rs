@@ -102,6 +102,11 @@ fn a_link_needs_both_directions_and_a_live_process() {
     assert_eq!(rig.link(), LinkState::Up, "that was an earlier process");
     rig.detector.note_dead(PEER);
     assert_eq!(rig.link(), LinkState::Dead);
+    rig.hear(true);
+    assert_eq!(rig.link(), LinkState::Dead, "that heartbeat was overtaken");
+    (0..OVERTAKEN_TICKS).for_each(|_| rig.tick_after(50));
+    rig.hear(true);
+    assert_eq!(rig.link(), LinkState::Up, "the process had not ended");
 }
 
 #[test]

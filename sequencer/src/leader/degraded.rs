@@ -112,7 +112,11 @@ impl Leader {
     pub(super) fn is_excluded(&self, cx: &Cx<'_>, node: NodeId) -> bool {
         let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return false };
         let is_paused = self.exclusions.is_paused(cx.now, node);
-        let is_slow = self.exclusions.slow_since.contains_key(&node) || self.is_starved(cx, node);
+        // Against the fastest disk, so that one slow flush of a peer does not let it return.
+        let stays_slow = self.exclusions.excluded.contains_key(&node) && self.is_slow(cx, node);
+        let is_slow = stays_slow
+            || self.exclusions.slow_since.contains_key(&node)
+            || self.is_starved(cx, node);
         let has_enough = replica_count(plan, None) >= REPLICAS_MIN;
         let stays_out =
             (is_slow && has_enough) || (is_paused && (has_enough || plan.absent == [node]));
