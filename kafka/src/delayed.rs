@@ -25,8 +25,8 @@ use crate::error::{Kafka, Result};
 use crate::state::rows::{OffsetRow, TransactionRow};
 use crate::state::{State, Stored};
 
-/// Offsets whose last commit one connection remembers. Forgetting one costs its client a reconnect.
-const OWN_OFFSETS_MAX: usize = 16_384;
+/// Offsets whose last commit one connection remembers. Each commit of another costs its client a reconnect.
+const OWN_OFFSETS_MAX: usize = 100_000;
 
 /// A version that was committed before the client sent its request.
 #[derive(Clone, Copy)]
@@ -59,17 +59,23 @@ impl Gateway {
         self.check_sent_after(Version(if row.is_open() { row.begun } else { 0 }), sent)
     }
 
-    pub(crate) fn check_offset_current(
+    /// Whether to store `row`. A delayed copy of the stored offset succeeds, but must not become the last
+    /// commit: the ones behind it would pass.
+    pub(crate) fn may_replace_offset(
         &self,
         key: OffsetKey,
-        stored: &Stored<OffsetRow>,
+        (stored, row): (&Stored<OffsetRow>, &OffsetRow),
         own: &OffsetCommits,
-    ) -> Result<()> {
-        if own.positions.borrow().get(&key) == Some(&stored.position) {
-            return Ok(());
+    ) -> Result<bool> {
+        let is_own = own.positions.borrow().get(&key) == Some(&stored.position);
+        match self.check_sent_after(stored.position.version, own.sent) {
+            Err(_) if !is_own && stored.row == *row => Ok(false),
+            Err(failure) if !is_own => {
+                own.is_refused.set(true);
+                Err(failure)
+            }
+            _ => Ok(true),
         }
-        let checked = self.check_sent_after(stored.position.version, own.sent);
-        checked.inspect_err(|_| own.is_refused.set(true))
     }
 
     pub(crate) fn check_sent_after(&self, event: Version, sent: SentAfter) -> Result<()> {

@@ -66,13 +66,14 @@ impl Gateway {
             let committed = self.store.commit(None, |state, changes| {
                 self.check_not_removed(state, own.sent)
                     .inspect_err(|_| own.is_refused.set(true))?;
-                let check = |key, stored: &_| self.check_offset_current(key, stored, own);
+                let check =
+                    |key, stored: &_, row: &_| self.may_replace_offset(key, (stored, row), own);
                 commit(state, changes, &request, some, self.runtime.wall(), check)
             });
             match committed.await {
                 Ok((results, committed)) => {
                     if let Some(committed) = committed {
-                        let keys = results.iter().flatten().copied();
+                        let keys = results.iter().flatten().flatten().copied();
                         own.add(keys.collect(), committed.position);
                     }
                     codes.extend(results.into_iter().map(|result| group_status(&result.map(drop))));
@@ -224,8 +225,8 @@ fn commit(
     request: &OffsetCommitRequest,
     partitions: &[(&TopicName, &OffsetCommitRequestPartition)],
     now: common::WallTime,
-    check_current: impl Fn(OffsetKey, &Stored<OffsetRow>) -> Result<()>,
-) -> Result<Vec<Result<OffsetKey>>> {
+    may_replace: impl Fn(OffsetKey, &Stored<OffsetRow>, &OffsetRow) -> Result<bool>,
+) -> Result<Vec<Result<Option<OffsetKey>>>> {
     let name = request.group_id.to_string();
     let group = state.groups.get(&name).map(|stored| &stored.row);
     let (authorized, checksum) = (authorize(group, request), crc32c::crc32c(name.as_bytes()));
@@ -238,9 +239,12 @@ fn commit(
             partition.committed_metadata.as_ref(),
         )?;
         let key = (name.clone(), stream.0);
-        let other = state.offsets.get(&key).filter(|stored| stored.row != row);
-        other.map_or(Ok(()), |stored| check_current((checksum, stream.0), stored))?;
-        changes.put(&state.offsets, &key, &row).map(|()| (checksum, stream.0))
+        if let Some(stored) = state.offsets.get(&key)
+            && !may_replace((checksum, stream.0), stored, &row)?
+        {
+            return changes.depend_on::<OffsetRow>(&key).map(|_| None);
+        }
+        changes.put(&state.offsets, &key, &row).map(|()| Some((checksum, stream.0)))
     });
     let results: Vec<Result<_>> = results.collect();
     if results.iter().any(Result::is_ok) {

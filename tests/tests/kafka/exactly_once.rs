@@ -121,7 +121,8 @@ fn requests_on_abandoned_connections_take_no_effect() {
     assert_eq!(plain.receive(), None);
     let mut again = connect();
     assert_eq!([again.commit_offset("t", 1), again.commit_offset("t", 2)], [0, 0]);
-    assert_eq!((connect().commit_offset("t", 3), again.commit_offset("t", 2)), (0, retry));
+    assert_eq!((connect().commit_offset("t", 3), again.commit_offset("t", 3)), (0, 0));
+    assert_eq!(again.commit_offset("t", 4), retry, "a copy of the stored offset proves nothing");
     assert_eq!(offset(), 3);
 }
 
