@@ -1,5 +1,6 @@
 //! Finite, filtered reads of one stream, such as a time slice.
 
+use common::message::StreamState;
 use common::{Filter, StreamId, Version};
 
 use crate::handle::{Reader, SessionHandle};
@@ -16,14 +17,32 @@ pub struct Slice {
 impl SessionHandle {
     /// Reads a stream from its trim position through the latest committed version. With
     /// [`Filter::within`], log servers skip what their time index excludes.
+    /// Fails with `trimmed` if the oldest records are in a snapshot.
     pub async fn slice(&self, stream: StreamId, filter: Filter) -> Result<Slice, Error> {
+        let (slice, state) = self.open_slice(stream, filter).await?;
+        snapshot::check_pull_is_whole(self, &state).await.map(|()| slice)
+    }
+
+    /// Like [`SessionHandle::slice`], but leaves out a snapshot's records.
+    pub async fn slice_after_snapshot(
+        &self,
+        stream: StreamId,
+        filter: Filter,
+    ) -> Result<Slice, Error> {
+        Ok(self.open_slice(stream, filter).await?.0)
+    }
+
+    async fn open_slice(
+        &self,
+        stream: StreamId,
+        filter: Filter,
+    ) -> Result<(Slice, StreamState), Error> {
         let through = self.read_version().await?;
         let state = self.describe_at(vec![stream], through).await?.remove(0);
         self.check_not_deleted(vec![stream]).await?;
-        snapshot::check_pull_is_whole(self, &state).await?;
         let position = state.trimmed_through;
         let reader = self.reader(PullFrom::after(vec![stream], position).filter(filter)).await?;
-        Ok(Slice { reader, position, through })
+        Ok((Slice { reader, position, through }, state))
     }
 }
 

@@ -6,10 +6,12 @@
 //! A put must not replace a live writer's value. So before each batch of puts, the stream's length must equal
 //! the imported rows, and the commit conflicts with any declared write to the stream's keys.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::{Context, Result, bail};
 use client::{Client, Error, Transaction, conflict_key, conflict_key_end};
 use common::catalog::import_name;
-use common::{Code, Refusal, StreamId, Version};
+use common::{Code, Offset, Refusal, StreamId, Version};
 use serde::{Deserialize, Serialize};
 
 use super::Import;
@@ -68,6 +70,8 @@ pub(super) struct Ledger<'a> {
     is_exclusive: bool,
     /// The imported rows of all other files.
     other_rows: u64,
+    /// Records that this import did not expect precede its last commit.
+    is_preceded: AtomicBool,
 }
 
 /// The current positions of a target stream.
@@ -109,6 +113,7 @@ impl<'a> Ledger<'a> {
             commit_count: 0,
             is_exclusive,
             other_rows,
+            is_preceded: AtomicBool::new(false),
         })
     }
 
@@ -146,7 +151,7 @@ impl<'a> Ledger<'a> {
 
     /// A write without conflict keys can slip in before any commit, also the last.
     pub(super) async fn check_last_commit(&self) -> Result<()> {
-        if self.is_exclusive {
+        if self.is_exclusive && self.is_preceded.load(Ordering::Relaxed) {
             retry(|| self.positions_if_alone()).await?;
         }
         Ok(())
@@ -204,7 +209,12 @@ impl<'a> Ledger<'a> {
             key,
             serde_json::to_vec(&position).expect("plain data encodes"),
         );
-        Ok(self.client.commit(transaction).await?.position.version)
+        let committed = self.client.commit(transaction).await?;
+        let first = committed.offsets.iter().find(|(stream, _)| *stream == self.target);
+        let expected = Offset(self.other_rows + self.position.prefix.rows);
+        self.is_preceded
+            .store(first.is_none_or(|(_, at)| *at != Some(expected)), Ordering::Relaxed);
+        Ok(committed.position.version)
     }
 }
 

@@ -149,8 +149,8 @@ impl Import {
         };
         self.commit_all(&mut ledger, batches, committed).await?;
         reader.await??;
-        ledger.compact().await;
         ledger.check_last_commit().await?;
+        ledger.compact().await;
         Ok(progress)
     }
 

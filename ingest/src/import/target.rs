@@ -22,7 +22,8 @@ pub(super) async fn check_kind(client: &Client, stream: StreamId, import: &Impor
 pub(super) async fn check_absent(client: &Client, stream: StreamId, first: &Record) -> Result<()> {
     let Some(time_us) = first.event_time_us else { return Ok(()) };
     let instant = TimeRange::new(TimeKind::Event, Some(time_us), Some(time_us + 1));
-    let mut slice = client.handle().slice(stream, Filter::new().within(instant)).await?;
+    let mut slice =
+        client.handle().slice_after_snapshot(stream, Filter::new().within(instant)).await?;
     while let Some(batches) = slice.next().await? {
         for batch in batches {
             if let Some(found) = batch.records()?.iter().find(|it| it.record.value == first.value) {

@@ -27,6 +27,13 @@ impl TableFilter {
         (self.include.is_empty() || any(&self.include)) && !any(&self.exclude)
     }
 
+    /// Whether a partition has left the parent through which it was selected.
+    pub(super) fn has_lost(&self, table: &TableName, old: &Definition, new: &Definition) -> bool {
+        self.selects(table, old)
+            && !self.selects(table, new)
+            && !self.exclude.iter().any(|pattern| matches_table(pattern, table, new))
+    }
+
     /// Whether `exclude` names this table itself, whose parents may be unknown.
     pub(super) fn excludes(&self, table: &TableName) -> bool {
         self.exclude.iter().any(|pattern| matches_table(pattern, table, &Definition::default()))

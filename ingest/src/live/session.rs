@@ -195,7 +195,9 @@ impl Plan {
             let (name, state) = (table.name.clone(), active.remove(&table.name));
             if !options.tables.selects(&name, &table.definition) {
                 match state {
-                    Some(TableState::Synced(stored)) if options.tables.selects(&name, stored) => {
+                    Some(TableState::Synced(stored))
+                        if options.tables.has_lost(&name, stored, &table.definition) =>
+                    {
                         plan.detached.push(name);
                     }
                     _ => plan.deselected.extend(state.map(|_| name)),

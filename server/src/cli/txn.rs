@@ -188,7 +188,7 @@ impl Draft {
         if self.reads.iter().all(|read| matches!(read, Read::Row)) {
             return Ok(statements);
         }
-        for table in visible_tables(client).await? {
+        for table in readable_tables(client).await? {
             for (statement, read) in (0..).zip(&self.reads) {
                 let row = |key: &[u8]| conflict_key(table, key);
                 match read {
@@ -247,21 +247,24 @@ impl Draft {
     }
 }
 
-/// The tables on which this principal has a grant. It cannot have read the others.
-async fn visible_tables(client: &Client) -> Result<Vec<StreamId>> {
+/// A policy would refuse a read of the others.
+async fn readable_tables(client: &Client) -> Result<Vec<StreamId>> {
     let select = |catalog: &Catalog| Vec::from_iter(catalog.tables());
     let all = client.handle().catalog(select).await?;
-    if all.is_empty() || client.describe_streams(all.clone()).await.is_ok() {
+    let version = client.read_version().await?;
+    let is_denied = async |tables: &[StreamId]| {
+        let mut pull = client.pull(tables.to_vec(), version.minus_saturating(1)).await?;
+        let pulled = pull.next_until(version).await;
+        anyhow::Ok(pulled.is_err_and(|error| error.code() == Code::PermissionDenied))
+    };
+    if all.is_empty() || !is_denied(&all).await? {
         return Ok(all);
     }
-    let mut visible = Vec::new();
+    let mut readable = Vec::new();
     for table in all {
-        match client.describe_streams([table]).await {
-            Err(error) if error.code() == Code::PermissionDenied => {}
-            described => visible.push(described.map(|_| table)?),
-        }
+        readable.extend((!is_denied(&[table]).await?).then_some(table));
     }
-    Ok(visible)
+    Ok(readable)
 }
 
 fn parse_id(hex: &str) -> Result<IdempotencyId> {

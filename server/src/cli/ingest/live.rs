@@ -35,7 +35,7 @@ pub(crate) struct PostgresArgs {
     /// Reads this existing publication instead of maintaining one.
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
-    /// Captures tables without their generated columns, which PostgreSQL does not replicate.
+    /// Captures tables without the generated columns that PostgreSQL does not replicate.
     #[arg(long)]
     ignore_generated_columns: bool,
     #[command(flatten)]

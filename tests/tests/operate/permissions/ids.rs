@@ -1,4 +1,4 @@
-//! Idempotency ids belong to a principal.
+//! Idempotency ids belong to a principal, and so do the rows that a script reads.
 
 use client::{Client, Transaction};
 use common::{Code, IdempotencyId, StreamId};
@@ -80,4 +80,19 @@ fn an_id_without_an_owner_holds_for_every_principal() {
         let fresh = [append(&node, stream, 2).await, append(&north, stream, 2).await];
         assert_eq!(fresh, [Ok(false); 2], "a node's certificate has ids of its own");
     });
+}
+
+#[test]
+fn a_scripts_read_covers_the_tables_that_its_principal_may_read() {
+    let south =
+        "[principals.south]\nmonitor = true\nkeys = ['*']\nread = ['open']\nwrite = ['mail']";
+    let rig =
+        Rig::start(Login::Certificate, &format!("[principals.north]\nadmin = ['*']\n{south}"), &[]);
+    for [kind, name] in [["table", "open"], ["table", "secret"], ["stream", "mail"]] {
+        rig.cli("north", &[kind, "create", name], "").with_code(0);
+    }
+    let txn = |name, script: &str| rig.cli(name, &["txn"], script);
+    let seen = txn("south", "read k\nappend mail x").with_code(0).one_json()["version"].clone();
+    txn("north", "put open k v").with_code(0);
+    txn("south", &format!("at {seen}\nread k\nappend mail x")).with_code(1);
 }
