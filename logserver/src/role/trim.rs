@@ -202,7 +202,7 @@ impl LogServer {
             let detail = format!("{count} streams; the limit is {}", cx.knobs.pull_streams_max);
             return self.refuse(cx, from, describe.request, Code::LimitExceeded, detail);
         }
-        if let Err((code, detail)) = self.judge_share(&describe.streams) {
+        if let Err((code, detail)) = self.judge_lookup(from, &describe.streams) {
             return self.refuse(cx, from, describe.request, code, detail);
         }
         if self.is_syncing_trims() && from.role != Role::LogServer {
@@ -213,6 +213,14 @@ impl LogServer {
         let states = describe.streams.iter().map(|stream| self.state_of(*stream, limit));
         let described = Described { request: describe.request, streams: states.collect() };
         cx.send(from, self.epoch(), described);
+    }
+
+    /// These requests name no version, so a log that was emptied would answer that the streams are empty.
+    fn judge_lookup(&self, from: Endpoint, streams: &[StreamId]) -> Result<(), (Code, String)> {
+        if self.generation.is_none() && from.role != Role::LogServer {
+            return Err((Code::Recovering, "this log server is in no epoch".to_owned()));
+        }
+        self.judge_share(streams)
     }
 
     /// How a stream stands for those who may see up to `limit`.
@@ -241,7 +249,7 @@ impl LogServer {
 
     pub(super) fn handle_locate(&mut self, cx: &mut Cx<'_>, from: Endpoint, locate: Locate) {
         let Locate { request, stream, place } = locate;
-        if let Err((code, detail)) = self.judge_share(&[stream]) {
+        if let Err((code, detail)) = self.judge_lookup(from, &[stream]) {
             return self.refuse(cx, from, request, code, detail);
         }
         let limit = self.served_limit();

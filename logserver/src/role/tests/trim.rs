@@ -3,9 +3,9 @@
 use common::message::{
     Announce, Describe, Locate, Located, Message, Place, StreamState, Trim, Trimmed,
 };
-use common::{Code, Note, Offset, RequestId, StreamId, Version};
+use common::{Code, Endpoint, Note, Offset, Refusal, RequestId, Role, StreamId, Version};
 
-use crate::testing::rig::{JUMP, Rig, client, proxy, push, versions};
+use crate::testing::rig::{JUMP, Rig, client, endpoint, proxy, push, versions};
 
 fn filled(seed: u64, count: u64, len: usize) -> Rig {
     let mut rig = Rig::serving(seed);
@@ -31,8 +31,22 @@ fn trimmed(rig: &mut Rig) -> Vec<Trimmed> {
 }
 
 fn described(rig: &mut Rig, stream: u64) -> StreamState {
+    described_to(client(), rig, stream)
+}
+
+/// Outside an epoch only another log server is told: the log may have been emptied.
+fn described_after_restart(rig: &mut Rig, stream: u64) -> StreamState {
+    rig.sent.clear();
+    let (request, id) = (RequestId(4), StreamId(stream));
+    rig.send(client(), 0, Describe { request, streams: vec![id] });
+    rig.send(client(), 0, Locate { request, stream: id, place: Place::Offset(Offset(1)) });
+    assert_eq!(Vec::from_iter(rig.refusals().iter().map(Refusal::code)), [Code::Recovering; 2]);
+    described_to(endpoint(2, Role::LogServer), rig, stream)
+}
+
+fn described_to(asker: Endpoint, rig: &mut Rig, stream: u64) -> StreamState {
     let describe = Describe { request: RequestId(4), streams: vec![StreamId(stream)] };
-    rig.send(client(), 0, describe);
+    rig.send(asker, 0, describe);
     match rig.sent.pop() {
         Some((_, _, Message::Described(described))) => described.streams[0],
         other => panic!("{other:?}"),
@@ -73,7 +87,7 @@ fn a_trim_counts_once_it_is_persisted() {
     rig.crash();
     rig.settle();
     for (stream, told) in [(17, 50), (99, 0)] {
-        assert_eq!(described(&mut rig, stream).trimmed_through, Version(told), "I13");
+        assert_eq!(described_after_restart(&mut rig, stream).trimmed_through, Version(told), "I13");
     }
 }
 
@@ -107,7 +121,7 @@ fn trims_that_come_together_share_a_write_and_survive() {
     assert!((1..=3).contains(&notes.count()));
     rig.crash();
     rig.settle();
-    let state = described(&mut rig, 17);
+    let state = described_after_restart(&mut rig, 17);
     assert_eq!((state.trimmed_through, state.first_offset), (Version(30), Offset(6)));
 }
 
