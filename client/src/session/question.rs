@@ -33,6 +33,8 @@ const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
 
 /// Between two candidates that are asked whether they lead.
 const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
+/// A lookup of an id gives up after so many replies of damaged replicas.
+const DAMAGED_REPLIES_MAX: u32 = 8;
 
 /// What to ask.
 #[derive(Clone, Debug)]
@@ -156,6 +158,8 @@ pub(super) struct Question {
     backoff: Backoff,
     /// Which of the possible targets is next.
     rotation: usize,
+    /// Replies of log servers that could not read some idempotency ids.
+    damage_count: u32,
     /// How often a target did not answer in time.
     timeouts: u32,
     /// A large answer has been announced: it comes, is refused after all, or the connection ends. To ask for
@@ -212,6 +216,7 @@ impl Session {
                 wait: Duration::ZERO,
                 backoff: Backoff::default(),
                 rotation: 0,
+                damage_count: 0,
                 timeouts: 0,
                 is_announced: false,
                 deadline,
@@ -410,10 +415,14 @@ impl Session {
         };
         let refusal = refused.refusal;
         let passes = self.cluster.note_refusal(&refusal) || refusal.code() == Code::Overloaded;
-        if !passes {
+        let question = self.questions.get_mut(&key).expect("numbers lead to questions");
+        // Another replica may have the ids that this one could not read.
+        let lacks_ids =
+            matches!(question.ask, Ask::FindId { .. }) && refusal.code() == Code::Corrupt;
+        question.damage_count += u32::from(lacks_ids);
+        if !(passes || (lacks_ids && question.damage_count < DAMAGED_REPLIES_MAX)) {
             return self.deliver(cx, key, Reply::Refused(refusal));
         }
-        let question = self.questions.get_mut(&key).expect("numbers lead to questions");
         if matches!(question.ask, Ask::ChangeMember { .. } | Ask::Configure(_) | Ask::Join(_)) {
             if refusal.code() == Code::NotHere {
                 return self.retarget(cx, key, ELSEWHERE_WAIT, false);

@@ -104,7 +104,9 @@ impl Session {
                 self.handle_located(cx, key, found, place, reply);
             }
             // Another holder of the ids may know; without any, the question goes on.
-            (_, Reply::Refused(refusal)) if refusal.code().class() != Class::FixRequest => {
+            (_, Reply::Refused(refusal))
+                if !matches!(refusal.code().class(), Class::FixRequest | Class::Corrupt) =>
+            {
                 let commit = self.commits.get_mut(&key).expect("looked up above");
                 let wait = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
                 self.alarms.set(Item::Commit(key), cx.now.plus(wait));

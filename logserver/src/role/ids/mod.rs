@@ -331,10 +331,9 @@ impl LogServer {
             );
             return self.refuse(cx, to, request, Code::LimitExceeded, detail);
         }
-        // Another log server may know.
         if found.is_none() && scope.is_application && unread > expired {
             let detail = format!("idempotency ids through {unread} could not be read");
-            return self.refuse(cx, to, request, Code::Recovering, detail);
+            return self.refuse(cx, to, request, Code::Corrupt, detail);
         }
         let forgotten_through = expired.max(unread).max(evicted);
         cx.send(to, self.epoch(), IdFound { request, found, through, forgotten_through });

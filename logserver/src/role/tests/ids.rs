@@ -202,6 +202,12 @@ fn a_block_of_ids_that_can_not_be_read_is_asked_for_again_and_then_forgotten() {
     wait(&mut rig, 20);
     assert_eq!((rig.server.status().ids, forgotten_through(&mut rig)), (0, Version(20)));
     assert!(rig.marks.contains(&Mark::IdsForgotten));
+
+    // An application's id may be among them.
+    rig.server.set_id_scope(client().peer(), common::IdScope::new(0, true));
+    find(&mut rig, 1, 20);
+    rig.settle();
+    assert_eq!(rig.refusals().pop().map(|refusal| refusal.code()), Some(Code::Corrupt));
 }
 
 #[test]
