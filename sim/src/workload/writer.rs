@@ -428,8 +428,11 @@ impl Writer {
             Code::LaneBroken,
             Code::TransactionTooLarge,
         ];
-        let is_evicted = error.refusal().detail.contains("application_ids_max");
-        if !expected.contains(&code) && !is_evicted {
+        // Ids that were evicted or damaged may include this one.
+        let detail = &error.refusal().detail;
+        let may_be_repeat = detail.contains("application_ids_max")
+            || (code == Code::Corrupt && detail.starts_with("idempotency ids through"));
+        if !expected.contains(&code) && !may_be_repeat {
             io.broken(format!("{txn:?} was refused: {error}"));
         }
         let version = match code {

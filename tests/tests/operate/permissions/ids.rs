@@ -89,10 +89,10 @@ fn a_scripts_read_covers_the_tables_that_its_principal_may_read() {
     let rig =
         Rig::start(Login::Certificate, &format!("[principals.north]\nadmin = ['*']\n{south}"), &[]);
     for [kind, name] in [["table", "open"], ["table", "secret"], ["stream", "mail"]] {
-        rig.cli("north", &[kind, "create", name], "").with_code(0);
+        drop(rig.cli("north", &[kind, "create", name], "").with_code(0));
     }
     let txn = |name, script: &str| rig.cli(name, &["txn"], script);
     let seen = txn("south", "read k\nappend mail x").with_code(0).one_json()["version"].clone();
-    txn("north", "put open k v").with_code(0);
-    txn("south", &format!("at {seen}\nread k\nappend mail x")).with_code(1);
+    drop(txn("north", "put open k v").with_code(0));
+    drop(txn("south", &format!("at {seen}\nread k\nappend mail x")).with_code(1));
 }
