@@ -58,6 +58,8 @@ pub(in crate::role) struct Follower {
     seats: Seats,
     /// Everything of the share is here up to this version, inclusive.
     pub(super) at: Version,
+    /// For a dry run: the sources are to send this much, whether or not they know it to be committed.
+    pub(super) needed_through: Version,
     /// The number of the present round; no two rounds of this process have the same one, since an answer to
     /// an earlier follower's may be of a smaller share.
     round: u64,
@@ -125,6 +127,7 @@ impl Follower {
             replication,
             seats,
             at,
+            needed_through: Version::ZERO,
             round: 0,
             rounds: 0,
             asked: Vec::new(),
@@ -295,7 +298,7 @@ impl Follower {
             wants_all_trims: self.wants_all_trims(),
             after: self.at,
             through: match &self.aim {
-                Aim::Live => Version::ZERO,
+                Aim::Live => self.needed_through,
                 Aim::Return(plan, _) => plan.recovery_version,
             },
         };

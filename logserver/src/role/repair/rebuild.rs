@@ -248,6 +248,8 @@ impl LogServer {
             return cx.arm(COPIES, next_at);
         }
         let Some(source) = damaged else {
+            // A source does not learn that the RV is committed if that epoch never serves.
+            rebuild.reader.needed_through = rebuild.through;
             return cx.arm_after(COPIES, Duration::from_millis(cx.knobs.copy_ms));
         };
         rebuild.failed_rounds += 1;

@@ -43,6 +43,17 @@ fn the_intact_prefix_stays_and_the_rest_goes_after_a_dry_run() {
 }
 
 #[test]
+fn a_dry_run_asks_for_an_rv_that_its_source_does_not_know_to_be_committed() {
+    let mut rig = without_segment_2();
+    catch_up(&mut rig, 3, 400);
+    let copy = asked(&mut rig).remove(0);
+    rig.send(whole(), 3, copied(&copy, copy.after.0, &[]));
+    rig.pass_ms(rig.knobs.copy_ms);
+    rig.settle();
+    assert_eq!((copy.through, asked(&mut rig)[0].through), (Version::ZERO, Version(400)));
+}
+
+#[test]
 fn a_segment_from_before_the_disk_was_emptied_is_not_kept() {
     let (mut rig, file) = (witnessed(), File::Segment(SegmentId(1)));
     let old = rig.disk.peek(file, 0, rig.knobs.segment_bytes);
