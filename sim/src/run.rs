@@ -681,7 +681,7 @@ impl Run {
                     self.world.start(node);
                 }
             }
-            Later::Unlimit(node) => self.world.disk_mut(node).limit(1 << 40),
+            Later::Unlimit(node) => self.world.unlimit_disk(node),
             Later::Ask(node, what) => self.ask(node, what, 0),
             Later::Join => self.join(0),
         }

@@ -8,7 +8,7 @@ use common::{Endpoint, Epoch, NodeId, Peer, Role};
 
 use super::cpu::{Cpu, CpuBudget};
 use super::{Event, Happened, Life, World};
-use crate::disk::Crash;
+use crate::disk::{Crash, DiskProfile};
 use crate::network::Network;
 use crate::process::{Input, Spawn};
 use crate::workload::FIRST_CLIENT;
@@ -197,6 +197,14 @@ impl<S: Spawn> World<S> {
         host.disk.repair();
         if let Some(own) = &mut host.own_disk {
             own.repair();
+        }
+    }
+
+    /// Lifts the quota of a node's disk, also while the node finds another one.
+    pub(crate) fn unlimit_disk(&mut self, node: NodeId) {
+        let host = self.host_mut(node);
+        for disk in [&mut host.disk].into_iter().chain(&mut host.own_disk) {
+            disk.limit(DiskProfile::default().quota_bytes);
         }
     }
 
