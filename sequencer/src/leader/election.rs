@@ -37,11 +37,10 @@ pub(super) struct Election {
     pub(super) handed_over: Option<(NodeId, Epoch)>,
     /// Why the last decision was to wait.
     pub(super) wait: Option<Wait>,
-    /// The first register request that has not succeeded.
+    /// The first register request that has not succeeded. It outlasts the election, because a leader that
+    /// comes and goes may end each one before the register is missed.
     register_asked_at: Option<Time>,
     register_took: Duration,
-    /// The register was out of reach when this candidate last needed it.
-    lacked_register: bool,
 }
 
 /// What a candidate does.
@@ -274,8 +273,7 @@ impl Leader {
         let election = &self.election;
         let patience = (REGISTER_FINDINGS * self.scaled(knobs.finding_ms))
             .max(REGISTER_RESPONSES * election.register_took);
-        !election.lacked_register
-            && election.register_asked_at.is_none_or(|at| now.since(at) <= patience)
+        election.register_asked_at.is_none_or(|at| now.since(at) <= patience)
     }
 
     /// `min_replicas` and the log servers that are missing, while this candidate waits for lack of them.
@@ -293,14 +291,18 @@ impl Election {
     }
 
     pub(super) fn note_register_response(&mut self, now: Time, asked_at: Time) {
-        (self.register_asked_at, self.lacked_register) = (None, false);
-        self.register_took = now.since(asked_at);
+        (self.register_asked_at, self.register_took) = (None, now.since(asked_at));
+    }
+
+    /// The register has responded to a request of an election that is over.
+    pub(super) const fn note_late_register_response(&mut self) {
+        self.register_asked_at = None;
     }
 
     /// Another candidate leads.
-    pub(super) fn end(&mut self, has_register: bool) {
-        let register_took = self.register_took;
-        *self = Self { register_took, lacked_register: !has_register, ..Self::default() };
+    pub(super) fn end(&mut self) {
+        let Self { register_asked_at, register_took, .. } = *self;
+        *self = Self { register_asked_at, register_took, ..Self::default() };
     }
 }
 

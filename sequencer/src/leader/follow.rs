@@ -60,7 +60,7 @@ impl Leader {
         self.replicas = Replicas::default();
         self.late_count = 0;
         self.beat_at = cx.now;
-        self.election.end(self.has_register(cx.now, cx.knobs));
+        self.election.end();
         cx.disarm(BEAT);
         self.enter(cx, Phase::Following);
     }

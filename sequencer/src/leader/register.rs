@@ -52,14 +52,18 @@ impl Leader {
     }
 
     pub(super) fn handle_register(&mut self, cx: &mut Cx<'_>, answer: RegisterAnswer) {
+        let has_responded = !matches!(
+            answer.outcome,
+            RegisterOutcome::Indeterminate(_) | RegisterOutcome::Unavailable(_)
+        );
         if answer.id != self.register_question {
+            if has_responded && matches!(self.phase, Phase::Following) {
+                self.election.note_late_register_response();
+            }
             return;
         }
         self.register_patience = 0;
-        if !matches!(
-            answer.outcome,
-            RegisterOutcome::Indeterminate(_) | RegisterOutcome::Unavailable(_)
-        ) {
+        if has_responded {
             self.election.note_register_response(cx.now, self.since);
         }
         match answer.outcome {

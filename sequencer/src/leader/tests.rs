@@ -529,6 +529,21 @@ fn a_late_answer_of_the_register_does_not_end_the_patience_of_a_follower() {
 }
 
 #[test]
+fn a_follower_misses_the_register_until_it_responds() {
+    let mut world = with_rival();
+    world.fates = vec![("read", Fate::Lose)];
+    world.run(None);
+    let id = world.leader.register_question;
+    world.run(Some(beat(5)));
+    let later = world.now.plus(Duration::from_secs(10));
+    assert!(world.leader.has_register(world.now, &world.knobs));
+    assert!(!world.leader.has_register(later, &world.knobs));
+    let outcome = world.register(RegisterOp::Read, Fate::Lose);
+    world.step(Some(Event::Register(RegisterAnswer { id, outcome })));
+    assert!(world.leader.has_register(later, &world.knobs));
+}
+
+#[test]
 fn a_proxy_that_waits_in_vain_ends_the_epoch() {
     let mut world = World::new(&[]);
     world.run(None);
