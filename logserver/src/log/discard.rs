@@ -136,8 +136,11 @@ impl Log {
         self.witness_tip();
         self.meta.truncate(kept, epoch, damaged.intact_through());
         let slots = self.meta.rewrite_after(damaged.meta_generation);
-        for (file, data) in slots.into_iter().chain([(File::WITNESS, self.meta.witness().pages(2))])
-        {
+        let mut files = Vec::from(slots);
+        // After a crash, an old witness beside a new meta would claim the discarded log's membership for it.
+        let witness_at = if damaged.prefix.is_none() { 0 } else { files.len() };
+        files.insert(witness_at, (File::WITNESS, self.meta.witness().pages(2)));
+        for (file, data) in files {
             // A new file, in case the old one has an unreadable page.
             steps.push_back(DiskOp::Create { file, bytes: 0 });
             steps.push_back(DiskOp::Write { file, offset: 0, data: data.into(), durable: true });

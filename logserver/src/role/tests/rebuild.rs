@@ -95,3 +95,26 @@ fn nothing_is_discarded_when_the_cluster_lacks_what_this_log_knew_committed() {
     catch_up(&mut rig, 3, 300);
     assert_eq!((rig.halts[0].reason, rig.segments()), ("corrupt_log", files));
 }
+
+#[test]
+fn an_interrupted_discard_leaves_no_new_meta_beside_the_old_witness() {
+    for step_count in 0.. {
+        let mut rig = witnessed();
+        rig.restart();
+        rig.settle();
+        rig.run(|server, cx| server.log.discard_all(cx, Epoch(3)));
+        let is_interrupted = (0..step_count).all(|_| rig.disk_step());
+        rig.restart();
+        rig.disk.forget();
+        rig.server = LogServer::replicated(NODE);
+        rig.run(|server, cx| server.open(cx));
+        rig.settle();
+        let log = &rig.server.log;
+        let is_new = log.epoch() == Epoch(3);
+        assert!(!is_new || log.committed_before(Epoch(3)) == Version::ZERO, "step {step_count}");
+        if !is_interrupted {
+            assert!(is_new && log.damage().is_none());
+            break;
+        }
+    }
+}
