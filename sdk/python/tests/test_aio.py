@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import inspect
+from unittest import mock
 
 import pytest
 
@@ -40,6 +42,12 @@ def test_both_apis_have_the_same_calls(name):
         return {member for member in dir(getattr(api, name)) if not member.startswith("_")}
 
     assert public(aio) == public(millrace)
+
+
+def test_reads_are_coroutine_functions(adb):
+    assert isinstance(mock.create_autospec(aio.Transaction, instance=True).get, mock.AsyncMock)
+    assert inspect.iscoroutinefunction(aio.Transaction.get)
+    assert asyncio.run(adb.run(lambda tx: inspect.iscoroutinefunction(tx.get) and tx.get.__name__)) == "get"
 
 
 def test_tasks_on_several_loops_lose_no_update(adb, table, threads):

@@ -55,7 +55,28 @@ def tracked(method: F) -> F:
         calls.unfinished_count -= 1
         return result
 
-    # Mocks ask this to decide whether a method is awaited.
-    if is_async and hasattr(inspect, "markcoroutinefunction"):
-        inspect.markcoroutinefunction(call)
-    return cast(F, call)
+    return cast(F, _AsyncMethod(call) if is_async else call)
+
+
+class _AsyncMethod:
+    """A coroutine function to mocks and decorators. Unlike one, it counts a call that is never awaited."""
+
+    def __init__(self, start: Callable[..., Coroutine[Any, Any, Any]]) -> None:
+        @functools.wraps(start)
+        async def unbound(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            return await start(self, *args, **kwargs)
+
+        # `inspect` sees through a partial, to `unbound`.
+        class Bound(functools.partial[Any]):
+            def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+                return start(*self.args, *args, **kwargs)
+
+        self._unbound, self._bound = unbound, Bound
+        self._attributes = {name: getattr(start, name) for name in ("__name__", "__qualname__", "__doc__")}
+
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+        if instance is None:
+            return self._unbound
+        bound = self._bound(self._unbound, instance)
+        bound.__dict__ |= self._attributes
+        return bound
