@@ -3,7 +3,7 @@
 use anyhow::Result;
 use common::Code;
 
-use super::database::{Definition, Table};
+use super::database::Table;
 use super::refuse;
 use crate::change::TableName;
 
@@ -21,28 +21,24 @@ impl TableFilter {
         Self { include, exclude }
     }
 
-    pub(super) fn selects(&self, table: &TableName, definition: &Definition) -> bool {
-        let any =
-            |patterns: &[String]| patterns.iter().any(|it| matches_table(it, table, definition));
-        (self.include.is_empty() || any(&self.include)) && !any(&self.exclude)
+    /// `parents` are the partitioned tables that it belongs to.
+    pub(super) fn selects(&self, table: &TableName, parents: &[String]) -> bool {
+        let mut include = self.include.iter();
+        (self.include.is_empty() || include.any(|pattern| matches_table(pattern, table, parents)))
+            && !self.excludes(table, parents)
     }
 
-    /// Whether a partition has left the parent through which it was selected.
-    pub(super) fn has_lost(&self, table: &TableName, old: &Definition, new: &Definition) -> bool {
-        self.selects(table, old)
-            && !self.selects(table, new)
-            && !self.exclude.iter().any(|pattern| matches_table(pattern, table, new))
-    }
-
-    /// Whether `exclude` names this table itself, whose parents may be unknown.
-    pub(super) fn excludes(&self, table: &TableName) -> bool {
-        self.exclude.iter().any(|pattern| matches_table(pattern, table, &Definition::default()))
+    pub(super) fn excludes(&self, table: &TableName, parents: &[String]) -> bool {
+        self.exclude.iter().any(|pattern| matches_table(pattern, table, parents))
     }
 
     /// Refuses a pattern without a wildcard that matches nothing, which is probably mistyped.
     pub(super) fn check_matches(&self, tables: &[Table]) -> Result<()> {
         for pattern in self.include.iter().filter(|pattern| !pattern.contains('*')) {
-            if !tables.iter().any(|table| matches_table(pattern, &table.name, &table.definition)) {
+            if !tables
+                .iter()
+                .any(|table| matches_table(pattern, &table.name, &table.definition.parents))
+            {
                 let detail =
                     format!("--table {pattern:?} matches no table; names are case sensitive");
                 return refuse(Code::SourceTable, detail);
@@ -52,9 +48,9 @@ impl TableFilter {
     }
 }
 
-fn matches_table(pattern: &str, table: &TableName, definition: &Definition) -> bool {
+fn matches_table(pattern: &str, table: &TableName, parents: &[String]) -> bool {
     let own = format!("{}.{}", table.schema, table.name);
-    definition.parents.iter().chain([&own]).any(|name| match name.split_once('.') {
+    parents.iter().chain([&own]).any(|name| match name.split_once('.') {
         Some((_, unqualified)) if !pattern.contains('.') => matches(pattern, unqualified),
         _ => matches(pattern, name),
     })
@@ -78,12 +74,12 @@ mod tests {
     #[test]
     fn patterns_match_a_table_or_its_parents() {
         let table = TableName { schema: "shop".into(), name: "sales_2026".into() };
-        let definition = Definition { parents: vec!["shop.sales".into()], ..Definition::default() };
+        let parents = ["shop.sales".to_owned()];
         for pattern in ["*", "shop.*", "sales", "*.sales", "s*_*6", "shop.sales_2026"] {
-            assert!(matches_table(pattern, &table, &definition), "{pattern}");
+            assert!(matches_table(pattern, &table, &parents), "{pattern}");
         }
         for pattern in ["", "shop", "shop*", "sale", "Sales", "sales*sales", "*6*_*"] {
-            assert!(!matches_table(pattern, &table, &definition), "{pattern}");
+            assert!(!matches_table(pattern, &table, &parents), "{pattern}");
         }
     }
 }

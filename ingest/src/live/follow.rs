@@ -104,7 +104,7 @@ impl<D: Database> Session<'_, '_, D> {
             }
             Event::Unsynced(table, reason) if sink.is_synced(&table) => {
                 tracing::warn!("{table} needs a new snapshot: {reason}");
-                sink.set_state(&table, TableState::Pending);
+                sink.set_pending(&table);
             }
             Event::Unverified(table, reason) => {
                 if let Some(TableState::Synced(definition)) = sink.tables().get(&table)

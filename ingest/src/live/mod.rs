@@ -158,7 +158,7 @@ async fn check(
     }
     let mut tables = database.tables().await?;
     options.tables.check_matches(&tables)?;
-    tables.retain(|table| options.tables.selects(&table.name, &table.definition));
+    tables.retain(|table| options.tables.selects(&table.name, &table.definition.parents));
     session::refuse_blocked(&tables)?;
     Ok(settings)
 }

@@ -40,9 +40,8 @@ pub(super) struct Session<'s, 'a, D> {
 pub(super) struct Plan {
     selected: Vec<Table>,
     outdated: Vec<TableName>,
-    /// Also partitions that were selected through a parent and have left it.
-    dropped: Vec<TableName>,
-    detached: Vec<TableName>,
+    /// Dropped tables, and partitions that have left the parent through which they were selected.
+    removed: Vec<TableName>,
     deselected: Vec<TableName>,
     /// A table that was captured is now blocked, so its stream would become stale.
     is_stalled: bool,
@@ -99,10 +98,10 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
     async fn prepare(&mut self) -> Result<()> {
         let is_new = self.sink.stored().is_none();
         for (table, definition) in self.sink.synced() {
-            if !self.options.tables.selects(&table, &definition) {
+            if !self.options.tables.selects(&table, &definition.parents) {
                 self.sink.set_state(&table, TableState::Retired);
             } else if is_new {
-                self.sink.set_state(&table, TableState::Pending);
+                self.sink.set_pending(&table);
             }
         }
         if is_new {
@@ -125,16 +124,9 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
         for table in &current.deselected {
             self.sink.set_state(table, TableState::Retired);
         }
-        for table in current.dropped.iter().filter(|table| plan.dropped.contains(table)) {
+        for table in current.removed.iter().filter(|table| plan.removed.contains(table)) {
             self.database.check_dropped(table).await?;
-            // After a restart, only its definition shows that a detached partition was selected.
-            let state = match self.sink.tables().get(table) {
-                Some(TableState::Synced(stored)) if current.detached.contains(table) => {
-                    TableState::Synced(stored.unverified())
-                }
-                _ => TableState::Pending,
-            };
-            self.sink.set_state(table, state);
+            self.sink.set_pending(table);
             self.sink.write(table, KeyedChange::Truncate).await?;
             self.sink.set_state(table, TableState::Retired);
         }
@@ -160,7 +152,7 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
             None if has_all_rows && self.options.format == Format::Rows => None,
             None if has_all_rows => return refuse(Code::SourceTable, OLD_ROWS_UNKNOWN),
             stored => {
-                sink.set_state(name, TableState::Pending);
+                sink.set_state(name, TableState::Pending(table.definition.parents.clone()));
                 if stored.is_none() {
                     sink.truncate_unknown_rows(name);
                 }
@@ -193,12 +185,14 @@ impl Plan {
             states.iter().filter(|(_, it)| **it != TableState::Retired).collect();
         for table in catalog {
             let (name, state) = (table.name.clone(), active.remove(&table.name));
-            if !options.tables.selects(&name, &table.definition) {
+            let (filter, parents) = (&options.tables, &table.definition.parents);
+            if !filter.selects(&name, parents) {
                 match state {
-                    Some(TableState::Synced(stored))
-                        if options.tables.has_lost(&name, stored, &table.definition) =>
+                    Some(old)
+                        if filter.selects(&name, old.parents())
+                            && !filter.excludes(&name, parents) =>
                     {
-                        plan.detached.push(name);
+                        plan.removed.push(name);
                     }
                     _ => plan.deselected.extend(state.map(|_| name)),
                 }
@@ -215,9 +209,10 @@ impl Plan {
             }
             plan.selected.push(table);
         }
-        plan.dropped = active.into_keys().cloned().collect();
-        plan.deselected.extend(plan.dropped.extract_if(.., |table| options.tables.excludes(table)));
-        plan.dropped.extend_from_slice(&plan.detached);
+        for (table, state) in active {
+            let is_excluded = options.tables.excludes(table, state.parents());
+            if is_excluded { &mut plan.deselected } else { &mut plan.removed }.push(table.clone());
+        }
         plan
     }
 
@@ -238,7 +233,7 @@ impl Plan {
 
     pub(super) const fn is_empty(&self) -> bool {
         self.outdated.is_empty()
-            && self.dropped.is_empty()
+            && self.removed.is_empty()
             && self.deselected.is_empty()
             && !self.is_stalled
     }

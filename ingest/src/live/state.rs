@@ -35,11 +35,10 @@ pub(super) struct Settings {
     prefix: String,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(tag = "state", content = "definition", rename_all = "snake_case")]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum TableState {
-    /// It needs a snapshot. Until then, its changes are not stored.
-    Pending,
+    /// It needs a snapshot. Until then, its changes are not stored. With its [`Definition::parents`].
+    Pending(Vec<String>),
     Synced(Definition),
     /// It was dropped or is no longer selected.
     Retired,
@@ -49,7 +48,18 @@ pub(super) enum TableState {
 struct TableEntry {
     table: TableName,
     #[serde(flatten)]
-    state: TableState,
+    state: StoredState,
+    /// Of a pending table. They stand beside the state, where earlier releases ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    parents: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "state", content = "definition", rename_all = "snake_case")]
+enum StoredState {
+    Pending,
+    Synced(Definition),
+    Retired,
 }
 
 #[derive(Default)]
@@ -103,8 +113,7 @@ pub(super) async fn load(client: &Client, stream: StreamId) -> Result<State> {
         if key == OWNER_KEY {
             state.settings = Some(decode(&value)?);
         } else if key.starts_with(TABLE_PREFIX.as_bytes()) {
-            let entry: TableEntry = decode(&value)?;
-            state.tables.insert(entry.table, entry.state);
+            state.tables.extend([decode_table(&value)?]);
         }
         Ok(())
     })
@@ -113,7 +122,12 @@ pub(super) async fn load(client: &Client, stream: StreamId) -> Result<State> {
 }
 
 pub(super) fn table_record(table: &TableName, state: &TableState) -> Record {
-    let entry = TableEntry { table: table.clone(), state: state.clone() };
+    let (state, parents) = match state.clone() {
+        TableState::Pending(parents) => (StoredState::Pending, parents),
+        TableState::Synced(definition) => (StoredState::Synced(definition), Vec::new()),
+        TableState::Retired => (StoredState::Retired, Vec::new()),
+    };
+    let entry = TableEntry { table: table.clone(), state, parents };
     Record::put(format!("{TABLE_PREFIX}{}", stream_name(table, false)), json!(entry).to_string())
 }
 
@@ -122,10 +136,18 @@ pub(super) fn transaction_record(header: &Header, state: &str) -> Record {
 }
 
 impl TableState {
+    /// The partitioned tables that the table belonged to when this state was stored.
+    pub(super) fn parents(&self) -> &[String] {
+        match self {
+            Self::Pending(parents) | Self::Synced(Definition { parents, .. }) => parents,
+            Self::Retired => &[],
+        }
+    }
+
     /// Without a key, later changes may no longer match the stored rows.
     pub(super) fn altered(definition: &Definition) -> Self {
         if definition.key.is_empty() {
-            return Self::Pending;
+            return Self::Pending(definition.parents.clone());
         }
         Self::Synced(Definition { is_altered: true, ..definition.clone() })
     }
@@ -182,6 +204,16 @@ fn check_source_name(source: &str) -> Result<&str> {
     Ok(source)
 }
 
+fn decode_table(value: &[u8]) -> Result<(TableName, TableState)> {
+    let TableEntry { table, state, parents } = decode(value)?;
+    let state = match state {
+        StoredState::Pending => TableState::Pending(parents),
+        StoredState::Synced(definition) => TableState::Synced(definition),
+        StoredState::Retired => TableState::Retired,
+    };
+    Ok((table, state))
+}
+
 fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
     serde_json::from_slice(value).or_else(|error| {
         refuse(Code::Malformed, format!("invalid record in the source's state stream: {error}"))
@@ -212,5 +244,14 @@ mod tests {
             include_str!("../../../tests/data/source-format-4.jsonl").lines().collect();
         assert_round_trip::<Position>(&lines[..1]);
         assert_round_trip::<TableEntry>(&lines[1..2]);
+    }
+
+    #[test]
+    fn a_pending_partition_keeps_its_parents() {
+        let stored =
+            br#"{"parents":["s.sales"],"state":"pending","table":{"name":"t","schema":"s"}}"#;
+        let (table, state) = decode_table(stored).unwrap();
+        assert_eq!(state, TableState::Pending(vec!["s.sales".into()]));
+        assert_eq!(decode_table(&table_record(&table, &state).value).unwrap(), (table, state));
     }
 }

@@ -41,6 +41,8 @@ pub(super) struct Server {
     /// Table names in statements are case insensitive.
     pub(super) folds_case: bool,
     pub(super) is_mariadb: bool,
+    /// Not required, because MariaDB's default is not to.
+    pub(super) syncs_binlog: bool,
     /// The server does not log cascades, and the user has not accepted that.
     pub(super) refuses_cascades: bool,
 }
@@ -72,6 +74,7 @@ impl Server {
         check_filters(connection, &source.url.path).await?;
         Ok(Self {
             charsets: Charsets::load(connection).await?,
+            syncs_binlog: variable("sync_binlog") == Some("1"),
             folds_case: variable("lower_case_table_names") != Some("0"),
             is_mariadb: connection.is_mariadb,
             refuses_cascades: !source.ignores_cascades

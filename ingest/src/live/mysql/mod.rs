@@ -102,6 +102,12 @@ impl MysqlSource {
         let connect = async || {
             let mut connection = Connection::open(self, 0..self.url.hosts.len()).await?;
             let server = Server::check(&mut connection, self).await?;
+            if !server.syncs_binlog {
+                tracing::warn!(
+                    "sync_binlog is not 1, so a crash of the database's host can drop transactions from \
+                     its binlog; run with --resnapshot after one"
+                );
+            }
             let connector = if connection.is_mariadb { "mariadb" } else { "mysql" }.to_owned();
             let origin = Origin { connector, database: self.url.path.clone(), details: [].into() };
             Ok(Mysql { source: self, connection, server, origin, format: options.format })

@@ -144,6 +144,11 @@ impl<'a> Sink<'a> {
         matches!(self.tables.get(table), Some(TableState::Synced(_)))
     }
 
+    pub(super) fn set_pending(&mut self, table: &TableName) {
+        let parents = self.tables.get(table).map(TableState::parents).unwrap_or_default();
+        self.set_state(table, TableState::Pending(parents.to_vec()));
+    }
+
     pub(super) fn set_state(&mut self, table: &TableName, state: TableState) {
         if self.tables.get(table) != Some(&state) {
             self.batcher.add(self.state_stream, &[table_record(table, &state)]);

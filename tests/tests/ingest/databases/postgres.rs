@@ -81,6 +81,7 @@ fn values_and_table_kinds() {
     changes_without_row_events(&mut rig);
     indirect_publication(&mut rig);
     detached_partition(&mut rig);
+    detached_pending_partition(&mut rig);
 }
 
 #[test]
@@ -121,6 +122,20 @@ pub(super) fn detached_partition(rig: &mut Rig) {
     assert_eq!(source["sequence"], format!(r#"["{}","0"]"#, source["lsn"]));
     assert_eq!(source["ts_us"].as_i64().unwrap() / 1000, source["ts_ms"]);
     assert_eq!(source["version"], env!("CARGO_PKG_VERSION"));
+}
+
+/// Without a key, a new column makes the partition wait for a snapshot.
+fn detached_pending_partition(rig: &mut Rig) {
+    rig.begin("pending", "rows");
+    rig.sql(
+        "CREATE TABLE whole (id int) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF whole DEFAULT;
+         ALTER TABLE part REPLICA IDENTITY FULL; INSERT INTO whole VALUES (1)",
+    );
+    rig.once(&["--table", "whole"]);
+    rig.sql("ALTER TABLE whole ADD n int; INSERT INTO whole VALUES (2, 2); ALTER TABLE whole DETACH PARTITION part");
+    rig.once(&["--table", "whole"]);
+    assert_eq!(rig.rows("part"), []);
+    assert_eq!(rig.states("table/public.part"), ["pending", "synced", "pending", "retired"]);
 }
 
 fn changes_without_row_events(rig: &mut Rig) {
