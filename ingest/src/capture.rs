@@ -37,6 +37,7 @@ pub struct Capture {
     files: Vec<PathBuf>,
     follows: bool,
     keeps_dotted_names: bool,
+    allows_overlap: bool,
 }
 
 /// The result of a run.
@@ -66,6 +67,9 @@ pub async fn ingest(
     let mut writer =
         Writer::claim(client, source, capture.keeps_dotted_names, acknowledged).await?;
     let resumed_at = writer.stored().ordinal;
+    if !capture.allows_overlap {
+        writer.refuse_overlap();
+    }
     let (queue, mut queued) = mpsc::channel(QUEUE_MAX);
     let skipped = Arc::new(AtomicU64::new(0));
     let row_bytes_max = Knobs::default().transaction_bytes_max as usize;
@@ -113,7 +117,7 @@ impl Capture {
     /// These files, oldest first. Each is plain or zstd, and may be a pipe or [`STDIN`].
     #[must_use]
     pub const fn new(files: Vec<PathBuf>) -> Self {
-        Self { files, follows: false, keeps_dotted_names: false }
+        Self { files, follows: false, keeps_dotted_names: false, allows_overlap: false }
     }
 
     /// Whether to wait for more data at the end of the last file, and to reopen it after a rotation.
@@ -127,6 +131,13 @@ impl Capture {
     #[must_use]
     pub const fn keep_dotted_names(mut self, keeps: bool) -> Self {
         self.keeps_dotted_names = keeps;
+        self
+    }
+
+    /// Whether the source may store changes that its streams already have.
+    #[must_use]
+    pub const fn allow_overlap(mut self, allows: bool) -> Self {
+        self.allows_overlap = allows;
         self
     }
 

@@ -25,6 +25,7 @@ mod keyed;
 mod layout;
 mod lines;
 pub mod live;
+mod overlap;
 mod pipeline;
 mod position;
 mod resume;

@@ -6,11 +6,11 @@ use client::{Delivered, row};
 use common::catalog::{Kind, check_name};
 use common::record::{Op, Record};
 use common::retention::Policy;
-use common::{Code, Refusal, StreamId, Version};
+use common::{Code, Filter, Refusal, StreamId, TimeKind, TimeRange, Version};
 
 use crate::change::TableName;
 use crate::fingerprint::fingerprint;
-use crate::ingester::retry;
+use crate::ingester::{client_code, retry};
 
 /// Characters of a schema or table name that a sanitized name keeps: PostgreSQL's identifier limit.
 const IDENTIFIER_CHARS_MAX: usize = 63;
@@ -122,6 +122,38 @@ pub(crate) async fn scan_exact(
         reached = pulled.through;
     }
     Ok(())
+}
+
+/// Visits the untrimmed records with event times in an inclusive range, or all of them, until `visit` returns
+/// a result. A principal that may only write finds nothing, and gets a warning.
+pub(crate) async fn find_stored<T>(
+    client: &Client,
+    stream: StreamId,
+    times_us: Option<(i64, i64)>,
+    visit: impl Fn(&Delivered) -> Option<T>,
+) -> Result<Option<T>> {
+    let range = |(first, last): (i64, i64)| {
+        TimeRange::new(TimeKind::Event, Some(first), last.checked_add(1))
+    };
+    let filter = times_us.map(range).into_iter().fold(Filter::new(), Filter::within);
+    let search = || async {
+        let mut slice = client.handle().slice_after_snapshot(stream, filter.clone()).await?;
+        while let Some(batches) = slice.next().await? {
+            for batch in batches {
+                if let Some(found) = batch.records()?.iter().find_map(&visit) {
+                    return Ok(Some(found));
+                }
+            }
+        }
+        Ok(None)
+    };
+    match retry(search).await {
+        Err(error) if client_code(&error) == Some(Code::PermissionDenied) => {
+            tracing::warn!("{stream} is not checked for duplicates: {error}");
+            Ok(None)
+        }
+        found => found,
+    }
 }
 
 /// Whether a record shows its table's key: a put, or an insert without a key.

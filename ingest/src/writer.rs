@@ -14,6 +14,7 @@ use crate::encode::Encoders;
 use crate::identity::IdentityIndex;
 use crate::ingester::{Ingester, Source, retry};
 use crate::layout::KeyLayout;
+use crate::overlap::OverlapCheck;
 use crate::pipeline::Pipeline;
 use crate::position::Position;
 use crate::streams::{first_row, last_row, scan, warn_of_renaming};
@@ -25,6 +26,7 @@ pub(crate) struct Writer<'a, F> {
     dotted_names: bool,
     pipeline: Pipeline<'a, F>,
     encoders: Encoders,
+    overlap: Option<OverlapCheck>,
 }
 
 impl<'a, F: FnMut(Duration)> Writer<'a, F> {
@@ -53,7 +55,12 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             dotted_names,
             pipeline: Pipeline::new(ingester, acknowledged),
             encoders,
+            overlap: None,
         })
+    }
+
+    pub(crate) fn refuse_overlap(&mut self) {
+        self.overlap = Some(OverlapCheck::new(self.stored().ordinal == 0));
     }
 
     /// The last position known to be durable.
@@ -150,7 +157,12 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             if self.pipeline.ingester.stored().began_in_format_1() {
                 encoder.warn_of_rounded_key(&change);
             }
-            records.extend(encoder.encode(&change)?.into_iter().map(|record| (stream, record)));
+            let encoded = encoder.encode(&change)?;
+            if let (Some(overlap), Some(record)) = (&mut self.overlap, encoded.first()) {
+                let checked = overlap.check(self.client, stream, record).await;
+                checked.with_context(|| format!("table {}", change.table))?;
+            }
+            records.extend(encoded.into_iter().map(|record| (stream, record)));
         }
         Ok(records)
     }

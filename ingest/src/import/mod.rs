@@ -14,6 +14,7 @@ mod encoding;
 mod file;
 mod json;
 mod ledger;
+mod overlap;
 mod plan;
 mod quoting;
 mod rows;
@@ -171,11 +172,10 @@ impl Import {
         let Target::Stream(stream) = target else { return validate(Vec::new()).await? };
         target::check_kind(client, stream, self).await?;
         let plan = validate(retry(|| ledger::read(client, stream)).await?).await??;
-        if let Some(first) = &plan.first_record
-            && plan.start.prefix.rows == 0
-            && !self.allows_overlap
-        {
-            retry(|| target::check_absent(client, stream, first)).await?;
+        // Without event times or earlier imports, the whole stream would be read for nothing.
+        let may_overlap = plan.sample.has_times() || !plan.earlier.is_empty();
+        if may_overlap && plan.start.prefix.rows == 0 && !self.allows_overlap {
+            plan.sample.check_absent(client, stream).await?;
         }
         Ok(plan)
     }

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
-use common::record::{Record, decode_records};
 use common::{Code, Refusal};
 
 use super::digests::{Digest, Pass};
 use super::file::{self, Format};
 use super::ledger::{Position, Prefix};
+use super::overlap::Sample;
 use super::time::ZoneError;
 use super::{Import, TimeFormat, ambiguous};
 
@@ -26,7 +26,7 @@ pub(super) struct Plan {
     pub(super) earlier: Vec<Position>,
     pub(super) start: Position,
     pub(super) whole: Prefix,
-    pub(super) first_record: Option<Record>,
+    pub(super) sample: Sample,
     /// The last row has its line end, so appended bytes cannot belong to it.
     is_terminated: bool,
     digests: Vec<Digest>,
@@ -44,7 +44,7 @@ struct Survey {
     whole: Prefix,
     first_row: u128,
     first_event: Option<u128>,
-    first_record: BytesMut,
+    sample: Sample,
     digests: Vec<Digest>,
     /// The longest of the earlier positions that the file starts with.
     resumed: Option<usize>,
@@ -80,9 +80,8 @@ impl Plan {
             start = start.resuming(old)?;
         }
         survey.warn(&import);
-        let Survey { whole, first_record, digests, .. } = survey;
-        let first_record = decode_records(&first_record.freeze())?.pop();
-        Ok(Self { import, earlier, start, whole, first_record, is_terminated, digests })
+        let Survey { whole, sample, digests, .. } = survey;
+        Ok(Self { import, earlier, start, whole, sample, is_terminated, digests })
     }
 
     /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
@@ -163,9 +162,9 @@ impl Survey {
         let format = file::read(import, Pass::Record(&mut self.digests), |row| {
             let fingerprint = row.fingerprint();
             self.whole.push(fingerprint);
+            self.sample.push(&row, fingerprint);
             if self.whole.rows == 1 {
                 (self.first_row, self.first_event) = (fingerprint, row.event());
-                row.encode(import, &mut self.first_record);
                 let is_same = |old: &Position| {
                     old.first_event.is_some() && old.first_event == self.first_event
                 };

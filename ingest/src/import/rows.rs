@@ -136,7 +136,12 @@ impl Row<'_> {
 
     /// Stored in positions, so neither it nor the spelling of values may change.
     pub(super) fn fingerprint(&self) -> u128 {
-        fingerprint([self.normalized, &self.time_us().unwrap_or(0).to_le_bytes()])
+        record_fingerprint(self.normalized, self.time_us())
+    }
+
+    /// The fingerprint of the record, if its time is spelled otherwise than in [`Row::fingerprint`].
+    pub(super) fn stored_fingerprint(&self) -> Option<u128> {
+        (self.value != self.normalized).then(|| record_fingerprint(self.value, self.time_us()))
     }
 
     /// A fingerprint of the key and the event time, which survives a change of the other columns.
@@ -145,9 +150,13 @@ impl Row<'_> {
         Some(fingerprint([self.key.as_bytes(), &time_us.to_le_bytes()]))
     }
 
-    fn time_us(&self) -> Option<i64> {
+    pub(super) fn time_us(&self) -> Option<i64> {
         self.time.map(|time| time.utc.timestamp_micros())
     }
+}
+
+pub(super) fn record_fingerprint(value: &[u8], time_us: Option<i64>) -> u128 {
+    fingerprint([value, &time_us.unwrap_or(0).to_le_bytes()])
 }
 
 pub(super) fn check_size(bytes: usize) -> Result<(), Refusal> {

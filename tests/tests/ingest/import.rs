@@ -110,6 +110,21 @@ fn a_file_is_recognized_by_its_rows() {
 }
 
 #[test]
+fn one_shared_row_is_an_overlap_with_and_without_event_times() {
+    let harness = Harness::start();
+    for (stream, options) in [("plain", &[][..]), ("timed", &OPTIONS[2..])] {
+        let import = |name, numbers: Vec<u64>| {
+            let path = harness.file(name, csv(numbers));
+            harness.node.try_cli(&[&["import", &path, "--stream", stream], options].concat())
+        };
+        assert_imported(import("a.csv", (0..2000).collect()), 2000);
+        let refusal = "line 3 is already in the stream, at offset 700";
+        assert_refused(import("b.csv", vec![3000, 700, 3001]), refusal);
+        assert_imported(import("b.csv", vec![3000, 3001]), 2);
+    }
+}
+
+#[test]
 fn puts_do_not_replace_the_values_of_live_writers() {
     let harness = Harness::start();
     for kind in [Kind::Plain, Kind::Table] {

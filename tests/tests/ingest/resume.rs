@@ -19,6 +19,30 @@ fn overlapping_files_are_ingested_once() {
 }
 
 #[test]
+fn a_renamed_or_removed_source_does_not_store_its_input_again() {
+    let harness = Harness::start();
+    let timed = |n| {
+        let time = format!(r#""timestamp":"2020-01-01 00:00:0{n}+00","action""#);
+        capture([n]).replace(r#""action""#, &time)
+    };
+    let ingest = |source, prefix, text: String, options: &[&str]| {
+        let file = harness.file("capture.jsonl", text);
+        let command = ["ingest", "wal2json", &file, "--source", source, "--prefix", prefix];
+        harness.node.try_cli(&[&command, options].concat())
+    };
+    let cause = "already has this change";
+    assert_committed(ingest("a", "timed/", timed(1) + &timed(2), &[]), 2);
+    assert_refused(ingest("b", "timed/", timed(2) + &timed(3), &[]), 1, cause);
+    assert_committed(ingest("b", "timed/", timed(3), &[]), 1);
+    assert_eq!(harness.numbers("timed"), [1, 2, 3]);
+
+    assert_committed(ingest("c", "plain/", capture([1, 2]), &[]), 2);
+    harness.node.cli(&["ingest", "remove", "c"]);
+    assert_refused(ingest("c", "plain/", capture([1, 2]), &[]), 1, cause);
+    assert_committed(ingest("c", "plain/", capture([1, 2]), &["--allow-overlap"]), 2);
+}
+
+#[test]
 fn a_transaction_may_span_files() {
     let harness = Harness::start();
     let text = capture([2, 3]);

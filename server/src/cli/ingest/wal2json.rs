@@ -38,6 +38,9 @@ pub(crate) struct Wal2jsonArgs {
     /// Makes a new source name streams SCHEMA.TABLE even if the schema has a dot.
     #[arg(long)]
     keep_dotted_names: bool,
+    /// Stores changes although their streams already have them from another source.
+    #[arg(long)]
+    allow_overlap: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -50,6 +53,7 @@ pub(super) fn run(args: &Wal2jsonArgs, output: Output) -> Result<Exit> {
         let source = Source { name, prefix, trims_positions: true };
         let input = Capture::new(args.files.clone())
             .follow(args.follow)
+            .allow_overlap(args.allow_overlap)
             .keep_dotted_names(args.keep_dotted_names);
         let mut latencies = Latencies::default();
         let bar = progress("ingesting", 0);

@@ -132,7 +132,10 @@ fn detached_pending_partition(rig: &mut Rig) {
          ALTER TABLE part REPLICA IDENTITY FULL; INSERT INTO whole VALUES (1)",
     );
     rig.once(&["--table", "whole"]);
-    rig.sql("ALTER TABLE whole ADD n int; INSERT INTO whole VALUES (2, 2); ALTER TABLE whole DETACH PARTITION part");
+    rig.sql(
+        "ALTER TABLE whole ADD n int; INSERT INTO whole VALUES (2, 2);
+         ALTER TABLE whole DETACH PARTITION part",
+    );
     rig.once(&["--table", "whole"]);
     assert_eq!(rig.rows("part"), []);
     assert_eq!(rig.states("table/public.part"), ["pending", "synced", "pending", "retired"]);
