@@ -7,10 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use common::catalog::{self, Catalog, Entry, Kind};
+use common::catalog::{self, Catalog, Entry, Fork, Kind};
 use common::message::PulledBlock;
 use common::record::{Record, Section, decode_records, sections};
-use common::{Epoch, Offset, StreamId, Version, WallTime};
+use common::{
+    DOWNTIME_US_MAX, Epoch, Offset, StreamId, VERSIONS_PER_DOWNTIME_US, Version, WallTime,
+};
 
 use crate::replay::Replay;
 use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
@@ -37,7 +39,7 @@ pub struct RestorePoint {
     pub backup: u64,
     /// An epoch above those of the lost cluster.
     pub epoch: Epoch,
-    /// When the newest known backup was taken.
+    /// When the newest known backup was taken, or the time given to [`Restore::abandon_until`].
     pub served_at: WallTime,
     /// Streams that end before `version`.
     pub cut: BTreeMap<StreamId, CutStream>,
@@ -123,6 +125,17 @@ impl Restore {
         })
     }
 
+    /// Puts the fork above the versions that the lost cluster may have reached by `now`, so that readers of
+    /// those are refused too. Call it before [`Restore::next`].
+    pub fn abandon_until(&mut self, now: WallTime) {
+        let served_at = &mut self.point.served_at;
+        let elapsed_us = now.0.saturating_sub(served_at.0).min(DOWNTIME_US_MAX);
+        if let Some((version, _)) = &mut self.fork {
+            *version = version.plus(VERSIONS_PER_DOWNTIME_US * elapsed_us);
+            *served_at = now.max(*served_at);
+        }
+    }
+
     /// The next versions, verified. The last ones mark the fork, above every version of the chain.
     ///
     /// # Errors
@@ -163,12 +176,11 @@ impl Restore {
         let damaged = |what: String| Error::damaged(&Manifest::name(self.point.backup), what);
         for (entry, body) in &batch.blocks {
             let (stream, count) = (entry.stream, u64::from(entry.record_count));
-            let first = self.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset);
-            let next = self.next_offsets.entry(stream).or_insert(first);
-            if entry.base_offset != *next {
+            let next = self.next_offset(stream);
+            if entry.base_offset != next {
                 return Err(damaged(format!("{stream} lacks {next}, which is not trimmed")));
             }
-            *next = next.plus(count);
+            self.next_offsets.insert(stream, next.plus(count));
             self.records += if stream.is_system() { 0 } else { count };
             self.bytes += body.len() as u64;
             if stream == StreamId::CATALOG && apply(&mut self.catalog, body).is_none() {
@@ -178,13 +190,20 @@ impl Restore {
         Ok(())
     }
 
+    fn next_offset(&self, stream: StreamId) -> Offset {
+        let first = || self.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset);
+        self.next_offsets.get(&stream).copied().unwrap_or_else(first)
+    }
+
     fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
         let stream = if stream > self.catalog.next_id() { stream } else { self.catalog.next_id() };
         let name = format!("{FORK_PREFIX}{}", version.0);
-        let creation = self.catalog.creation_of_kind(&name, stream, Kind::Internal);
+        let mut fork = Fork::new(self.point.version, version);
+        fork.cut.extend(self.point.cut.keys().map(|id| (*id, self.next_offset(*id))));
+        let creation = fork.add_to(self.catalog.creation_of_kind(&name, stream, Kind::Internal));
         self.catalog.apply(&creation).expect("the key and the id are unused");
         let deletion = self.catalog.deletion(stream).as_ref().map(Entry::to_record);
-        let first = self.next_offsets.get(&StreamId::CATALOG).copied().unwrap_or_default();
+        let first = self.next_offset(StreamId::CATALOG);
         let batch = |(index, record): (u64, Record)| {
             let mut body = BytesMut::from(&Section::header(0, 1, record.encoded_bytes())[..]);
             record.encode(&mut body);

@@ -7,17 +7,21 @@
 //! | creation | the name | |
 //! | creation with a name that was used before | a unique alias | `millrace.name`: the name |
 //! | creation of a kind that the name does not imply | as above | `millrace.kind`: see [`Kind::name`] |
+//! | creation by a restore | as above | `millrace.fork`: see [`Fork`] |
 //! | deletion | the key of the creation | `millrace.deleted`, empty |
 //!
 //! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
 //! proxy adds conflict keys for the key, the name and the id.
 
+mod fork;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+pub use self::fork::Fork;
 use crate::record::{Op, Record};
-use crate::{Code, Refusal, StreamId};
+use crate::{Code, Offset, Refusal, StreamId, Version};
 
 /// A name's limit in bytes.
 pub const NAME_BYTES_MAX: usize = 200;
@@ -224,6 +228,7 @@ pub struct Catalog {
     by_id: BTreeMap<StreamId, Entry>,
     /// Former names.
     deleted: BTreeMap<StreamId, String>,
+    forks: BTreeMap<Version, Fork>,
 }
 
 impl Catalog {
@@ -232,7 +237,24 @@ impl Catalog {
     /// # Errors
     /// If the record is invalid or contradicts an earlier one; the catalog is then unchanged.
     pub fn apply(&mut self, record: &Record) -> Result<(), Refusal> {
-        self.insert(Entry::from_record(record)?)
+        self.insert(Entry::from_record(record)?)?;
+        self.forks.extend(Fork::from_record(record).map(|fork| (fork.version, fork)));
+        Ok(())
+    }
+
+    /// Checks a version after which a reader wants to resume.
+    ///
+    /// # Errors
+    /// [`Code::AbandonedVersion`] if a restore has taken it back.
+    pub fn check_position(&self, position: Version) -> Result<(), Refusal> {
+        self.forks.values().try_for_each(|fork| fork.check_position(position))
+    }
+
+    /// The lowest end to which a restore after `version` has cut the stream. From there on, offsets that
+    /// were known at `version` belong to other records.
+    #[must_use]
+    pub fn cut_end(&self, stream: StreamId, version: Version) -> Option<Offset> {
+        self.forks.range(version..).filter_map(|(_, fork)| fork.cut.get(&stream).copied()).min()
     }
 
     /// Takes a definition in. Names and ids are unique by the conflict keys.

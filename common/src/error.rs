@@ -169,6 +169,12 @@ codes! {
     241 InputChanged "input_changed" FixRequest,
     /// The idempotency id belongs to a commit that wrote to other streams. Use a new id for each transaction.
     242 IdReused "id_reused" FixRequest,
+    /// A restore has taken back the commits up to this position. Undo or accept their effects, and continue
+    /// after the restored version.
+    243 AbandonedVersion "abandoned_version" FixRequest,
+    /// Another process has advanced this consumer's cursor. Run one process for each name, and subscribe
+    /// again.
+    244 CursorMoved "cursor_moved" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.
     300 DiskFull "disk_full" Wait,
     /// No epoch is serving. Wait; `millrace status` shows the recovery phase.

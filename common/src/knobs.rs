@@ -6,6 +6,12 @@ use crate::{Plants, Prng};
 pub const LIFE_VERSIONS_MAX: u64 = 5_000_000;
 /// FENCE_JUMP in versions: RTV - RV.
 pub const FENCE_JUMP_VERSIONS: u64 = 20_000_000;
+/// Versions skipped for each microsecond of downtime. A running cluster uses 1, and `FENCE_JUMP_VERSIONS` for
+/// each recovery, so a restored backup starts above every version of the history that it replaces unless
+/// there was more than about one recovery a second, averaged from the backup to the restore.
+pub const VERSIONS_PER_DOWNTIME_US: u64 = 32;
+/// Limits what a wrong clock can skip: one year.
+pub const DOWNTIME_US_MAX: u64 = 365 * 86_400 * 1_000_000;
 /// The largest audit block that may use the segments which a full disk reserves for trims. It is well
 /// below a quarter of a page, so that those segments stay sparse enough to be compacted.
 pub const AUDIT_BYTES_WHEN_FULL: u32 = 512;

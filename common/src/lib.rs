@@ -74,7 +74,10 @@ pub use ids::{
     Endpoint, Epoch, IdempotencyId, Incarnation, NodeId, Offset, Peer, Position, RequestId, Role,
     SegmentId, Sequence, StreamId, Version,
 };
-pub use knobs::{AUDIT_BYTES_WHEN_FULL, FENCE_JUMP_VERSIONS, KnobInfo, Knobs, LIFE_VERSIONS_MAX};
+pub use knobs::{
+    AUDIT_BYTES_WHEN_FULL, DOWNTIME_US_MAX, FENCE_JUMP_VERSIONS, KnobInfo, Knobs,
+    LIFE_VERSIONS_MAX, VERSIONS_PER_DOWNTIME_US,
+};
 pub use machine::{Cx, Event, Halt, Output, Timer};
 pub use mark::{Mark, Rarity};
 pub use message::Message;

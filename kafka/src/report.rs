@@ -63,8 +63,11 @@ impl GroupOffsets {
     pub async fn lowest(&self) -> Result<BTreeMap<StreamId, Offset>, Failure> {
         self.0.refresh().await?;
         let mut lowest = BTreeMap::new();
-        for ((_, stream), stored) in &self.0.state().offsets {
-            if let Ok(offset) = u64::try_from(stored.row.offset).map(Offset) {
+        let state = self.0.state();
+        for ((_, stream), stored) in &state.offsets {
+            if let Ok(offset) =
+                u64::try_from(state.resume_offset(StreamId(*stream), stored)).map(Offset)
+            {
                 let known = lowest.entry(StreamId(*stream)).or_insert(offset);
                 *known = offset.min(*known);
             }
@@ -132,7 +135,7 @@ async fn report(
         let lags = state.offsets_of(name).filter_map(|(stream, stored)| {
             let (topic, partition) = state.partition_of(stream)?;
             let (offset, end_offset) =
-                (stored.row.offset, round.get(&stream)?.as_ref().ok()?.end.0);
+                (state.resume_offset(stream, stored), round.get(&stream)?.as_ref().ok()?.end.0);
             let lag = end_offset.saturating_sub(offset.max(0) as u64);
             Some(PartitionLag { topic: topic.to_owned(), partition, offset, end_offset, lag })
         });

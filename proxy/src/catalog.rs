@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, DELETIONS_MAX, Entry, KAFKA_STATE};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
 use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pull, Pulled};
 use common::record::{Record, decode_records, records, sections};
 use common::retention::{CHANGES_MAX, Change, Subject, is_managed};
@@ -399,6 +399,9 @@ fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>
             }
             StreamId::CATALOG => {
                 for record in of_system() {
+                    if Fork::is_in(&record) {
+                        return Err(Refusal::new(Code::Malformed, "only a restore records a fork"));
+                    }
                     let new = Entry::from_record(&record)?;
                     if !names.insert(new.key.clone())
                         || new.reused_name().is_some_and(|name| !names.insert(name.to_owned()))

@@ -226,7 +226,8 @@ impl Client {
     }
 
     /// Pulls with expected offsets, or only what a [`Filter`](common::Filter) wants. Every pull of a client
-    /// ends [when a stream is deleted](PullFrom::until_deleted).
+    /// ends [when a stream is deleted](PullFrom::until_deleted), and refuses a start that a restore has
+    /// taken back. A start above the latest version waits for the log to reach it.
     ///
     /// # Errors
     /// As [`Client::pull`].

@@ -8,7 +8,7 @@
 
 use common::catalog::{Catalog, Entry, Kind, check_name};
 use common::retention::{Change, Policy};
-use common::{Code, Cx, StreamId, Version};
+use common::{Code, Cx, Refusal, StreamId, Version};
 
 use super::deletion::Deletion;
 use super::errand::{Errand, Work};
@@ -71,6 +71,21 @@ pub(super) struct Follower {
     pub(super) deletions: Vec<(Version, StreamId)>,
     through: Version,
     puller: Option<PullerId>,
+}
+
+/// Whether a puller's start is known to belong to this cluster's history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum StartCheck {
+    Due,
+    /// It waits for the catalog to reach this version, which is above any fork that concerns it.
+    Waiting(Version),
+    Done,
+}
+
+impl StartCheck {
+    pub(super) const fn new(is_due: bool) -> Self {
+        if is_due { Self::Due } else { Self::Done }
+    }
 }
 
 impl Session {
@@ -223,6 +238,23 @@ impl Session {
         }
     }
 
+    /// Whether the puller may deliver. Its first delivery waits for the catalog, which needs no proxy.
+    pub(super) fn check_start(&mut self, cx: &mut Cx<'_>, id: PullerId) -> Result<bool, Refusal> {
+        let puller = self.pullers.get_mut(&id).expect("the caller has looked it up");
+        let (start, needed) = match (puller.start_check, puller.deliverable()) {
+            (StartCheck::Done, _) | (_, None) => return Ok(true),
+            (StartCheck::Due, Some(range)) => range,
+            (StartCheck::Waiting(needed), Some((start, _))) => (start, needed),
+        };
+        if self.catalog.through < needed {
+            puller.start_check = StartCheck::Waiting(needed);
+            self.follow_catalog(cx, needed);
+            return Ok(false);
+        }
+        puller.start_check = StartCheck::Done;
+        self.catalog.catalog.check_position(start).map(|()| true)
+    }
+
     fn follow_catalog(&mut self, cx: &mut Cx<'_>, read_version: Version) {
         let puller = match self.catalog.puller {
             Some(puller) => puller,
@@ -239,6 +271,15 @@ impl Session {
     /// More of the catalog, or why there is none.
     pub(super) fn handle_catalog(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
         let taken = result.and_then(|pulled| self.take_catalog(&pulled));
+        for (id, puller) in &mut self.pullers {
+            if matches!(puller.start_check, StartCheck::Waiting(_)) {
+                // A damaged catalog must not keep intact streams from being read.
+                if taken.is_err() {
+                    puller.start_check = StartCheck::Done;
+                }
+                self.ready.insert(Item::Puller(*id));
+            }
+        }
         let waiting: Vec<Key> = self
             .errands
             .iter()

@@ -35,6 +35,7 @@ use common::{
     Backoff, Class, Code, Cx, Endpoint, Filter, NodeId, Offset, Refusal, StreamId, Version,
 };
 
+use super::catalog::StartCheck;
 use super::question::{Ask, Reply, unexpected};
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
 use crate::{Batch, Block, Error};
@@ -100,7 +101,8 @@ impl PullFrom {
     }
 
     /// Fails with [`Code::UnknownStream`] on reaching the deletion of one of the streams, instead of waiting
-    /// for ever. The session follows the catalog for this. A [raw](PullFrom::raw) pull ignores it.
+    /// for ever, and with [`Code::AbandonedVersion`] if a restore has taken back its start. The session
+    /// follows the catalog for this. A [raw](PullFrom::raw) pull ignores it.
     #[must_use]
     pub const fn until_deleted(mut self) -> Self {
         self.ends_at_deletion = true;
@@ -174,6 +176,7 @@ pub(super) struct Puller {
     pub(super) ends_at_deletion: bool,
     /// The first known deletion of one of its streams, if it ends there.
     deletion: Option<(Version, StreamId)>,
+    pub(super) start_check: StartCheck,
 }
 
 impl Puller {
@@ -267,10 +270,11 @@ impl Session {
                 failed: None,
                 ends_at_deletion: ends_at_deletion && !is_raw,
                 deletion: None,
+                start_check: StartCheck::new(ends_at_deletion && !is_raw && after > Version::ZERO),
             },
         );
         let new = self.pullers.get_mut(&puller).expect("it was just inserted");
-        for (version, stream) in self.catalog.deletions.iter().take_while(|_| ends_at_deletion) {
+        for (version, stream) in &self.catalog.deletions {
             new.note_deletion(*version, *stream);
         }
         puller
@@ -350,7 +354,11 @@ impl Session {
         if found.groups.is_empty() && (found.waiter.is_none() || !self.gather_groups(puller)) {
             return self.pullers[&puller].waiter.is_none();
         }
-        self.deliver_pulled(cx, puller);
+        match self.check_start(cx, puller) {
+            Ok(true) => self.deliver_pulled(cx, puller),
+            Ok(false) => {}
+            Err(refusal) => self.fail_puller(cx, puller, refusal.into()),
+        }
         self.fetch(cx, puller);
         true
     }
@@ -694,6 +702,12 @@ impl Group {
 }
 
 impl Puller {
+    /// The position, and the later version through which a delivery would reach now.
+    pub(super) fn deliverable(&self) -> Option<(Version, Version)> {
+        let through = self.groups.iter().map(|group| group.through).min()?;
+        (through > self.position).then_some((self.position, through))
+    }
+
     /// The last version that has come and is not delivered: the other groups must be known through it first.
     fn newest_fetched(&self) -> Version {
         let fetched = self.groups.iter().filter_map(|group| group.fetched.back());
@@ -702,12 +716,7 @@ impl Puller {
 
     /// Takes out what every group is known through; checks the offsets of all of it.
     fn merge(&mut self) -> Result<Option<Pulled>, Error> {
-        let Some(through) = self.groups.iter().map(|group| group.through).min() else {
-            return Ok(None);
-        };
-        if through <= self.position {
-            return Ok(None);
-        }
+        let Some((_, through)) = self.deliverable() else { return Ok(None) };
         let mut merged: BTreeMap<Version, Batch> = BTreeMap::new();
         for group in &mut self.groups {
             while let Some(batch) = group.fetched.pop_front_if(|batch| batch.version <= through) {

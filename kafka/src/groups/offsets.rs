@@ -127,7 +127,7 @@ impl Gateway {
         let topics = wanted.into_iter().map(|(name, indexes)| {
             let partitions = indexes.into_iter().map(|partition_index| {
                 let stream = state.partition(&name, partition_index).ok();
-                match stream.and_then(|(stream, _)| offsets.get(&stream)) {
+                match stream.and_then(|(stream, _)| offsets.get_key_value(&stream)) {
                     _ if stream.is_some_and(|(stream, _)| unstable.contains(&stream.0)) => {
                         let (committed_offset, error_code) =
                             (-1, Kafka::UnstableOffsetCommit.code());
@@ -137,12 +137,14 @@ impl Gateway {
                             error_code
                         })
                     }
-                    Some(Stored { row, .. }) => message!(OffsetFetchResponsePartition {
-                        partition_index,
-                        committed_offset: row.offset,
-                        committed_leader_epoch: row.leader_epoch,
-                        metadata: StrBytes::from_utf8(row.metadata.clone()).ok(),
-                    }),
+                    Some((stream, stored @ Stored { row, .. })) => {
+                        message!(OffsetFetchResponsePartition {
+                            partition_index,
+                            committed_offset: state.resume_offset(*stream, stored),
+                            committed_leader_epoch: row.leader_epoch,
+                            metadata: StrBytes::from_utf8(row.metadata.clone()).ok(),
+                        })
+                    }
                     None => message!(OffsetFetchResponsePartition {
                         partition_index,
                         committed_offset: -1,
@@ -209,6 +211,12 @@ impl OffsetRow {
 }
 
 impl State {
+    /// A group that was ahead of a stream which a restore has cut would skip the new records.
+    pub(crate) fn resume_offset(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> i64 {
+        let end = self.catalog.cut_end(stream, stored.position.version);
+        end.map_or(stored.row.offset, |end| stored.row.offset.min(end.0 as i64))
+    }
+
     /// Includes offsets of deleted streams until maintenance has removed them.
     pub(crate) fn offsets_of(
         &self,

@@ -91,7 +91,7 @@ impl Database {
             let is_last = self.0.clock.now() >= deadline;
             let latest = self.latest_version().await?;
             if latest >= version {
-                return Ok(latest);
+                return self.check_position(version).await.map(|()| latest);
             }
             if is_last {
                 let detail = format!("{version} is ahead of the latest committed version {latest}");
@@ -99,6 +99,17 @@ impl Database {
             }
             self.back_off(&mut backoff, self.0.knobs.client_backoff_ms_max).await;
         }
+    }
+
+    /// Refuses a version that a restore has taken back.
+    async fn check_position(&self, version: Version) -> Result<()> {
+        if version == Version::ZERO {
+            return Ok(());
+        }
+        let check = || async {
+            Ok(self.0.session.catalog(move |catalog| catalog.check_position(version)).await??)
+        };
+        self.retrying(check).await
     }
 
     /// Repeats an idempotent call while its error may pass, for up to [`Limits::timeout`].

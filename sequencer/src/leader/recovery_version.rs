@@ -16,19 +16,15 @@
 //! the next attempt covers every acknowledged version as well.
 
 use common::message::LockSource;
-use common::{FENCE_JUMP_VERSIONS, LIFE_VERSIONS_MAX, NodeId, Version};
+use common::{
+    DOWNTIME_US_MAX, FENCE_JUMP_VERSIONS, LIFE_VERSIONS_MAX, NodeId, VERSIONS_PER_DOWNTIME_US,
+    Version,
+};
 
 /// A log that ends further below RV catches up in the background, so that it does not delay the recovery.
 const LAG_VERSIONS_MAX: u64 = 2 * LIFE_VERSIONS_MAX;
 // Log servers tell the copies of an unpublished epoch from the commits of a published one by this distance.
 const _: () = assert!(LAG_VERSIONS_MAX < FENCE_JUMP_VERSIONS);
-
-/// Versions skipped for each microsecond of downtime. A running cluster uses 1, and `FENCE_JUMP_VERSIONS` for
-/// each recovery, so a restored backup starts above every version of the history that it replaces unless
-/// there was more than about one recovery a second, averaged from the backup to the restore.
-const VERSIONS_PER_DOWNTIME_US: u64 = 32;
-/// Limits what a wrong clock can skip: one year.
-const DOWNTIME_US_MAX: u64 = 365 * 86_400 * 1_000_000;
 
 /// The answer of a log server that is not known to be damaged.
 #[derive(Clone, Copy, Debug)]

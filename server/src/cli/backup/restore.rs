@@ -80,6 +80,7 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
 async fn restore(args: &RestoreArgs) -> Result<Restore> {
     let mut restore =
         Restore::open(&args.source.open()?, args.to_version, args.accept_loss).await?;
+    restore.abandon_until(crate::host::wall());
     let target = Target { node: create_identity(&args.dir)?, path: args.dir.join("log") };
     let (node, runtime) = (target.node, Handle::current());
     // On a thread of its own, so that downloads continue while a segment is written.

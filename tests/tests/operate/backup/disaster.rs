@@ -162,7 +162,7 @@ async fn back_up(cluster: &Cluster, scratch: &Scratch) -> Value {
 }
 
 /// Of the group `g`; `None` while its coordinator is not ready.
-fn committed_offset(wire: &mut Wire) -> Option<i64> {
+pub(super) fn committed_offset(wire: &mut Wire) -> Option<i64> {
     let response = wire.call(&message!(OffsetFetchRequest { group_id: string("g"), topics: None }));
     Some(response.topics.first()?.partitions.first()?.committed_offset)
 }

@@ -5,11 +5,16 @@ use std::pin::pin;
 
 use backup::{ErrorKind, S3Options, Store};
 use client::Transaction;
-use common::IdempotencyId;
-use tests::{HANG, Node, copy, millrace, run};
+use common::catalog::Fork;
+use common::record::Record;
+use common::{Code, IdempotencyId, StreamId, Version};
+use millrace_client::{Config, Database, Start};
+use tests::{HANG, Node, copy, millrace, run, wait_until};
 
+use super::disaster::committed_offset;
 use super::trims::{POLLS_TO_MIDDLE, SLOW_PULLS, fill};
 use super::{Scratch, advance, append, assert_refused, pull, sorted_entries, version_of};
+use crate::permissions::wire::{Wire, batch};
 
 #[test]
 fn a_restore_to_a_version_keeps_times_and_ids_and_reuses_no_version_or_stream_id() {
@@ -43,6 +48,80 @@ fn a_restore_to_a_version_keeps_times_and_ids_and_reuses_no_version_or_stream_id
         assert!(append(&client, stream, "new").await > highest);
         assert!(client.create_stream("other").await.unwrap() > unknown);
     });
+}
+
+#[test]
+fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", &[]);
+    run(async {
+        let client = node.client().await;
+        let stream = client.create_stream("orders").await.unwrap();
+        append(&client, stream, "kept").await;
+        let backed_up = version_of(&scratch.back_up(&node));
+        let lost = append(&client, stream, "lost").await;
+
+        let restored = scratch.restore("new", None);
+        let client = restored.client().await;
+        append(&client, stream, "new").await;
+        let mut pull = restored.client().await.pull([stream], lost).await.unwrap();
+        assert_eq!(pull.next().await.unwrap_err().code(), Code::AbandonedVersion);
+        let from = |version: Version| {
+            restored.try_cli(&["pull", "orders", &format!("--from={}", version.0)])
+        };
+        assert_refused(from(lost), 3, &["abandoned_version", &backed_up.to_string()]);
+        assert_eq!(from(backed_up).with_code(0).one_json()["value"], "new");
+
+        let db = Database::connect(Config::local(restored.directory())).await.unwrap();
+        let orders = db.stream("orders").await.unwrap();
+        let refusal = db.subscribe("engine", &[&orders], Start::After(lost)).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::AbandonedVersion);
+        assert!(client.handle().retention(stream).await.unwrap().cursors.is_empty());
+
+        let forged =
+            client.handle().catalog(|catalog| catalog.creation("forged", catalog.next_id()));
+        let forged = Fork::new(Version::ZERO, Version::MAX).add_to(forged.await.unwrap());
+        let mut transaction = Transaction::new();
+        transaction.read_version(client.read_version().await.unwrap());
+        transaction.record(StreamId::CATALOG, &forged);
+        let refusal = client.commit(transaction).await.unwrap_err().to_string();
+        assert!(refusal.contains("only a restore"), "{refusal}");
+    });
+}
+
+#[test]
+fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
+    let scratch = Scratch::new();
+    let kafka = ["--kafka", "127.0.0.1:0"];
+    let node = scratch.start("old", &kafka);
+    let mut wire = Wire::connect(&node);
+    node.cli(&["stream", "create", "topic"]);
+    let produce =
+        |wire: &mut Wire| wire.produce("topic", batch(&[Record::append("v")], None)).unwrap();
+    produce(&mut wire);
+    scratch.back_up(&node);
+    assert_eq!([produce(&mut wire), produce(&mut wire)], [1, 2]);
+    assert_eq!(wire.commit_offset("topic", 3), 0);
+    let within = run(async {
+        let client = node.client().await;
+        let (topic, within) =
+            (client.find_stream("topic").await, client.read_version().await.unwrap());
+        client.trim(topic.unwrap().unwrap(), within).await.unwrap();
+        within
+    });
+    scratch.back_up(&node);
+    let _ = scratch
+        .try_restore("new", &[&format!("--to-version={within}"), "--accept-loss"])
+        .with_code(0);
+
+    let restored = scratch.start("new", &kafka);
+    let mut wire = Wire::connect(&restored);
+    assert_eq!([(); 3].map(|()| produce(&mut wire)), [1, 2, 3]);
+    wait_until(|| committed_offset(&mut wire).is_some());
+    assert_eq!(committed_offset(&mut wire), Some(1));
+    // The offset that its row still has.
+    assert_eq!(wire.commit_offset("topic", 3), 0);
+    assert_eq!(committed_offset(&mut wire), Some(3));
 }
 
 #[test]
