@@ -158,3 +158,11 @@ def test_a_failed_feed_stops_its_service_and_confirms_nothing(db, stream):
     with pytest.raises(millrace.Error, match="feed has stopped"):
         service.wait_applied(version)
     assert next(db.subscribe("teller", stream)).version == version
+
+
+def test_a_batch_says_whether_a_trim_may_have_made_it_partial(db, stream):
+    both = [stream, db.stream(stream.name + "-short")]
+    for value in "ab":
+        db.run(lambda tx, value=value: [tx.append(each, value) for each in both])
+    db.trim(both[1], before=1)
+    assert [(len(batch.records), batch.may_be_partial) for batch in db.pull(both)] == [(1, True), (2, False)]

@@ -8,7 +8,8 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use cli_support::escape;
 use client::{Client, Delivered, PullFrom};
-use common::{Filter, StreamId, TimeKind, TimeRange, Version};
+use common::message::StreamState;
+use common::{Filter, Offset, StreamId, TimeKind, TimeRange, Version};
 use ingest::import::parse_time_us;
 use serde_json::json;
 
@@ -126,7 +127,9 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 (None, BTreeMap::from([(Version(from), streams)]))
             }
             (None, None, _) => {
-                (None, by_trim_position(&client, &streams, shortage.is_none()).await?)
+                let states = describe(&client, &streams, shortage.is_none()).await?;
+                warn_of_trims(args, &names, &states);
+                (None, by_trim_position(&states))
             }
         };
         let mut printer = Printer { args, output, client, names, cursor, printed: 0 };
@@ -172,11 +175,12 @@ async fn check_committed(client: &Client, from: Version) -> Result<()> {
     Err(common::Refusal::new(common::Code::FutureVersion, detail).into())
 }
 
-async fn by_trim_position(
+/// Refuses streams that cannot be read from their oldest record.
+async fn describe(
     client: &Client,
     streams: &[StreamId],
     has_catalog: bool,
-) -> Result<BTreeMap<Version, Vec<StreamId>>> {
+) -> Result<Vec<StreamState>> {
     let states = client.describe_streams(streams.iter().copied()).await?;
     if has_catalog {
         client.handle().check_not_deleted(streams.to_vec()).await?;
@@ -184,11 +188,32 @@ async fn by_trim_position(
             client::snapshot::check_pull_is_whole(client.handle(), state).await?;
         }
     }
+    Ok(states)
+}
+
+fn by_trim_position(states: &[StreamState]) -> BTreeMap<Version, Vec<StreamId>> {
     let mut starts: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (stream, state) in streams.iter().zip(states) {
-        starts.entry(state.trimmed_through).or_default().push(*stream);
+    for state in states {
+        starts.entry(state.trimmed_through).or_default().push(state.stream);
     }
-    Ok(starts)
+    starts
+}
+
+/// Trimmed records leave no trace of their times or transactions, so this cannot be an error.
+fn warn_of_trims(args: &PullArgs, names: &BTreeMap<StreamId, &str>, states: &[StreamState]) {
+    let earliest = states.iter().map(|state| state.trimmed_through).min();
+    for state in states.iter().filter(|state| state.first_offset > Offset::ZERO) {
+        let (name, through) = (names[&state.stream], state.trimmed_through);
+        if args.time_range().is_some() {
+            tracing::warn!(
+                "{name} is trimmed through {through}, so the time slice may lack records"
+            );
+        } else if Some(through) > earliest {
+            tracing::warn!(
+                "{name} is trimmed through {through}, so earlier transactions may be partial"
+            );
+        }
+    }
 }
 
 struct Printer<'a> {
@@ -215,7 +240,7 @@ impl Printer<'_> {
         let mut through = from;
         while through < until && !self.is_at_limit() {
             let next = pull.next_until(want);
-            let pulled = match &self.cursor {
+            let pulled = match &mut self.cursor {
                 Some(cursor) => cursor.keep_alive(&self.client, through, next).await?,
                 None => next.await?,
             };
@@ -232,7 +257,7 @@ impl Printer<'_> {
                     break;
                 }
             }
-            if let Some(cursor) = &self.cursor {
+            if let Some(cursor) = &mut self.cursor {
                 cursor.advance(&self.client, through).await?;
             }
             if self.args.marks && !self.is_at_limit() {

@@ -320,6 +320,8 @@ pub(crate) struct PullCursor {
     stream: StreamId,
     name: String,
     lease_ms: u64,
+    /// Where this pull has left it.
+    position: Version,
 }
 
 impl PullCursor {
@@ -335,7 +337,10 @@ impl PullCursor {
         // A lower version than any changes nothing, and is answered with where the cursor is.
         let cursor = client.advance_cursor(stream, name, Version::ZERO).await?;
         let lease_ms = cursor.lease_ms;
-        Ok((Self { stream, name: name.to_owned(), lease_ms }, cursor.through))
+        Ok((
+            Self { stream, name: name.to_owned(), lease_ms, position: cursor.through },
+            cursor.through,
+        ))
     }
 
     /// Waits for what is pulled next, and renews the lease as often as that takes.
@@ -343,7 +348,7 @@ impl PullCursor {
     /// # Errors
     /// As for the pull; or when the cursor was dropped meanwhile.
     pub(crate) async fn keep_alive<T>(
-        &self,
+        &mut self,
         client: &Client,
         through: Version,
         next: impl Future<Output = Result<T, client::Error>>,
@@ -364,9 +369,19 @@ impl PullCursor {
     /// Everything at or below has been printed.
     ///
     /// # Errors
-    /// When the cursor was dropped meanwhile.
-    pub(crate) async fn advance(&self, client: &Client, through: Version) -> Result<()> {
-        client.advance_cursor(self.stream, &self.name, through).await?;
+    /// When the cursor was dropped meanwhile, or another process has advanced it.
+    pub(crate) async fn advance(&mut self, client: &Client, through: Version) -> Result<()> {
+        // The first request only reads where the cursor is.
+        for wanted in [self.position, through] {
+            let found = client.advance_cursor(self.stream, &self.name, wanted).await?.through;
+            if found > wanted {
+                let (name, own) = (&self.name, self.position);
+                let detail =
+                    format!("another process has moved cursor {name:?} from {own} to {found}");
+                return Err(common::Refusal::new(common::Code::CursorMoved, detail).into());
+            }
+        }
+        self.position = through;
         Ok(())
     }
 }

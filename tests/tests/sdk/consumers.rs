@@ -1,6 +1,8 @@
 //! Pulls and subscriptions.
 
+use std::io::Read;
 use std::pin::pin;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -110,5 +112,57 @@ fn readers_of_a_deleted_stream_fail() {
         };
         assert_eq!(ended.code(), Code::UnknownStream);
         assert_eq!(code(db.pull(&both, PullOptions::new()).await), Code::UnknownStream);
+    });
+}
+
+#[test]
+fn of_two_processes_with_one_consumer_name_one_fails() {
+    with_node(async |node, db| {
+        let stream = db.stream("s").await.unwrap();
+        let mut first = db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
+        let mut second = db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
+        let version = db.append(&stream, "a").await.unwrap().version;
+        assert_eq!(first.next_batch().await.unwrap(), second.next_batch().await.unwrap());
+        for _ in 0..2 {
+            first.checkpoint(version).await.unwrap();
+            assert_eq!(code(second.checkpoint(version).await), Code::CursorMoved);
+        }
+
+        db.append(&stream, "b").await.unwrap();
+        let mut follower = Command::new(tests::binary());
+        follower.args(["pull", "s", "--cursor", "c", "--follow", "--dir"]).arg(node.directory());
+        let mut follower = follower.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        follower.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        // Each round is a chance to get ahead of the follower.
+        while follower.try_wait().unwrap().is_none() {
+            let version = db.append(&stream, "c").await.unwrap().version;
+            db.mark_applied("c", &[&stream], version).await.unwrap();
+        }
+        let ended = follower.wait_with_output().unwrap();
+        assert_eq!(ended.status.code(), Some(3));
+        assert!(String::from_utf8(ended.stderr).unwrap().contains("cursor_moved"));
+    });
+}
+
+#[test]
+fn transactions_that_a_trim_has_made_partial_are_flagged() {
+    with_node(async |node, db| {
+        let both = [&db.stream("kept").await.unwrap(), &db.stream("short").await.unwrap()];
+        for value in ["a", "b"] {
+            db.run(async |tx| both.iter().try_for_each(|of| tx.append(of, value))).await.unwrap();
+        }
+        db.trim(both[1], Offset(1)).await.unwrap();
+        let pull = db.pull(&both, PullOptions::new()).await.unwrap();
+        let batches = pull.map_ok(|batch| (batch.may_be_partial, values(batch)));
+        let batches: Vec<_> = batches.try_collect().await.unwrap();
+        assert_eq!(batches, [(true, "a".to_owned()), (false, "bb".to_owned())]);
+
+        let stderr = |args: &[&str]| node.cli(args).stderr;
+        assert!(stderr(&["pull", "kept", "short"]).contains("transactions may be partial"));
+        assert!(stderr(&["pull", "short", "--since", "2000-01-01"]).contains("may lack records"));
+        assert_eq!(
+            stderr(&["pull", "short"]) + &stderr(&["pull", "kept", "--since", "2000-01-01"]),
+            ""
+        );
     });
 }

@@ -23,7 +23,7 @@ __all__ = [
 
 _T = TypeVar("_T")
 _Record: TypeAlias = tuple[int, int, int, int, bytes, bytes, int | None, list[tuple[bytes, bytes]]]
-_Batch: TypeAlias = tuple[int, int, list[_Record]]
+_Batch: TypeAlias = tuple[int, int, list[_Record], bool]
 _Bounds: TypeAlias = tuple[Data | None, ...]
 _Options: TypeAlias = tuple[float | None, bytes | None]
 _Source: TypeAlias = Stream | Table

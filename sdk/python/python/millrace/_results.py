@@ -67,6 +67,8 @@ class Batch:
     version: int
     commit_time_us: int
     records: list[Record]
+    may_be_partial: bool = False
+    """One of the streams starts after this version, so what its transactions wrote there is missing."""
 
     @property
     def commit_time(self) -> datetime:
@@ -88,9 +90,9 @@ class Decoder:
         self._names = {stream.id: stream.name for stream in streams}
 
     def __call__(self, fields: _native._Batch) -> Batch:
-        version, commit_time_us, rows = fields
+        version, commit_time_us, rows, may_be_partial = fields
         records = [
             Record(self._names[stream], offset, transaction, OPS[op], key, value, time_us, headers)
             for stream, offset, transaction, op, key, value, time_us, headers in rows
         ]
-        return Batch(version, commit_time_us, records)
+        return Batch(version, commit_time_us, records, may_be_partial)

@@ -5,13 +5,14 @@
 //! later change of these cursors or floors (I13).
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use client::{Error, Transaction};
 use common::catalog::check_name;
 use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention};
 
 use super::follower::Starts;
-use crate::{Code, Database, Result, StreamId, Version, WallTime};
+use crate::{Code, Database, Result, StreamId, Version, WallTime, lock};
 
 pub(super) type Ledger = BTreeMap<StreamId, Retention>;
 
@@ -20,6 +21,8 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     name: String,
     streams: Vec<StreamId>,
+    /// For an exclusive consumer: how far it may have moved each cursor, counting unknown outcomes.
+    own_positions: Option<Arc<Mutex<Starts>>>,
 }
 
 impl Cursors {
@@ -29,7 +32,12 @@ impl Cursors {
         streams: impl Iterator<Item = StreamId>,
     ) -> Result<Self> {
         check_name(name).map_err(Error::from)?;
-        Ok(Self { db: db.clone(), name: name.to_owned(), streams: streams.collect() })
+        Ok(Self {
+            db: db.clone(),
+            name: name.to_owned(),
+            streams: streams.collect(),
+            own_positions: None,
+        })
     }
 
     /// Creates or moves each cursor to where `start` says, given the stream, its floor and the cursor's
@@ -41,8 +49,11 @@ impl Cursors {
         self.change(|stream, retention| {
             let (floor, old) = (retention.floor, retention.cursors.get(&self.name).copied());
             let through = start(stream, floor, old.map(|old| old.through));
-            if old.is_some_and(|old| old.through == through) {
-                return Ok((through, None));
+            if let Some(old) = old.filter(|old| old.through == through) {
+                // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
+                let same =
+                    Change::cursor(stream, &self.name, Cursor { renewed: WallTime(0), ..old });
+                return Ok((through, self.own_positions.is_some().then_some(same)));
             }
             if through < floor {
                 let detail =
@@ -62,10 +73,22 @@ impl Cursors {
         .await
     }
 
+    /// Like [`Cursors::open`]. From then on, [`Cursors::advance`] fails if another process has advanced them.
+    pub(super) async fn open_exclusive(
+        &mut self,
+        start: impl Fn(StreamId, Version, Option<Version>) -> Version,
+    ) -> Result<Starts> {
+        let own_positions = self.own_positions.insert(Arc::default()).clone();
+        let positions = self.open(start).await?;
+        lock(&own_positions).clone_from(&positions);
+        Ok(positions)
+    }
+
     /// Never moves a cursor back. Renews its lease, if it has one.
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention| {
             let old = self.find(stream, Some(retention))?;
+            self.claim_move(stream, old.through, through)?;
             let new = Cursor { through: through.max(old.through), renewed: WallTime(0), ..old };
             let is_needed = through > old.through || old.lease_ms > 0;
             Ok((new.through, is_needed.then(|| Change::cursor(stream, &self.name, new))))
@@ -109,6 +132,21 @@ impl Cursors {
             Ok(positions)
         };
         self.db.retrying(attempt).await
+    }
+
+    fn claim_move(&self, stream: StreamId, from: Version, to: Version) -> Result<(), Error> {
+        let Some(own_positions) = &self.own_positions else { return Ok(()) };
+        let mut own_positions = lock(own_positions);
+        let own = own_positions.entry(stream).or_default();
+        if from > *own {
+            let detail = format!(
+                "another process has moved consumer {:?} from {own} to {from} in {stream}",
+                self.name
+            );
+            return Err(Error::new(Code::CursorMoved, detail));
+        }
+        *own = to.max(*own);
+        Ok(())
     }
 
     fn find(&self, stream: StreamId, retention: Option<&Retention>) -> Result<Cursor, Error> {

@@ -53,6 +53,7 @@ impl Follower {
                     version: batch.version,
                     commit_time: batch.commit_time,
                     records,
+                    may_be_partial: next_start.is_some(),
                 });
             }
         }
@@ -68,12 +69,15 @@ impl Follower {
     }
 }
 
-/// Resolves `start` for each stream. Also returns the latest version.
-pub(super) async fn starts(
-    db: &Database,
-    streams: &[&Stream],
-    start: Start,
-) -> Result<(Starts, Version)> {
+/// A [`Start`], resolved for each stream.
+pub(super) struct Resolved {
+    pub(super) starts: Starts,
+    /// The streams whose trim is not the [`Start::Oldest`] of their records: tables, and those with a snapshot.
+    pub(super) compacted: BTreeSet<StreamId>,
+    pub(super) latest: Version,
+}
+
+pub(super) async fn resolve(db: &Database, streams: &[&Stream], start: Start) -> Result<Resolved> {
     if streams.is_empty() {
         return Err(Error::new(Code::UnknownStream, "at least one stream is needed"));
     }
@@ -97,15 +101,10 @@ pub(super) async fn starts(
     }
     // Afterwards: a purged stream would start at its end, and its transactions would come in part.
     db.0.session.check_not_deleted(starts.keys().copied().collect()).await?;
-    Ok((starts, latest))
+    Ok(Resolved { starts, compacted, latest })
 }
 
-/// The streams whose trim is not the [`Start::Oldest`] of their records: tables, and those with a snapshot.
-pub(super) async fn compacted(
-    db: &Database,
-    streams: &[&Stream],
-    start: Start,
-) -> Result<BTreeSet<StreamId>> {
+async fn compacted(db: &Database, streams: &[&Stream], start: Start) -> Result<BTreeSet<StreamId>> {
     let tables = streams.iter().filter(|stream| stream.kind == Kind::Table);
     let mut compacted = BTreeSet::from_iter(tables.map(|table| table.id));
     if start != Start::Oldest {

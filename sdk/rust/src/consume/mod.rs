@@ -24,14 +24,17 @@ pub struct Batch {
     pub commit_time: WallTime,
     /// In commit order; those of one transaction by stream.
     pub records: Vec<Delivered>,
+    /// One of the streams starts after this version, as when it is trimmed further than the others. The
+    /// batch then lacks what its transactions wrote to that stream.
+    pub may_be_partial: bool,
 }
 
 /// Where reading begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
-    /// At each stream's oldest retained record, so the first transactions may lack their records in a stream
-    /// that is trimmed further than the others. A stream that compaction has trimmed fails with
+    /// At each stream's oldest retained record, so the first batches [may be partial](Batch::may_be_partial).
+    /// A stream that compaction has trimmed fails with
     /// [`Trimmed`](crate::Code::Trimmed): scan a table, and start after that transaction's version.
     #[default]
     Oldest,

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
-use super::follower::{Follower, starts};
+use super::follower::{Follower, Resolved, resolve};
 use super::{Batch, Start};
 use crate::{Code, Database, Error, Filter, Offset, Result, Stream, Version, lock};
 
@@ -39,7 +39,7 @@ impl Database {
     /// # Ok(()) }
     /// ```
     pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
-        let (mut starts, latest) = starts(self, streams, options.start).await?;
+        let Resolved { mut starts, latest, .. } = resolve(self, streams, options.start).await?;
         if let Some(offset) = options.offset {
             let [stream] = streams else {
                 return Err(Error::new(Code::Malformed, "a pull from an offset reads one stream"));

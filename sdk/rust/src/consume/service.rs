@@ -10,7 +10,7 @@ use futures_channel::{mpsc, oneshot};
 use super::Start;
 use super::cursors::Cursors;
 use super::feed::{Feed, Waiter};
-use super::follower::{Follower, starts};
+use super::follower::{Follower, resolve};
 use crate::{
     Attempts, Code, Committed, Database, Error, Filter, Result, RunOptions, Stream, Transaction,
     Version,
@@ -57,7 +57,7 @@ impl Database {
         streams: &[&Stream],
         mark: Version,
     ) -> Result<(Service, Feed)> {
-        let (starts, _) = starts(self, streams, Start::After(mark)).await?;
+        let starts = resolve(self, streams, Start::After(mark)).await?.starts;
         let cursors = Cursors::new(self, name, starts.keys().copied())?;
         cursors.open(|_, _, _| mark).await?;
         let (waiters, arrivals) = mpsc::unbounded();

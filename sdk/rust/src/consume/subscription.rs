@@ -8,7 +8,7 @@ use client::PullFrom;
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::cursors::Cursors;
-use super::follower::{Follower, compacted, starts};
+use super::follower::{Follower, Resolved, resolve};
 use super::{Batch, Pull, Start};
 use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
 
@@ -31,7 +31,8 @@ pub struct Checkpointer {
 
 impl Database {
     /// Resumes the consumer of this name on up to 256 streams. [`Start::After`] moves its cursors; the other
-    /// starts apply only where it has none. Run one process for each name: two would both get every record.
+    /// starts apply only where it has none. Run one process for each name: two both get every record,
+    /// until a checkpoint of one fails with [`Code::CursorMoved`].
     ///
     /// By default, records are deleted once every consumer has checkpointed them; see [`Database::retain`].
     ///
@@ -52,10 +53,9 @@ impl Database {
         streams: &[&Stream],
         start: Start,
     ) -> Result<Subscription> {
-        let (starts, _) = starts(self, streams, start).await?;
-        let cursors = Cursors::new(self, consumer, starts.keys().copied())?;
-        let compacted = compacted(self, streams, start).await?;
-        let positions = cursors.open(|id, floor, position| match (start, position) {
+        let Resolved { starts, compacted, .. } = resolve(self, streams, start).await?;
+        let mut cursors = Cursors::new(self, consumer, starts.keys().copied())?;
+        let positions = cursors.open_exclusive(|id, floor, position| match (start, position) {
             (Start::After(version), _) | (_, Some(version)) => version,
             // The oldest record may have been trimmed since.
             (Start::Oldest, None) if !compacted.contains(&id) => floor,
@@ -142,7 +142,8 @@ impl Subscription {
     }
 
     /// Records durably that everything through `version` is applied and may be deleted. Fails with
-    /// [`Code::FutureVersion`] if that version has not been delivered.
+    /// [`Code::FutureVersion`] if that version has not been delivered, and with [`Code::CursorMoved`] if
+    /// another process has advanced the cursor.
     pub async fn checkpoint(&self, version: Version) -> Result<()> {
         self.checkpointer.checkpoint(version).await
     }
