@@ -51,6 +51,7 @@ impl Gateway {
                 let (count, configs) = self.validate_new(topic)?;
                 self.create_topic(&topic.name, count, &configs, Mode::new(request.validate_only))
                     .await?;
+                self.warn_of_replication(topic, &configs).await;
                 Ok((count, configs))
             }
             .await;
@@ -188,6 +189,27 @@ impl Gateway {
         }
         self.session.call(|session, cx, call| session.delete_streams(cx, call, streams)).await?;
         self.store.refresh().await
+    }
+
+    /// Tools ask for three replicas by default, so a refusal would keep them off smaller clusters.
+    async fn warn_of_replication(
+        &self,
+        topic: &CreatableTopic,
+        configs: &BTreeMap<String, String>,
+    ) {
+        let in_sync = configs.get("min.insync.replicas").and_then(|count| count.parse().ok());
+        let assigned = topic.assignments.iter().map(|of| of.broker_ids.len() as i64);
+        let wanted = assigned.chain(in_sync).fold(topic.replication_factor.into(), i64::max);
+        let actual = self.session.with(|session, _| session.view().map(|view| view.replication));
+        if let Ok(Some(actual)) = actual.await
+            && wanted > actual.into()
+        {
+            tracing::warn!(
+                code = "kafka_fewer_replicas",
+                topic = ?topic.name.as_str(),
+                "{wanted} replicas were requested, and the cluster keeps {actual}"
+            );
+        }
     }
 
     /// Replication is a cluster setting, so any replication factor or assignment is accepted.

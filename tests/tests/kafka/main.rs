@@ -113,6 +113,22 @@ fn consumers_and_views_read_a_compacted_stream() {
 }
 
 #[test]
+fn a_topic_that_gets_fewer_replicas_than_it_asks_for_is_reported() {
+    use kafka_protocol::messages::CreateTopicsRequest;
+    use kafka_protocol::messages::create_topics_request::CreatableTopic;
+
+    let (_directory, node, mut wire) = start(&[]);
+    for (name, replication_factor) in [("one", 1), ("three", 3)] {
+        let topic =
+            message!(CreatableTopic { name: string(name), num_partitions: 1, replication_factor });
+        let response = wire.call(&message!(CreateTopicsRequest { topics: vec![topic] }));
+        assert_eq!(response.topics[0].error_code, 0);
+    }
+    wait_until(|| node.stderr().contains("3 replicas were requested, and the cluster keeps 1"));
+    assert_eq!(node.stderr().matches("kafka_fewer_replicas").count(), 1);
+}
+
+#[test]
 fn a_group_holds_back_a_cursor_but_not_a_policy() {
     let (_directory, node, mut wire) =
         start(&[SMALL_FILES, &["--retention-seconds", "1"]].concat());
