@@ -256,6 +256,8 @@ fn exit_codes_are_as_documented() {
     assert_eq!(late.one_json()["conflicting_reads"], serde_json::json!([0]));
     let old = stage.txn("at 1\nread k\ncommit\n").with_code(1);
     assert_eq!(old.one_json()["outcome"], "too_old");
+    let followed = stage.txn("at 1\nread k\ncommit\nwrite k\ncommit\n").with_code(0);
+    assert!(followed.stderr.contains("1 of the script's commits stored nothing"));
 
     // 2: the command line.
     refused(millrace(&["append"]), 2, "Usage");

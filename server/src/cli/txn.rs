@@ -53,7 +53,7 @@ pub(crate) fn run(args: &TxnArgs, output: Output) -> Result<Exit> {
         let mut lines = Lines::open(args.script.as_deref(), ESCAPE_EXPANSION)?;
         let client = args.connect.open().await?;
         let mut draft = Draft::default();
-        let mut exit = Exit::Done;
+        let mut exits = Exits::default();
         while let Some(line) = lines.next().await? {
             let at = || lines.locate(line.number);
             let text = text_of(&line.bytes).map_err(malformed).with_context(at)?;
@@ -62,18 +62,43 @@ pub(crate) fn run(args: &TxnArgs, output: Output) -> Result<Exit> {
             }
             let at = || format!("{}: {}", at(), excerpt(text));
             if text == "commit" {
-                exit = std::mem::take(&mut draft).commit(&client, output).await.with_context(at)?;
+                exits.add(
+                    std::mem::take(&mut draft).commit(&client, output).await.with_context(at)?,
+                );
             } else {
                 draft.take(&client, text).await.map_err(with_code).with_context(at)?;
                 draft.last_line = Some(line.number);
             }
         }
         if let Some(number) = draft.last_line {
-            exit = draft.commit(&client, output).await.with_context(|| lines.locate(number))?;
+            exits.add(draft.commit(&client, output).await.with_context(|| lines.locate(number))?);
         }
         client.close().await;
-        Ok(exit)
+        Ok(exits.finish())
     })
+}
+
+/// The outcomes of a script's commits.
+#[derive(Default)]
+struct Exits {
+    last: Option<Exit>,
+    refused_count: u64,
+}
+
+impl Exits {
+    fn add(&mut self, exit: Exit) {
+        self.refused_count += u64::from(exit == Exit::No);
+        self.last = Some(exit);
+    }
+
+    /// A program may have retried the refused commits through stdin, so they do not fail the script.
+    fn finish(self) -> Exit {
+        let last = self.last.unwrap_or(Exit::Done);
+        if last == Exit::Done && self.refused_count > 0 {
+            tracing::warn!("{} of the script's commits stored nothing", self.refused_count);
+        }
+        last
+    }
 }
 
 fn text_of(line: &[u8]) -> Result<&str> {
