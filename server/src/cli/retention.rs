@@ -371,18 +371,20 @@ impl PullCursor {
     /// # Errors
     /// When the cursor was dropped meanwhile, or another process has advanced it.
     pub(crate) async fn advance(&mut self, client: &Client, through: Version) -> Result<()> {
-        // The first request only reads where the cursor is.
-        for wanted in [self.position, through] {
-            let found = client.advance_cursor(self.stream, &self.name, wanted).await?.through;
-            if found > wanted {
-                let (name, own) = (&self.name, self.position);
-                let detail =
-                    format!("another process has moved cursor {name:?} from {own} to {found}");
-                return Err(common::Refusal::new(common::Code::CursorMoved, detail).into());
-            }
-        }
+        let cursors = client.handle().retention(self.stream).await?.cursors;
+        self.check_not_moved(
+            cursors.get(&self.name).map(|cursor| cursor.through).unwrap_or_default(),
+        )?;
         self.position = through;
-        Ok(())
+        self.check_not_moved(client.advance_cursor(self.stream, &self.name, through).await?.through)
+    }
+
+    fn check_not_moved(&self, found: Version) -> Result<()> {
+        if found <= self.position {
+            return Ok(());
+        }
+        let detail = format!("another process has moved cursor {:?} to {found}", self.name);
+        Err(common::Refusal::new(common::Code::CursorMoved, detail).into())
     }
 }
 

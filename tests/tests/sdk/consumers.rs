@@ -120,13 +120,21 @@ fn of_two_processes_with_one_consumer_name_one_fails() {
     with_node(async |node, db| {
         let stream = db.stream("s").await.unwrap();
         let mut first = db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
-        let mut second = db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
+        let rival = connect(node).await;
+        let same = rival.stream("s").await.unwrap();
+        let mut second = rival.subscribe("c", &[&same], Start::Oldest).await.unwrap();
         let version = db.append(&stream, "a").await.unwrap().version;
         assert_eq!(first.next_batch().await.unwrap(), second.next_batch().await.unwrap());
         for _ in 0..2 {
-            first.checkpoint(version).await.unwrap();
-            assert_eq!(code(second.checkpoint(version).await), Code::CursorMoved);
+            let both = tokio::join!(first.checkpoint(version), second.checkpoint(version));
+            let refused = [both.0, both.1].into_iter().filter_map(Result::err);
+            assert_eq!(Vec::from_iter(refused.map(|error| error.code())), [Code::CursorMoved]);
         }
+        let own = db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
+        db.mark_applied("c", &[&stream], db.append(&stream, "x").await.unwrap().version)
+            .await
+            .unwrap();
+        own.checkpoint(version).await.unwrap();
 
         db.append(&stream, "b").await.unwrap();
         let mut follower = Command::new(tests::binary());

@@ -5,14 +5,13 @@
 //! later change of these cursors or floors (I13).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 
 use client::{Error, Transaction};
 use common::catalog::check_name;
 use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention};
 
 use super::follower::Starts;
-use crate::{Code, Database, Result, StreamId, Version, WallTime, lock};
+use crate::{Code, Database, Result, StreamId, Version, WallTime};
 
 pub(super) type Ledger = BTreeMap<StreamId, Retention>;
 
@@ -21,8 +20,8 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     name: String,
     streams: Vec<StreamId>,
-    /// For an exclusive consumer: how far it may have moved each cursor, counting unknown outcomes.
-    own_positions: Option<Arc<Mutex<Starts>>>,
+    /// Whether [`Cursors::advance`] fails if another connection has advanced them.
+    is_exclusive: bool,
 }
 
 impl Cursors {
@@ -36,7 +35,7 @@ impl Cursors {
             db: db.clone(),
             name: name.to_owned(),
             streams: streams.collect(),
-            own_positions: None,
+            is_exclusive: false,
         })
     }
 
@@ -53,7 +52,7 @@ impl Cursors {
                 // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
                 let same =
                     Change::cursor(stream, &self.name, Cursor { renewed: WallTime(0), ..old });
-                return Ok((through, self.own_positions.is_some().then_some(same)));
+                return Ok((through, self.is_exclusive.then_some(same)));
             }
             if through < floor {
                 let detail =
@@ -73,14 +72,14 @@ impl Cursors {
         .await
     }
 
-    /// Like [`Cursors::open`]. From then on, [`Cursors::advance`] fails if another process has advanced them.
+    /// Like [`Cursors::open`], for a consumer that must be the only one of its name.
     pub(super) async fn open_exclusive(
         &mut self,
         start: impl Fn(StreamId, Version, Option<Version>) -> Version,
     ) -> Result<Starts> {
-        let own_positions = self.own_positions.insert(Arc::default()).clone();
+        self.is_exclusive = true;
         let positions = self.open(start).await?;
-        lock(&own_positions).clone_from(&positions);
+        self.db.0.own_moves.watch(&self.name, &positions);
         Ok(positions)
     }
 
@@ -88,7 +87,14 @@ impl Cursors {
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention| {
             let old = self.find(stream, Some(retention))?;
-            self.claim_move(stream, old.through, through)?;
+            if self.is_exclusive && self.db.0.own_moves.is_foreign(&self.name, stream, old.through)
+            {
+                let detail = format!(
+                    "another connection has moved consumer {:?} to {} in {stream}",
+                    self.name, old.through
+                );
+                return Err(Error::new(Code::CursorMoved, detail));
+            }
             let new = Cursor { through: through.max(old.through), renewed: WallTime(0), ..old };
             let is_needed = through > old.through || old.lease_ms > 0;
             Ok((new.through, is_needed.then(|| Change::cursor(stream, &self.name, new))))
@@ -101,7 +107,7 @@ impl Cursors {
             let exists = retention.cursors.contains_key(&self.name);
             Ok((Version::ZERO, exists.then(|| Change::drop_cursor(stream, &self.name))))
         });
-        removed.await.map(drop)
+        removed.await.map(|_| self.db.0.own_moves.forget(&self.name, &self.streams))
     }
 
     pub(super) async fn positions(&self) -> Result<Starts> {
@@ -127,26 +133,17 @@ impl Cursors {
                 }
             }
             if !transaction.is_empty() {
-                session.commit(transaction).await?;
+                let own_moves = &self.db.0.own_moves;
+                own_moves.begin(&self.name, &positions);
+                let outcome = session.commit(transaction).await;
+                if !matches!(outcome, Err(Error::Unknown(_))) {
+                    own_moves.end(&self.name, &positions, outcome.is_ok());
+                }
+                outcome?;
             }
             Ok(positions)
         };
         self.db.retrying(attempt).await
-    }
-
-    fn claim_move(&self, stream: StreamId, from: Version, to: Version) -> Result<(), Error> {
-        let Some(own_positions) = &self.own_positions else { return Ok(()) };
-        let mut own_positions = lock(own_positions);
-        let own = own_positions.entry(stream).or_default();
-        if from > *own {
-            let detail = format!(
-                "another process has moved consumer {:?} from {own} to {from} in {stream}",
-                self.name
-            );
-            return Err(Error::new(Code::CursorMoved, detail));
-        }
-        *own = to.max(*own);
-        Ok(())
     }
 
     fn find(&self, stream: StreamId, retention: Option<&Retention>) -> Result<Cursor, Error> {

@@ -72,7 +72,7 @@ impl Follower {
 /// A [`Start`], resolved for each stream.
 pub(super) struct Resolved {
     pub(super) starts: Starts,
-    /// The streams whose trim is not the [`Start::Oldest`] of their records: tables, and those with a snapshot.
+    /// Tables, and streams with a snapshot. Their trim is not the [`Start::Oldest`] of their records.
     pub(super) compacted: BTreeSet<StreamId>,
     pub(super) latest: Version,
 }

@@ -3,11 +3,13 @@
 mod cursors;
 mod feed;
 mod follower;
+mod own_moves;
 mod pull;
 mod service;
 mod subscription;
 
 pub use feed::{Feed, Update};
+pub(crate) use own_moves::OwnMoves;
 pub use pull::{Pull, PullOptions};
 pub use service::Service;
 pub use subscription::{Checkpointer, Subscription};
