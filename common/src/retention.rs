@@ -192,6 +192,16 @@ impl Change {
         Self { stream, subject: Subject::Policy, value }
     }
 
+    /// The version of a cursor or a floor.
+    #[must_use]
+    pub fn position(&self) -> Option<Version> {
+        match self.value? {
+            Value::Cursor(cursor) | Value::Begin(cursor) => Some(cursor.through),
+            Value::Floor(through) => Some(through),
+            Value::Policy(_) => None,
+        }
+    }
+
     /// The conflict keys that the proxy adds for it.
     #[must_use]
     pub fn conflict_keys(&self) -> Vec<Vec<u8>> {

@@ -183,7 +183,12 @@ impl Proxy {
     }
 
     fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
-        if let Err(refusal) = crate::tables::enforce(cx, &self.catalog.catalog, &mut transaction) {
+        let catalog = &self.catalog.catalog;
+        let mut positions = transaction.changes.iter().filter_map(Change::position);
+        let checked = positions.try_for_each(|position| catalog.check_position(position));
+        if let Err(refusal) =
+            checked.and_then(|()| crate::tables::enforce(cx, catalog, &mut transaction))
+        {
             return self.refuse_at_gate(cx, transaction, refusal);
         }
         if self.catalog.catalog.find(KAFKA_STATE).is_some() {

@@ -8,7 +8,7 @@
 
 use common::catalog::{Catalog, Entry, Kind, check_name};
 use common::retention::{Change, Policy};
-use common::{Code, Cx, Refusal, StreamId, Version};
+use common::{Code, Cx, LIFE_VERSIONS_MAX, Refusal, StreamId, Version};
 
 use super::deletion::Deletion;
 use super::errand::{Errand, Work};
@@ -238,15 +238,19 @@ impl Session {
         }
     }
 
-    /// Whether the puller may deliver. Its first delivery waits for the catalog, which needs no proxy.
+    /// Whether the puller may deliver. Its first delivery may wait for the catalog, which needs no proxy.
     pub(super) fn check_start(&mut self, cx: &mut Cx<'_>, id: PullerId) -> Result<bool, Refusal> {
         let puller = self.pullers.get_mut(&id).expect("the caller has looked it up");
         let (start, needed) = match (puller.start_check, puller.deliverable()) {
             (StartCheck::Done, _) | (_, None) => return Ok(true),
-            (StartCheck::Due, Some(range)) => range,
+            // A fork lies at least a recovery's jump below all later commits, and the catalog's log server
+            // may lag this puller's by less than that.
+            (StartCheck::Due, Some((start, through))) => {
+                (start, through.minus_saturating(LIFE_VERSIONS_MAX))
+            }
             (StartCheck::Waiting(needed), Some((start, _))) => (start, needed),
         };
-        if self.catalog.through < needed {
+        if start.max(self.catalog.through) < needed {
             puller.start_check = StartCheck::Waiting(needed);
             self.follow_catalog(cx, needed);
             return Ok(false);

@@ -76,6 +76,9 @@ fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
         let orders = db.stream("orders").await.unwrap();
         let refusal = db.subscribe("engine", &[&orders], Start::After(lost)).await.unwrap_err();
         assert_eq!(refusal.code(), Code::AbandonedVersion);
+        assert_eq!(client.trim(stream, lost).await.unwrap_err().code(), Code::AbandonedVersion);
+        let create = ["cursor", "create", "orders", "engine", &format!("--from={}", lost.0)];
+        assert_refused(restored.try_cli(&create), 3, &["abandoned_version"]);
         assert!(client.handle().retention(stream).await.unwrap().cursors.is_empty());
 
         let forged =
