@@ -162,7 +162,7 @@ impl Survey {
         let format = file::read(import, Pass::Record(&mut self.digests), |row| {
             let fingerprint = row.fingerprint();
             self.whole.push(fingerprint);
-            self.sample.push(&row, fingerprint);
+            self.sample.push(row, fingerprint);
             if self.whole.rows == 1 {
                 (self.first_row, self.first_event) = (fingerprint, row.event());
                 let is_same = |old: &Position| {
