@@ -71,14 +71,21 @@ impl Leader {
         cx.note(Note::Warning { code: defect.cause(), detail });
     }
 
-    /// Compares the log servers while the epoch serves.
-    pub(super) fn observe_log_servers(&mut self, cx: &mut Cx<'_>) {
+    /// Compares the disks, also during a recovery: one that has slowed it down is left out when it ends.
+    pub(super) fn measure_log_servers(&mut self, cx: &Cx<'_>) {
         let Some(plan) = self.plan.as_ref().filter(|_| cx.knobs.degraded_after_ms > 0) else {
             return;
         };
         let slow = plan.placed().into_iter().filter(|node| self.has_slow_disk(cx, plan, *node));
         let since = |node| (node, *self.exclusions.slow_since.get(&node).unwrap_or(&cx.now));
         self.exclusions.slow_since = slow.map(since).collect();
+    }
+
+    /// Acts on the comparisons while the epoch serves.
+    pub(super) fn observe_log_servers(&mut self, cx: &mut Cx<'_>) {
+        let Some(plan) = self.plan.as_ref().filter(|_| cx.knobs.degraded_after_ms > 0) else {
+            return;
+        };
         self.exclusions.excluded.retain(|_, of| cx.now.since(of.until) < EXCLUSION_MEMORY);
 
         let slow_ms = (SLOW_TICKS * cx.knobs.watch_ms).min(cx.knobs.degraded_after_ms);

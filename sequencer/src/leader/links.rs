@@ -134,6 +134,7 @@ impl Leader {
         {
             self.begin_to_watch(cx);
         }
+        self.measure_log_servers(cx);
         if matches!(self.phase, Phase::Serving) {
             self.offer_to_better_candidate(cx);
             self.observe_log_servers(cx);
