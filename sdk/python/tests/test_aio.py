@@ -45,7 +45,9 @@ def test_both_apis_have_the_same_calls(name):
 
 
 def test_reads_are_coroutine_functions(adb):
-    assert isinstance(mock.create_autospec(aio.Transaction, instance=True).get, mock.AsyncMock)
+    asyncio.run(mock.create_autospec(aio.Transaction, instance=True).get("table", "key"))
+    with mock.patch.object(aio.Transaction, "get", return_value=b"x"):
+        assert asyncio.run(adb.run(lambda tx: tx.get("table", "key"))) == b"x"
     assert inspect.iscoroutinefunction(aio.Transaction.get)
     assert asyncio.run(adb.run(lambda tx: inspect.iscoroutinefunction(tx.get) and tx.get.__name__)) == "get"
 

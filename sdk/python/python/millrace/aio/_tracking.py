@@ -1,7 +1,6 @@
 """Notices when a call in a transaction does not succeed, even if the body catches its exception."""
 
 import functools
-import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
@@ -29,17 +28,7 @@ class Calls:
 
 
 def tracked(method: F) -> F:
-    """For a method of an object that has `_calls`. Wrong arguments count as a failure too."""
-    is_async = inspect.iscoroutinefunction(method)
-
-    async def finish(calls: Calls, started: Coroutine[Any, Any, Any]) -> Any:
-        try:
-            result = await started
-        except Exception as error:
-            calls.fail(error)
-            raise
-        calls.unfinished_count -= 1
-        return result
+    """For a blocking method of an object that has `_calls`. Wrong arguments count as a failure too."""
 
     @functools.wraps(method)
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -50,33 +39,49 @@ def tracked(method: F) -> F:
         except Exception as error:
             calls.fail(error)
             raise
-        if is_async:
-            return finish(calls, result)
         calls.unfinished_count -= 1
         return result
 
-    return cast(F, _AsyncMethod(call) if is_async else call)
+    return cast(F, call)
 
 
-class _AsyncMethod:
-    """A coroutine function to mocks and decorators. Unlike one, it counts a call that is never awaited."""
+class TrackedAsync:
+    """Tracks the inherited async method of the same name, also if a call is never awaited.
 
-    def __init__(self, start: Callable[..., Coroutine[Any, Any, Any]]) -> None:
-        @functools.wraps(start)
-        async def unbound(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-            return await start(self, *args, **kwargs)
+    An `async def` cannot notice that, and mocks need one in the public class. So this stands in a subclass.
+    """
 
-        # `inspect` sees through a partial, to `unbound`.
-        class Bound(functools.partial[Any]):
-            def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-                return start(*self.args, *args, **kwargs)
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._owner, self._name = owner, name
 
-        self._unbound, self._bound = unbound, Bound
-        self._attributes = {name: getattr(start, name) for name in ("__name__", "__qualname__", "__doc__")}
-
-    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+    def __get__(self, instance: Any, owner: type) -> Any:
         if instance is None:
-            return self._unbound
-        bound = self._bound(self._unbound, instance)
-        bound.__dict__ |= self._attributes
-        return bound
+            return getattr(super(self._owner, owner), self._name)
+        call = _AsyncCall(getattr(super(self._owner, instance), self._name))
+        call.calls, call.__name__ = instance._calls, self._name
+        return call
+
+
+class _AsyncCall(functools.partial[Any]):
+    """A partial, through which `inspect` sees the coroutine function."""
+
+    calls: Calls
+    __name__: str
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        self.calls.unfinished_count += 1
+        try:
+            started = self.func(*args, **kwargs)
+        except Exception as error:
+            self.calls.fail(error)
+            raise
+        return self._finish(started)
+
+    async def _finish(self, started: Coroutine[Any, Any, Any]) -> Any:
+        try:
+            result = await started
+        except Exception as error:
+            self.calls.fail(error)
+            raise
+        self.calls.unfinished_count -= 1
+        return result

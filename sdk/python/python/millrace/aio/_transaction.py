@@ -13,7 +13,7 @@ from .._errors import ClosedError, OutcomeUnknownError
 from .._native import Stream, Table
 from .._results import Committed
 from ._calls import complete, wait
-from ._tracking import Calls, tracked
+from ._tracking import Calls, TrackedAsync, tracked
 
 T = TypeVar("T")
 
@@ -81,7 +81,7 @@ class Runner:
         """Like `run`, but also returns the version and offsets."""
         with closing(self._handle.attempts((timeout, id_bytes(idempotency_id)))) as attempts:
             while True:
-                transaction = Transaction(await wait(attempts.begin()), Calls())
+                transaction = _Attempt(await wait(attempts.begin()), Calls())
                 try:
                     value = await complete(body(transaction))
                     transaction._calls.check()
@@ -144,12 +144,10 @@ class Writes:
 class Transaction(Writes):
     """Reads at one version, with the transaction's own writes on top. Valid until the body returns."""
 
-    @tracked
     async def get(self, table: Table, key: Data, *, snapshot: bool = False) -> bytes | None:
         """The value of a key. A snapshot read causes no conflict."""
         return await wait(self._reader(snapshot).get(table, key))
 
-    @tracked
     async def scan(
         self,
         table: Table,
@@ -164,7 +162,6 @@ class Transaction(Writes):
         """The rows from `begin` to `end` (exclusive), or with `prefix`. Concurrent inserts conflict too."""
         return await wait(self._reader(snapshot).scan(table, bounds(begin, end, prefix), limit, reverse))
 
-    @tracked
     async def delete_range(
         self, table: Table, begin: Data | None = None, end: Data | None = None, *, prefix: Data | None = None
     ) -> int:
@@ -173,13 +170,21 @@ class Transaction(Writes):
             raise ValueError('give begin, end or prefix; prefix="" deletes every row')
         return await wait(self._handle.delete_range(table, bounds(begin, end, prefix)))
 
-    @tracked
     async def read_version(self) -> int:
         """The version that all reads see."""
         return await wait(self._handle.read_version())
 
     def _reader(self, snapshot: bool) -> _native.Transaction:
         return self._handle.snapshot() if snapshot else self._handle
+
+
+class _Attempt(Transaction):
+    """The transaction that a body gets."""
+
+    get = TrackedAsync()
+    scan = TrackedAsync()
+    delete_range = TrackedAsync()
+    read_version = TrackedAsync()
 
 
 async def _outcome(commit: _native.Call[T]) -> T:
