@@ -102,7 +102,8 @@ impl PullFrom {
 
     /// Fails with [`Code::UnknownStream`] on reaching the deletion of one of the streams, instead of waiting
     /// for ever, and with [`Code::AbandonedVersion`] if a restore has taken back its start. The session
-    /// follows the catalog for this. A [raw](PullFrom::raw) pull ignores it.
+    /// follows the catalog for this, so the pull also needs one of the catalog's log servers. A
+    /// [raw](PullFrom::raw) pull ignores it.
     #[must_use]
     pub const fn until_deleted(mut self) -> Self {
         self.ends_at_deletion = true;

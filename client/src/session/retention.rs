@@ -82,6 +82,8 @@ pub(super) enum Want {
     Advance {
         name: String,
         through: Version,
+        /// Where the caller has left the cursor, if nobody else may advance it.
+        from: Option<Version>,
     },
     Drop {
         name: String,
@@ -187,7 +189,19 @@ impl Session {
         name: &str,
         through: Version,
     ) {
-        self.retain(cx, call, stream, Want::Advance { name: name.to_owned(), through });
+        self.retain(cx, call, stream, Want::Advance { name: name.to_owned(), through, from: None });
+    }
+
+    /// Like [`Session::advance_cursor`], but fails with [`Code::CursorMoved`] if the cursor is after `from`.
+    /// It always commits, so no delayed advance can follow it.
+    pub fn advance_own_cursor(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        (stream, name): (StreamId, String),
+        (from, through): (Version, Version),
+    ) {
+        self.retain(cx, call, stream, Want::Advance { name, through, from: Some(from) });
     }
 
     /// Drops a cursor: what it has held may go.
@@ -412,7 +426,7 @@ impl Session {
                     }
                 }
             }
-            Want::Advance { name, through } => match entry.cursors.get(&name) {
+            Want::Advance { name, through, from } => match entry.cursors.get(&name) {
                 None => no_cursor(&name),
                 Some(_) if through > read_version => {
                     let detail = format!(
@@ -421,7 +435,13 @@ impl Session {
                     );
                     Decision::Answer(Err(Error::new(Code::FutureVersion, detail)))
                 }
-                Some(cursor) if cursor.lease_ms == 0 && through <= cursor.through => {
+                Some(Cursor { through: found, .. }) if from.is_some_and(|from| *found > from) => {
+                    let detail = format!("another connection has moved cursor {name:?} to {found}");
+                    Decision::Answer(Err(Error::new(Code::CursorMoved, detail)))
+                }
+                Some(cursor)
+                    if from.is_none() && cursor.lease_ms == 0 && through <= cursor.through =>
+                {
                     Decision::Answer(Ok(Answer::Cursor(*cursor)))
                 }
                 Some(cursor) => {

@@ -8,7 +8,7 @@ use client::face::Client;
 use client::{CursorStart, NewCursor};
 use common::message::Place;
 use common::retention::{Cursor, Expiry, Policy};
-use common::{Offset, StreamId, Version, WallTime};
+use common::{Code, Offset, StreamId, Version, WallTime};
 use serde_json::{Value, json};
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -334,13 +334,19 @@ impl PullCursor {
         stream: StreamId,
         name: &str,
     ) -> Result<(Self, Version)> {
-        // A lower version than any changes nothing, and is answered with where the cursor is.
-        let cursor = client.advance_cursor(stream, name, Version::ZERO).await?;
-        let lease_ms = cursor.lease_ms;
-        Ok((
-            Self { stream, name: name.to_owned(), lease_ms, position: cursor.through },
-            cursor.through,
-        ))
+        let mut attempt_count = 0;
+        loop {
+            // A lower version than any changes nothing, and is answered with where the cursor is.
+            let found = client.advance_cursor(stream, name, Version::ZERO).await?;
+            let (name, position) = (name.to_owned(), found.through);
+            let mut cursor = Self { stream, name, lease_ms: found.lease_ms, position };
+            attempt_count += 1;
+            // A killed predecessor has at most one advance in flight. It lands before this one, or never.
+            match cursor.advance(client, position).await {
+                Err(error) if error.code() == Code::CursorMoved && attempt_count == 1 => {}
+                outcome => return Ok(outcome.map(|()| (cursor, position))?),
+            }
+        }
     }
 
     /// Waits for what is pulled next, and renews the lease as often as that takes.
@@ -370,21 +376,18 @@ impl PullCursor {
     ///
     /// # Errors
     /// When the cursor was dropped meanwhile, or another process has advanced it.
-    pub(crate) async fn advance(&mut self, client: &Client, through: Version) -> Result<()> {
-        let cursors = client.handle().retention(self.stream).await?.cursors;
-        self.check_not_moved(
-            cursors.get(&self.name).map(|cursor| cursor.through).unwrap_or_default(),
-        )?;
+    pub(crate) async fn advance(
+        &mut self,
+        client: &Client,
+        through: Version,
+    ) -> Result<(), client::Error> {
+        let (cursor, versions) = ((self.stream, self.name.clone()), (self.position, through));
+        let handle = client.handle();
+        handle
+            .call(move |session, cx, call| session.advance_own_cursor(cx, call, cursor, versions))
+            .await?;
         self.position = through;
-        self.check_not_moved(client.advance_cursor(self.stream, &self.name, through).await?.through)
-    }
-
-    fn check_not_moved(&self, found: Version) -> Result<()> {
-        if found <= self.position {
-            return Ok(());
-        }
-        let detail = format!("another process has moved cursor {:?} to {found}", self.name);
-        Err(common::Refusal::new(common::Code::CursorMoved, detail).into())
+        Ok(())
     }
 }
 

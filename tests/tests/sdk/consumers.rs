@@ -1,6 +1,5 @@
 //! Pulls and subscriptions.
 
-use std::io::Read;
 use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -137,18 +136,19 @@ fn of_two_processes_with_one_consumer_name_one_fails() {
         own.checkpoint(version).await.unwrap();
 
         db.append(&stream, "b").await.unwrap();
-        let mut follower = Command::new(tests::binary());
-        follower.args(["pull", "s", "--cursor", "c", "--follow", "--dir"]).arg(node.directory());
-        let mut follower = follower.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        follower.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        // Each round is a chance to get ahead of the follower.
-        while follower.try_wait().unwrap().is_none() {
-            let version = db.append(&stream, "c").await.unwrap().version;
-            db.mark_applied("c", &[&stream], version).await.unwrap();
+        let mut followers = [(); 2].map(|()| {
+            let mut pull = Command::new(tests::binary());
+            pull.args(["pull", "s", "--cursor", "c", "--follow", "--dir"]).arg(node.directory());
+            pull.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
+        });
+        while followers.iter_mut().all(|follower| follower.try_wait().unwrap().is_none()) {
+            db.append(&stream, "c").await.unwrap();
         }
-        let ended = follower.wait_with_output().unwrap();
-        assert_eq!(ended.status.code(), Some(3));
-        assert!(String::from_utf8(ended.stderr).unwrap().contains("cursor_moved"));
+        let refused = followers.map(|mut follower| {
+            follower.kill().unwrap();
+            String::from_utf8(follower.wait_with_output().unwrap().stderr).unwrap()
+        });
+        assert_eq!(refused.concat().matches("cursor_moved").count(), 1, "{refused:?}");
     });
 }
 

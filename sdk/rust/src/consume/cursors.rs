@@ -5,12 +5,14 @@
 //! later change of these cursors or floors (I13).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use client::{Error, Transaction};
 use common::catalog::check_name;
 use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention};
 
 use super::follower::Starts;
+use super::own_moves::Watch;
 use crate::{Code, Database, Result, StreamId, Version, WallTime};
 
 pub(super) type Ledger = BTreeMap<StreamId, Retention>;
@@ -20,8 +22,8 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     name: String,
     streams: Vec<StreamId>,
-    /// Whether [`Cursors::advance`] fails if another connection has advanced them.
-    is_exclusive: bool,
+    /// With one, [`Cursors::advance`] fails if another connection has advanced them.
+    watch: Option<Arc<Watch>>,
 }
 
 impl Cursors {
@@ -31,12 +33,7 @@ impl Cursors {
         streams: impl Iterator<Item = StreamId>,
     ) -> Result<Self> {
         check_name(name).map_err(Error::from)?;
-        Ok(Self {
-            db: db.clone(),
-            name: name.to_owned(),
-            streams: streams.collect(),
-            is_exclusive: false,
-        })
+        Ok(Self { db: db.clone(), name: name.to_owned(), streams: streams.collect(), watch: None })
     }
 
     /// Creates or moves each cursor to where `start` says, given the stream, its floor and the cursor's
@@ -52,7 +49,7 @@ impl Cursors {
                 // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
                 let same =
                     Change::cursor(stream, &self.name, Cursor { renewed: WallTime(0), ..old });
-                return Ok((through, self.is_exclusive.then_some(same)));
+                return Ok((through, self.watch.is_some().then_some(same)));
             }
             if through < floor {
                 let detail =
@@ -72,22 +69,17 @@ impl Cursors {
         .await
     }
 
-    /// Like [`Cursors::open`], for a consumer that must be the only one of its name.
-    pub(super) async fn open_exclusive(
-        &mut self,
-        start: impl Fn(StreamId, Version, Option<Version>) -> Version,
-    ) -> Result<Starts> {
-        self.is_exclusive = true;
-        let positions = self.open(start).await?;
-        self.db.0.own_moves.watch(&self.name, &positions);
-        Ok(positions)
+    /// For a consumer that must be the only one of its name. Call it before [`Cursors::open`].
+    pub(super) fn exclusive(self) -> Self {
+        Self { watch: Some(self.db.0.own_moves.watch(&self.name, &self.streams).into()), ..self }
     }
 
     /// Never moves a cursor back. Renews its lease, if it has one.
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention| {
             let old = self.find(stream, Some(retention))?;
-            if self.is_exclusive && self.db.0.own_moves.is_foreign(&self.name, stream, old.through)
+            if self.watch.is_some()
+                && self.db.0.own_moves.is_foreign(&self.name, stream, old.through)
             {
                 let detail = format!(
                     "another connection has moved consumer {:?} to {} in {stream}",
@@ -107,7 +99,7 @@ impl Cursors {
             let exists = retention.cursors.contains_key(&self.name);
             Ok((Version::ZERO, exists.then(|| Change::drop_cursor(stream, &self.name))))
         });
-        removed.await.map(|_| self.db.0.own_moves.forget(&self.name, &self.streams))
+        removed.await.map(drop)
     }
 
     pub(super) async fn positions(&self) -> Result<Starts> {

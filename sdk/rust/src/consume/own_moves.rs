@@ -1,35 +1,38 @@
 //! Where this connection has put the cursors of its subscriptions, which tells its own moves from a rival's.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use super::follower::Starts;
 use crate::{StreamId, Version, lock};
 
-/// One entry for each cursor that was subscribed to, until it is removed.
-#[derive(Debug, Default)]
-pub(crate) struct OwnMoves(Mutex<BTreeMap<String, BTreeMap<StreamId, Moves>>>);
+/// One entry for each cursor that has a [`Watch`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OwnMoves(Arc<Mutex<BTreeMap<String, BTreeMap<StreamId, Moves>>>>);
+
+/// Keeps the entries of one subscription.
+#[derive(Debug)]
+pub(super) struct Watch {
+    moves: OwnMoves,
+    name: String,
+    streams: Vec<StreamId>,
+}
 
 #[derive(Debug, Default)]
 struct Moves {
+    watch_count: usize,
+    /// The highest target that has committed.
     committed: Version,
     /// Later targets whose commits are in flight or have an unknown outcome.
     open: Vec<Version>,
 }
 
 impl OwnMoves {
-    pub(super) fn watch(&self, name: &str, positions: &Starts) {
+    pub(super) fn watch(&self, name: &str, streams: &[StreamId]) -> Watch {
         let mut all = lock(&self.0);
         let cursors = all.entry(name.to_owned()).or_default();
-        positions.iter().for_each(|(id, at)| cursors.entry(*id).or_default().committed = *at);
-    }
-
-    pub(super) fn forget(&self, name: &str, streams: &[StreamId]) {
-        let mut all = lock(&self.0);
-        if let Some(cursors) = all.get_mut(name) {
-            cursors.retain(|id, _| !streams.contains(id));
-        }
-        all.retain(|_, cursors| !cursors.is_empty());
+        streams.iter().for_each(|id| cursors.entry(*id).or_default().watch_count += 1);
+        Watch { moves: self.clone(), name: name.to_owned(), streams: streams.to_vec() }
     }
 
     /// Whether another connection has advanced a watched cursor to `position`.
@@ -64,6 +67,20 @@ impl OwnMoves {
     }
 }
 
+impl Drop for Watch {
+    fn drop(&mut self) {
+        let mut all = lock(&self.moves.0);
+        let Some(cursors) = all.get_mut(&self.name) else { return };
+        cursors.retain(|stream, moves| {
+            moves.watch_count -= usize::from(self.streams.contains(stream));
+            moves.watch_count > 0
+        });
+        if cursors.is_empty() {
+            all.remove(&self.name);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,7 +91,8 @@ mod tests {
         let at = |version| Starts::from([(stream, Version(version))]);
         let foreign =
             || Vec::from_iter((1..5).filter(|v| own.is_foreign("c", stream, Version(*v))));
-        own.watch("c", &at(1));
+        let watch = own.watch("c", &[stream]);
+        own.end("c", &at(1), true);
         own.begin("c", &at(3));
         own.begin("c", &at(3));
         own.end("c", &at(3), false);
@@ -84,7 +102,9 @@ mod tests {
         own.begin("c", &at(3));
         own.end("c", &at(3), true);
         assert_eq!(foreign(), [4]);
-        own.forget("c", &[stream]);
-        assert!(foreign().is_empty());
+        drop(own.watch("c", &[stream]));
+        assert_eq!(foreign(), [4]);
+        drop(watch);
+        assert!(lock(&own.0).is_empty());
     }
 }

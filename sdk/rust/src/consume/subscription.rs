@@ -54,8 +54,8 @@ impl Database {
         start: Start,
     ) -> Result<Subscription> {
         let Resolved { starts, compacted, .. } = resolve(self, streams, start).await?;
-        let mut cursors = Cursors::new(self, consumer, starts.keys().copied())?;
-        let positions = cursors.open_exclusive(|id, floor, position| match (start, position) {
+        let cursors = Cursors::new(self, consumer, starts.keys().copied())?.exclusive();
+        let positions = cursors.open(|id, floor, position| match (start, position) {
             (Start::After(version), _) | (_, Some(version)) => version,
             // The oldest record may have been trimmed since.
             (Start::Oldest, None) if !compacted.contains(&id) => floor,
