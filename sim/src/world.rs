@@ -133,6 +133,14 @@ struct Life<P> {
     timers: Vec<(TimerKey, u64)>,
     /// Events that wait while the process is paused.
     paused: Option<VecDeque<Input>>,
+    /// What is left of them while it resumes. As on a real host, a timer that it moves does not fire.
+    backlog: VecDeque<Input>,
+}
+
+impl<P> Life<P> {
+    fn forget_due(&mut self, key: TimerKey) {
+        self.backlog.retain(|input| !matches!(input, Input::Timer(due) if *due == key));
+    }
 }
 
 /// Everything that a run consists of, but for what it is judged by.
@@ -334,6 +342,7 @@ impl<S: Spawn> World<S> {
             rng,
             timers: Vec::new(),
             paused: None,
+            backlog: VecDeque::new(),
         });
         self.network.join(me);
         self.trace.event(self.now, node.0, 1);
@@ -398,9 +407,14 @@ impl<S: Spawn> World<S> {
             }
             Event::Register(consultation) => self.consult(consultation),
             Event::Resume(to) => {
-                let backlog = self.life_mut(to).and_then(|life| life.paused.take());
+                if let Some(life) = self.life_mut(to) {
+                    life.backlog = life.paused.take().unwrap_or_default();
+                }
                 self.trace.event(self.now, to.node.0, 6);
-                backlog.into_iter().flatten().for_each(|input| self.give(to, input));
+                while let Some(input) = self.life_mut(to).and_then(|life| life.backlog.pop_front())
+                {
+                    self.give(to, input);
+                }
             }
             Event::Dial(from, node) => self.dial(from, node),
             Event::Redial(from, node) => {
@@ -560,6 +574,7 @@ impl<S: Spawn> World<S> {
                 self.schedule_at(at, Event::Dial(me, node));
             }
             Effect::Arm { key, at } => {
+                life.forget_due(key);
                 let moment = life.clock.moment(at);
                 // As soon as possible is after everything that waits already.
                 let moment = moment.max(self.now.plus_ns(1));
@@ -573,6 +588,7 @@ impl<S: Spawn> World<S> {
                 self.schedule_at(moment, Event::Timer(me, key, arming));
             }
             Effect::Disarm(key) => {
+                life.forget_due(key);
                 life.timers.retain(|(armed, _)| *armed != key);
             }
             Effect::Disk(mut request) => {

@@ -21,6 +21,7 @@ struct Toy {
 
 const TICK: TimerKey = TimerKey { role: Role::Node, epoch: Epoch::ZERO, timer: Timer(1) };
 const NEVER: TimerKey = TimerKey { role: Role::Node, epoch: Epoch::ZERO, timer: Timer(2) };
+const OVERTAKEN: TimerKey = TimerKey { timer: Timer(3), ..NEVER };
 
 impl Toy {
     fn say(&self, step: &mut Step<'_>, to: Endpoint, message: impl Into<Message>) {
@@ -48,6 +49,8 @@ impl Process for Toy {
                 step.out.push(Effect::Register(RegisterRequest { id: 1, op: RegisterOp::Read }));
                 step.out.push(Effect::Arm { key: NEVER, at: Time(step.now.0 + 1_000_000) });
                 step.out.push(Effect::Disarm(NEVER));
+                // A pause from the start makes it due before it is disarmed.
+                step.out.push(Effect::Arm { key: OVERTAKEN, at: Time(step.now.0 + 900_000_000) });
             }
             Input::Timer(key) => {
                 assert_eq!(key, TICK, "a disarmed timer never comes");
@@ -67,6 +70,7 @@ impl Process for Toy {
                 }
             }
             Input::Disk(done) if done.id == DiskOpId(0) => {
+                step.out.push(Effect::Disarm(OVERTAKEN));
                 step.out.push(Effect::Arm { key: TICK, at: step.now });
             }
             Input::Disk(done) => {
