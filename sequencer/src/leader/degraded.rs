@@ -59,6 +59,8 @@ impl Leader {
             return;
         }
         let defect = match told.reason {
+            // When all nodes stall, batches are few, and one node can be the last by chance.
+            DegradedReason::Slow if self.connectivity.is_overloaded() => return,
             DegradedReason::Slow => Defect::DelaysCommits,
             DegradedReason::Full => Defect::Full,
         };
