@@ -274,9 +274,10 @@ impl Session {
                 start_check: StartCheck::new(ends_at_deletion && !is_raw && after > Version::ZERO),
             },
         );
-        let new = self.pullers.get_mut(&puller).expect("it was just inserted");
-        for (version, stream) in &self.catalog.deletions {
-            new.note_deletion(*version, *stream);
+        if let Some(new) = self.pullers.get_mut(&puller).filter(|new| new.ends_at_deletion) {
+            for (version, stream) in &self.catalog.deletions {
+                new.note_deletion(*version, *stream);
+            }
         }
         puller
     }
