@@ -244,7 +244,7 @@ fn damaged_files_beside_the_log_are_repaired_or_named() {
         assert_eq!(after["node"], before["node"]);
         assert!(after["incarnation"].as_u64() > before["incarnation"].as_u64());
         assert_eq!(node.cli(&["pull", "orders"]).one_json()["value"], "kept");
-        assert!(node.stderr().contains("identity_repaired"));
+        tests::wait_until(|| node.stderr().contains("identity_repaired"));
         before = after;
         node.stop();
     });

@@ -128,6 +128,7 @@ fn settings_without_effect_are_logged_as_json_and_the_node_starts() {
     let variables = [("MILLRACE_SERVE_LISEN", "x"), ("MILLRACE_QUOTA_BYTES", "1")];
     let mut node = Process::spawn(&[&LISTEN[..], &options].concat(), &variables);
     node.serving();
+    tests::wait_until(|| node.stderr().contains("recovery_finished"));
     let log = node.stderr();
     let lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n'));
     let events: Vec<Value> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();

@@ -76,7 +76,7 @@ fn one_node_refuses_a_client_until_the_policy_names_it() {
         node.reload();
         let _ = append().with_code(0);
     }
-    assert!(node.stderr().contains("bad_policy"), "{}", node.stderr());
+    tests::wait_until(|| node.stderr().contains("bad_policy"));
 
     let certificate = deployment.path("clients/shop/client.pem");
     let before = fs::read(&certificate).unwrap();

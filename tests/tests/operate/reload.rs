@@ -130,7 +130,8 @@ fn a_bad_file_keeps_the_old_state_and_is_reported() {
         fs::write(&path, bytes).unwrap();
         node.reload();
         let errors = status(&deployment, 1)["reload"]["errors"].to_string();
-        assert!(errors.contains(expected) && node.stderr().contains(expected), "{errors}");
+        assert!(errors.contains(expected), "{errors}");
+        wait_until(|| node.stderr().contains(expected));
         let _ = deployment.cli(&["stream", "list"]).with_code(0);
         // As an editor on Windows would save it.
         let intact = String::from_utf8(intact).unwrap().replace('\n', "\r\n");

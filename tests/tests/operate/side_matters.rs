@@ -74,7 +74,7 @@ fn a_node_on_btrfs_waits_for_space_when_a_snapshot_shares_its_segments() {
         &mount.0.join("node"),
         &[SMALL_FILES, &["--reserve-free-bytes", "4000000"]].concat(),
     );
-    assert!(node.stderr().contains("copy_on_write_storage"), "{}", node.stderr());
+    wait_until(|| node.stderr().contains("copy_on_write_storage"));
     let _ = node.cli(&["stream", "create", "s"]);
     let (from, to) = (mount.0.to_str().unwrap(), mount.0.join("snapshot"));
     run("btrfs", &["-q", "subvolume", "snapshot", from, to.to_str().unwrap()]);

@@ -95,5 +95,5 @@ fn a_full_disk_is_freed_by_trimming_a_stream() {
             tokio::time::sleep(POLL).await;
         }
     });
-    assert!(node.stderr().contains("audit_trimmed_early"), "{}", node.stderr());
+    tests::wait_until(|| node.stderr().contains("audit_trimmed_early"));
 }

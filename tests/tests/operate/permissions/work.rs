@@ -126,6 +126,7 @@ fn a_refusal_ends_its_lane_and_is_logged_once() {
     let group_id = kafka::wire::string("x\nforged\u{1b}[2J");
     rig.kafka("app")
         .call(&kafka::protocol::messages::HeartbeatRequest::default().with_group_id(group_id));
+    wait_until(|| rig.node.stderr().contains(r#"protocol="kafka""#));
     let log = rig.node.stderr();
     let lines = Vec::from_iter(log.lines().filter(|line| line.contains("permission_denied")));
     // One line for each window of the rate limit.
