@@ -500,9 +500,6 @@ impl Run {
                 self.atlas.wrote(*node, request);
             }
             Happened::Note(from, note) => {
-                if let Note::Recycled { streams, .. } = note {
-                    self.admit_unreported_releases(from.node, streams);
-                }
                 self.count_state_compaction(note);
                 self.judge_damage(*from, note)?;
                 self.judge_answers(*from, note)?;

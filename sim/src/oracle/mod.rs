@@ -150,11 +150,6 @@ impl Oracles {
         self.trims.forget_disk(node);
     }
 
-    /// The stream has moved away, so the node may drop its blocks through `through`.
-    pub(crate) fn admit_release(&mut self, node: NodeId, stream: StreamId, through: Version) {
-        self.trims.admit_release(node, stream, through);
-    }
-
     /// Whether the log holds only recovery transactions above `after`, through `through`.
     pub(crate) fn has_only_recoveries(&self, after: Version, through: Version) -> bool {
         self.facts.has_only_recoveries(after, through)

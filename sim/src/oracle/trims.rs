@@ -46,11 +46,6 @@ impl Trims {
         self.noted.retain(|(of, _), _| *of != node);
     }
 
-    pub(super) fn admit_release(&mut self, node: NodeId, stream: StreamId, through: Version) {
-        let possible = self.persisted.entry((node, stream)).or_default();
-        *possible = (*possible).max(through);
-    }
-
     /// Whether a block was not trimmed.
     pub(super) fn is_wanted(&self, node: NodeId, stream: StreamId, version: Version) -> bool {
         let trimmed = self.persisted.get(&(node, stream)).copied().unwrap_or_default();

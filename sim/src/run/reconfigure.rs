@@ -7,7 +7,7 @@ use common::configuration::Reconfiguration;
 use common::message::{Configure, Describe, Message};
 use common::placement::{self, Placement};
 use common::register::RegisterState;
-use common::{Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId, Version};
+use common::{Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
 
 use super::{AFTER_CHAOS_MS, ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
 use crate::cluster::Member;
@@ -117,22 +117,6 @@ impl Run {
             return Err(Violation { rule: "I18.released", detail });
         }
         Ok(())
-    }
-
-    /// A crash can come between a durable release and its note. The next process then recycles blocks of a
-    /// stream that has moved away.
-    pub(super) fn admit_unreported_releases(
-        &mut self,
-        node: NodeId,
-        dropped: &[(StreamId, Version)],
-    ) {
-        let Some(state) = self.register_backups.last() else { return };
-        if !state.membership.seats.is_configured() {
-            return;
-        }
-        for (stream, last) in dropped.iter().filter(|of| !holders(state, of.0).contains(&node)) {
-            self.oracles.admit_release(node, *stream, *last);
-        }
     }
 
     fn disagreement(&self) -> Option<String> {
