@@ -474,7 +474,7 @@ impl Run {
         }
         match happened {
             Happened::Note(from, Note::Trimmed { stream, through: Version::MAX, .. }) => {
-                self.judge_release(from.node, *stream)?;
+                self.judge_release(*from, *stream)?;
             }
             Happened::Note(_, Note::Accepted { blocks, .. })
                 if self.config.rates.configure_ms > 0 =>
@@ -580,8 +580,10 @@ impl Run {
                 damage::judge_note(from, note, self.condition(node))?;
                 self.atlas.opened(node);
                 self.discarding.remove(&node);
+                self.reconfigurations.open_logs.insert(node, from.incarnation);
             }
             Note::Warning { code: "log_rebuild", .. } => {
+                self.reconfigurations.open_logs.remove(&node);
                 self.oracles.forget_disk(node);
                 self.discarding.insert(node);
                 self.count("noticed.log_rebuild");

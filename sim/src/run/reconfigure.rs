@@ -1,13 +1,13 @@
 //! Runs in which an operator changes log servers, replication and roles at random, without waiting for the
 //! previous change. The last change must finish, and every replica must then be complete (I18).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::configuration::Reconfiguration;
 use common::message::{Configure, Describe, Message};
 use common::placement::{self, Placement};
 use common::register::RegisterState;
-use common::{Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
+use common::{Endpoint, Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
 
 use super::{AFTER_CHAOS_MS, ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
 use crate::cluster::Member;
@@ -18,6 +18,7 @@ const TRIES_MAX: u64 = 10;
 /// Clients may write faster than log servers copy, so they stop in any case.
 const WORK_MS_MAX: u64 = 4_000;
 pub(super) const LOSS_DURING_CHANGE: &str = "lose.during_change";
+pub(super) const STORED_RELEASE: &str = "noticed.stored_release";
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfigurations {
@@ -26,6 +27,8 @@ pub(super) struct Reconfigurations {
     count: u64,
     /// Every user stream that a log server has taken a block of.
     pub(super) streams: BTreeSet<StreamId>,
+    /// The process that has opened each node's log.
+    pub(super) open_logs: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Run {
@@ -109,11 +112,21 @@ impl Run {
         })
     }
 
-    /// A log server may release only streams that the published placement keeps elsewhere.
-    pub(super) fn judge_release(&self, node: NodeId, stream: StreamId) -> Result<(), Violation> {
-        let Some(state) = self.register_backups.last() else { return Ok(()) };
-        if holders(state, stream).contains(&node) {
-            let detail = format!("{node} releases {stream}, which it holds in {state:?}");
+    /// A log server may release only streams that the published placement keeps elsewhere. While it opens, it
+    /// reports the releases in its meta file, which an earlier placement may have caused.
+    pub(super) fn judge_release(
+        &mut self,
+        Endpoint { node, incarnation, .. }: Endpoint,
+        stream: StreamId,
+    ) -> Result<(), Violation> {
+        let is_open = self.reconfigurations.open_logs.get(&node) == Some(&incarnation);
+        if !is_open {
+            self.count(STORED_RELEASE);
+        }
+        let Some(last) = self.register_backups.last() else { return Ok(()) };
+        let states = if is_open { core::slice::from_ref(last) } else { &self.register_backups };
+        if states.iter().all(|state| holders(state, stream).contains(&node)) {
+            let detail = format!("{node} releases {stream}, which it holds in {last:?}");
             return Err(Violation { rule: "I18.released", detail });
         }
         Ok(())

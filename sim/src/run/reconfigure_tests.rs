@@ -71,6 +71,23 @@ fn a_log_is_not_discarded_while_another_replica_is_missing() {
 }
 
 #[test]
+fn a_log_reports_its_releases_when_it_opens() {
+    let mut run = warm_run_with(vec![1, 2, 3], 3);
+    run.advance(200).unwrap();
+    let mut wanted = Reconfiguration::default();
+    wanted.replication = Some(2);
+    run.request(wanted);
+    until_mark(&mut run, Mark::StreamReleased);
+    run.advance(500).unwrap();
+    assert_eq!(run.struck.get(reconfigure::STORED_RELEASE), None);
+    for node in [1, 2, 3].map(NodeId) {
+        run.world.crash(node, Crash::Kill);
+    }
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    assert!(run.struck.contains_key(reconfigure::STORED_RELEASE));
+}
+
+#[test]
 fn a_slow_log_server_is_left_out_and_returns() {
     let mut run = warm_run();
     let until = run.world.now().plus_ns(3_000 * MS);

@@ -29,7 +29,7 @@ use self::doubt::InDoubt;
 use super::discard::{Damaged, Prefix};
 use super::{Edition, Log, LogEvent, Phase, Purpose, data};
 use crate::format::Flaw;
-use crate::format::meta::{Meta, MetaChoice, MetaError, choose};
+use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose};
 use crate::format::scan::Scanner;
 use crate::format::segment::{SegmentHeader, Trailer};
 use crate::format::witness::Witness;
@@ -423,6 +423,11 @@ impl Log {
             self.remove_segment(cx, *file);
         }
         self.remove_spares_above(cx, cx.knobs.spare_segments + cx.knobs.spare_segments_max);
+        // A crash may have come between a release and its note.
+        for trim in self.meta.trims().filter(|trim| trim.through == RELEASED) {
+            let (stream, first_offset) = (trim.stream, trim.first_offset);
+            cx.note(Note::Trimmed { stream, through: RELEASED, first_offset });
+        }
         cx.note(Note::Opened {
             durable: self.durable,
             torn_frames: u32::try_from(opening.torn_frames).unwrap_or(u32::MAX),
