@@ -12,13 +12,14 @@ use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures_util::{FutureExt, StreamExt};
 use kafka::wire::APIS;
 use kafka::{Close, Connection, Runtime, message};
-use kafka_protocol::messages::{RequestHeader, ResponseHeader};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{ApiKey, OffsetCommitResponse, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 
 use super::Workload;
 
-/// The only reasons for closing a connection whose requests are well formed.
-const EXPECTED_CLOSES: [&str; 3] = ["Metadata: ", "OffsetCommit: ", "Produce with acks=0"];
+/// The reasons for closing a connection whose requests are well formed, besides a refused OffsetCommit.
+const EXPECTED_CLOSES: [&str; 2] = ["Metadata: ", "Produce with acks=0"];
 
 /// Holds at most a producer's window of frames. `None` from a method means that it must be replaced.
 pub(super) struct Link {
@@ -61,7 +62,7 @@ impl Workload {
         mut incoming: UnboundedReceiver<Bytes>,
         outgoing: UnboundedSender<Bytes>,
     ) -> Option<()> {
-        let mut frames = Vec::new();
+        let (mut frames, mut was_refused) = (Vec::new(), false);
         loop {
             if frames.is_empty() {
                 frames.push(incoming.next().await?);
@@ -75,15 +76,12 @@ impl Workload {
             {
                 Ok(handled) => handled,
                 Err(Close(why)) => {
-                    require!(
-                        self,
-                        "K7.closed",
-                        EXPECTED_CLOSES.iter().any(|start| why.starts_with(start)),
-                        "{why}"
-                    );
+                    let is_expected = EXPECTED_CLOSES.iter().any(|start| why.starts_with(start));
+                    require!(self, "K7.closed", is_expected || was_refused, "{why}");
                     return None;
                 }
             };
+            was_refused = is_refused_offset_commit(&frames[0], handled.responses.clone());
             frames.drain(..handled.frame_count);
             while let Ok(length) = handled.responses.try_get_u32() {
                 let _abandoned =
@@ -91,6 +89,20 @@ impl Workload {
             }
         }
     }
+}
+
+/// Whether the gateway has told the client to send an offset commit again.
+fn is_refused_offset_commit(mut request: &[u8], mut response: Bytes) -> bool {
+    let (key, version) = (request.get_i16(), request.get_i16());
+    if key != ApiKey::OffsetCommit as i16 {
+        return false;
+    }
+    let _length = response.get_u32();
+    let header_version = OffsetCommitResponse::header_version(version);
+    ResponseHeader::decode(&mut response, header_version).expect("a valid header");
+    let response = OffsetCommitResponse::decode(&mut response, version).expect("a valid response");
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    partitions.any(|of| of.error_code == ResponseError::CoordinatorLoadInProgress.code())
 }
 
 impl Link {

@@ -428,11 +428,7 @@ impl Writer {
             Code::LaneBroken,
             Code::TransactionTooLarge,
         ];
-        // Ids that were evicted or damaged may include this one.
-        let detail = &error.refusal().detail;
-        let may_be_repeat = detail.contains("application_ids_max")
-            || (code == Code::Corrupt && detail.starts_with("idempotency ids through"));
-        if !expected.contains(&code) && !may_be_repeat {
+        if !expected.contains(&code) && !may_be_repeat(io, error) {
             io.broken(format!("{txn:?} was refused: {error}"));
         }
         let version = match code {
@@ -637,6 +633,19 @@ fn verdict_version(detail: &str) -> Option<Version> {
 /// The epoch that the client knows of.
 fn known_epoch(session: &Session) -> Epoch {
     session.view().map_or(Epoch::ZERO, |view| view.epoch)
+}
+
+/// Whether a log server has reason to doubt that an id is new: it may have evicted ids, or found them damaged.
+fn may_be_repeat(io: &Io, error: &Error) -> bool {
+    let shared = io.shared.borrow();
+    let has_cause = match error.code() {
+        Code::LimitExceeded => {
+            shared.id_counts.values().sum::<u64>() > shared.knobs.application_ids_max
+        }
+        Code::Corrupt => shared.may_rot,
+        _ => false,
+    };
+    has_cause && error.refusal().detail.contains("idempotency ids through")
 }
 
 /// Each principal numbers its ids from 1.
