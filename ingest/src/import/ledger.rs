@@ -86,6 +86,20 @@ pub(super) async fn read(client: &Client, target: StreamId) -> Result<Vec<Positi
     positions.context(name)
 }
 
+/// Fails if another process has imported rows of the plan's file since the plan was made.
+pub(super) async fn check_unchanged(client: &Client, target: StreamId, plan: &Plan) -> Result<()> {
+    let current = plan.start.find_in(read(client, target).await?);
+    if current != plan.start.find_in(plan.earlier.clone()) {
+        bail!(concurrent_import());
+    }
+    Ok(())
+}
+
+fn concurrent_import() -> Refusal {
+    let detail = "another process has imported rows of this file; run again when it has ended";
+    Refusal::new(Code::Conflict, detail)
+}
+
 fn total_rows(positions: &[Position]) -> u64 {
     positions.iter().map(|position| position.prefix.rows).sum()
 }
@@ -178,8 +192,7 @@ impl<'a> Ledger<'a> {
         if is_unknown && stored == batch.prefix {
             return Ok(version);
         }
-        let detail = "another process has imported rows of this file; run again when it has ended";
-        bail!(Refusal::new(Code::Conflict, detail))
+        bail!(concurrent_import())
     }
 
     async fn length_if_exclusive(&self) -> Result<Option<u64>> {

@@ -164,18 +164,16 @@ impl Import {
         client: &Client,
         target: Target<'_>,
         report: impl Fn(u64) + Send + 'static,
-    ) -> Result<Plan> {
+    ) -> Result<Arc<Plan>> {
         let path = self.path.clone();
         let spooled = spawn_blocking(move || file::spool(&path)).await??.map(Arc::new);
         let import = Self { spooled, ..self.clone() };
         let validate = |earlier| spawn_blocking(move || Plan::new(import, earlier, &report));
-        let Target::Stream(stream) = target else { return validate(Vec::new()).await? };
+        let Target::Stream(stream) = target else { return Ok(validate(Vec::new()).await??.into()) };
         target::check_kind(client, stream, self).await?;
-        let plan = validate(retry(|| ledger::read(client, stream)).await?).await??;
-        // Without event times or earlier imports, the whole stream would be read for nothing.
-        let may_overlap = plan.sample.has_times() || !plan.earlier.is_empty();
-        if may_overlap && plan.start.prefix.rows == 0 && !self.allows_overlap {
-            plan.sample.check_absent(client, stream).await?;
+        let plan = Arc::new(validate(retry(|| ledger::read(client, stream)).await?).await??);
+        if !self.allows_overlap {
+            overlap::check(client, stream, &plan).await?;
         }
         Ok(plan)
     }

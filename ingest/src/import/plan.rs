@@ -9,7 +9,7 @@ use common::{Code, Refusal};
 use super::digests::{Digest, Pass};
 use super::file::{self, Format};
 use super::ledger::{Position, Prefix};
-use super::overlap::Sample;
+use super::rows::Row;
 use super::time::ZoneError;
 use super::{Import, TimeFormat, ambiguous};
 
@@ -21,12 +21,11 @@ const PIPE_PATH: &str = "a pipe";
 
 pub(super) struct Plan {
     /// With the order of day and month settled.
-    import: Import,
+    pub(super) import: Import,
     /// The positions that the plan rests on.
     pub(super) earlier: Vec<Position>,
     pub(super) start: Position,
     pub(super) whole: Prefix,
-    pub(super) sample: Sample,
     /// The last row has its line end, so appended bytes cannot belong to it.
     is_terminated: bool,
     digests: Vec<Digest>,
@@ -44,7 +43,6 @@ struct Survey {
     whole: Prefix,
     first_row: u128,
     first_event: Option<u128>,
-    sample: Sample,
     digests: Vec<Digest>,
     /// The longest of the earlier positions that the file starts with.
     resumed: Option<usize>,
@@ -80,8 +78,8 @@ impl Plan {
             start = start.resuming(old)?;
         }
         survey.warn(&import);
-        let Survey { whole, sample, digests, .. } = survey;
-        Ok(Self { import, earlier, start, whole, sample, is_terminated, digests })
+        let Survey { whole, digests, .. } = survey;
+        Ok(Self { import, earlier, start, whole, is_terminated, digests })
     }
 
     /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
@@ -89,9 +87,7 @@ impl Plan {
         let rate = self.import.rate.map_or(u64::MAX, u64::from);
         let (start, mut sent_rows) = (self.start.prefix, self.start.prefix.rows);
         let (mut prefix, mut records) = (Prefix::default(), BytesMut::new());
-        let pass =
-            Pass::Verify { digests: self.digests.iter(), ignores_growth: self.is_terminated };
-        let read = file::read(&self.import, pass, |row| {
+        let read = self.read_rows(|row| {
             if prefix.rows >= start.rows {
                 let before = records.len();
                 row.encode(&self.import, &mut records);
@@ -111,6 +107,13 @@ impl Plan {
             Refusal::new(Code::InputChanged, detail)
         })?;
         send(Batch { records: records.freeze(), prefix })
+    }
+
+    /// Visits every validated row. Fails before a part of the file that has changed.
+    pub(super) fn read_rows(&self, visit: impl FnMut(&Row<'_>) -> Result<()>) -> Result<()> {
+        let pass =
+            Pass::Verify { digests: self.digests.iter(), ignores_growth: self.is_terminated };
+        file::read(&self.import, pass, visit).map(drop)
     }
 }
 
@@ -162,7 +165,6 @@ impl Survey {
         let format = file::read(import, Pass::Record(&mut self.digests), |row| {
             let fingerprint = row.fingerprint();
             self.whole.push(fingerprint);
-            self.sample.push(row, fingerprint);
             if self.whole.rows == 1 {
                 (self.first_row, self.first_event) = (fingerprint, row.event());
                 let is_same = |old: &Position| {

@@ -139,9 +139,9 @@ impl Row<'_> {
         record_fingerprint(self.normalized, self.time_us())
     }
 
-    /// The fingerprint of the record, if its time is spelled otherwise than in [`Row::fingerprint`].
-    pub(super) fn stored_fingerprint(&self) -> Option<u128> {
-        (self.value != self.normalized).then(|| record_fingerprint(self.value, self.time_us()))
+    /// The fingerprint of the record, whose time may be spelled otherwise than in [`Row::fingerprint`].
+    pub(super) fn stored_fingerprint(&self) -> u128 {
+        record_fingerprint(self.value, self.time_us())
     }
 
     /// A fingerprint of the key and the event time, which survives a change of the other columns.

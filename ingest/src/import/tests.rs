@@ -7,6 +7,7 @@ use common::record::{Record, decode_records};
 use tempfile::NamedTempFile;
 
 use super::ledger::Position;
+use super::overlap::{NewRows, Partition};
 use super::*;
 
 const PLAIN: &str = "id,at,note\n007,2024-03-01T12:30:00Z,\"a, \"\"b\"\"\"\n8,2024-03-13,1.10\n";
@@ -325,4 +326,23 @@ fn a_position_of_format_1_resumes() {
     );
     let newer = stored.replace(r#""format": 1"#, r#""format": 2"#);
     assert_eq!(Position::decode(newer.as_bytes()).unwrap_err().code(), Code::Unsupported);
+}
+
+#[test]
+fn each_new_row_is_looked_up_in_one_partition() {
+    let stored = Position::decode(include_bytes!("position-1.json")).unwrap();
+    let appended = String::from_iter((0..100).map(|n| format!("n{n},2024-03-01,x\n")));
+    let own_repeat = "8,2024-03-13,1.10\n";
+    let (file, _) = plan(format!("{PLAIN}{appended}{own_repeat}").as_bytes(), keyed()).unwrap();
+    let import = Import { path: file.path().into(), ..keyed() };
+    let plan = Plan::new(import, vec![stored], &|_| ()).unwrap();
+    let mut lines = Vec::new();
+    for index in 0..3 {
+        let rows = NewRows::read(&plan, Partition { index, count: 3 }).unwrap();
+        assert!(rows.lines.len() < 50);
+        assert_eq!(rows.times_us.unwrap().0, MARCH_1_US);
+        lines.extend(rows.lines.into_values());
+    }
+    lines.sort_unstable();
+    assert_eq!(lines, Vec::from_iter(4..104));
 }

@@ -121,6 +121,10 @@ fn one_shared_row_is_an_overlap_with_and_without_event_times() {
         let refusal = "line 3 is already in the stream, at offset 700";
         assert_refused(import("b.csv", vec![3000, 700, 3001]), refusal);
         assert_imported(import("b.csv", vec![3000, 3001]), 2);
+        let refusal = "line 5 is already in the stream, at offset 701";
+        assert_refused(import("b.csv", vec![3000, 3001, 3002, 701]), refusal);
+        // A file may repeat its own rows.
+        assert_imported(import("b.csv", vec![3000, 3001, 3002, 3000]), 2);
     }
 }
 
