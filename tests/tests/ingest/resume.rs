@@ -43,6 +43,26 @@ fn a_renamed_or_removed_source_does_not_store_its_input_again() {
 }
 
 #[test]
+fn a_capture_that_starts_before_the_stored_changes_stops_at_them() {
+    let harness = Harness::start();
+    let ingest = |source, numbers: Vec<u64>| {
+        let timed = |n: u64| {
+            let time = format!(r#""timestamp":"2020-01-01 00:00:00.{n:06}+00","action""#);
+            capture([n]).replace(r#""action""#, &time)
+        };
+        let file = harness.file("capture.jsonl", String::from_iter(numbers.into_iter().map(timed)));
+        harness.node.try_cli(&["ingest", "wal2json", &file, "--source", source, "--prefix", "p/"])
+    };
+    // More than one window of stored changes.
+    assert_committed(ingest("even", (1..=17_000).map(|n| 2 * n).collect()), 17_000);
+    let cause = "already has this change";
+    assert_refused(ingest("early", vec![1, 2, 3]), 4, cause);
+    assert_refused(ingest("odd", vec![3, 33_001, 33_998]), 7, cause);
+    assert_committed(ingest("later", vec![5, 33_999, 34_001]), 3);
+    assert_eq!(harness.numbers("p")[17_000..], [1, 3, 33_001, 5, 33_999, 34_001]);
+}
+
+#[test]
 fn a_transaction_may_span_files() {
     let harness = Harness::start();
     let text = capture([2, 3]);
