@@ -1,7 +1,7 @@
 //! Finite, filtered reads of one stream, such as a time slice.
 
 use common::message::StreamState;
-use common::{Filter, StreamId, Version};
+use common::{Filter, Offset, StreamId, Version};
 
 use crate::handle::{Reader, SessionHandle};
 use crate::{Batch, Error, PullFrom, snapshot};
@@ -12,6 +12,7 @@ pub struct Slice {
     reader: Reader,
     position: Version,
     through: Version,
+    is_trimmed: bool,
 }
 
 impl SessionHandle {
@@ -42,11 +43,18 @@ impl SessionHandle {
         self.check_not_deleted(vec![stream]).await?;
         let position = state.trimmed_through;
         let reader = self.reader(PullFrom::after(vec![stream], position).filter(filter)).await?;
-        Ok((Slice { reader, position, through }, state))
+        let is_trimmed = state.first_offset > Offset::ZERO;
+        Ok((Slice { reader, position, through, is_trimmed }, state))
     }
 }
 
 impl Slice {
+    /// Whether the stream's oldest records are gone. Some of them may have matched.
+    #[must_use]
+    pub const fn is_trimmed(&self) -> bool {
+        self.is_trimmed
+    }
+
     /// The next versions, or `None` at the end. [`Batch::records`] returns their matching records, which
     /// may be none. Dropping this future loses nothing.
     ///

@@ -172,7 +172,7 @@ codes! {
     /// A restore has taken back the commits up to this position. Undo or accept their effects, and continue
     /// after the restored version.
     243 AbandonedVersion "abandoned_version" FixRequest,
-    /// Another connection has advanced this consumer's cursor. Run one process for each name, and subscribe
+    /// Another consumer of this name has advanced the cursor. Use each name once at a time, and subscribe
     /// again.
     244 CursorMoved "cursor_moved" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.

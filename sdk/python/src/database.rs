@@ -136,7 +136,9 @@ impl Database {
         let options = if follow { options.follow() } else { options };
         let connection = self.0.connection().clone();
         self.0.call(|db| async move {
-            Ok(Reader::pull(&connection, db.pull(&borrowed(&streams), options).await?))
+            let pull = db.pull(&borrowed(&streams), options).await?;
+            let is_trimmed = !pull.trimmed_streams().is_empty();
+            Ok((Reader::pull(&connection, pull), is_trimmed))
         })
     }
 

@@ -166,3 +166,18 @@ def test_a_batch_says_whether_a_trim_may_have_made_it_partial(db, stream):
         db.run(lambda tx, value=value: [tx.append(each, value) for each in both])
     db.trim(both[1], before=1)
     assert [(len(batch.records), batch.may_be_partial) for batch in db.pull(both)] == [(1, True), (2, False)]
+
+
+def test_a_time_slice_of_a_trimmed_stream_warns(db, stream, recwarn):
+    for time_us, value in enumerate("ab"):
+        db.append(stream, value, event_time=time_us)
+    assert values(db.pull(stream, since=0)) == [b"a", b"b"]
+    db.trim(stream, before=1)
+    assert values(db.pull(stream)) == [b"b"]
+    assert not [caught for caught in recwarn if caught.category is RuntimeWarning]
+    with pytest.warns(RuntimeWarning, match="may lack records"):
+        assert values(db.pull(stream, since=0)) == [b"b"]
+    while db.offsets(stream) != range(1, 2):
+        time.sleep(0.01)
+    with fails("trimmed"):
+        values(db.pull(stream, since=0, after=0))

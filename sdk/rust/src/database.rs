@@ -12,7 +12,7 @@ use client::handle::SessionHandle;
 use common::{Backoff, Code, Knobs, Prng, StreamId, Version};
 use futures_util::future::{BoxFuture, Either, select};
 
-use crate::consume::OwnMoves;
+use crate::consume::Subscriptions;
 use crate::retry::Queues;
 use crate::table::{ReadVersions, Table};
 use crate::{Error, Result, lock};
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     pub(crate) tables: Mutex<BTreeMap<StreamId, Table>>,
     pub(crate) read_versions: ReadVersions,
     pub(crate) queues: Queues,
-    pub(crate) own_moves: OwnMoves,
+    pub(crate) subscriptions: Subscriptions,
     pub(crate) priority_stream: Mutex<Option<StreamId>>,
 }
 
@@ -77,7 +77,7 @@ impl Database {
             tables: Mutex::default(),
             read_versions: ReadVersions::default(),
             queues: Queues::default(),
-            own_moves: OwnMoves::default(),
+            subscriptions: Subscriptions::default(),
             priority_stream: Mutex::default(),
         })))
     }

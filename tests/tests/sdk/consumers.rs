@@ -153,6 +153,25 @@ fn of_two_processes_with_one_consumer_name_one_fails() {
 }
 
 #[test]
+fn of_two_subscriptions_with_one_name_on_one_connection_one_fails() {
+    with_node(async |_, db| {
+        let stream = db.stream("s").await.unwrap();
+        let subscribe = async || db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
+        let (mut first, mut second) = (subscribe().await, subscribe().await);
+        let version = db.append(&stream, "a").await.unwrap().version;
+        assert_eq!(first.next_batch().await.unwrap(), second.next_batch().await.unwrap());
+        first.checkpoint(version).await.unwrap();
+        assert_eq!(code(second.checkpoint(version).await), Code::CursorMoved);
+
+        // An idle predecessor does not disturb its successor.
+        let mut third = subscribe().await;
+        let version = db.append(&stream, "b").await.unwrap().version;
+        assert_eq!(values(third.next_batch().await.unwrap()), "b");
+        third.checkpoint(version).await.unwrap();
+    });
+}
+
+#[test]
 fn transactions_that_a_trim_has_made_partial_are_flagged() {
     with_node(async |node, db| {
         let both = [&db.stream("kept").await.unwrap(), &db.stream("short").await.unwrap()];
@@ -164,6 +183,14 @@ fn transactions_that_a_trim_has_made_partial_are_flagged() {
         let batches = pull.map_ok(|batch| (batch.may_be_partial, values(batch)));
         let batches: Vec<_> = batches.try_collect().await.unwrap();
         assert_eq!(batches, [(true, "a".to_owned()), (false, "bb".to_owned())]);
+
+        for (stream, is_trimmed) in both.into_iter().zip([false, true]) {
+            let pull = db.pull(&[stream], PullOptions::new()).await.unwrap();
+            assert_eq!(pull.trimmed_streams().len(), usize::from(is_trimmed));
+            let client = node.client().await;
+            let slice = client.handle().slice(stream.id(), Filter::new()).await.unwrap();
+            assert_eq!(slice.is_trimmed(), is_trimmed);
+        }
 
         let stderr = |args: &[&str]| node.cli(args).stderr;
         assert!(stderr(&["pull", "kept", "short"]).contains("transactions may be partial"));

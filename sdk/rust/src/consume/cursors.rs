@@ -11,8 +11,8 @@ use client::{Error, Transaction};
 use common::catalog::check_name;
 use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention};
 
+use super::cursor_writes::CursorWrites;
 use super::follower::Starts;
-use super::own_moves::Watch;
 use crate::{Code, Database, Result, StreamId, Version, WallTime};
 
 pub(super) type Ledger = BTreeMap<StreamId, Retention>;
@@ -22,8 +22,8 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     name: String,
     streams: Vec<StreamId>,
-    /// With one, [`Cursors::advance`] fails if another connection has advanced them.
-    watch: Option<Arc<Watch>>,
+    /// Of a subscription: [`Cursors::advance`] then fails if another consumer has advanced them.
+    writes: Option<Arc<CursorWrites>>,
 }
 
 impl Cursors {
@@ -33,7 +33,7 @@ impl Cursors {
         streams: impl Iterator<Item = StreamId>,
     ) -> Result<Self> {
         check_name(name).map_err(Error::from)?;
-        Ok(Self { db: db.clone(), name: name.to_owned(), streams: streams.collect(), watch: None })
+        Ok(Self { db: db.clone(), name: name.to_owned(), streams: streams.collect(), writes: None })
     }
 
     /// Creates or moves each cursor to where `start` says, given the stream, its floor and the cursor's
@@ -49,7 +49,7 @@ impl Cursors {
                 // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
                 let same =
                     Change::cursor(stream, &self.name, Cursor { renewed: WallTime(0), ..old });
-                return Ok((through, self.watch.is_some().then_some(same)));
+                return Ok((through, self.writes.is_some().then_some(same)));
             }
             if through < floor {
                 let detail =
@@ -71,18 +71,16 @@ impl Cursors {
 
     /// For a consumer that must be the only one of its name. Call it before [`Cursors::open`].
     pub(super) fn exclusive(self) -> Self {
-        Self { watch: Some(self.db.0.own_moves.watch(&self.name, &self.streams).into()), ..self }
+        Self { writes: Some(self.db.0.subscriptions.add(&self.name, &self.streams)), ..self }
     }
 
     /// Never moves a cursor back. Renews its lease, if it has one.
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention| {
             let old = self.find(stream, Some(retention))?;
-            if self.watch.is_some()
-                && self.db.0.own_moves.is_foreign(&self.name, stream, old.through)
-            {
+            if self.writes.as_ref().is_some_and(|own| own.is_foreign(stream, old.through)) {
                 let detail = format!(
-                    "another connection has moved consumer {:?} to {} in {stream}",
+                    "another consumer named {:?} has moved the cursor to {} in {stream}",
                     self.name, old.through
                 );
                 return Err(Error::new(Code::CursorMoved, detail));
@@ -125,11 +123,14 @@ impl Cursors {
                 }
             }
             if !transaction.is_empty() {
-                let own_moves = &self.db.0.own_moves;
-                own_moves.begin(&self.name, &positions);
+                let writes = match &self.writes {
+                    Some(own) => vec![Arc::clone(own)],
+                    None => self.db.0.subscriptions.named(&self.name),
+                };
+                writes.iter().for_each(|own| own.begin(&positions));
                 let outcome = session.commit(transaction).await;
                 if !matches!(outcome, Err(Error::Unknown(_))) {
-                    own_moves.end(&self.name, &positions, outcome.is_ok());
+                    writes.iter().for_each(|own| own.end(&positions, outcome.is_ok()));
                 }
                 outcome?;
             }

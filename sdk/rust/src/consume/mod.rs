@@ -1,15 +1,15 @@
 //! Reading streams in commit order: once, under a durable cursor, or into a service's own database.
 
+mod cursor_writes;
 mod cursors;
 mod feed;
 mod follower;
-mod own_moves;
 mod pull;
 mod service;
 mod subscription;
 
+pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
-pub(crate) use own_moves::OwnMoves;
 pub use pull::{Pull, PullOptions};
 pub use service::Service;
 pub use subscription::{Checkpointer, Subscription};

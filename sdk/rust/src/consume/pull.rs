@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::follower::{Follower, Resolved, resolve};
 use super::{Batch, Start};
-use crate::{Code, Database, Error, Filter, Offset, Result, Stream, Version, lock};
+use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
 
 /// What [`Database::pull`] reads. The default is every retained record, up to the time of the call.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +23,11 @@ pub struct PullOptions {
 }
 
 /// A `futures::Stream` of whole versions. It waits through failovers and outages, and ends after an error.
-// The mutex only makes it `Sync`.
-pub struct Pull(Mutex<BoxStream<'static, Result<Batch>>>);
+pub struct Pull {
+    /// The mutex only makes it `Sync`.
+    batches: Mutex<BoxStream<'static, Result<Batch>>>,
+    trimmed_streams: Vec<StreamId>,
+}
 
 impl Database {
     /// Reads streams in commit order. Fails with [`Code::Trimmed`] rather than skip a record.
@@ -54,12 +57,12 @@ impl Database {
                 ));
             }
         }
+        let is_trimmed = |after: Version| options.start == Start::Oldest && after > Version::ZERO;
+        let trimmed = starts.iter().filter(|(_, after)| is_trimmed(**after));
+        let trimmed_streams = trimmed.map(|(stream, _)| *stream).collect();
         let follower = Follower::new(self, starts, options.filter);
-        Ok(Pull::new(
-            follower,
-            options.offset.unwrap_or_default(),
-            (!options.follows).then_some(latest),
-        ))
+        let end = (!options.follows).then_some(latest);
+        Ok(Pull { trimmed_streams, ..Pull::new(follower, options.offset.unwrap_or_default(), end) })
     }
 }
 
@@ -67,6 +70,13 @@ impl Pull {
     /// The next version, or `None` at the end. Dropping the future loses nothing.
     pub async fn next_batch(&mut self) -> Result<Option<Batch>> {
         self.try_next().await
+    }
+
+    /// The streams for which [`Start::Oldest`] was a trim position. A time slice of them may lack records,
+    /// because the times of trimmed records are unknown. To fail instead, start after [`Version::ZERO`].
+    #[must_use]
+    pub fn trimmed_streams(&self) -> &[StreamId] {
+        &self.trimmed_streams
     }
 
     pub(super) fn new(follower: Follower, first: Offset, end: Option<Version>) -> Self {
@@ -82,7 +92,7 @@ impl Pull {
             });
             Ok(Some((stream::iter(batches).map(Ok), follower)))
         });
-        Self(pulls.try_flatten().fuse().boxed().into())
+        Self { batches: pulls.try_flatten().fuse().boxed().into(), trimmed_streams: Vec::new() }
     }
 }
 
@@ -90,7 +100,7 @@ impl futures_util::Stream for Pull {
     type Item = Result<Batch>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        lock(&self.0).poll_next_unpin(cx)
+        lock(&self.batches).poll_next_unpin(cx)
     }
 }
 

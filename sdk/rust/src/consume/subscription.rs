@@ -31,8 +31,8 @@ pub struct Checkpointer {
 
 impl Database {
     /// Resumes the consumer of this name on up to 256 streams. [`Start::After`] moves its cursors; the other
-    /// starts apply only where it has none. Run one process for each name: two both get every record,
-    /// until a checkpoint of one fails with [`Code::CursorMoved`].
+    /// starts apply only where it has none. Use each name once at a time: two subscriptions both get every
+    /// record, until a checkpoint of one fails with [`Code::CursorMoved`].
     ///
     /// By default, records are deleted once every consumer has checkpointed them; see [`Database::retain`].
     ///
@@ -143,7 +143,7 @@ impl Subscription {
 
     /// Records durably that everything through `version` is applied and may be deleted. Fails with
     /// [`Code::FutureVersion`] if that version has not been delivered, and with [`Code::CursorMoved`] if
-    /// another connection has advanced the cursor.
+    /// another consumer has advanced the cursor.
     pub async fn checkpoint(&self, version: Version) -> Result<()> {
         self.checkpointer.checkpoint(version).await
     }

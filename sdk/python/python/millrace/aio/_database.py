@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import warnings
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import Concatenate, Literal, ParamSpec, TypeVar
@@ -133,7 +134,11 @@ class Database(Runner, Closing):
             "by_commit": by == "commit",
         }
         sources, position = stream_list(streams), start_position(start, after, offset)
-        return Pull(await wait(self._handle.pull(sources, position, offset, follow, terms)), Decoder(sources))
+        reader, is_trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms))
+        if is_trimmed and (since is not None or until is not None):
+            message = "a stream is trimmed, so this time slice may lack records; after=0 makes that an error"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)
+        return Pull(reader, Decoder(sources))
 
     async def subscribe(
         self, consumer: str, streams: Streams, *, start: Start | None = None, after: int | None = None
