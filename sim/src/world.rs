@@ -133,7 +133,7 @@ struct Life<P> {
     timers: Vec<(TimerKey, u64)>,
     /// Events that wait while the process is paused.
     paused: Option<VecDeque<Input>>,
-    /// What is left of them while it resumes. As on a real host, a timer that it moves does not fire.
+    /// Those events while the resumed process handles them. A timer that it resets meanwhile is removed.
     backlog: VecDeque<Input>,
 }
 

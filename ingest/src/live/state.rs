@@ -49,7 +49,8 @@ struct TableEntry {
     table: TableName,
     #[serde(flatten)]
     state: StoredState,
-    /// Of a pending table. They stand beside the state, where earlier releases ignore them.
+    /// The partitioned tables that a pending table belongs to. A field of its own, so that earlier releases
+    /// still read `state`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     parents: Vec<String>,
 }

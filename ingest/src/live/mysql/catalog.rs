@@ -41,7 +41,7 @@ pub(super) struct Server {
     /// Table names in statements are case insensitive.
     pub(super) folds_case: bool,
     pub(super) is_mariadb: bool,
-    /// Not required, because MariaDB's default is not to.
+    /// `sync_binlog` is 1. Another value only gets a warning, because MariaDB's default is 0.
     pub(super) syncs_binlog: bool,
     /// The server does not log cascades, and the user has not accepted that.
     pub(super) refuses_cascades: bool,

@@ -11,6 +11,7 @@ mod rows;
 mod statement;
 mod types;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -99,10 +100,11 @@ impl MysqlSource {
         options: &Options,
         metrics: &Metrics,
     ) -> Result<()> {
+        let has_warned = AtomicBool::new(false);
         let connect = async || {
             let mut connection = Connection::open(self, 0..self.url.hosts.len()).await?;
             let server = Server::check(&mut connection, self).await?;
-            if !server.syncs_binlog {
+            if !server.syncs_binlog && !has_warned.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     "sync_binlog is not 1, so a crash of the database's host can drop transactions from \
                      its binlog; run with --resnapshot after one"
