@@ -476,11 +476,10 @@ impl Run {
             Happened::Note(from, Note::Trimmed { stream, through: Version::MAX, .. }) => {
                 self.judge_release(*from, *stream)?;
             }
-            Happened::Note(_, Note::Accepted { blocks, .. })
+            Happened::Note(from, Note::Accepted { blocks, .. })
                 if self.config.rates.configure_ms > 0 =>
             {
-                let streams = blocks.iter().map(|block| block.0);
-                self.reconfigurations.streams.extend(streams.filter(|stream| !stream.is_system()));
+                self.note_accepted(from.node, blocks.iter().map(|block| block.0));
             }
             Happened::Mark(mark) => {
                 *self.marks.entry(*mark).or_default() += 1;

@@ -77,7 +77,8 @@ impl Workload {
                 Ok(handled) => handled,
                 Err(Close(why)) => {
                     let is_expected = EXPECTED_CLOSES.iter().any(|start| why.starts_with(start));
-                    require!(self, "K7.closed", is_expected || was_refused, "{why}");
+                    let follows_refusal = was_refused && why.starts_with("OffsetCommit: ");
+                    require!(self, "K7.closed", is_expected || follows_refusal, "{why}");
                     return None;
                 }
             };

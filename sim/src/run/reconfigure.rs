@@ -29,6 +29,8 @@ pub(super) struct Reconfigurations {
     pub(super) streams: BTreeSet<StreamId>,
     /// The process that has opened each node's log.
     pub(super) open_logs: BTreeMap<NodeId, Incarnation>,
+    /// The placement under which a node last took a block of a stream, as an index of the register's backups.
+    last_accepted: BTreeMap<(NodeId, StreamId), usize>,
 }
 
 impl Run {
@@ -112,8 +114,16 @@ impl Run {
         })
     }
 
+    pub(super) fn note_accepted(&mut self, node: NodeId, streams: impl Iterator<Item = StreamId>) {
+        let placement = self.register_backups.len().saturating_sub(1);
+        for stream in streams.filter(|stream| !stream.is_system()) {
+            self.reconfigurations.streams.insert(stream);
+            self.reconfigurations.last_accepted.insert((node, stream), placement);
+        }
+    }
+
     /// A log server may release only streams that the published placement keeps elsewhere. While it opens, it
-    /// reports the releases in its meta file, which an earlier placement may have caused.
+    /// reports the releases in its meta file, which any placement since its last block may have caused.
     pub(super) fn judge_release(
         &mut self,
         Endpoint { node, incarnation, .. }: Endpoint,
@@ -124,7 +134,9 @@ impl Run {
             self.count(STORED_RELEASE);
         }
         let Some(last) = self.register_backups.last() else { return Ok(()) };
-        let states = if is_open { core::slice::from_ref(last) } else { &self.register_backups };
+        let since = self.reconfigurations.last_accepted.get(&(node, stream)).copied().unwrap_or(0);
+        let states =
+            if is_open { core::slice::from_ref(last) } else { &self.register_backups[since..] };
         if states.iter().all(|state| holders(state, stream).contains(&node)) {
             let detail = format!("{node} releases {stream}, which it holds in {last:?}");
             return Err(Violation { rule: "I18.released", detail });

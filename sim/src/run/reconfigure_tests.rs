@@ -88,6 +88,30 @@ fn a_log_reports_its_releases_when_it_opens() {
 }
 
 #[test]
+fn a_stored_release_is_wrong_if_the_node_has_held_the_stream_since_its_last_block() {
+    let mut run = warm_run_with(vec![1, 2, 3], 3);
+    let mut wanted = Reconfiguration::default();
+    (wanted.add, wanted.remove) = (vec![NodeId(4)], vec![NodeId(3)]);
+    run.request(wanted);
+    let is_placed = |run: &Run| {
+        run.register_backups
+            .last()
+            .unwrap()
+            .generations
+            .last()
+            .unwrap()
+            .log_servers
+            .contains(&NodeId(4))
+    };
+    run.until("the new log server", LIVENESS_MS, is_placed).unwrap();
+    let stream = *run.reconfigurations.streams.first().unwrap();
+    let opening = Peer { node: NodeId(4), incarnation: Incarnation(u64::MAX) };
+    run.note_accepted(NodeId(4), [stream].into_iter());
+    let judged = run.judge_release(opening.endpoint(Role::LogServer), stream);
+    assert_eq!(judged.unwrap_err().rule, "I18.released");
+}
+
+#[test]
 fn a_slow_log_server_is_left_out_and_returns() {
     let mut run = warm_run();
     let until = run.world.now().plus_ns(3_000 * MS);

@@ -635,7 +635,7 @@ fn known_epoch(session: &Session) -> Epoch {
     session.view().map_or(Epoch::ZERO, |view| view.epoch)
 }
 
-/// Whether a log server has reason to doubt that an id is new: it may have evicted ids, or found them damaged.
+/// Whether a log server may doubt that an id is new: the run exceeds the limit of ids, or damages disks.
 fn may_be_repeat(io: &Io, error: &Error) -> bool {
     let shared = io.shared.borrow();
     let has_cause = match error.code() {
