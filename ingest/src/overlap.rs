@@ -4,141 +4,178 @@
 //! stored changes, and then costs one lookup for each table. Otherwise its changes are compared with a window
 //! of the stored ones, which moves with their timestamps.
 //!
-//! Without timestamps, equal records may be different changes. So only a new source is checked, and only its
-//! first change against the first record of the stream.
+//! Without timestamps, equal records may be different changes. So only a new source is checked: its first
+//! change of each table, against the oldest record of the stream.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::Mutex;
 
 use anyhow::{Result, bail};
 use client::{Client, Delivered};
+use common::message::StreamState;
 use common::record::Record;
-use common::{Code, Refusal, StreamId};
+use common::{Code, Offset, Refusal, StreamId};
 
 use crate::fingerprint::fingerprint;
-use crate::streams::find_stored;
+use crate::ingester::retry;
+use crate::streams::{describe, find_stored};
 
 /// Stored changes in memory, for each table.
 const WINDOW_CHANGES_MAX: usize = 1 << 14;
+const ALREADY_STORED: &str = "its stream already has this change";
 
 pub(crate) struct OverlapCheck {
     is_new_source: bool,
-    checked_without_time: BTreeSet<StreamId>,
     tables: BTreeMap<StreamId, StoredChanges>,
 }
 
 /// What a table's stream had when this run first wrote to it.
 struct StoredChanges {
-    /// No change was later.
+    state: StreamState,
+    /// No stored change has a later timestamp. Exact once a window has been read.
     latest_us: i64,
-    window: Window,
+    window: Option<Window>,
 }
 
 /// The stored changes in a range of timestamps.
 struct Window {
     times_us: RangeInclusive<i64>,
     changes: BTreeSet<Change>,
-    /// The latest timestamp that was read, also beyond the limit.
-    latest_us: i64,
 }
 
-/// A timestamp and a fingerprint.
+/// A timestamp and a digest.
 type Change = (i64, u64);
 
 impl OverlapCheck {
     pub(crate) const fn new(is_new_source: bool) -> Self {
-        Self { is_new_source, checked_without_time: BTreeSet::new(), tables: BTreeMap::new() }
+        Self { is_new_source, tables: BTreeMap::new() }
     }
 
     pub(crate) async fn check(
         &mut self,
         client: &Client,
         stream: StreamId,
-        record: &Record,
+        records: &[Record],
     ) -> Result<()> {
-        let is_stored = match record.event_time_us {
-            Some(time_us) => self.is_stored(client, stream, time_us, record).await?,
-            None if self.is_new_source && self.checked_without_time.insert(stream) => {
-                let first = |first: &Delivered| {
-                    Some(
-                        first.record.event_time_us.is_none()
-                            && digest(&first.record) == digest(record),
-                    )
-                };
-                find_stored(client, stream, None, first).await? == Some(true)
+        for record in records {
+            let stored = match self.tables.entry(stream) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    let state = retry(|| describe(client, stream)).await?;
+                    if self.is_new_source {
+                        check_start(client, &state, record).await?;
+                    }
+                    entry.insert(StoredChanges { state, latest_us: i64::MAX, window: None })
+                }
+            };
+            if stored.contains(client, record).await? {
+                bail!(refusal(ALREADY_STORED));
             }
-            None => false,
-        };
-        if is_stored {
-            let detail = "its stream already has this change, from another or a removed source. Use that \
-                          --source or a new --prefix, or accept duplicates with --allow-overlap";
-            bail!(Refusal::new(Code::SourceMismatch, detail));
         }
         Ok(())
     }
+}
 
-    async fn is_stored(
-        &mut self,
-        client: &Client,
-        stream: StreamId,
-        time_us: i64,
-        record: &Record,
-    ) -> Result<bool> {
-        let StoredChanges { latest_us, window } = match self.tables.entry(stream) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                let window = Window::read(client, stream, time_us..=i64::MAX).await?;
-                entry.insert(StoredChanges { latest_us: window.latest_us, window })
+/// Compares a new source's first change of a table with the oldest stored one.
+async fn check_start(client: &Client, state: &StreamState, first: &Record) -> Result<()> {
+    let (stream, is_trimmed) = (state.stream, state.first_offset > Offset::ZERO);
+    let oldest = find_stored(client, stream, None, |found| Some(found.record.clone())).await?;
+    match (
+        first.event_time_us,
+        oldest.as_ref().map(|oldest| (oldest.event_time_us, digest(oldest))),
+    ) {
+        (Some(time_us), Some((Some(oldest_us), _))) if time_us >= oldest_us => {}
+        (Some(_), Some((Some(_), _))) if is_trimmed => {
+            bail!(refusal("the trimmed part of its stream may have had this change"))
+        }
+        (None, Some((None, stored))) if stored == digest(first) => bail!(refusal(ALREADY_STORED)),
+        _ if is_trimmed => tracing::warn!(
+            "{stream} is trimmed, so the changes of this new source may repeat earlier ones unnoticed"
+        ),
+        _ => {}
+    }
+    Ok(())
+}
+
+impl StoredChanges {
+    async fn contains(&mut self, client: &Client, record: &Record) -> Result<bool> {
+        let time_us = record.event_time_us.filter(|time_us| *time_us <= self.latest_us);
+        let Some(time_us) = time_us else { return Ok(false) };
+        let change = (time_us, digest(record));
+        let last_us = match &self.window {
+            Some(window) if window.times_us.contains(&time_us) => {
+                return Ok(window.changes.contains(&change));
             }
-        };
-        if time_us > *latest_us {
-            return Ok(false);
-        }
-        if !window.times_us.contains(&time_us) {
             // A bounded range lets the time index skip most of the stream.
-            let span_us = window.times_us.end().saturating_sub(*window.times_us.start());
-            let last_us = time_us.saturating_add(span_us.saturating_add(1).saturating_mul(2));
-            *window = Window::read(client, stream, time_us..=last_us.min(*latest_us)).await?;
+            Some(window) => time_us.saturating_add(window.span_us().saturating_mul(2)),
+            None => i64::MAX,
+        };
+        let mut window = Window { times_us: time_us..=last_us, changes: BTreeSet::new() };
+        let mut latest_us = time_us.saturating_sub(1);
+        let visit = |Delivered { record, offset, .. }: &Delivered| {
+            let stored_us = record.event_time_us.filter(|_| *offset < self.state.next_offset)?;
+            let stored = (stored_us, digest(record));
+            latest_us = latest_us.max(stored_us);
+            window.insert(stored);
+            (stored == change).then_some(())
+        };
+        if find_stored(client, self.state.stream, Some((time_us, last_us)), visit).await?.is_some()
+        {
+            return Ok(true);
         }
-        Ok(window.changes.contains(&(time_us, digest(record))))
+        if self.window.replace(window).is_none() {
+            self.latest_us = latest_us;
+        }
+        Ok(false)
     }
 }
 
 impl Window {
-    async fn read(
-        client: &Client,
-        stream: StreamId,
-        times_us: RangeInclusive<i64>,
-    ) -> Result<Self> {
-        let (first_us, last_us) = (*times_us.start(), *times_us.end());
-        let latest_us = first_us.saturating_sub(1);
-        let window = Mutex::new(Self { times_us, changes: BTreeSet::new(), latest_us });
-        let insert = |stored: &Delivered| {
-            window.lock().expect("no holder panics").insert(&stored.record);
-            None::<()>
-        };
-        find_stored(client, stream, Some((first_us, last_us)), insert).await?;
-        Ok(window.into_inner().expect("no holder panics"))
+    /// At the limit, the window ends earlier. Of a timestamp that exceeds the limit alone it keeps some
+    /// changes, which is enough: a transaction is repeated whole.
+    fn insert(&mut self, change: Change) {
+        if self.times_us.contains(&change.0) {
+            self.changes.insert(change);
+        }
+        if self.changes.len() > WINDOW_CHANGES_MAX
+            && let Some((dropped_us, _)) = self.changes.pop_last()
+        {
+            let (first_us, last_us) = (*self.times_us.start(), *self.times_us.end());
+            self.times_us = first_us..=dropped_us.saturating_sub(1).clamp(first_us, last_us);
+        }
     }
 
-    /// At the limit, the window ends earlier. It keeps some changes of its last timestamp, which is enough:
-    /// a transaction is repeated whole.
-    fn insert(&mut self, record: &Record) {
-        let Some(time_us) = record.event_time_us else { return };
-        self.latest_us = self.latest_us.max(time_us);
-        if self.times_us.contains(&time_us) {
-            self.changes.insert((time_us, digest(record)));
-        }
-        if self.changes.len() > WINDOW_CHANGES_MAX {
-            self.changes.pop_last();
-            let (last_us, _) = self.changes.last().expect("the limit is not zero");
-            self.times_us = *self.times_us.start()..=*last_us;
-        }
+    const fn span_us(&self) -> i64 {
+        self.times_us.end().saturating_sub(*self.times_us.start()).saturating_add(1)
     }
 }
 
 fn digest(record: &Record) -> u64 {
     fingerprint([&[record.op as u8][..], &record.key, &record.value]) as u64
+}
+
+fn refusal(cause: &str) -> Refusal {
+    let detail = format!(
+        "{cause}, from another or a removed source. Use that --source or a new --prefix, or accept \
+         duplicates with --allow-overlap"
+    );
+    Refusal::new(Code::SourceMismatch, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_window_has_every_change_of_its_last_timestamp() {
+        let mut window = Window { times_us: 1..=i64::MAX, changes: BTreeSet::new() };
+        let edge_us = WINDOW_CHANGES_MAX as i64;
+        (1..=edge_us).for_each(|time_us| window.insert((time_us, 0)));
+        assert_eq!(window.times_us, 1..=i64::MAX);
+        window.insert((edge_us, 1));
+        assert_eq!(window.times_us, 1..=edge_us - 1);
+        (1..=WINDOW_CHANGES_MAX as u64).for_each(|digest| window.insert((1, digest)));
+        assert_eq!((window.times_us, window.changes.len()), (1..=1, WINDOW_CHANGES_MAX));
+    }
 }

@@ -7,8 +7,9 @@
 //! format 3  {"format":3,"ordinal":2,"xid":0,"checkpoint":{"at":{"lsn":"0/15AB780"},"last":..,"part":..}}
 //! ```
 //!
-//! Format 2 only adds keys, so readers of format 1 can parse it. Format 3 is for live sources, whose ordinal
-//! counts commits. Format 4 adds optional keys to the checkpoint and to the source's table states.
+//! Format 2 only adds keys, so readers of format 1 can parse it; `gaps` and `file_gaps` are optional hints.
+//! Format 3 is for live sources, whose ordinal counts commits.
+//! Format 4 adds optional keys to the checkpoint and to the source's table states.
 
 use std::fmt;
 
@@ -56,6 +57,9 @@ pub(crate) struct Position {
     /// The latest LSN ranges, without their ends, between a stored position and input that began after it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) gaps: Vec<(Lsn, Lsn)>,
+    /// The latest such ranges between two files of one run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) file_gaps: Vec<(Lsn, Lsn)>,
     /// The latest commit time so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_us: Option<i64>,

@@ -20,7 +20,7 @@ use crate::position::{FORMAT, Lsn, Position};
 pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;
 /// Commit times follow LSN order only roughly. A larger inversion indicates a different database.
 const CLOCK_SKEW_US_MAX: i64 = 10_000_000;
-/// Gaps that a position remembers. Every commit carries them.
+/// Gaps of each kind that a position remembers. Every commit carries them.
 const GAPS_MAX: usize = 8;
 
 /// What to do with a transaction.
@@ -39,6 +39,8 @@ pub(crate) struct Resume {
     current: Position,
     /// No transaction has been read yet.
     is_at_start: bool,
+    /// None of this file has been read yet.
+    is_at_file_start: bool,
     /// A stored position whose count of transactions the input has not reached yet.
     target: Option<Position>,
     /// The last transaction of this file was below the current LSN.
@@ -62,6 +64,7 @@ impl Resume {
             has_caught_up: current.lsn.is_none(),
             current,
             is_at_start: true,
+            is_at_file_start: true,
             target,
             is_replaying: false,
             recent: BTreeSet::new(),
@@ -76,7 +79,7 @@ impl Resume {
 
     /// Starts the next file. Files that are already in the log may be left out before it.
     pub(crate) const fn next_file(&mut self) {
-        self.is_replaying = false;
+        (self.is_replaying, self.is_at_file_start) = (false, true);
     }
 
     pub(crate) fn decide(
@@ -92,6 +95,7 @@ impl Resume {
             Some(lsn) => self.advance_by_lsn(transaction, lsn)?,
             None => self.advance_by_fingerprint(transaction)?,
         };
+        self.is_at_file_start = false;
         self.current.ordinal =
             self.current.ordinal.saturating_add((is_new || was_caught_up).into());
         if is_new {
@@ -131,6 +135,9 @@ impl Resume {
             self.check_gaps(transaction, lsn)?;
             if lsn > last && !self.has_caught_up {
                 self.add_gap(&transaction.origin, last, lsn);
+            } else if lsn > last && self.is_at_file_start {
+                // Every rotation leaves such a gap, so it gets no warning.
+                remember(&mut self.current.file_gaps, (last, lsn));
             }
             self.is_replaying = lsn < last;
             self.has_caught_up |= lsn >= last;
@@ -153,15 +160,13 @@ impl Resume {
             "{origin}: the input does not contain the source's LSN {last} and continues at {next}; any \
              transactions between them are not ingested. Pass rotated files too, oldest first"
         );
-        if self.current.gaps.len() >= GAPS_MAX {
-            self.current.gaps.remove(0);
-        }
-        self.current.gaps.push((last, next));
+        remember(&mut self.current.gaps, (last, next));
     }
 
     /// Refuses a transaction that an earlier run missed: storing it now would break the commit order.
     fn check_gaps(&self, transaction: &UpstreamTransaction, lsn: Lsn) -> Result<(), Refusal> {
-        let gap = self.current.gaps.iter().find(|(from, to)| *from < lsn && lsn < *to);
+        let mut gaps = self.current.gaps.iter().chain(&self.current.file_gaps);
+        let gap = gaps.find(|(from, to)| *from < lsn && lsn < *to);
         let Some((from, to)) = gap.filter(|_| !transaction.changes.is_empty()) else {
             return Ok(());
         };
@@ -272,6 +277,13 @@ impl Resume {
             ))),
         }
     }
+}
+
+fn remember(gaps: &mut Vec<(Lsn, Lsn)>, gap: (Lsn, Lsn)) {
+    if gaps.len() >= GAPS_MAX {
+        gaps.remove(0);
+    }
+    gaps.push(gap);
 }
 
 fn not_a_replay(cause: &str) -> Refusal {

@@ -1,16 +1,17 @@
 //! Naming, creating and scanning the streams of a source.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use client::face::Client;
-use client::{Delivered, row};
+use client::{Delivered, RecordRun, row, snapshot};
 use common::catalog::{Kind, check_name};
+use common::message::StreamState;
 use common::record::{Op, Record};
 use common::retention::Policy;
 use common::{Code, Filter, Refusal, StreamId, TimeKind, TimeRange, Version};
 
 use crate::change::TableName;
 use crate::fingerprint::fingerprint;
-use crate::ingester::{client_code, retry};
+use crate::ingester::{ATTEMPTS_MAX, RETRY_DELAY, client_code, retry, transient};
 
 /// Characters of a schema or table name that a sanitized name keeps: PostgreSQL's identifier limit.
 const IDENTIFIER_CHARS_MAX: usize = 63;
@@ -124,36 +125,97 @@ pub(crate) async fn scan_exact(
     Ok(())
 }
 
-/// Visits the untrimmed records with event times in an inclusive range, or all of them, until `visit` returns
-/// a result. A principal that may only write finds nothing, and gets a warning.
+/// Folds a stream's snapshot, if it is compacted, and then its records. Fails as `trimmed` if some are gone.
+pub(crate) async fn fold_all<S>(
+    client: &Client,
+    stream: StreamId,
+    new: impl Fn() -> S,
+    add: impl Fn(&mut S, &Record) -> Result<()>,
+) -> Result<S> {
+    let add_run = |state: &mut S, run: &RecordRun| {
+        common::record::records(&run.encoded).try_for_each(|record| add(state, &record?))
+    };
+    // The loader knows only the client's errors, so its state carries any other.
+    let load = |loaded: &mut Option<Result<S>>, run: &RecordRun| {
+        let state = loaded.take().unwrap_or_else(|| Ok(new()));
+        *loaded = Some(state.and_then(|mut state| add_run(&mut state, run).map(|()| state)));
+        Ok(())
+    };
+    let (loaded, compacted) = snapshot::load(client.handle(), &[stream], load).await?;
+    let mut state = loaded.unwrap_or_else(|| Ok(new()))?;
+    let through = client.read_version().await?;
+    scan_exact(client, stream, compacted, through, |found| add(&mut state, &found.record)).await?;
+    Ok(state)
+}
+
+/// Like [`fold_all`], but starts a trimmed stream at its oldest record.
+pub(crate) async fn fold_retained<S>(
+    client: &Client,
+    stream: StreamId,
+    new: impl Fn() -> S,
+    add: impl Fn(&mut S, &Record) -> Result<()>,
+) -> Result<S> {
+    match fold_all(client, stream, &new, &add).await {
+        Err(error) if client_code(&error) == Some(Code::Trimmed) => {}
+        folded => return folded,
+    }
+    let (mut state, through) = (new(), client.read_version().await?);
+    scan(client, stream, Version::ZERO, through, |found| add(&mut state, &found.record)).await?;
+    Ok(state)
+}
+
+/// Visits the untrimmed records with event times in an inclusive range, or all of them, once each and until
+/// `visit` returns a result. A principal that may only write finds nothing, and gets a warning.
 pub(crate) async fn find_stored<T>(
     client: &Client,
     stream: StreamId,
     times_us: Option<(i64, i64)>,
-    visit: impl Fn(&Delivered) -> Option<T>,
+    mut visit: impl FnMut(&Delivered) -> Option<T>,
 ) -> Result<Option<T>> {
     let range = |(first, last): (i64, i64)| {
         TimeRange::new(TimeKind::Event, Some(first), last.checked_add(1))
     };
     let filter = times_us.map(range).into_iter().fold(Filter::new(), Filter::within);
-    let search = || async {
-        let mut slice = client.handle().slice_after_snapshot(stream, filter.clone()).await?;
-        while let Some(batches) = slice.next().await? {
-            for batch in batches {
-                if let Some(found) = batch.records()?.iter().find_map(&visit) {
-                    return Ok(Some(found));
-                }
+    let mut visited = None;
+    let mut visit_once = |found: &Delivered| {
+        let is_new = visited < Some(found.offset);
+        visited = visited.max(Some(found.offset));
+        is_new.then(|| visit(found)).flatten()
+    };
+    let mut attempt_count = 1;
+    loop {
+        let error = match search(client, stream, filter.clone(), &mut visit_once).await {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        let is_transient =
+            transient(&error).is_some() || client_code(&error) == Some(Code::Trimmed);
+        if client_code(&error) == Some(Code::PermissionDenied) {
+            tracing::warn!("{stream} is not checked for duplicates: {error}");
+            return Ok(None);
+        } else if !is_transient || attempt_count == ATTEMPTS_MAX {
+            return Err(error);
+        }
+        attempt_count += 1;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn search<T>(
+    client: &Client,
+    stream: StreamId,
+    filter: Filter,
+    visit: &mut impl FnMut(&Delivered) -> Option<T>,
+) -> Result<Option<T>> {
+    let mut slice = client.handle().slice_after_snapshot(stream, filter).await?;
+    while let Some(batches) = slice.next().await? {
+        for batch in batches {
+            if let Some(found) = batch.records()?.iter().find_map(&mut *visit) {
+                return Ok(Some(found));
             }
         }
-        Ok(None)
-    };
-    match retry(search).await {
-        Err(error) if client_code(&error) == Some(Code::PermissionDenied) => {
-            tracing::warn!("{stream} is not checked for duplicates: {error}");
-            Ok(None)
-        }
-        found => found,
     }
+    Ok(None)
 }
 
 /// Whether a record shows its table's key: a put, or an insert without a key.
@@ -164,18 +226,16 @@ fn shows_key(record: &Record) -> bool {
 
 /// The last record that shows the table's key. This reads the whole stream.
 pub(crate) async fn last_row(client: &Client, stream: StreamId) -> Result<Option<Record>> {
-    let mut last = None;
-    scan(client, stream, Version::ZERO, client.read_version().await?, |found| {
-        if shows_key(&found.record) {
-            last = Some(found.record);
+    let keep = |last: &mut Option<Record>, record: &Record| {
+        if shows_key(record) {
+            *last = Some(record.clone());
         }
         Ok(())
-    })
-    .await?;
-    Ok(last)
+    };
+    fold_retained(client, stream, || None, keep).await
 }
 
-/// The first untrimmed record that shows the table's key.
+/// The first untrimmed record that shows the table's key, or else the last one in a snapshot.
 pub(crate) async fn first_row(client: &Client, stream: StreamId) -> Result<Option<Record>> {
     let through = client.read_version().await?;
     let mut reached = trimmed_through(client, stream).await?;
@@ -190,10 +250,13 @@ pub(crate) async fn first_row(client: &Client, stream: StreamId) -> Result<Optio
         }
         reached = pulled.through;
     }
-    Ok(None)
+    last_row(client, stream).await
 }
 
 pub(crate) async fn trimmed_through(client: &Client, stream: StreamId) -> Result<Version> {
-    let state = client.describe_streams([stream]).await?;
-    Ok(state.first().map_or(Version::ZERO, |state| state.trimmed_through))
+    Ok(describe(client, stream).await?.trimmed_through)
+}
+
+pub(crate) async fn describe(client: &Client, stream: StreamId) -> Result<StreamState> {
+    client.describe_streams([stream]).await?.pop().context("the stream is not described")
 }

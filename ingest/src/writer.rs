@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use client::Transaction;
 use client::face::Client;
 use common::record::Record;
-use common::{Code, Refusal, StreamId, Version};
+use common::{Code, Refusal, StreamId};
 
 use crate::change::{Action, RowChange, UpstreamTransaction};
 use crate::encode::Encoders;
@@ -17,7 +17,7 @@ use crate::layout::KeyLayout;
 use crate::overlap::OverlapCheck;
 use crate::pipeline::Pipeline;
 use crate::position::Position;
-use crate::streams::{first_row, last_row, scan, warn_of_renaming};
+use crate::streams::{first_row, fold_retained, last_row, warn_of_renaming};
 
 pub(crate) struct Writer<'a, F> {
     client: &'a Client,
@@ -138,13 +138,9 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         let (client, encoder) = (self.client, self.encoders.of(&change.table)?);
         let stream =
             self.pipeline.ingester.stream_of(&encoder.stream).await.with_context(context)?;
-        let index = retry(|| async {
-            let mut index = IdentityIndex::new(columns.clone());
-            let through = client.read_version().await?;
-            scan(client, stream, Version::ZERO, through, |found| Ok(index.apply(&found.record)?))
-                .await?;
-            Ok(index)
-        });
+        let new = || IdentityIndex::new(columns.clone());
+        let index =
+            retry(|| fold_retained(client, stream, new, |index, row| Ok(index.apply(row)?)));
         encoder.add_index(index.await.with_context(context)?);
         Ok(())
     }
@@ -158,8 +154,8 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
                 encoder.warn_of_rounded_key(&change);
             }
             let encoded = encoder.encode(&change)?;
-            if let (Some(overlap), Some(record)) = (&mut self.overlap, encoded.first()) {
-                let checked = overlap.check(self.client, stream, record).await;
+            if let Some(overlap) = &mut self.overlap {
+                let checked = overlap.check(self.client, stream, &encoded).await;
                 checked.with_context(|| format!("table {}", change.table))?;
             }
             records.extend(encoded.into_iter().map(|record| (stream, record)));

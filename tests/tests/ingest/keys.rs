@@ -31,6 +31,20 @@ fn omitted_key_columns_come_from_the_stream() {
 }
 
 #[test]
+fn the_key_of_a_deleted_row_comes_from_the_snapshot_of_a_compacted_stream() {
+    let harness = Harness::start();
+    assert_committed(harness.ingest_text("s", insert(&["id"])), 1);
+    harness.node.cli(&["stream", "compact", "s/public.t"]);
+    let text = insert(&["id"]) + &change(2, "D", &["id"], &json!({}), &json!({"code": 7}));
+    assert_committed(harness.ingest_text("s", text), 1);
+    let state = harness.node.cli(&["stream", "describe", "s/public.t"]).one_json();
+    assert_eq!(state["first_offset"], 1);
+    let from = state["trimmed_through"].to_string();
+    let last = harness.node.cli(&["pull", "s/public.t", "--from", &from]).one_json();
+    assert_eq!((&last["op"], &last["key"]), (&json!("delete"), &json!("[7]")));
+}
+
+#[test]
 fn an_incomplete_key_of_an_unknown_row_is_refused() {
     let harness = Harness::start();
     let row = json!({"code": 9});

@@ -36,6 +36,18 @@ fn a_renamed_or_removed_source_does_not_store_its_input_again() {
     assert_committed(ingest("b", "timed/", timed(3), &[]), 1);
     assert_eq!(harness.numbers("timed"), [1, 2, 3]);
 
+    let trim_through = |offset: usize| {
+        let pulled = harness.node.cli(&["pull", "timed/public.t"]).json();
+        let through = pulled[offset]["version"].to_string();
+        harness.node.cli(&["stream", "trim", "timed/public.t", "--through", &through]);
+    };
+    assert_committed(ingest("b", "timed/", timed(3) + &timed(4), &[]), 1);
+    trim_through(2);
+    assert_refused(ingest("d", "timed/", timed(1), &[]), 1, "trimmed part of its stream");
+    assert_warned(ingest("d", "timed/", timed(5), &[]), "is trimmed", 0);
+    trim_through(1);
+    assert_warned(ingest("e", "timed/", timed(6), &[]), "is trimmed", 1);
+
     assert_committed(ingest("c", "plain/", capture([1, 2]), &[]), 2);
     harness.node.cli(&["ingest", "remove", "c"]);
     assert_refused(ingest("c", "plain/", capture([1, 2]), &[]), 1, cause);
@@ -81,9 +93,12 @@ fn a_different_history_is_refused() {
     let in_year = |n, year| {
         capture([n]).replace(r#""B""#, &format!(r#""B","timestamp":"{year}-01-01 00:00:00+00""#))
     };
-    let files = [harness.file("2.jsonl", in_year(5, 2020)), harness.file("1.jsonl", capture([3]))];
+    let files = [
+        harness.file("2.jsonl", capture([4]) + &in_year(5, 2020)),
+        harness.file("1.jsonl", capture([3])),
+    ];
     assert_refused(harness.ingest("s", &files), 1, "oldest first");
-    assert_committed(harness.ingest("s", &[&files[1], &files[0]]), 2);
+    assert_committed(harness.ingest("s", &[&files[1], &files[0]]), 3);
     for (text, line, cause) in [
         (capture([2]), 1, "never ingested"),
         (capture([4, 6]), 4, "passes the source's LSN 0/5"),
@@ -93,7 +108,7 @@ fn a_different_history_is_refused() {
     ] {
         assert_refused(harness.ingest_text("s", text), line, cause);
     }
-    assert_eq!(harness.numbers("s"), [3, 5]);
+    assert_eq!(harness.numbers("s"), [3, 4, 5]);
 }
 
 #[test]
@@ -148,6 +163,15 @@ fn a_gap_is_reported_and_a_transaction_in_it_is_named() {
     assert_warned(harness.ingest_text("s", capture([1, 3, 4, 5])), warning, 0);
     assert_refused(harness.ingest_text("s", capture(1..=3)), 4, "LSN 0/2 was never ingested");
     assert_eq!(harness.numbers("s"), [1, 3, 4, 5]);
+}
+
+#[test]
+fn a_file_that_was_left_out_between_two_others_is_refused_later() {
+    let harness = Harness::start();
+    let files = [1, 2, 3].map(|n| harness.file(&format!("{n}.jsonl"), capture([n])));
+    assert_committed(harness.ingest("s", &[&files[0], &files[2]]), 2);
+    assert_refused(harness.ingest("s", &files), 1, "LSN 0/2 was never ingested");
+    assert_committed(harness.ingest("s", &[&files[0], &files[2]]), 0);
 }
 
 #[test]

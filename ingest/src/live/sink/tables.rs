@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::face::Client;
-use client::{RecordRun, snapshot};
 use common::catalog::Kind;
 use common::{Code, StreamId};
 
@@ -16,7 +14,7 @@ use crate::live::database::Table;
 use crate::live::debezium::Envelopes;
 use crate::live::reconcile::Reconciler;
 use crate::live::{Format, refuse};
-use crate::streams::{scan_exact, stream_name, target_kind};
+use crate::streams::{fold_all, stream_name, target_kind};
 
 impl Sink<'_> {
     /// Refuses to continue a table whose stream was deleted: a new stream would lack the earlier rows.
@@ -58,7 +56,10 @@ impl Sink<'_> {
         let stream = self.open_output(table).await?;
         self.batcher.close_stream(stream);
         self.flush().await?;
-        let rows = match retry(|| read_rows(self.client, stream, self.options.format)).await {
+        let (client, format) = (self.client, self.options.format);
+        let read =
+            || fold_all(client, stream, move || Reconciler::new(format), Reconciler::add_stored);
+        let rows = match retry(read).await {
             Err(error) if client_code(&error) == Some(Code::Trimmed) => None,
             rows => Some(rows?).filter(Reconciler::is_complete),
         };
@@ -100,22 +101,4 @@ impl Sink<'_> {
         self.outputs.insert(table.clone(), (stream, envelopes));
         Ok(stream)
     }
-}
-
-/// Reads the stream's snapshot, if it is compacted, and then its records.
-async fn read_rows(client: &Client, stream: StreamId, format: Format) -> Result<Reconciler> {
-    let add = |rows: &mut Reconciler, run: &RecordRun| {
-        common::record::records(&run.encoded).try_for_each(|record| rows.add_stored(&record?))
-    };
-    // The loader knows only the client's errors, so the state carries any other.
-    let load = |state: &mut Option<Result<Reconciler>>, run: &RecordRun| {
-        let rows = state.take().unwrap_or_else(|| Ok(Reconciler::new(format)));
-        *state = Some(rows.and_then(|mut rows| add(&mut rows, run).map(|()| rows)));
-        Ok(())
-    };
-    let (rows, compacted) = snapshot::load(client.handle(), &[stream], load).await?;
-    let mut rows = rows.unwrap_or_else(|| Ok(Reconciler::new(format)))?;
-    let through = client.read_version().await?;
-    scan_exact(client, stream, compacted, through, |found| rows.add_stored(&found.record)).await?;
-    Ok(rows)
 }
