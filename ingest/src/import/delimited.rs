@@ -18,6 +18,13 @@ struct Header<'a> {
     key_column: Option<usize>,
 }
 
+/// `COPY ... CSV` writes null as an empty cell, and the empty string as `""`.
+struct EmptyCells {
+    are_null: Option<bool>,
+    /// For each column, whether its first empty cell had quotes.
+    was_quoted: Vec<Option<bool>>,
+}
+
 pub(super) fn read(
     sample: &[u8],
     rest: impl BufRead,
@@ -37,10 +44,11 @@ pub(super) fn read(
     let mut builder =
         RowBuilder::new(import, &names).with_context(|| format!("line {header_line}"))?;
     let (mut unterminated_line, mut blank_line) = (None, None);
+    let mut empty_cells = EmptyCells::new(header.len(), import);
     while splitter.next(&mut fields)? {
         let line = fields.line;
         let mut read_row = || {
-            let cells = fields.cells()?;
+            let mut cells = fields.cells()?;
             if width(&cells) == 0 {
                 blank_line = blank_line.or((cells.len() >= header.len()).then_some(line));
                 return Ok(());
@@ -49,6 +57,7 @@ pub(super) fn read(
                 return Ok(());
             }
             check_width(&cells, header.len(), header_line)?;
+            empty_cells.read(&mut cells, &fields.quoted_empty)?;
             unterminated_line = (!fields.has_line_end).then_some(line);
             visit(&builder.build(line, columns.iter().map(|(_, at)| cells[*at]))?)
         };
@@ -69,6 +78,32 @@ fn columns(header: &[Cell<'_>]) -> Vec<(String, usize)> {
     let mut columns = Vec::from_iter(named);
     columns.sort_unstable();
     columns
+}
+
+impl EmptyCells {
+    fn new(column_count: usize, import: &Import) -> Self {
+        Self { are_null: import.empty_is_null, was_quoted: vec![None; column_count] }
+    }
+
+    /// Without the option, refuses a column that has both kinds.
+    fn read(&mut self, cells: &mut [Cell<'_>], quoted_empty: &[usize]) -> Result<(), Refusal> {
+        for (at, (cell, was_quoted)) in cells.iter_mut().zip(&mut self.was_quoted).enumerate() {
+            let Cell::Text("") = cell else { continue };
+            let is_quoted = quoted_empty.binary_search(&at).is_ok();
+            match self.are_null {
+                Some(true) if !is_quoted => *cell = Cell::Json("null"),
+                None if *was_quoted.get_or_insert(is_quoted) != is_quoted => {
+                    return Err(ambiguous(format!(
+                        "column {} has empty cells with and without quotes, so those without may be null; \
+                         give --empty null or --empty text",
+                        at + 1
+                    )));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
 }
 
 impl<'a> Header<'a> {

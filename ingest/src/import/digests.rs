@@ -1,4 +1,4 @@
-//! Makes the second pass over a file read exactly the bytes that the first one validated.
+//! Makes later passes over a file read exactly the bytes that the first one validated.
 
 use std::fs::File;
 use std::io::{self, Cursor, Read};

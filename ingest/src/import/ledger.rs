@@ -95,6 +95,16 @@ pub(super) async fn check_unchanged(client: &Client, target: StreamId, plan: &Pl
     Ok(())
 }
 
+/// Whether rows of other files have been imported since the plan was made. Its own file is complete.
+pub(super) async fn have_others_advanced(
+    client: &Client,
+    target: StreamId,
+    plan: &Plan,
+) -> Result<bool> {
+    let expected = total_rows(&plan.earlier) - plan.start.prefix.rows + plan.whole.rows;
+    Ok(total_rows(&read(client, target).await?) > expected)
+}
+
 fn concurrent_import() -> Refusal {
     let detail = "another process has imported rows of this file; run again when it has ended";
     Refusal::new(Code::Conflict, detail)

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! file --delimited, json--> rows --plan: validate all, find the resume point        first pass
-//!                             `----batches--> ledger: commit with the position      second pass
+//!                             |----overlap: look new rows up in the stream
+//!                             `----batches--> ledger: commit with the position      last pass
 //! ```
 //!
 //! A file is recognized by its rows, so renaming it or saving it in another form changes nothing.
@@ -75,6 +76,8 @@ pub struct Import {
     pub encoding: Option<Encoding>,
     /// Default: CSV's, unless the file is as valid with another, and differs.
     pub quoting: Option<Quoting>,
+    /// Whether an empty CSV cell without quotes is null. Default: no, unless the file is ambiguous.
+    pub empty_is_null: Option<bool>,
     /// Takes every row after the header for data, even one that looks like a header.
     pub has_one_header: bool,
     /// Imports a last CSV row that has no line end, although it may be cut off.
@@ -143,7 +146,8 @@ impl Import {
         }
         let mut ledger = Ledger::open(client, stream, &plan, self).await?;
         let (sender, batches) = mpsc::channel(BATCHES_MAX);
-        let reader = spawn_blocking(move || plan.read(|batch| Ok(sender.blocking_send(batch)?)));
+        let read = Arc::clone(&plan);
+        let reader = spawn_blocking(move || read.read(|batch| Ok(sender.blocking_send(batch)?)));
         let committed = |rows| {
             progress.imported += rows;
             report(progress);
@@ -152,6 +156,9 @@ impl Import {
         reader.await??;
         ledger.check_last_commit().await?;
         ledger.compact().await;
+        if !self.allows_overlap {
+            overlap::check_after(client, stream, &plan).await?;
+        }
         Ok(progress)
     }
 
@@ -173,7 +180,7 @@ impl Import {
         target::check_kind(client, stream, self).await?;
         let plan = Arc::new(validate(retry(|| ledger::read(client, stream)).await?).await??);
         if !self.allows_overlap {
-            overlap::check(client, stream, &plan).await?;
+            overlap::check_before(client, stream, &plan).await?;
         }
         Ok(plan)
     }

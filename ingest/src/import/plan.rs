@@ -1,4 +1,4 @@
-//! The two passes over a file: the first validates it and finds where to resume, the second makes batches.
+//! The first pass over a file validates it and finds where to resume. Later ones read the validated rows.
 
 use std::collections::HashMap;
 
@@ -21,11 +21,13 @@ const PIPE_PATH: &str = "a pipe";
 
 pub(super) struct Plan {
     /// With the order of day and month settled.
-    pub(super) import: Import,
+    import: Import,
     /// The positions that the plan rests on.
     pub(super) earlier: Vec<Position>,
     pub(super) start: Position,
     pub(super) whole: Prefix,
+    /// The earliest and the latest event time after the start.
+    pub(super) new_times_us: Option<(i64, i64)>,
     /// The last row has its line end, so appended bytes cannot belong to it.
     is_terminated: bool,
     digests: Vec<Digest>,
@@ -43,6 +45,7 @@ struct Survey {
     whole: Prefix,
     first_row: u128,
     first_event: Option<u128>,
+    new_times_us: Option<(i64, i64)>,
     digests: Vec<Digest>,
     /// The longest of the earlier positions that the file starts with.
     resumed: Option<usize>,
@@ -78,8 +81,8 @@ impl Plan {
             start = start.resuming(old)?;
         }
         survey.warn(&import);
-        let Survey { whole, digests, .. } = survey;
-        Ok(Self { import, earlier, start, whole, is_terminated, digests })
+        let Survey { whole, new_times_us, digests, .. } = survey;
+        Ok(Self { import, earlier, start, whole, new_times_us, is_terminated, digests })
     }
 
     /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
@@ -172,8 +175,12 @@ impl Survey {
                 };
                 self.overlap = earlier.iter().position(is_same).map(|at| (at, row.line));
             }
+            if let Some(us) = row.time_us() {
+                let (first, last) = self.new_times_us.unwrap_or((us, us));
+                self.new_times_us = Some((first.min(us), last.max(us)));
+            }
             if let Some(at) = sums.get(&self.whole.sum) {
-                (self.resumed, self.overlap) = (Some(*at), None);
+                (self.resumed, self.overlap, self.new_times_us) = (Some(*at), None, None);
             } else if let Some(at) =
                 samples.get(&fingerprint).filter(|at| Some(**at) != self.resumed)
             {

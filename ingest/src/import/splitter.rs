@@ -23,6 +23,8 @@ pub(super) struct Fields {
     text: Vec<u8>,
     /// Where each cell ends in `text`, and whether it is `\N`.
     ends: Vec<(usize, bool)>,
+    /// The cells that are `""`.
+    pub(super) quoted_empty: Vec<usize>,
     /// The row's last line.
     pub(super) line: u64,
     pub(super) has_line_end: bool,
@@ -79,6 +81,7 @@ impl<R: BufRead> Splitter<R> {
     pub(super) fn next(&mut self, row: &mut Fields) -> Result<bool> {
         row.text.clear();
         row.ends.clear();
+        row.quoted_empty.clear();
         (row.has_line_end, row.has_mark) = (false, false);
         self.machine.row_line = self.machine.line;
         self.fill(row).with_context(|| format!("line {}", self.machine.row_line))
@@ -189,6 +192,7 @@ impl Machine {
         let start = row.ends.last().map_or(0, |(end, _)| *end);
         if self.state == State::AfterQuote && start == row.text.len() {
             self.evidence.note_empty_quotes();
+            row.quoted_empty.push(row.ends.len());
         }
         let is_null = self.null_at.take().is_some();
         if is_null && row.text.len() != start + 1 {

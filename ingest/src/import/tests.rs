@@ -3,11 +3,12 @@
 use std::fs;
 use std::io::Write;
 
+use common::Offset;
 use common::record::{Record, decode_records};
 use tempfile::NamedTempFile;
 
 use super::ledger::Position;
-use super::overlap::{NewRows, Partition};
+use super::overlap::{Matches, Partition};
 use super::*;
 
 const PLAIN: &str = "id,at,note\n007,2024-03-01T12:30:00Z,\"a, \"\"b\"\"\"\n8,2024-03-13,1.10\n";
@@ -336,13 +337,32 @@ fn each_new_row_is_looked_up_in_one_partition() {
     let (file, _) = plan(format!("{PLAIN}{appended}{own_repeat}").as_bytes(), keyed()).unwrap();
     let import = Import { path: file.path().into(), ..keyed() };
     let plan = Plan::new(import, vec![stored], &|_| ()).unwrap();
+    assert_eq!(plan.new_times_us.unwrap().0, MARCH_1_US);
     let mut lines = Vec::new();
-    for index in 0..3 {
-        let rows = NewRows::read(&plan, Partition { index, count: 3 }).unwrap();
-        assert!(rows.lines.len() < 50);
-        assert_eq!(rows.times_us.unwrap().0, MARCH_1_US);
-        lines.extend(rows.lines.into_values());
+    for partition in (0..3).map(|index| Partition { index, count: 3 }) {
+        let keys = Vec::from_iter(partition.new_keys(&plan).unwrap());
+        assert!(keys.len() < 50);
+        for key in keys {
+            let stored_once = Matches::from([(key, (1, Offset(7)))]);
+            lines.extend(partition.find_surplus(&plan, 2, stored_once).unwrap());
+        }
     }
     lines.sort_unstable();
-    assert_eq!(lines, Vec::from_iter(4..104));
+    // The last line is no surplus: the file has stored that row itself.
+    assert_eq!(lines, Vec::from_iter((4..104).map(|line| (line, Offset(7)))));
+}
+
+#[test]
+fn a_column_with_two_kinds_of_empty_cells_is_ambiguous() {
+    let values = |content, empty_is_null| {
+        let (_file, plan) = plan(content, Import { empty_is_null, ..Import::default() })?;
+        Ok(Vec::from_iter(records_of(&plan)?.into_iter().map(|record| record.value)))
+    };
+    let (text, null) = (r#"{"a":"2","b":""}"#, r#"{"a":"2","b":null}"#);
+    let copy = b"a,b\n1,\"\"\n2,\n";
+    let error: anyhow::Error = values(copy, None).unwrap_err();
+    assert!(format!("{error:#}").contains("--empty"), "{error:#}");
+    assert_eq!(values(copy, Some(false)).unwrap(), [r#"{"a":"1","b":""}"#, text]);
+    assert_eq!(values(copy, Some(true)).unwrap(), [r#"{"a":"1","b":""}"#, null]);
+    assert_eq!(values(b"a,b\n\"\",1\n2,\n", None).unwrap()[1], text);
 }

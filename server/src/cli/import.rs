@@ -58,6 +58,9 @@ pub(crate) struct ImportArgs {
     /// csv, none, backslash or csv-backslash (default: csv, unless the file is ambiguous).
     #[arg(long, value_name = "STYLE")]
     quoting: Option<Quoting>,
+    /// What an empty CSV cell without quotes is (default: text, unless the file is ambiguous).
+    #[arg(long, value_name = "MEANING", value_parser = ["text", "null"])]
+    empty: Option<String>,
     /// The CSV delimiter: one character, or `tab` (default: detected).
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
     delimiter: Option<u8>,
@@ -132,6 +135,7 @@ impl ImportArgs {
         import.time_zone = self.time_zone;
         import.encoding = self.encoding;
         import.quoting = self.quoting;
+        import.empty_is_null = self.empty.as_ref().map(|meaning| meaning == "null");
         import.has_one_header = self.one_header;
         import.allows_unterminated = self.allow_unterminated;
         import.delimiter = self.delimiter;

@@ -129,6 +129,29 @@ fn one_shared_row_is_an_overlap_with_and_without_event_times() {
 }
 
 #[test]
+fn overlapping_files_that_are_imported_at_the_same_time_are_reported() {
+    for (shared, code) in [(&[][..], 0), (&[397], 3)] {
+        let harness = Harness::start();
+        let slow = harness.spawn_import(&harness.file("a.csv", csv(0..400)), &["--rate", "100"]);
+        harness.wait_for_more_rows();
+        let pid = slow.id().to_string();
+        let signal = |name: &str| {
+            assert!(Command::new("kill").arg(name).arg(&pid).status().unwrap().success())
+        };
+        signal("-STOP");
+        let other = harness.import("b.csv", &csv([&[1000], shared, &[1001]].concat()), &[]);
+        signal("-CONT");
+        let ended = slow.wait_with_output().unwrap();
+        // If the shared row was stored before the pause, the second import is refused instead.
+        let codes = [other.code, ended.status.code()];
+        assert!(
+            codes == [Some(0), Some(code)] || codes == [Some(code), Some(0)],
+            "{other:?} {ended:?}"
+        );
+    }
+}
+
+#[test]
 fn puts_do_not_replace_the_values_of_live_writers() {
     let harness = Harness::start();
     for kind in [Kind::Plain, Kind::Table] {

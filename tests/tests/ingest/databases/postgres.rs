@@ -96,6 +96,16 @@ fn exports_import_equal_or_are_refused() {
     ] {
         crate::dialects::check(&rig.harness, name, quoting, |table| rig.export(table, &[], query));
     }
+
+    let table = [["1", "", "x"], ["2", "null", "x"]].map(|row| row.map(str::to_owned)).to_vec();
+    let query = "COPY (SELECT id, nullif(a, 'null') AS a FROM t) TO STDOUT (FORMAT csv, HEADER)";
+    let (node, path) =
+        (&rig.harness.node, rig.harness.file("nulls", rig.export(&table, &[], query)));
+    let import = ["import", &path, "--stream", "nulls"];
+    assert!(node.try_cli(&import).with_code(3).stderr.contains("ambiguous_input"));
+    node.cli(&[&import[..], &["--empty", "null"]].concat());
+    let values = node.cli(&["pull", "nulls"]).json().into_iter().map(|of| of["value"].clone());
+    assert_eq!(Vec::from_iter(values), [r#"{"a":"","id":"1"}"#, r#"{"a":null,"id":"2"}"#]);
 }
 
 /// A partition that was selected through its parent is split in two, and dropped later.
