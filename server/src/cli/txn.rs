@@ -125,6 +125,8 @@ struct Draft {
     /// In the order of the script.
     reads: Vec<Read>,
     repeat: Option<client::Repeat>,
+    /// The keys of puts and deletes.
+    written: Vec<(StreamId, Vec<u8>)>,
     /// The total size of the keys and values.
     bytes: usize,
     last_line: Option<u64>,
@@ -183,10 +185,14 @@ impl Draft {
             }
             ["put", stream, key, value] => {
                 let stream = find_stream(client, stream).await?;
-                self.transaction.put(stream, bytes(key)?, bytes(value)?);
+                let key = bytes(key)?;
+                self.transaction.put(stream, key.clone(), bytes(value)?);
+                self.written.push((stream, key));
             }
             ["delete", stream, key] => {
-                self.transaction.delete(find_stream(client, stream).await?, bytes(key)?);
+                let (stream, key) = (find_stream(client, stream).await?, bytes(key)?);
+                self.transaction.delete(stream, key.clone());
+                self.written.push((stream, key));
             }
             ["id", id] => {
                 self.repeat = Some(self.transaction.idempotency_id(parse_id(id)?).watch_repeat());
@@ -213,7 +219,10 @@ impl Draft {
         if self.reads.iter().all(|read| matches!(read, Read::Row)) {
             return Ok(statements);
         }
-        for table in readable_tables(client).await? {
+        let is_read = |key: &Vec<u8>| self.reads.iter().any(|read| read.covers(key));
+        let updates =
+            |table| self.written.iter().any(|(stream, key)| *stream == table && is_read(key));
+        for table in tables_to_read(client, updates).await? {
             for (statement, read) in (0..).zip(&self.reads) {
                 let row = |key: &[u8]| conflict_key(table, key);
                 match read {
@@ -272,8 +281,22 @@ impl Draft {
     }
 }
 
-/// A policy would refuse a read of the others.
-async fn readable_tables(client: &Client) -> Result<Vec<StreamId>> {
+impl Read {
+    fn covers(&self, key: &Vec<u8>) -> bool {
+        match self {
+            Self::Key(read) => read == key,
+            Self::Range(begin, end) => (begin..end).contains(&key),
+            Self::Row => false,
+        }
+    }
+}
+
+/// Leaves out the tables that a policy forbids to read. One in which the script `updates` a key that it has
+/// read stays, so that the commit is refused rather than unprotected.
+async fn tables_to_read(
+    client: &Client,
+    updates: impl Fn(StreamId) -> bool,
+) -> Result<Vec<StreamId>> {
     let select = |catalog: &Catalog| Vec::from_iter(catalog.tables());
     let all = client.handle().catalog(select).await?;
     let version = client.read_version().await?;
@@ -287,7 +310,7 @@ async fn readable_tables(client: &Client) -> Result<Vec<StreamId>> {
     }
     let mut readable = Vec::new();
     for table in all {
-        readable.extend((!is_denied(&[table]).await?).then_some(table));
+        readable.extend((updates(table) || !is_denied(&[table]).await?).then_some(table));
     }
     Ok(readable)
 }

@@ -22,6 +22,7 @@ cursors = ["billing"]
 
 [principals.importer]
 write = ["shop.history"]
+keys = ["k*"]
 
 [principals.ingester]
 admin = ["ingest/pg", "ingest/pg/*", "pg.*"]
@@ -79,11 +80,27 @@ fn tables_subscriptions_imports_and_ingestion_need_only_their_own_grants() {
     let _done = rig.cli("ingester", &ingest, "").with_code(0);
     assert!(!rig.node.stderr().contains("permission_denied"), "{}", rig.node.stderr());
 
+    let _done = rig.cli("owner", &["stream", "create", "shop.history"], "").with_code(0);
+    for (rows, warning_count) in [(rows, 0), (rig.files.write("more.csv", "id,name\n3,c\n"), 1)] {
+        let imported = rig.cli("importer", &["import", &rows, "--stream", "shop.history"], "");
+        let stderr = imported.with_code(0).stderr;
+        assert_eq!(stderr.matches("not checked for duplicates").count(), warning_count);
+    }
+
     let refused = rig.cli("app", &ingest, "").with_code(3);
     assert!(
         refused.stderr.contains(r#"principal "app" may not administer stream "ingest/pg""#),
         "{refused:?}"
     );
+}
+
+#[test]
+fn a_script_is_refused_if_it_cannot_protect_a_row_that_it_reads_and_writes() {
+    let rig = Rig::start(Login::Certificate, POLICY, &[]);
+    let _done = rig.cli("owner", &["table", "create", "shop.history"], "").with_code(0);
+    let _done = rig.cli("importer", &["txn"], "read k2\nput shop.history k 1").with_code(0);
+    let refused = rig.cli("importer", &["txn"], "read k\nput shop.history k 2").with_code(3);
+    assert!(refused.stderr.contains(r#"may not read stream "shop.history""#), "{refused:?}");
 }
 
 #[test]
