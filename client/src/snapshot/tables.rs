@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use common::ages::VersionAges;
 use common::catalog::Catalog;
 use common::message::StreamState;
-use common::{StreamId, Version};
+use common::{Offset, StreamId, Version};
 
 use super::{Compaction, Snapshot, bytes_from, compact};
 use crate::Error;
@@ -34,6 +34,7 @@ pub struct TableCompactor {
 struct Progress {
     /// The newest snapshot known; another client may have written a later one.
     snapshot: Snapshot,
+    reader_offset: Option<Offset>,
     failures: u32,
     passes_to_skip: u32,
 }
@@ -59,6 +60,19 @@ impl TableCompactor {
         handle: &SessionHandle,
         ages: &VersionAges,
     ) -> Result<Vec<(StreamId, Error)>, Error> {
+        self.pass_for_readers(handle, ages, |_| None).await
+    }
+
+    /// Like [`TableCompactor::pass`], but keeps the deletes that a reader at `reader_offset` has not read.
+    ///
+    /// # Errors
+    /// If the tables cannot be listed.
+    pub async fn pass_for_readers(
+        &mut self,
+        handle: &SessionHandle,
+        ages: &VersionAges,
+        reader_offset: impl Fn(StreamId) -> Option<Offset>,
+    ) -> Result<Vec<(StreamId, Error)>, Error> {
         let tables: Vec<StreamId> =
             handle.catalog(|catalog: &Catalog| catalog.tables().collect()).await?;
         self.tables.retain(|table, _| tables.binary_search(table).is_ok());
@@ -74,6 +88,7 @@ impl TableCompactor {
         for some in tables.chunks(knobs.pull_streams_max as usize) {
             for state in handle.describe_at(some.to_vec(), Version::ZERO).await? {
                 let progress = self.tables.entry(state.stream).or_default();
+                progress.reader_offset = reader_offset(state.stream);
                 if progress.passes_to_skip > 0 {
                     progress.passes_to_skip -= 1;
                 } else if let Err(error) =
@@ -106,7 +121,13 @@ impl Progress {
         }
         let trim_through = self.snapshot.through.min(settings.trim_through);
         if is_due(&self.snapshot) {
-            self.snapshot = compact(handle, table, settings).await?.unwrap_or_default();
+            // The next compaction may drop the deletes before this offset.
+            let (marked, _) = self.snapshot.compacted_since;
+            let mut settings = settings.clone();
+            if self.reader_offset.is_some_and(|offset| offset < marked) {
+                settings.tombstones_through = Version::ZERO;
+            }
+            self.snapshot = compact(handle, table, &settings).await?.unwrap_or_default();
         } else if trim_through > state.trimmed_through {
             self.snapshot.trim_replaced(handle, settings.trim_through).await?;
         }

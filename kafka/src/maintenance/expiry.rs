@@ -78,7 +78,7 @@ impl Gateway {
         };
         let names = expired(&self.store.state());
         for name in names {
-            tracing::info!(group = ?name, "dropping the offsets of a group that is idle");
+            tracing::warn!(code = "kafka_group_expired", group = ?name, "dropping an idle group");
             self.delete_group(&name, is_expired).await?;
         }
         Ok(())

@@ -1,23 +1,24 @@
-//! How far the offsets of Kafka groups let cursors trim their streams.
+//! The offsets of Kafka groups, which hold back trims by cursors and the removal of deletes from tables.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
 use client::face::Client;
 use common::message::Place;
 use common::retention::Retention;
-use common::{StreamId, Version};
+use common::{Offset, StreamId, Version};
 use kafka::report::GroupOffsets;
 use kafka_listener::TokioRuntime;
 
 /// Follows the gateways' state from the first pass that needs it.
 #[derive(Default)]
-pub(super) struct Groups(Option<GroupOffsets>);
+pub(super) struct Groups(OnceCell<GroupOffsets>);
 
 impl Groups {
     /// For each stream with cursors, the last version that all of its groups have passed, if that is known.
     pub(super) async fn passed(
-        &mut self,
+        &self,
         client: &Client,
         all: &[(StreamId, Retention)],
     ) -> Result<BTreeMap<StreamId, Version>> {
@@ -26,9 +27,7 @@ impl Groups {
         if with_cursors().next().is_none() {
             return Ok(passed);
         }
-        let open = || GroupOffsets::new(client.handle().clone(), TokioRuntime::new());
-        let lowest = self.0.get_or_insert_with(open).lowest().await;
-        let lowest = lowest.map_err(|failure| anyhow!("the offsets of Kafka groups: {failure}"))?;
+        let lowest = self.lowest(client).await?;
         for (stream, _) in with_cursors() {
             let Some(offset) = lowest.get(stream) else {
                 passed.insert(*stream, Version::MAX);
@@ -40,5 +39,12 @@ impl Groups {
             }
         }
         Ok(passed)
+    }
+
+    /// The lowest committed offset of each stream that has one.
+    pub(super) async fn lowest(&self, client: &Client) -> Result<BTreeMap<StreamId, Offset>> {
+        let open = || GroupOffsets::new(client.handle().clone(), TokioRuntime::new());
+        let lowest = self.0.get_or_init(open).lowest().await;
+        lowest.map_err(|failure| anyhow!("the offsets of Kafka groups: {failure}"))
     }
 }

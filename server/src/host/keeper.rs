@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -144,7 +145,7 @@ struct Done {
     ages: AgesFile,
     /// The floors that were enforced, by stream.
     carried_out: BTreeMap<StreamId, Version>,
-    groups: Groups,
+    groups: Rc<Groups>,
     purge: Purge,
     audit: AuditRetention,
     duty: watch::Sender<tables::Duty>,
@@ -157,7 +158,7 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
         served_since: Instant::now(),
         ages: options.ages.clone(),
         carried_out: BTreeMap::new(),
-        groups: Groups::default(),
+        groups: Rc::default(),
         purge: Purge::new(options.pull_streams_max),
         audit: options.audit.clone(),
         duty: watch::Sender::new(None),
@@ -167,7 +168,8 @@ async fn keep(options: &KeeperOptions, report: &Mutex<Report>) {
             Some(client) => pass(client, options.node, report, &mut done).await,
             None => match connect(options).await {
                 Ok(connected) => {
-                    tokio::spawn(tables::compact(connected.clone(), done.duty.subscribe()));
+                    let (groups, duty) = (Rc::clone(&done.groups), done.duty.subscribe());
+                    tokio::task::spawn_local(tables::compact(connected.clone(), groups, duty));
                     client = Some(connected);
                     continue;
                 }

@@ -1,12 +1,17 @@
 //! Compacts tables on the node that enforces retention, beside its passes so that neither delays the other.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
 use client::snapshot::TableCompactor;
+use common::Offset;
 use common::ages::VersionAges;
+use common::catalog::Catalog;
 use tokio::sync::watch;
+
+use super::groups::Groups;
 
 /// Opening a busy table reads its snapshot and the writes of about this long.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
@@ -14,13 +19,20 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The measured ages, while this node enforces retention.
 pub(super) type Duty = Option<Arc<VersionAges>>;
 
-pub(super) async fn compact(client: Client, duty: watch::Receiver<Duty>) {
+pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Receiver<Duty>) {
     let mut compactor = TableCompactor::default();
     loop {
         tokio::time::sleep(PASS_INTERVAL).await;
         let Some(ages) = duty.borrow().clone() else { continue };
         // The retention pass reports an unavailable cluster.
-        for (table, error) in compactor.pass(client.handle(), &ages).await.unwrap_or_default() {
+        let has_tables = |catalog: &Catalog| catalog.tables().next().is_some();
+        let Ok(true) = client.handle().catalog(has_tables).await else { continue };
+        let lowest = groups.lowest(&client).await;
+        // While the groups are unknown, all deletes stay.
+        let offset =
+            |table| lowest.as_ref().map_or(Some(Offset::ZERO), |of| of.get(&table).copied());
+        let failed = compactor.pass_for_readers(client.handle(), &ages, offset).await;
+        for (table, error) in failed.unwrap_or_default() {
             tracing::warn!(code = "compaction_failed", stream = %table, "{error}");
         }
     }

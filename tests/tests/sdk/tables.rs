@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use client::snapshot::Snapshot;
+use client::RecordRun;
+use client::snapshot::{self, Snapshot, TableCompactor};
+use common::ages::VersionAges;
+use common::record::{Op, decode_records};
 use millrace_client::{Offset, Retention};
 
 use super::*;
@@ -114,5 +117,36 @@ fn the_command_line_reads_and_writes_rows() {
         assert_eq!(cli("scan t --prefix b", 0).stdout, "b = 2\nbb = \\x1b\\xff\n");
         assert_eq!(cli("scan t --to bb --reverse --limit 1", 0).stdout, "b = 2\n");
         assert_eq!(cli("get t bb -o json", 0).one_json()["value_base64"], "G/8=");
+    });
+}
+
+#[test]
+fn deletes_stay_in_snapshots_until_a_reader_has_passed_them() {
+    with_node(async |node, db| {
+        let (table, client) = (db.table("t").await.unwrap(), node.client().await);
+        db.run(async |tx| tx.put(&table, "gone", "")).await.unwrap();
+        db.run(async |tx| tx.delete(&table, "gone")).await.unwrap();
+        let (mut compactor, mut ages) = (TableCompactor::default(), VersionAges::default());
+        (compactor.dirty_bytes_min, compactor.trim_delay) = (0, Duration::ZERO);
+        compactor.tombstone_retention = Duration::ZERO;
+        let mut now = common::Time(0);
+        for (reader_offset, delete_count) in [(Some(Offset(1)), 1), (None, 0)] {
+            for _ in 0..4 {
+                for _ in 0..3 {
+                    db.run(async |tx| tx.put(&table, "kept", "x".repeat(1000))).await.unwrap();
+                }
+                now = now.plus(Duration::from_secs(60));
+                ages.observe(now, db.latest_version().await.unwrap());
+                let pass = compactor.pass_for_readers(client.handle(), &ages, |_| reader_offset);
+                assert!(pass.await.unwrap().is_empty());
+            }
+            let count = |count: &mut usize, run: &RecordRun| {
+                let records = decode_records(&run.encoded).unwrap();
+                *count += records.iter().filter(|record| record.op == Op::Delete).count();
+                Ok(())
+            };
+            let loaded = snapshot::load(client.handle(), &[table.stream().id()], count).await;
+            assert_eq!(loaded.unwrap().0, delete_count);
+        }
     });
 }
