@@ -8,6 +8,8 @@
 //! caller and each dropped [`Reader`]; the session applies its own limits. Dropping a future does not undo
 //! its call. Every method can fail as the [`Session`] call of the same name does.
 
+use std::collections::BTreeSet;
+
 use common::catalog::{Catalog, Kind};
 use common::message::{Place, StreamState};
 use common::retention::{Policy, Retention};
@@ -140,6 +142,40 @@ impl SessionHandle {
             Err(Error::new(Code::UnknownStream, format!("stream {stream} was deleted")))
         };
         self.catalog(check).await?
+    }
+
+    /// Fails with [`Code::UnknownStream`] if a deleted stream had the name of one of these, and records after
+    /// `after`. A reader that resumes there by name would miss them.
+    pub async fn check_not_replaced(
+        &self,
+        streams: Vec<StreamId>,
+        after: Version,
+    ) -> Result<(), Error> {
+        if after == Version::ZERO {
+            return Ok(());
+        }
+        let former = move |catalog: &Catalog| {
+            let names = BTreeSet::from_iter(streams.iter().filter_map(|id| catalog.name(*id)));
+            let former = catalog.deleted().filter(|(name, _)| names.contains(name));
+            Vec::from_iter(former.map(|(name, id)| (name.to_owned(), id)))
+        };
+        // Newest first: an older stream of a name has only older records.
+        let mut checked = BTreeSet::new();
+        for (name, id) in self.catalog(former).await?.into_iter().rev() {
+            if checked.contains(&name) {
+                continue;
+            }
+            let last = self.describe_at(vec![id], Version::ZERO).await?.remove(0).last_version;
+            if last > after {
+                let detail = format!(
+                    "an earlier stream named {name:?} was deleted with records after {after}; to skip them, \
+                     start after {last}"
+                );
+                return Err(Error::new(Code::UnknownStream, detail));
+            }
+            checked.extend((last > Version::ZERO).then_some(name));
+        }
+        Ok(())
     }
 
     /// The stream of this name, if there is one; [`Code::WrongKind`] if it has another kind.

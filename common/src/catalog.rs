@@ -250,6 +250,12 @@ impl Catalog {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
 
+    /// Whether the cluster was restored from a backup.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        !self.forks.is_empty()
+    }
+
     /// The lowest end to which a restore after `version` has cut the stream. From there on, offsets that
     /// were known at `version` belong to other records.
     #[must_use]

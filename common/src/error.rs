@@ -172,7 +172,7 @@ codes! {
     /// A restore has taken back the commits up to this position. Undo or accept their effects, and continue
     /// after the restored version.
     243 AbandonedVersion "abandoned_version" FixRequest,
-    /// Another consumer of this name has advanced the cursor. Use each name once at a time, and subscribe
+    /// Another consumer of this name has advanced the cursor. Run one consumer for each name, and subscribe
     /// again.
     244 CursorMoved "cursor_moved" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.

@@ -436,7 +436,7 @@ impl Session {
                     Decision::Answer(Err(Error::new(Code::FutureVersion, detail)))
                 }
                 Some(Cursor { through: found, .. }) if from.is_some_and(|from| *found > from) => {
-                    let detail = format!("another connection has moved cursor {name:?} to {found}");
+                    let detail = format!("another consumer has moved cursor {name:?} to {found}");
                     Decision::Answer(Err(Error::new(Code::CursorMoved, detail)))
                 }
                 Some(cursor)

@@ -175,8 +175,9 @@ def test_a_time_slice_of_a_trimmed_stream_warns(db, stream, recwarn):
     db.trim(stream, before=1)
     assert values(db.pull(stream)) == [b"b"]
     assert not [caught for caught in recwarn if caught.category is RuntimeWarning]
-    with pytest.warns(RuntimeWarning, match="may lack records"):
+    with pytest.warns(RuntimeWarning, match="may lack records") as warned:
         assert values(db.pull(stream, since=0)) == [b"b"]
+    assert warned[0].filename == __file__
     while db.offsets(stream) != range(1, 2):
         time.sleep(0.01)
     with fails("trimmed"):

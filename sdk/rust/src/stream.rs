@@ -140,7 +140,12 @@ impl Database {
     /// A version whose records, and all earlier ones, come before `offset`.
     pub(crate) async fn version_before(&self, stream: StreamId, offset: Offset) -> Result<Version> {
         // Waits until the log server knows of every acknowledged record.
-        self.describe(stream, self.latest_version().await?).await?;
+        let end = self.describe(stream, self.latest_version().await?).await?.next_offset;
+        // Elsewhere such an offset is a way to say "after everything".
+        if offset > end && self.retrying(|| self.0.session.catalog(Catalog::is_restored)).await? {
+            let detail = format!("{stream} ends at {end}, so a restore has taken {offset} back");
+            return Err(Error::new(Code::AbandonedVersion, detail));
+        }
         Ok(self.retrying(|| self.0.session.locate(stream, Place::Offset(offset))).await?.0)
     }
 }

@@ -123,6 +123,7 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
             (None, Some(from), _) => {
                 if shortage.is_none() {
                     check_committed(&client, Version(from)).await?;
+                    client.handle().check_not_replaced(streams.clone(), Version(from)).await?;
                 }
                 (None, BTreeMap::from([(Version(from), streams)]))
             }

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt;
 use millrace_client::{
@@ -141,14 +141,20 @@ fn of_two_processes_with_one_consumer_name_one_fails() {
             pull.args(["pull", "s", "--cursor", "c", "--follow", "--dir"]).arg(node.directory());
             pull.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
         });
+        let began = Instant::now();
         while followers.iter_mut().all(|follower| follower.try_wait().unwrap().is_none()) {
+            assert!(began.elapsed() < HANG, "both followers continue");
             db.append(&stream, "c").await.unwrap();
         }
-        let refused = followers.map(|mut follower| {
+        let ended = followers.map(|mut follower| {
             follower.kill().unwrap();
-            String::from_utf8(follower.wait_with_output().unwrap().stderr).unwrap()
+            follower.wait_with_output().unwrap()
         });
-        assert_eq!(refused.concat().matches("cursor_moved").count(), 1, "{refused:?}");
+        let refused = ended.iter().filter(|output| {
+            output.status.code() == Some(3)
+                && String::from_utf8_lossy(&output.stderr).contains("cursor_moved")
+        });
+        assert_eq!(refused.count(), 1, "{ended:?}");
     });
 }
 
@@ -168,6 +174,49 @@ fn of_two_subscriptions_with_one_name_on_one_connection_one_fails() {
         let version = db.append(&stream, "b").await.unwrap().version;
         assert_eq!(values(third.next_batch().await.unwrap()), "b");
         third.checkpoint(version).await.unwrap();
+
+        // Nor does the late checkpoint of a dropped one.
+        let late = third.checkpointer();
+        let version = db.append(&stream, "c").await.unwrap().version;
+        third.next_batch().await.unwrap();
+        drop(third);
+        let mut fourth = subscribe().await;
+        fourth.next_batch().await.unwrap();
+        late.checkpoint(version).await.unwrap();
+        fourth.checkpoint(version).await.unwrap();
+    });
+}
+
+#[test]
+fn a_reader_does_not_resume_past_the_unread_records_of_a_recreated_stream() {
+    with_node(async |node, db| {
+        let old = db.stream("s").await.unwrap();
+        let read = db.append(&old, "read").await.unwrap().version;
+        let unread = db.append(&old, "unread").await.unwrap().version;
+        db.delete(&old).await.unwrap();
+        let new = db.stream("s").await.unwrap();
+        db.append(&new, "new").await.unwrap();
+        let client = node.client().await;
+        let purged = async {
+            while client.describe_streams([old.id()]).await.unwrap()[0].first_offset < Offset(2) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(HANG, purged).await.unwrap();
+        for has_restarted in [false, true] {
+            if has_restarted {
+                node.kill();
+                node.start_again();
+            }
+            assert_eq!(
+                code(db.subscribe("c", &[&new], Start::After(read)).await),
+                Code::UnknownStream
+            );
+        }
+        let refused = node.try_cli(&["pull", "s", "--from", &read.0.to_string()]);
+        assert!(refused.stderr.contains(&format!("start after {unread}")), "{refused:?}");
+        let mut resumed = db.subscribe("c", &[&new], Start::After(unread)).await.unwrap();
+        assert_eq!(values(resumed.next_batch().await.unwrap()), "new");
     });
 }
 
@@ -191,6 +240,12 @@ fn transactions_that_a_trim_has_made_partial_are_flagged() {
             let slice = client.handle().slice(stream.id(), Filter::new()).await.unwrap();
             assert_eq!(slice.is_trimmed(), is_trimmed);
         }
+
+        let late = db.stream("late").await.unwrap();
+        let before = db.latest_version().await.unwrap().0.to_string();
+        node.cli(&["stream", "trim", "late", "--through", &before]);
+        db.append(&late, "a").await.unwrap();
+        assert_eq!(db.pull(&[&late], PullOptions::new()).await.unwrap().trimmed_streams(), []);
 
         let stderr = |args: &[&str]| node.cli(args).stderr;
         assert!(stderr(&["pull", "kept", "short"]).contains("transactions may be partial"));

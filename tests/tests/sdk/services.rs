@@ -91,3 +91,18 @@ fn an_idle_service_is_not_too_old_and_its_cursor_follows() {
         assert_eq!(count.get(), 2);
     });
 }
+
+#[test]
+fn of_two_feeds_with_one_name_one_fails() {
+    with_node(async |_, db| {
+        let stream = db.stream("s").await.unwrap();
+        let open = async || db.service("c", &[&stream], Version::ZERO).await.unwrap().1;
+        let (first, second) = (open().await, open().await);
+        db.append(&stream, "a").await.unwrap();
+        let ended = tokio::select! {
+            ended = first.run(async |_| Ok(())) => ended,
+            ended = second.run(async |_| Ok(())) => ended,
+        };
+        assert_eq!(code(ended), Code::CursorMoved);
+    });
+}

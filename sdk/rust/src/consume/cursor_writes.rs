@@ -1,8 +1,10 @@
-//! The positions that each subscription has written to its cursors, which tell its checkpoints from another's.
+//! The positions that each subscription or feed has written to its cursors, to detect a second consumer.
 //!
-//! A call without a subscription, such as `mark_applied`, counts for all those of its name on this connection.
+//! A call without a subscription, such as `mark_applied` or the last checkpoint of a dropped one, counts for
+//! all those of its name on this connection.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 
 use super::follower::Starts;
@@ -14,7 +16,11 @@ pub(crate) struct Subscriptions(Mutex<Vec<(String, Weak<CursorWrites>)>>);
 
 /// The writes of one subscription.
 #[derive(Debug)]
-pub(super) struct CursorWrites(Mutex<BTreeMap<StreamId, Positions>>);
+pub(super) struct CursorWrites {
+    cursors: Mutex<BTreeMap<StreamId, Positions>>,
+    /// Only a [`Checkpointer`](super::Checkpointer) is left of it.
+    pub(super) is_dropped: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Positions {
@@ -27,7 +33,7 @@ struct Positions {
 impl Subscriptions {
     pub(super) fn add(&self, name: &str, streams: &[StreamId]) -> Arc<CursorWrites> {
         let cursors = BTreeMap::from_iter(streams.iter().map(|id| (*id, Positions::default())));
-        let writes = Arc::new(CursorWrites(cursors.into()));
+        let writes = Arc::new(CursorWrites { cursors: cursors.into(), is_dropped: false.into() });
         let mut all = lock(&self.0);
         all.retain(|(_, other)| other.strong_count() > 0);
         all.push((name.to_owned(), Arc::downgrade(&writes)));
@@ -43,7 +49,7 @@ impl Subscriptions {
 impl CursorWrites {
     /// Whether another consumer has advanced the cursor to `position`.
     pub(super) fn is_foreign(&self, stream: StreamId, position: Version) -> bool {
-        let cursors = lock(&self.0);
+        let cursors = lock(&self.cursors);
         let own = cursors.get(&stream);
         own.is_some_and(|own| position > own.committed && !own.open.contains(&position))
     }
@@ -65,7 +71,7 @@ impl CursorWrites {
     }
 
     fn update(&self, targets: &Starts, change: impl Fn(&mut Positions, Version)) {
-        for (stream, own) in lock(&self.0).iter_mut() {
+        for (stream, own) in lock(&self.cursors).iter_mut() {
             if let Some(target) = targets.get(stream) {
                 change(own, *target);
             }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use client::{Error, Transaction};
 use common::catalog::check_name;
@@ -74,11 +75,16 @@ impl Cursors {
         Self { writes: Some(self.db.0.subscriptions.add(&self.name, &self.streams)), ..self }
     }
 
+    /// Says that the subscription reads no more.
+    pub(super) fn release(&self) {
+        self.writes.iter().for_each(|own| own.is_dropped.store(true, Ordering::Relaxed));
+    }
+
     /// Never moves a cursor back. Renews its lease, if it has one.
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention| {
             let old = self.find(stream, Some(retention))?;
-            if self.writes.as_ref().is_some_and(|own| own.is_foreign(stream, old.through)) {
+            if self.own_writes().is_some_and(|own| own.is_foreign(stream, old.through)) {
                 let detail = format!(
                     "another consumer named {:?} has moved the cursor to {} in {stream}",
                     self.name, old.through
@@ -105,6 +111,14 @@ impl Cursors {
         self.streams.iter().map(|id| Ok((*id, self.find(*id, ledger.get(id))?.through))).collect()
     }
 
+    /// `None` also for a dropped subscription that has a successor on this connection.
+    fn own_writes(&self) -> Option<&Arc<CursorWrites>> {
+        let has_successor = || self.db.0.subscriptions.named(&self.name).len() > 1;
+        self.writes
+            .as_ref()
+            .filter(|own| !(own.is_dropped.load(Ordering::Relaxed) && has_successor()))
+    }
+
     async fn change(
         &self,
         decide: impl Fn(StreamId, &Retention) -> Result<(Version, Option<Change>), Error>,
@@ -123,7 +137,7 @@ impl Cursors {
                 }
             }
             if !transaction.is_empty() {
-                let writes = match &self.writes {
+                let writes = match self.own_writes() {
                     Some(own) => vec![Arc::clone(own)],
                     None => self.db.0.subscriptions.named(&self.name),
                 };

@@ -5,10 +5,11 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::sync::Mutex;
 
+use client::PullFrom;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
-use super::follower::{Follower, Resolved, resolve};
+use super::follower::{Follower, Resolved, Starts, resolve};
 use super::{Batch, Start};
 use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
 
@@ -57,12 +58,39 @@ impl Database {
                 ));
             }
         }
-        let is_trimmed = |after: Version| options.start == Start::Oldest && after > Version::ZERO;
-        let trimmed = starts.iter().filter(|(_, after)| is_trimmed(**after));
-        let trimmed_streams = trimmed.map(|(stream, _)| *stream).collect();
+        let trimmed_streams = match options.start {
+            Start::Oldest => self.trimmed_streams(&starts, latest).await?,
+            _ => Vec::new(),
+        };
         let follower = Follower::new(self, starts, options.filter);
         let end = (!options.follows).then_some(latest);
         Ok(Pull { trimmed_streams, ..Pull::new(follower, options.offset.unwrap_or_default(), end) })
+    }
+
+    /// The streams that had records at or below their floors.
+    async fn trimmed_streams(&self, floors: &Starts, latest: Version) -> Result<Vec<StreamId>> {
+        let raised = Vec::from_iter(floors.keys().copied().filter(|id| floors[id] > Version::ZERO));
+        if raised.is_empty() {
+            return Ok(raised);
+        }
+        let (session, mut trimmed) = (&self.0.session, Vec::new());
+        for state in self.retrying(|| session.describe_at(raised.clone(), latest)).await? {
+            let floor = floors[&state.stream];
+            let mut is_trimmed = state.first_offset > Offset::ZERO;
+            // A log server may still have records below the floor.
+            if !is_trimmed && state.next_offset > Offset::ZERO && state.trimmed_through < floor {
+                let from = PullFrom::after(vec![state.stream], state.trimmed_through).bytes_max(1);
+                is_trimmed = match session.reader(from).await?.next(floor).await {
+                    Ok(pulled) => {
+                        pulled.batches.first().is_some_and(|first| first.version <= floor)
+                    }
+                    Err(error) if error.code() == Code::Trimmed => true,
+                    Err(error) => return Err(error.into()),
+                };
+            }
+            trimmed.extend(is_trimmed.then_some(state.stream));
+        }
+        Ok(trimmed)
     }
 }
 
@@ -72,8 +100,8 @@ impl Pull {
         self.try_next().await
     }
 
-    /// The streams for which [`Start::Oldest`] was a trim position. A time slice of them may lack records,
-    /// because the times of trimmed records are unknown. To fail instead, start after [`Version::ZERO`].
+    /// With [`Start::Oldest`], the streams whose oldest records are gone. A time slice of them may lack
+    /// records, because their times are unknown. To fail instead, start after [`Version::ZERO`].
     #[must_use]
     pub fn trimmed_streams(&self) -> &[StreamId] {
         &self.trimmed_streams
@@ -121,7 +149,8 @@ impl PullOptions {
         Self { start, offset: None, ..self }
     }
 
-    /// Begins at this offset of a single stream, even in the middle of a transaction.
+    /// Begins at this offset of a single stream, even in the middle of a transaction. In a restored
+    /// cluster, an offset beyond the end fails with [`Code::AbandonedVersion`].
     pub fn offset(self, offset: Offset) -> Self {
         Self { start: Start::Newest, offset: Some(offset), ..self }
     }

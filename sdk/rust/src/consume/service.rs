@@ -27,7 +27,8 @@ pub struct Service {
 
 impl Database {
     /// Starts a service whose database has applied `streams` through `mark`, its high-water mark
-    /// ([`Version::ZERO`] if it is empty). `name` is its cursor, so each copy of the database needs its own.
+    /// ([`Version::ZERO`] if it is empty). `name` is its cursor, so each copy of the database needs its own:
+    /// of two feeds with one name, one fails with [`Code::CursorMoved`].
     ///
     /// A copy can join later only while the streams [retain](Database::retain) everything after its mark.
     ///
@@ -58,7 +59,7 @@ impl Database {
         mark: Version,
     ) -> Result<(Service, Feed)> {
         let starts = resolve(self, streams, Start::After(mark)).await?.starts;
-        let cursors = Cursors::new(self, name, starts.keys().copied())?;
+        let cursors = Cursors::new(self, name, starts.keys().copied())?.exclusive();
         cursors.open(|_, _, _| mark).await?;
         let (waiters, arrivals) = mpsc::unbounded();
         let feed = Feed::new(Follower::new(self, starts, Filter::new()), cursors, arrivals);

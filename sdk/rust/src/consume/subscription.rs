@@ -31,7 +31,7 @@ pub struct Checkpointer {
 
 impl Database {
     /// Resumes the consumer of this name on up to 256 streams. [`Start::After`] moves its cursors; the other
-    /// starts apply only where it has none. Use each name once at a time: two subscriptions both get every
+    /// starts apply only where it has none. Run one consumer for each name: two subscriptions both get every
     /// record, until a checkpoint of one fails with [`Code::CursorMoved`].
     ///
     /// By default, records are deleted once every consumer has checkpointed them; see [`Database::retain`].
@@ -152,6 +152,12 @@ impl Subscription {
     #[must_use]
     pub fn checkpointer(&self) -> Checkpointer {
         self.checkpointer.clone()
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.checkpointer.cursors.release();
     }
 }
 

@@ -8,7 +8,7 @@ use client::Transaction;
 use common::catalog::Fork;
 use common::record::Record;
 use common::{Code, IdempotencyId, StreamId, Version};
-use millrace_client::{Config, Database, Start};
+use millrace_client::{Config, Database, Offset, PullOptions, Start};
 use tests::{HANG, Node, copy, millrace, run, wait_until};
 
 use super::disaster::committed_offset;
@@ -76,6 +76,11 @@ fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
         let orders = db.stream("orders").await.unwrap();
         let refusal = db.subscribe("engine", &[&orders], Start::After(lost)).await.unwrap_err();
         assert_eq!(refusal.code(), Code::AbandonedVersion);
+        let at = |offset| PullOptions::new().offset(Offset(offset));
+        let refusal = db.pull(&[&orders], at(3)).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::AbandonedVersion);
+        assert_eq!(db.trim(&orders, Offset(3)).await.unwrap_err().code(), Code::AbandonedVersion);
+        assert_eq!(db.pull(&[&orders], at(2)).await.unwrap().next_batch().await.unwrap(), None);
         assert_eq!(client.trim(stream, lost).await.unwrap_err().code(), Code::AbandonedVersion);
         let create = ["cursor", "create", "orders", "engine", &format!("--from={}", lost.0)];
         assert_refused(restored.try_cli(&create), 3, &["abandoned_version"]);

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
@@ -136,8 +137,7 @@ class Database(Runner, Closing):
         sources, position = stream_list(streams), start_position(start, after, offset)
         reader, is_trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms))
         if is_trimmed and (since is not None or until is not None):
-            message = "a stream is trimmed, so this time slice may lack records; after=0 makes that an error"
-            warnings.warn(message, RuntimeWarning, stacklevel=2)
+            _warn("a stream is trimmed, so this time slice may lack records; after=0 makes that an error")
         return Pull(reader, Decoder(sources))
 
     async def subscribe(
@@ -222,3 +222,11 @@ def _cluster(
 
 
 connect = with_mode(open_database, is_blocking=False)
+
+
+def _warn(message: str) -> None:
+    """Names the first caller outside this package, so that each place of use is warned once."""
+    level, frame = 1, sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith("millrace."):
+        level, frame = level + 1, frame.f_back
+    warnings.warn(message, RuntimeWarning, stacklevel=level)
