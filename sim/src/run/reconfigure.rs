@@ -134,7 +134,9 @@ impl Run {
             self.count(STORED_RELEASE);
         }
         let Some(last) = self.register_backups.last() else { return Ok(()) };
-        let since = self.reconfigurations.last_accepted.get(&(node, stream)).copied().unwrap_or(0);
+        // A bad disk can bring an old meta file back.
+        let since = self.reconfigurations.last_accepted.get(&(node, stream));
+        let since = since.copied().filter(|_| !self.has_bad_disks()).unwrap_or(0);
         let states =
             if is_open { core::slice::from_ref(last) } else { &self.register_backups[since..] };
         if states.iter().all(|state| holders(state, stream).contains(&node)) {
