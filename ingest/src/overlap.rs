@@ -4,8 +4,8 @@
 //! stored changes, and then costs one lookup for each table. Otherwise its changes are compared with a window
 //! of the stored ones, which moves with their timestamps.
 //!
-//! Without timestamps, equal records may be different changes. So only a new source is checked: its first
-//! change of each table, against the oldest record of the stream.
+//! Without timestamps, equal records may be different changes. So only the very first change that a source
+//! has for a table is checked, against the oldest record of the stream.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use anyhow::{Result, bail};
 use client::{Client, Delivered};
 use common::message::StreamState;
 use common::record::Record;
-use common::{Code, Offset, Refusal, StreamId};
+use common::{Code, Offset, Refusal, StreamId, Version};
 
 use crate::fingerprint::fingerprint;
 use crate::ingester::retry;
@@ -26,7 +26,8 @@ const WINDOW_CHANGES_MAX: usize = 1 << 14;
 const ALREADY_STORED: &str = "its stream already has this change";
 
 pub(crate) struct OverlapCheck {
-    is_new_source: bool,
+    /// The source has never written to a stream that ends at or below this version.
+    started: Option<Version>,
     tables: BTreeMap<StreamId, StoredChanges>,
 }
 
@@ -48,8 +49,8 @@ struct Window {
 type Change = (i64, u64);
 
 impl OverlapCheck {
-    pub(crate) const fn new(is_new_source: bool) -> Self {
-        Self { is_new_source, tables: BTreeMap::new() }
+    pub(crate) const fn new(started: Option<Version>) -> Self {
+        Self { started, tables: BTreeMap::new() }
     }
 
     pub(crate) async fn check(
@@ -63,7 +64,7 @@ impl OverlapCheck {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let state = retry(|| describe(client, stream)).await?;
-                    if self.is_new_source {
+                    if Some(state.last_version) <= self.started {
                         check_start(client, &state, record).await?;
                     }
                     entry.insert(StoredChanges { state, latest_us: i64::MAX, window: None })
@@ -77,7 +78,7 @@ impl OverlapCheck {
     }
 }
 
-/// Compares a new source's first change of a table with the oldest stored one.
+/// Compares a source's very first change of a table with the oldest stored one.
 async fn check_start(client: &Client, state: &StreamState, first: &Record) -> Result<()> {
     let (stream, is_trimmed) = (state.stream, state.first_offset > Offset::ZERO);
     let oldest = find_stored(client, stream, None, |found| Some(found.record.clone())).await?;

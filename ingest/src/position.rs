@@ -7,9 +7,9 @@
 //! format 3  {"format":3,"ordinal":2,"xid":0,"checkpoint":{"at":{"lsn":"0/15AB780"},"last":..,"part":..}}
 //! ```
 //!
-//! Format 2 only adds keys, so readers of format 1 can parse it; `gaps` and `file_gaps` are optional hints.
-//! Format 3 is for live sources, whose ordinal counts commits.
-//! Format 4 adds optional keys to the checkpoint and to the source's table states.
+//! Format 2 only adds keys, so readers of format 1 can parse it. Its `gaps`, `file_gaps` and `started` are
+//! optional. Format 3 is for live sources, whose ordinal counts commits. Format 4 adds optional keys to the
+//! checkpoint and to the source's table states.
 
 use std::fmt;
 
@@ -71,6 +71,9 @@ pub(crate) struct Position {
     /// The number of transactions in that chain. If absent, it is `ordinal`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) chained: Option<u64>,
+    /// A version before the source's first commit. Earlier releases do not store it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) started: Option<u64>,
     /// The source began in format 1, and keeps the stream names it had then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) upgraded: bool,

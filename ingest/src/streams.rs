@@ -1,6 +1,6 @@
 //! Naming, creating and scanning the streams of a source.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use client::face::Client;
 use client::{Delivered, RecordRun, row, snapshot};
 use common::catalog::{Kind, check_name};
@@ -254,9 +254,12 @@ pub(crate) async fn first_row(client: &Client, stream: StreamId) -> Result<Optio
 }
 
 pub(crate) async fn trimmed_through(client: &Client, stream: StreamId) -> Result<Version> {
-    Ok(describe(client, stream).await?.trimmed_through)
+    let state = client.describe_streams([stream]).await?;
+    Ok(state.first().map_or(Version::ZERO, |state| state.trimmed_through))
 }
 
+/// The stream with every commit that was acknowledged before this call.
 pub(crate) async fn describe(client: &Client, stream: StreamId) -> Result<StreamState> {
-    client.describe_streams([stream]).await?.pop().context("the stream is not described")
+    let version = client.read_version().await?;
+    Ok(client.handle().describe_at(vec![stream], version).await?.remove(0))
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use client::Transaction;
 use client::face::Client;
 use common::record::Record;
-use common::{Code, Refusal, StreamId};
+use common::{Code, Refusal, StreamId, Version};
 
 use crate::change::{Action, RowChange, UpstreamTransaction};
 use crate::encode::Encoders;
@@ -24,6 +24,7 @@ pub(crate) struct Writer<'a, F> {
     prefix: &'a str,
     /// Stored with each position, so that later runs use the same stream names.
     dotted_names: bool,
+    started: Option<u64>,
     pipeline: Pipeline<'a, F>,
     encoders: Encoders,
     overlap: Option<OverlapCheck>,
@@ -48,11 +49,16 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             return Err(Refusal::new(Code::Malformed, detail).into());
         }
         let dotted_names = keeps_dotted_names || stored.dotted_names;
+        let started = match stored.ordinal {
+            0 => Some(retry(|| async { Ok(client.read_version().await?) }).await?.0),
+            _ => stored.started,
+        };
         let encoders = Encoders::new(dotted_names || stored.began_in_format_1());
         Ok(Self {
             client,
             prefix: &source.prefix,
             dotted_names,
+            started,
             pipeline: Pipeline::new(ingester, acknowledged),
             encoders,
             overlap: None,
@@ -60,7 +66,7 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
     }
 
     pub(crate) fn refuse_overlap(&mut self) {
-        self.overlap = Some(OverlapCheck::new(self.stored().ordinal == 0));
+        self.overlap = Some(OverlapCheck::new(self.started.map(Version)));
     }
 
     /// The last position known to be durable.
@@ -75,7 +81,8 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         position: Position,
     ) -> Result<()> {
         let UpstreamTransaction { origin, changes, .. } = transaction;
-        let position = Position { dotted_names: self.dotted_names, ..position };
+        let position =
+            Position { dotted_names: self.dotted_names, started: self.started, ..position };
         for change in &changes {
             if let Err(error) = self.prepare_table(change).await {
                 return self.flush().await.and(Err(error.context(origin)));

@@ -122,7 +122,8 @@ impl Import {
     ///
     /// # Errors
     /// `malformed`, `ambiguous_input` or `input_changed` for the file; `conflict` if another process imports
-    /// the same rows. Running again after any error is safe.
+    /// the same file. `input_changed` also follows a complete import if another one has stored some of its
+    /// rows meanwhile. Running again after any error is safe.
     pub async fn run(
         &self,
         client: &Client,

@@ -132,7 +132,7 @@ fn one_shared_row_is_an_overlap_with_and_without_event_times() {
 fn overlapping_files_that_are_imported_at_the_same_time_are_reported() {
     for (shared, code) in [(&[][..], 0), (&[397], 3)] {
         let harness = Harness::start();
-        let slow = harness.spawn_import(&harness.file("a.csv", csv(0..400)), &["--rate", "100"]);
+        let slow = harness.spawn_import(&harness.file("a.csv", csv(0..400)), &["--rate", "50"]);
         harness.wait_for_more_rows();
         let pid = slow.id().to_string();
         let signal = |name: &str| {
@@ -142,12 +142,10 @@ fn overlapping_files_that_are_imported_at_the_same_time_are_reported() {
         let other = harness.import("b.csv", &csv([&[1000], shared, &[1001]].concat()), &[]);
         signal("-CONT");
         let ended = slow.wait_with_output().unwrap();
-        // If the shared row was stored before the pause, the second import is refused instead.
-        let codes = [other.code, ended.status.code()];
-        assert!(
-            codes == [Some(0), Some(code)] || codes == [Some(code), Some(0)],
-            "{other:?} {ended:?}"
-        );
+        assert_imported(other, shared.len() as u64 + 2);
+        let stderr = String::from_utf8(ended.stderr).unwrap();
+        assert_eq!(ended.status.code(), Some(code), "{stderr}");
+        assert_eq!(stderr.contains("at the same time"), code == 3, "{stderr}");
     }
 }
 

@@ -44,6 +44,11 @@ fn a_renamed_or_removed_source_does_not_store_its_input_again() {
     assert_committed(ingest("b", "timed/", timed(3) + &timed(4), &[]), 1);
     trim_through(2);
     assert_refused(ingest("d", "timed/", timed(1), &[]), 1, "trimmed part of its stream");
+    // Also after the source has stored a change of another table.
+    let other_first = timed(1).replace(r#""table":"t""#, r#""table":"u""#) + &timed(2);
+    for _ in 0..2 {
+        assert_refused(ingest("f", "timed/", other_first.clone(), &[]), 4, "trimmed part");
+    }
     assert_warned(ingest("d", "timed/", timed(5), &[]), "is trimmed", 0);
     trim_through(1);
     assert_warned(ingest("e", "timed/", timed(6), &[]), "is trimmed", 1);
