@@ -25,7 +25,7 @@ pub struct TableCompactor {
     pub dirty_bytes_min: u64,
     /// Every record stays in the stream for at least this long. Default: a minute.
     pub trim_delay: Duration,
-    /// How long snapshots keep deletes, for Kafka consumers in the middle of one. Default: an hour.
+    /// How long snapshots keep deletes at least, for Kafka consumers in the middle of one. Default: an hour.
     pub tombstone_retention: Duration,
     tables: BTreeMap<StreamId, Progress>,
 }

@@ -20,7 +20,7 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) type Duty = Option<Arc<VersionAges>>;
 
 pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Receiver<Duty>) {
-    let mut compactor = TableCompactor::default();
+    let (mut compactor, mut knew_groups) = (TableCompactor::default(), true);
     loop {
         tokio::time::sleep(PASS_INTERVAL).await;
         let Some(ages) = duty.borrow().clone() else { continue };
@@ -29,6 +29,9 @@ pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Rec
         let Ok(true) = client.handle().catalog(has_tables).await else { continue };
         let lowest = groups.lowest(&client).await;
         // While the groups are unknown, all deletes stay.
+        if let (Err(error), true) = (&lowest, std::mem::replace(&mut knew_groups, lowest.is_ok())) {
+            tracing::warn!("tables keep all deletes for now: {error}");
+        }
         let offset =
             |table| lowest.as_ref().map_or(Some(Offset::ZERO), |of| of.get(&table).copied());
         let failed = compactor.pass_for_readers(client.handle(), &ages, offset).await;
