@@ -165,11 +165,15 @@ impl SessionHandle {
             if checked.contains(&name) {
                 continue;
             }
-            let last = self.describe_at(vec![id], Version::ZERO).await?.remove(0).last_version;
+            let last = self
+                .describe_at(vec![id], self.read_version().await?)
+                .await?
+                .remove(0)
+                .last_version;
             if last > after {
                 let detail = format!(
-                    "an earlier stream named {name:?} was deleted with records after {after}; to skip them, \
-                     start after {last}"
+                    "an earlier stream named {name:?} was deleted, and may have had records after {after}. \
+                     To skip them, start this stream after {last}, or give it a cursor with mark_applied"
                 );
                 return Err(Error::new(Code::UnknownStream, detail));
             }

@@ -229,6 +229,8 @@ pub struct Catalog {
     /// Former names.
     deleted: BTreeMap<StreamId, String>,
     forks: BTreeMap<Version, Fork>,
+    /// The stream that marks the last restore. Its id is above those of all restored streams.
+    last_fork_stream: Option<StreamId>,
 }
 
 impl Catalog {
@@ -237,8 +239,13 @@ impl Catalog {
     /// # Errors
     /// If the record is invalid or contradicts an earlier one; the catalog is then unchanged.
     pub fn apply(&mut self, record: &Record) -> Result<(), Refusal> {
-        self.insert(Entry::from_record(record)?)?;
-        self.forks.extend(Fork::from_record(record).map(|fork| (fork.version, fork)));
+        let entry = Entry::from_record(record)?;
+        let stream = entry.stream;
+        self.insert(entry)?;
+        if let Some(fork) = Fork::from_record(record) {
+            self.forks.insert(fork.version, fork);
+            self.last_fork_stream = self.last_fork_stream.max(Some(stream));
+        }
         Ok(())
     }
 
@@ -250,10 +257,10 @@ impl Catalog {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
 
-    /// Whether the cluster was restored from a backup.
+    /// Whether the stream came from a backup.
     #[must_use]
-    pub fn is_restored(&self) -> bool {
-        !self.forks.is_empty()
+    pub fn is_restored(&self, stream: StreamId) -> bool {
+        Some(stream) < self.last_fork_stream
     }
 
     /// The lowest end to which a restore after `version` has cut the stream. From there on, offsets that

@@ -141,9 +141,11 @@ impl Database {
     pub(crate) async fn version_before(&self, stream: StreamId, offset: Offset) -> Result<Version> {
         // Waits until the log server knows of every acknowledged record.
         let end = self.describe(stream, self.latest_version().await?).await?.next_offset;
-        // Elsewhere such an offset is a way to say "after everything".
-        if offset > end && self.retrying(|| self.0.session.catalog(Catalog::is_restored)).await? {
-            let detail = format!("{stream} ends at {end}, so a restore has taken {offset} back");
+        // In other streams, and as the largest one, such an offset just means "after everything".
+        let is_restored = || self.0.session.catalog(move |catalog| catalog.is_restored(stream));
+        if offset > end && offset < Offset(u64::MAX) && self.retrying(is_restored).await? {
+            let detail =
+                format!("{stream} ends at {end}, so a restore may have taken {offset} back");
             return Err(Error::new(Code::AbandonedVersion, detail));
         }
         Ok(self.retrying(|| self.0.session.locate(stream, Place::Offset(offset))).await?.0)

@@ -123,6 +123,9 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
             (None, Some(from), _) => {
                 if shortage.is_none() {
                     check_committed(&client, Version(from)).await?;
+                }
+                // With several streams, the version may come from another one.
+                if shortage.is_none() && streams.len() == 1 {
                     client.handle().check_not_replaced(streams.clone(), Version(from)).await?;
                 }
                 (None, BTreeMap::from([(Version(from), streams)]))

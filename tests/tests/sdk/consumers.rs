@@ -214,7 +214,17 @@ fn a_reader_does_not_resume_past_the_unread_records_of_a_recreated_stream() {
             );
         }
         let refused = node.try_cli(&["pull", "s", "--from", &read.0.to_string()]);
-        assert!(refused.stderr.contains(&format!("start after {unread}")), "{refused:?}");
+        assert!(refused.stderr.contains(&format!("after {unread}")), "{refused:?}");
+        let after_read = || PullOptions::new().start(Start::After(read));
+        assert_eq!(code(db.pull(&[&new], after_read()).await), Code::UnknownStream);
+        assert_eq!(code(db.service("c", &[&new], read).await), Code::UnknownStream);
+
+        // These readers began after the deletion, and have an early version from the other stream.
+        let both = [&db.stream("other").await.unwrap(), &new];
+        drop(db.service("late", &both, Version::ZERO).await.unwrap());
+        drop(db.service("late", &both, read).await.unwrap());
+        drop(db.pull(&both, after_read()).await.unwrap());
+
         let mut resumed = db.subscribe("c", &[&new], Start::After(unread)).await.unwrap();
         assert_eq!(values(resumed.next_batch().await.unwrap()), "new");
     });

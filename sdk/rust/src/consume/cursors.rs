@@ -23,7 +23,7 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     name: String,
     streams: Vec<StreamId>,
-    /// Of a subscription: [`Cursors::advance`] then fails if another consumer has advanced them.
+    /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
     writes: Option<Arc<CursorWrites>>,
 }
 
@@ -75,6 +75,15 @@ impl Cursors {
         Self { writes: Some(self.db.0.subscriptions.add(&self.name, &self.streams)), ..self }
     }
 
+    /// Refuses to resume after `version` in a recreated stream that this consumer has never read.
+    pub(super) async fn check_not_replaced(&self, version: Version) -> Result<()> {
+        let ledger = ledger(&self.db).await?;
+        let unread =
+            self.streams.iter().copied().filter(|id| self.find(*id, ledger.get(id)).is_err());
+        let (unread, session) = (Vec::from_iter(unread), &self.db.0.session);
+        self.db.retrying(|| session.check_not_replaced(unread.clone(), version)).await
+    }
+
     /// Says that the subscription reads no more.
     pub(super) fn release(&self) {
         self.writes.iter().for_each(|own| own.is_dropped.store(true, Ordering::Relaxed));
@@ -113,7 +122,10 @@ impl Cursors {
 
     /// `None` also for a dropped subscription that has a successor on this connection.
     fn own_writes(&self) -> Option<&Arc<CursorWrites>> {
-        let has_successor = || self.db.0.subscriptions.named(&self.name).len() > 1;
+        let has_successor = || {
+            let others = self.db.0.subscriptions.named(&self.name);
+            others.iter().any(|other| self.streams.iter().any(|stream| other.reads(*stream)))
+        };
         self.writes
             .as_ref()
             .filter(|own| !(own.is_dropped.load(Ordering::Relaxed) && has_successor()))

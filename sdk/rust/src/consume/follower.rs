@@ -101,8 +101,6 @@ pub(super) async fn resolve(db: &Database, streams: &[&Stream], start: Start) ->
     }
     // Afterwards: a purged stream would start at its end, and its transactions would come in part.
     db.0.session.check_not_deleted(starts.keys().copied().collect()).await?;
-    db.retrying(|| db.0.session.check_not_replaced(starts.keys().copied().collect(), given))
-        .await?;
     Ok(Resolved { starts, compacted, latest })
 }
 

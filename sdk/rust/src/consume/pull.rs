@@ -44,6 +44,10 @@ impl Database {
     /// ```
     pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
         let Resolved { mut starts, latest, .. } = resolve(self, streams, options.start).await?;
+        // With several streams, the version may come from another one.
+        if let (Start::After(version), [stream]) = (options.start, streams) {
+            self.retrying(|| self.0.session.check_not_replaced(vec![stream.id], version)).await?;
+        }
         if let Some(offset) = options.offset {
             let [stream] = streams else {
                 return Err(Error::new(Code::Malformed, "a pull from an offset reads one stream"));

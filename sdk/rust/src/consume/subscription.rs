@@ -55,6 +55,9 @@ impl Database {
     ) -> Result<Subscription> {
         let Resolved { starts, compacted, .. } = resolve(self, streams, start).await?;
         let cursors = Cursors::new(self, consumer, starts.keys().copied())?.exclusive();
+        if let Start::After(version) = start {
+            cursors.check_not_replaced(version).await?;
+        }
         let positions = cursors.open(|id, floor, position| match (start, position) {
             (Start::After(version), _) | (_, Some(version)) => version,
             // The oldest record may have been trimmed since.
