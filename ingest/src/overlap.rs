@@ -27,7 +27,7 @@ const ALREADY_STORED: &str = "its stream already has this change";
 
 pub(crate) struct OverlapCheck {
     /// The source has never written to a stream that ends at or below this version.
-    started: Option<Version>,
+    unwritten_through: Option<Version>,
     tables: BTreeMap<StreamId, StoredChanges>,
 }
 
@@ -49,8 +49,8 @@ struct Window {
 type Change = (i64, u64);
 
 impl OverlapCheck {
-    pub(crate) const fn new(started: Option<Version>) -> Self {
-        Self { started, tables: BTreeMap::new() }
+    pub(crate) const fn new(unwritten_through: Option<Version>) -> Self {
+        Self { unwritten_through, tables: BTreeMap::new() }
     }
 
     pub(crate) async fn check(
@@ -64,7 +64,7 @@ impl OverlapCheck {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let state = retry(|| describe(client, stream)).await?;
-                    if Some(state.last_version) <= self.started {
+                    if Some(state.last_version) <= self.unwritten_through {
                         check_start(client, &state, record).await?;
                     }
                     entry.insert(StoredChanges { state, latest_us: i64::MAX, window: None })

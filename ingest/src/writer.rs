@@ -66,7 +66,9 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
     }
 
     pub(crate) fn refuse_overlap(&mut self) {
-        self.overlap = Some(OverlapCheck::new(self.started.map(Version)));
+        let is_new = self.stored().ordinal == 0;
+        let unwritten_through = if is_new { Some(Version::MAX) } else { self.started.map(Version) };
+        self.overlap = Some(OverlapCheck::new(unwritten_through));
     }
 
     /// The last position known to be durable.
