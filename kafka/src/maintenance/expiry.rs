@@ -78,8 +78,9 @@ impl Gateway {
         };
         let names = expired(&self.store.state());
         for name in names {
+            // First, because the deletion can stop after some of the offsets.
+            tracing::warn!(code = "kafka_group_expired", group = ?name, "dropping an idle group");
             self.delete_group(&name, is_expired).await?;
-            tracing::warn!(code = "kafka_group_expired", group = ?name, "an idle group was dropped");
         }
         Ok(())
     }
