@@ -173,7 +173,7 @@ impl SessionHandle {
             if last > after {
                 let detail = format!(
                     "an earlier stream named {name:?} was deleted, and may have had records after {after}. \
-                     To skip them, start this stream after {last}, or give it a cursor with mark_applied"
+                     To skip them, pull this stream after {last}; a subscription or feed needs a cursor on it"
                 );
                 return Err(Error::new(Code::UnknownStream, detail));
             }

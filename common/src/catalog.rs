@@ -229,8 +229,6 @@ pub struct Catalog {
     /// Former names.
     deleted: BTreeMap<StreamId, String>,
     forks: BTreeMap<Version, Fork>,
-    /// The stream that marks the last restore. Its id is above those of all restored streams.
-    last_fork_stream: Option<StreamId>,
 }
 
 impl Catalog {
@@ -239,13 +237,8 @@ impl Catalog {
     /// # Errors
     /// If the record is invalid or contradicts an earlier one; the catalog is then unchanged.
     pub fn apply(&mut self, record: &Record) -> Result<(), Refusal> {
-        let entry = Entry::from_record(record)?;
-        let stream = entry.stream;
-        self.insert(entry)?;
-        if let Some(fork) = Fork::from_record(record) {
-            self.forks.insert(fork.version, fork);
-            self.last_fork_stream = self.last_fork_stream.max(Some(stream));
-        }
+        self.insert(Entry::from_record(record)?)?;
+        self.forks.extend(Fork::from_record(record).map(|fork| (fork.version, fork)));
         Ok(())
     }
 
@@ -257,10 +250,10 @@ impl Catalog {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
 
-    /// Whether the stream came from a backup.
+    /// Whether the cluster was restored from a backup.
     #[must_use]
-    pub fn is_restored(&self, stream: StreamId) -> bool {
-        Some(stream) < self.last_fork_stream
+    pub fn is_restored(&self) -> bool {
+        !self.forks.is_empty()
     }
 
     /// The lowest end to which a restore after `version` has cut the stream. From there on, offsets that

@@ -141,8 +141,8 @@ impl Database {
     pub(crate) async fn version_before(&self, stream: StreamId, offset: Offset) -> Result<Version> {
         // Waits until the log server knows of every acknowledged record.
         let end = self.describe(stream, self.latest_version().await?).await?.next_offset;
-        // In other streams, and as the largest one, such an offset just means "after everything".
-        let is_restored = || self.0.session.catalog(move |catalog| catalog.is_restored(stream));
+        // The largest offset means "after everything", and so does any beyond the end without a restore.
+        let is_restored = || self.0.session.catalog(Catalog::is_restored);
         if offset > end && offset < Offset(u64::MAX) && self.retrying(is_restored).await? {
             let detail =
                 format!("{stream} ends at {end}, so a restore may have taken {offset} back");

@@ -184,6 +184,12 @@ fn of_two_subscriptions_with_one_name_on_one_connection_one_fails() {
         fourth.next_batch().await.unwrap();
         late.checkpoint(version).await.unwrap();
         fourth.checkpoint(version).await.unwrap();
+        let version = db.append(&stream, "d").await.unwrap().version;
+        fourth.next_batch().await.unwrap();
+        let last = fourth.checkpointer();
+        drop((first, second, fourth));
+        last.checkpoint(version).await.unwrap();
+        late.checkpoint(Version::ZERO).await.unwrap();
     });
 }
 

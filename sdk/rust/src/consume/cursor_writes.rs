@@ -4,7 +4,7 @@
 //! all those of its name on this connection.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 
 use super::follower::Starts;
@@ -47,8 +47,8 @@ impl Subscriptions {
 }
 
 impl CursorWrites {
-    pub(super) fn reads(&self, stream: StreamId) -> bool {
-        !self.is_dropped.load(Ordering::Relaxed) && lock(&self.cursors).contains_key(&stream)
+    pub(super) fn has(&self, stream: StreamId) -> bool {
+        lock(&self.cursors).contains_key(&stream)
     }
 
     /// Whether another consumer has advanced the cursor to `position`.

@@ -120,15 +120,15 @@ impl Cursors {
         self.streams.iter().map(|id| Ok((*id, self.find(*id, ledger.get(id))?.through))).collect()
     }
 
-    /// `None` also for a dropped subscription that has a successor on this connection.
+    /// `None` also for a dropped subscription that shares a cursor with another on this connection.
     fn own_writes(&self) -> Option<&Arc<CursorWrites>> {
-        let has_successor = || {
-            let others = self.db.0.subscriptions.named(&self.name);
-            others.iter().any(|other| self.streams.iter().any(|stream| other.reads(*stream)))
+        let own = self.writes.as_ref()?;
+        let shares = |other: &Arc<CursorWrites>| {
+            !Arc::ptr_eq(own, other) && self.streams.iter().any(|stream| other.has(*stream))
         };
-        self.writes
-            .as_ref()
-            .filter(|own| !(own.is_dropped.load(Ordering::Relaxed) && has_successor()))
+        let is_replaced = own.is_dropped.load(Ordering::Relaxed)
+            && self.db.0.subscriptions.named(&self.name).iter().any(shares);
+        (!is_replaced).then_some(own)
     }
 
     async fn change(

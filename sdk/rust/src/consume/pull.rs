@@ -154,7 +154,7 @@ impl PullOptions {
     }
 
     /// Begins at this offset of a single stream, even in the middle of a transaction. In a restored
-    /// cluster, an offset beyond the end fails with [`Code::AbandonedVersion`].
+    /// cluster, an offset beyond the end, other than `u64::MAX`, fails with [`Code::AbandonedVersion`].
     pub fn offset(self, offset: Offset) -> Self {
         Self { start: Start::Newest, offset: Some(offset), ..self }
     }

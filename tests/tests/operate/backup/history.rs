@@ -80,9 +80,11 @@ fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
         let refusal = db.pull(&[&orders], at(3)).await.unwrap_err();
         assert_eq!(refusal.code(), Code::AbandonedVersion);
         assert_eq!(db.trim(&orders, Offset(3)).await.unwrap_err().code(), Code::AbandonedVersion);
+        // The lost cluster may have had this stream too.
         let newer = db.stream("newer").await.unwrap();
-        for (stream, offset) in [(&orders, 2), (&orders, u64::MAX), (&newer, 3)] {
-            let mut pull = db.pull(&[stream], at(offset)).await.unwrap();
+        assert_eq!(db.pull(&[&newer], at(3)).await.unwrap_err().code(), Code::AbandonedVersion);
+        for offset in [2, u64::MAX] {
+            let mut pull = db.pull(&[&orders], at(offset)).await.unwrap();
             assert_eq!(pull.next_batch().await.unwrap(), None);
         }
         assert_eq!(client.trim(stream, lost).await.unwrap_err().code(), Code::AbandonedVersion);
