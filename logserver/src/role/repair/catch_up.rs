@@ -92,7 +92,9 @@ impl LogServer {
             return;
         }
         self.generation = None;
-        if self.log.epoch() != Epoch::ZERO && self.is_obsolete(cx, plan) {
+        // An emptied log that was locked before its node's removal has only that membership to discard.
+        let was_removed = catch_up.present_in == Epoch::ZERO && self.log.member_of() > Epoch::ZERO;
+        if (self.log.epoch() != Epoch::ZERO || was_removed) && self.is_obsolete(cx, plan) {
             return self.begin_planned_rebuild(cx, catch_up);
         }
         self.rebuild = None;

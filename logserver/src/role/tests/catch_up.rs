@@ -1,8 +1,8 @@
 //! An absent log server: what it cuts off, what it copies, and how it returns.
 
 use common::message::{
-    CatchUp, CaughtUp, Copied, CopiedTrim, Copy, EpochPlan, Lock, LogState, Message, PulledBlock,
-    PulledVersion, Recruit, Recruited, Serve,
+    CatchUp, CaughtUp, Confirmed, Copied, CopiedTrim, Copy, EpochPlan, Lock, LogState, Message,
+    PulledBlock, PulledVersion, Recruit, Recruited, Serve,
 };
 use common::{
     Code, Endpoint, Epoch, Mark, NodeId, Offset, Payload, Role, StreamId, Time, Version, WallTime,
@@ -535,4 +535,24 @@ fn it_stays_near_while_one_locked_source_knows_of_more_commits_than_the_other() 
         let copy = asked(&mut rig).remove(0);
         rig.send(whole(), 5, copied(&copy, 30, &[]));
     }
+}
+
+#[test]
+fn an_empty_log_that_was_locked_before_its_removal_joins_again() {
+    let mut rig = Rig::opened(1);
+    rig.send(leader(), 3, Lock { generation: Epoch(2) });
+    rig.settle();
+    let mut plan = plan(&rig, 8, 20, false);
+    let mut configuration = plan.seats.configuration().clone();
+    configuration.rebuilt = vec![(plan.seats.seat_of(NODE), Epoch(4))];
+    plan.seats.configure(configuration);
+    let (present_in, absent_since, absent_from) = (Epoch::ZERO, Epoch(1), Version::ZERO);
+    let catch_up = CatchUp { plan, present_in, absent_since, absent_from };
+    rig.send(leader(), 8, catch_up.clone());
+    rig.send(whole(), 8, Confirmed { number: 0, durable: Version(20) });
+    rig.settle();
+    rig.send(leader(), 8, catch_up);
+    rig.settle();
+    assert_eq!(rig.halts, []);
+    assert_eq!(asked(&mut rig).len(), 1);
 }
