@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -17,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::child::ended_within_hang;
-use crate::{Ended, HANG, binary, millrace};
+use crate::{Ended, HANG, binary, free_address, millrace};
 
 const POLL: Duration = Duration::from_millis(20);
 
@@ -69,13 +68,11 @@ impl Site {
     /// On free ports of loopback, with a register in a file of this directory.
     #[must_use]
     pub fn loopback(directory: &Path, nodes: u64) -> Self {
-        let sockets: Vec<UdpSocket> =
-            (0..nodes + JOINERS).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-        let address = |socket: &UdpSocket| socket.local_addr().unwrap().to_string();
+        let addresses = Vec::from_iter((0..nodes + JOINERS).map(|_| free_address()));
         Self {
-            addresses: sockets.iter().map(address).collect(),
             register: format!("file://{}", directory.join("register").display()),
-            enter: vec![Vec::new(); sockets.len()],
+            enter: vec![Vec::new(); addresses.len()],
+            addresses,
             options: Vec::new(),
         }
     }
@@ -294,15 +291,6 @@ impl Cluster {
         kill_process(Pid::from_child(&member.child), Signal::TERM).unwrap();
         let ended = ended_within_hang(member.child);
         assert_eq!(ended.code, Some(0), "{}", self.logs());
-    }
-
-    /// An address that nobody has.
-    ///
-    /// # Panics
-    /// When there is none.
-    #[must_use]
-    pub fn free_address(&self) -> String {
-        UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
     }
 
     /// Where a node is.

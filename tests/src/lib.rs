@@ -27,6 +27,7 @@ pub mod history;
 mod network;
 mod node;
 mod peer;
+mod ports;
 mod records;
 mod servers;
 
@@ -40,6 +41,7 @@ pub use disk::{Frame, Place, copy, files, frames, segment_path};
 pub use network::{HUB, Inside, Network, inside};
 pub use node::{Node, SMALL_FILES, TINY_FILES};
 pub use peer::Peer;
+pub use ports::free_address;
 pub use records::{Found, Records};
 pub use servers::{POSTGRES_PASSWORD, RegisterServer, S3_KEY};
 

@@ -14,8 +14,7 @@ mod mysql;
 mod s3;
 
 use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -27,6 +26,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 pub use self::s3::S3_KEY;
+use crate::ports::free_port;
 
 /// The password of the user `millrace`, also in MySQL.
 pub const POSTGRES_PASSWORD: &str = "f3nce & JUMP";
@@ -434,14 +434,6 @@ fn start_etcd(with_tls: bool, quota_bytes: u64) -> RegisterServer {
         arguments
     });
     server
-}
-
-/// A port of 127.0.0.1 that nobody listens on at the moment. It lies below the ephemeral range, where
-/// another test's connection could take it while its server is stopped.
-fn free_port() -> u16 {
-    let random = RandomState::new();
-    let mut ports = (0..1000).map(|attempt| 10_000 + (random.hash_one(attempt) % 10_000) as u16);
-    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port")
 }
 
 /// A development certificate is good for both sides.

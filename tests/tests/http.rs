@@ -103,7 +103,7 @@ fn metrics_are_well_formed() {
 fn a_node_that_can_not_serve_is_alive_and_not_ready_and_says_why() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(directory.path(), Roles::all(3));
-    let http = cluster.free_address();
+    let http = tests::free_address();
     let definition = cluster.definition();
     cluster.start_with(1, &["--cluster", definition.to_str().unwrap(), "--http", &http]);
     // Alone of three, it waits for the log servers that hold the only copies.

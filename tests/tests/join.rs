@@ -57,7 +57,7 @@ fn a_node_that_joins_inherits_a_seat_and_clients_see_nothing() {
 
     // A second process of the directory asks nobody in its name.
     let mut twin = cluster.join_options(4);
-    twin.extend(["--advertise".to_owned(), cluster.free_address()]);
+    twin.extend(["--advertise".to_owned(), tests::free_address()]);
     let twin = cluster.run_to_end(4, &twin.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(twin.code, Some(70), "{twin:?}");
     assert!(twin.stderr.contains("in use by another process"), "{twin:?}");
@@ -115,7 +115,7 @@ fn two_join_and_know_each_other_and_a_moved_one_is_found() {
     cluster.wait_for(4, "that n5 is linked", |status| is_up(status, 5));
     // The same directory at another address: the cluster hears of it before the node starts.
     cluster.stop(5);
-    let moved = cluster.free_address();
+    let moved = tests::free_address();
     let mut options = cluster.join_options(5);
     let place = options.iter().position(|option| option == "--listen").unwrap() + 1;
     options[place].clone_from(&moved);

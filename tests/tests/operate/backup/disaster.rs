@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::rc::Rc;
 use std::time::Duration;
 use std::{fs, thread};
@@ -119,7 +118,7 @@ fn start_cluster(scratch: &Scratch) -> (Cluster, Wire) {
     let options = [SMALL_FILES, &["--retention-seconds", "1"]].concat();
     site.options = options.into_iter().map(str::to_owned).collect();
     let mut cluster = Cluster::at(&directory, Roles::all(3), site);
-    let kafka = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let kafka = tests::free_address();
     let definition = cluster.definition();
     cluster.start_with(1, &["--cluster", definition.to_str().unwrap(), "--kafka", &kafka]);
     (2..=3).for_each(|id| cluster.start(id));
