@@ -84,10 +84,10 @@ fn rot_that_nobody_reads_is_found_and_mended() {
     let frame = frame(&cluster, 3, 2);
     let before = bytes(&cluster, 3, &frame);
     frame.flip_a_bit(&cluster.node_directory(3), Place::Body);
-    let status = cluster.wait_for(3, "that it has mended", |status| {
-        status["log"]["damage"]["mended"] == 1 && status["log"]["damage"]["damaged"] == 0
+    cluster.wait_for(3, "that it has mended the block and finished a whole pass", |status| {
+        let (damage, last) = (&status["log"]["damage"], &status["log"]["scrub"]["last"]);
+        damage["mended"] == 1 && damage["damaged"] == 0 && last["blocks"].as_u64() > Some(30)
     });
-    assert!(status["log"]["scrub"]["last"]["blocks"].as_u64().unwrap() > 30, "{status}");
     assert!(before == bytes(&cluster, 3, &frame), "every byte is as it was");
     let said = cluster.stderr(3);
     assert!(said.contains("corrupt_block") && said.contains("mended"), "{said}");

@@ -121,7 +121,11 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     let roles =
         Roles { leaders: vec![1], proxies: vec![3], log_servers: vec![1, 2], ..Roles::all(3) };
     let mut cluster = Cluster::new(directory.path(), roles);
-    (1..=3).for_each(|id| start(&mut cluster, id));
+    // The leader starts last: it would give the proxy of a late node to another one.
+    for id in [3, 2, 1] {
+        start(&mut cluster, id);
+        cluster.wait_for(id, "anything", |_| true);
+    }
     (1..=3).for_each(|id| cluster.wait_until_serving(id));
     let (leader, proxy) = (cluster.address(1), cluster.address(3));
     let has_proxy = |http: &str| get(http, "/metrics").body.contains("millrace_proxy_");
