@@ -9,6 +9,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail};
+use bytes::Bytes;
 use client::{Client, Error, Transaction, conflict_key, conflict_key_end};
 use common::catalog::import_name;
 use common::{Code, Offset, Refusal, StreamId, Version};
@@ -20,6 +21,8 @@ use crate::ingester::retry;
 use crate::streams::ensure_internal;
 
 const FORMAT: u32 = 1;
+/// Adds `unchecked`. A finished import returns to format 1, which earlier releases can read.
+const UNCHECKED_FORMAT: u32 = 2;
 /// Bounds the positions that the next run has to read.
 const COMMITS_PER_COMPACTION: u64 = 1024;
 
@@ -34,6 +37,17 @@ pub(super) struct Position {
     pub(super) path: String,
     mapping: Mapping,
     pub(super) prefix: Prefix,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) unchecked: Option<Unchecked>,
+}
+
+/// Stored rows that are not yet compared with those of imports that ran at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Unchecked {
+    /// The rows of the file before them.
+    pub(super) after_rows: u64,
+    /// The imported rows of all other files, before the first of them was stored.
+    other_rows: u64,
 }
 
 /// The options that change records but perhaps not their values.
@@ -95,16 +109,6 @@ pub(super) async fn check_unchanged(client: &Client, target: StreamId, plan: &Pl
     Ok(())
 }
 
-/// Whether rows of other files have been imported since the plan was made. Its own file is complete.
-pub(super) async fn have_others_advanced(
-    client: &Client,
-    target: StreamId,
-    plan: &Plan,
-) -> Result<bool> {
-    let expected = total_rows(&plan.earlier) - plan.start.prefix.rows + plan.whole.rows;
-    Ok(total_rows(&read(client, target).await?) > expected)
-}
-
 fn concurrent_import() -> Refusal {
     let detail = "another process has imported rows of this file; run again when it has ended";
     Refusal::new(Code::Conflict, detail)
@@ -123,10 +127,14 @@ impl<'a> Ledger<'a> {
     ) -> Result<Self> {
         let name = import_name(target);
         let stream = ensure_internal(client, &name).await?;
-        let position = plan.start.clone();
+        let mut position = plan.start.clone();
         let (_, others) = position.find_in(plan.earlier.clone());
         let (is_exclusive, other_rows) =
             (import.puts && !import.overwrites, total_rows(&plan.earlier) - position.prefix.rows);
+        let unchecked = position
+            .unchecked
+            .unwrap_or(Unchecked { after_rows: position.prefix.rows, other_rows });
+        position.set_unchecked((!import.allows_overlap).then_some(unchecked));
         Ok(Self {
             client,
             target,
@@ -164,6 +172,22 @@ impl<'a> Ledger<'a> {
             self.compact().await;
         }
         Ok(rows)
+    }
+
+    /// The unchecked rows, if another import may have stored some of them too.
+    pub(super) async fn concurrent_rows(&self) -> Result<Option<Unchecked>> {
+        let Some(unchecked) = self.position.unchecked else { return Ok(None) };
+        let positions = retry(|| read(self.client, self.target)).await?;
+        let own_rows = self.position.find_in(positions.clone()).0.rows;
+        Ok((total_rows(&positions) - own_rows > unchecked.other_rows).then_some(unchecked))
+    }
+
+    /// Records that no later run has to check the stored rows.
+    pub(super) async fn mark_checked(&mut self) -> Result<()> {
+        self.position.set_unchecked(None);
+        // No row is written, so other writers do not matter.
+        self.is_exclusive = false;
+        self.commit(&Batch { records: Bytes::new(), prefix: self.position.prefix }).await.map(drop)
     }
 
     /// A failure, such as a conflict with another importer's compaction, only leaves more to read.
@@ -226,7 +250,9 @@ impl<'a> Ledger<'a> {
         if self.is_exclusive {
             transaction.read(&conflict_key(self.target, b""), &conflict_key_end(self.target));
         }
-        transaction.append_encoded(self.target, batch.records.clone());
+        if !batch.records.is_empty() {
+            transaction.append_encoded(self.target, batch.records.clone());
+        }
         transaction.put(
             self.stream,
             key,
@@ -264,6 +290,7 @@ impl Position {
             path,
             mapping,
             prefix: Prefix::default(),
+            unchecked: None,
         }
     }
 
@@ -278,13 +305,17 @@ impl Position {
     }
 
     pub(super) fn decode(value: &[u8]) -> Result<Self, Refusal> {
-        let position = serde_json::from_slice(value).ok().filter(|of: &Self| of.format == FORMAT);
-        position.ok_or_else(|| {
-            Refusal::new(
-                Code::Unsupported,
-                format!("a record is not an import position of format {FORMAT}"),
-            )
+        let is_known = |of: &Self| (FORMAT..=UNCHECKED_FORMAT).contains(&of.format);
+        serde_json::from_slice(value).ok().filter(is_known).ok_or_else(|| {
+            let detail =
+                format!("a record is not an import position of format {UNCHECKED_FORMAT} or older");
+            Refusal::new(Code::Unsupported, detail)
         })
+    }
+
+    const fn set_unchecked(&mut self, unchecked: Option<Unchecked>) {
+        self.format = if unchecked.is_some() { UNCHECKED_FORMAT } else { FORMAT };
+        self.unchecked = unchecked;
     }
 
     /// This file's stored prefix, and the other positions with its first row.

@@ -123,7 +123,7 @@ impl Import {
     /// # Errors
     /// `malformed`, `ambiguous_input` or `input_changed` for the file; `conflict` if another process imports
     /// the same file. `input_changed` also follows a complete import if another one has stored some of its
-    /// rows meanwhile. Running again after any error is safe.
+    /// rows meanwhile, in every run until one allows the overlap. Running again after any error is safe.
     pub async fn run(
         &self,
         client: &Client,
@@ -142,24 +142,29 @@ impl Import {
             Target::Stream(stream) => stream,
             Target::New(name) => retry(|| ensure_stream(client, name)).await?,
         };
-        if progress.skipped == progress.rows {
+        let has_new_rows = progress.skipped < progress.rows;
+        if !has_new_rows && plan.start.unchecked.is_none() {
             return Ok(progress);
         }
         let mut ledger = Ledger::open(client, stream, &plan, self).await?;
-        let (sender, batches) = mpsc::channel(BATCHES_MAX);
-        let read = Arc::clone(&plan);
-        let reader = spawn_blocking(move || read.read(|batch| Ok(sender.blocking_send(batch)?)));
-        let committed = |rows| {
-            progress.imported += rows;
-            report(progress);
-        };
-        self.commit_all(&mut ledger, batches, committed).await?;
-        reader.await??;
-        ledger.check_last_commit().await?;
-        ledger.compact().await;
-        if !self.allows_overlap {
-            overlap::check_after(client, stream, &plan).await?;
+        if has_new_rows {
+            let (sender, batches) = mpsc::channel(BATCHES_MAX);
+            let read = Arc::clone(&plan);
+            let reader =
+                spawn_blocking(move || read.read(|batch| Ok(sender.blocking_send(batch)?)));
+            let committed = |rows| {
+                progress.imported += rows;
+                report(progress);
+            };
+            self.commit_all(&mut ledger, batches, committed).await?;
+            reader.await??;
+            ledger.check_last_commit().await?;
         }
+        if let Some(unchecked) = ledger.concurrent_rows().await? {
+            overlap::check_after(client, stream, &plan, unchecked).await?;
+        }
+        ledger.mark_checked().await?;
+        ledger.compact().await;
         Ok(progress)
     }
 

@@ -12,7 +12,7 @@ use client::{Client, Delivered};
 use common::{Code, Offset, Refusal, StreamId};
 use tokio::task::spawn_blocking;
 
-use super::ledger;
+use super::ledger::{self, Unchecked};
 use super::plan::Plan;
 use super::rows::record_fingerprint;
 use crate::ingester::retry;
@@ -24,6 +24,8 @@ const PARTITION_ROWS_MAX: u64 = 7_000_000;
 /// The rows whose fingerprints leave the remainder `index` when divided by `count`.
 #[derive(Clone, Copy)]
 pub(super) struct Partition {
+    /// The rows of the file that are not new.
+    pub(super) old_rows: u64,
     pub(super) index: u64,
     pub(super) count: u64,
 }
@@ -42,7 +44,7 @@ pub(super) async fn check_before(
     if stored_rows == plan.whole.rows || (plan.new_times_us.is_none() && !has_other_imports) {
         return Ok(());
     }
-    let Some((line, offset)) = find(client, stream, plan, stored_rows).await? else {
+    let Some((line, offset)) = find(client, stream, plan, stored_rows, stored_rows).await? else {
         return Ok(());
     };
     retry(|| ledger::check_unchanged(client, stream, plan)).await?;
@@ -55,35 +57,41 @@ pub(super) async fn check_before(
 }
 
 /// An import that ran at the same time may have stored the same rows. The one that ends last notices.
-pub(super) async fn check_after(client: &Client, stream: StreamId, plan: &Arc<Plan>) -> Result<()> {
-    if !retry(|| ledger::have_others_advanced(client, stream, plan)).await? {
-        return Ok(());
-    }
-    let Some((line, offset)) = find(client, stream, plan, plan.whole.rows).await? else {
+pub(super) async fn check_after(
+    client: &Client,
+    stream: StreamId,
+    plan: &Arc<Plan>,
+    unchecked: Unchecked,
+) -> Result<()> {
+    let found = find(client, stream, plan, unchecked.after_rows, plan.whole.rows).await?;
+    let Some((line, offset)) = found else {
         return Ok(());
     };
     let detail = format!(
         "the file is imported, but another import has stored some of its rows at the same time. The stream \
-         repeats the row in line {line}, which it first has at offset {}",
+         repeats the row in line {line}, which it first has at offset {}. Accept that with --allow-overlap",
         offset.0
     );
     bail!(Refusal::new(Code::InputChanged, detail))
 }
 
-/// The line and offset of a new row that the stream has more often than the file's first `stored_rows`.
+/// The line and offset of a row after `old_rows` that the stream has more often than the file's first
+/// `stored_rows`.
 async fn find(
     client: &Client,
     stream: StreamId,
     plan: &Arc<Plan>,
+    old_rows: u64,
     stored_rows: u64,
 ) -> Result<Option<(u64, Offset)>> {
     let has_other_records = retry(|| describe(client, stream)).await?.next_offset.0 > stored_rows;
-    let times_us = plan.new_times_us;
+    let times_us =
+        if old_rows < plan.start.prefix.rows { plan.times_us } else { plan.new_times_us };
     if !has_other_records || find_stored(client, stream, times_us, |_| Some(())).await?.is_none() {
         return Ok(None);
     }
-    let count = (plan.whole.rows - plan.start.prefix.rows).div_ceil(PARTITION_ROWS_MAX);
-    for partition in (0..count).map(|index| Partition { index, count }) {
+    let count = plan.whole.rows.saturating_sub(old_rows).div_ceil(PARTITION_ROWS_MAX);
+    for partition in (0..count).map(|index| Partition { old_rows, index, count }) {
         let (first, second) = (Arc::clone(plan), Arc::clone(plan));
         let keys = spawn_blocking(move || partition.new_keys(&first)).await??;
         let mut matches = Matches::new();
@@ -108,9 +116,7 @@ async fn find(
 impl Partition {
     pub(super) fn new_keys(self, plan: &Plan) -> Result<HashSet<u64>> {
         let mut keys = HashSet::new();
-        self.read(plan, |index, key, _| {
-            keys.extend((index >= plan.start.prefix.rows).then_some(key))
-        })?;
+        self.read(plan, |index, key, _| keys.extend((index >= self.old_rows).then_some(key)))?;
         Ok(keys)
     }
 
@@ -121,16 +127,18 @@ impl Partition {
         stored_rows: u64,
         mut matches: Matches,
     ) -> Result<Option<(u64, Offset)>> {
-        self.read(plan, |index, key, _| {
-            if let Some((count, _)) = matches.get_mut(&key).filter(|_| index < stored_rows) {
-                *count = count.saturating_sub(1);
-            }
-        })?;
+        if stored_rows > 0 {
+            self.read(plan, |index, key, _| {
+                if let Some((count, _)) = matches.get_mut(&key).filter(|_| index < stored_rows) {
+                    *count = count.saturating_sub(1);
+                }
+            })?;
+        }
         matches.retain(|_, (count, _)| *count > 0);
         let mut found = None;
         if !matches.is_empty() {
             self.read(plan, |index, key, line| {
-                let surplus = matches.get(&key).filter(|_| index >= plan.start.prefix.rows);
+                let surplus = matches.get(&key).filter(|_| index >= self.old_rows);
                 found = found.or(surplus.map(|(_, offset)| (line, *offset)));
             })?;
         }

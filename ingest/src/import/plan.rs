@@ -28,6 +28,8 @@ pub(super) struct Plan {
     pub(super) whole: Prefix,
     /// The earliest and the latest event time after the start.
     pub(super) new_times_us: Option<(i64, i64)>,
+    /// The same for all rows.
+    pub(super) times_us: Option<(i64, i64)>,
     /// The last row has its line end, so appended bytes cannot belong to it.
     is_terminated: bool,
     digests: Vec<Digest>,
@@ -46,6 +48,7 @@ struct Survey {
     first_row: u128,
     first_event: Option<u128>,
     new_times_us: Option<(i64, i64)>,
+    times_us: Option<(i64, i64)>,
     digests: Vec<Digest>,
     /// The longest of the earlier positions that the file starts with.
     resumed: Option<usize>,
@@ -81,8 +84,8 @@ impl Plan {
             start = start.resuming(old)?;
         }
         survey.warn(&import);
-        let Survey { whole, new_times_us, digests, .. } = survey;
-        Ok(Self { import, earlier, start, whole, new_times_us, is_terminated, digests })
+        let Survey { whole, new_times_us, times_us, digests, .. } = survey;
+        Ok(Self { import, earlier, start, whole, new_times_us, times_us, is_terminated, digests })
     }
 
     /// Reads the validated rows after the start. Rows that were appended since are left to the next run.
@@ -176,8 +179,10 @@ impl Survey {
                 self.overlap = earlier.iter().position(is_same).map(|at| (at, row.line));
             }
             if let Some(us) = row.time_us() {
-                let (first, last) = self.new_times_us.unwrap_or((us, us));
-                self.new_times_us = Some((first.min(us), last.max(us)));
+                for times_us in [&mut self.new_times_us, &mut self.times_us] {
+                    let (first, last) = times_us.unwrap_or((us, us));
+                    *times_us = Some((first.min(us), last.max(us)));
+                }
             }
             if let Some(at) = sums.get(&self.whole.sum) {
                 (self.resumed, self.overlap, self.new_times_us) = (Some(*at), None, None);

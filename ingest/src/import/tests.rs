@@ -316,16 +316,21 @@ fn the_time_column_can_keep_its_text_and_any_spelling_resumes() {
 }
 
 #[test]
-fn a_position_of_format_1_resumes() {
-    let stored = include_str!("position-1.json");
+fn a_position_of_each_format_resumes() {
     let (file, _) = plan(format!("{PLAIN}9,2024-03-14,x\n").as_bytes(), keyed()).unwrap();
-    let earlier = vec![Position::decode(stored.as_bytes()).unwrap()];
-    let plan = Plan::new(Import { path: file.path().into(), ..keyed() }, earlier, &|_| ()).unwrap();
-    assert_eq!(
-        Vec::from_iter(records_of(&plan).unwrap().into_iter().map(|record| record.key)),
-        ["9"]
-    );
-    let newer = stored.replace(r#""format": 1"#, r#""format": 2"#);
+    let formats =
+        [(include_str!("position-1.json"), None), (include_str!("position-2.json"), Some(1))];
+    for (stored, checked_rows) in formats {
+        let earlier = vec![Position::decode(stored.as_bytes()).unwrap()];
+        let plan =
+            Plan::new(Import { path: file.path().into(), ..keyed() }, earlier, &|_| ()).unwrap();
+        assert_eq!(
+            Vec::from_iter(records_of(&plan).unwrap().into_iter().map(|record| record.key)),
+            ["9"]
+        );
+        assert_eq!(plan.start.unchecked.map(|unchecked| unchecked.after_rows), checked_rows);
+    }
+    let newer = formats[0].0.replace(r#""format": 1"#, r#""format": 3"#);
     assert_eq!(Position::decode(newer.as_bytes()).unwrap_err().code(), Code::Unsupported);
 }
 
@@ -339,7 +344,7 @@ fn each_new_row_is_looked_up_in_one_partition() {
     let plan = Plan::new(import, vec![stored], &|_| ()).unwrap();
     assert_eq!(plan.new_times_us.unwrap().0, MARCH_1_US);
     let mut lines = Vec::new();
-    for partition in (0..3).map(|index| Partition { index, count: 3 }) {
+    for partition in (0..3).map(|index| Partition { old_rows: 2, index, count: 3 }) {
         let keys = Vec::from_iter(partition.new_keys(&plan).unwrap());
         assert!(keys.len() < 50);
         for key in keys {

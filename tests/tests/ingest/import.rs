@@ -150,6 +150,24 @@ fn overlapping_files_that_are_imported_at_the_same_time_are_reported() {
 }
 
 #[test]
+fn a_rerun_reports_the_overlap_that_a_killed_import_has_missed() {
+    let harness = Harness::start();
+    let path = harness.file("a.csv", csv(0..400));
+    let mut killed = harness.spawn_import(&path, &["--rate", "50"]);
+    harness.wait_for_more_rows();
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    assert_imported(harness.import("b.csv", &csv([1000, 0, 1001]), &["--allow-overlap"]), 3);
+    // The first of these stores the remaining rows, and the second finds the file complete.
+    for _ in 0..2 {
+        assert_refused(harness.import("a.csv", &csv(0..400), &[]), "repeats the row in line 2");
+        assert_eq!(harness.imported().len(), 403);
+    }
+    assert_imported(harness.import("a.csv", &csv(0..400), &["--allow-overlap"]), 0);
+    assert_imported(harness.import("a.csv", &csv(0..400), &[]), 0);
+}
+
+#[test]
 fn puts_do_not_replace_the_values_of_live_writers() {
     let harness = Harness::start();
     for kind in [Kind::Plain, Kind::Table] {
