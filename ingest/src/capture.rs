@@ -66,16 +66,14 @@ pub async fn ingest(
 ) -> Result<Report> {
     let mut writer =
         Writer::claim(client, source, capture.keeps_dotted_names, acknowledged).await?;
+    let earlier_gaps = writer.load_history(capture.allows_overlap).await?;
     let resumed_at = writer.stored().ordinal;
-    if !capture.allows_overlap {
-        writer.refuse_overlap();
-    }
     let (queue, mut queued) = mpsc::channel(QUEUE_MAX);
     let skipped = Arc::new(AtomicU64::new(0));
     let row_bytes_max = Knobs::default().transaction_bytes_max as usize;
     let reader = Reader {
         assembler: Assembler::new(writer.stored().lsn, row_bytes_max),
-        resume: Resume::new(writer.stored().clone()),
+        resume: Resume::new(writer.stored().clone(), earlier_gaps),
         is_unverified: Arc::default(),
         queue,
         queue_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),

@@ -159,6 +159,11 @@ impl<'a> Ingester<'a> {
         &self.stored
     }
 
+    /// The stream of the position, and the version at which it was stored.
+    pub(crate) const fn stored_in(&self) -> (StreamId, Version) {
+        (self.position_stream, self.stored_at)
+    }
+
     /// Claims the source again, which fences the commits in flight. Only positions from the last known one
     /// on are read, so a long position stream cannot make every claim outlast the conflict window.
     pub(crate) async fn reclaim(&mut self) -> Result<()> {

@@ -4,8 +4,8 @@
 //! stored changes, and then costs one lookup for each table. Otherwise its changes are compared with a window
 //! of the stored ones, which moves with their timestamps.
 //!
-//! Without timestamps, equal records may be different changes. So only the very first change that a source
-//! has for a table is checked, against the oldest record of the stream.
+//! Trimmed changes cannot be compared, and without timestamps equal records may be different changes. Then a
+//! run's first change of each table is judged by the positions of the other [`Sources`].
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,19 +15,20 @@ use anyhow::{Result, bail};
 use client::{Client, Delivered};
 use common::message::StreamState;
 use common::record::Record;
-use common::{Code, Offset, Refusal, StreamId, Version};
+use common::{Code, Offset, Refusal, StreamId};
 
 use crate::fingerprint::fingerprint;
 use crate::ingester::retry;
+use crate::position::Position;
+use crate::sources::{Coverage, Sources};
 use crate::streams::{describe, find_stored};
 
 /// Stored changes in memory, for each table.
 const WINDOW_CHANGES_MAX: usize = 1 << 14;
-const ALREADY_STORED: &str = "its stream already has this change";
+const ALREADY_STORED: &str = "its stream already has this change, from another or a removed source";
 
 pub(crate) struct OverlapCheck {
-    /// The source has never written to a stream that ends at or below this version.
-    unwritten_through: Option<Version>,
+    sources: Sources,
     tables: BTreeMap<StreamId, StoredChanges>,
 }
 
@@ -49,23 +50,25 @@ struct Window {
 type Change = (i64, u64);
 
 impl OverlapCheck {
-    pub(crate) const fn new(unwritten_through: Option<Version>) -> Self {
-        Self { unwritten_through, tables: BTreeMap::new() }
+    pub(crate) const fn new(sources: Sources) -> Self {
+        Self { sources, tables: BTreeMap::new() }
     }
 
+    /// `position` is that of the records' transaction.
     pub(crate) async fn check(
         &mut self,
         client: &Client,
         stream: StreamId,
         records: &[Record],
+        position: &Position,
     ) -> Result<()> {
         for record in records {
             let stored = match self.tables.entry(stream) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let state = retry(|| describe(client, stream)).await?;
-                    if Some(state.last_version) <= self.unwritten_through {
-                        check_start(client, &state, record).await?;
+                    if self.sources.may_end_with_others(&state) {
+                        check_first(client, &mut self.sources, &state, record, position).await?;
                     }
                     entry.insert(StoredChanges { state, latest_us: i64::MAX, window: None })
                 }
@@ -78,25 +81,34 @@ impl OverlapCheck {
     }
 }
 
-/// Compares a source's very first change of a table with the oldest stored one.
-async fn check_start(client: &Client, state: &StreamState, first: &Record) -> Result<()> {
-    let (stream, is_trimmed) = (state.stream, state.first_offset > Offset::ZERO);
-    let oldest = find_stored(client, stream, None, |found| Some(found.record.clone())).await?;
-    match (
-        first.event_time_us,
-        oldest.as_ref().map(|oldest| (oldest.event_time_us, digest(oldest))),
-    ) {
-        (Some(time_us), Some((Some(oldest_us), _))) if time_us >= oldest_us => {}
-        (Some(_), Some((Some(_), _))) if is_trimmed => {
-            bail!(refusal("the trimmed part of its stream may have had this change"))
+/// Refuses a run's first change of a table if it may be among the stored ones that cannot be compared.
+async fn check_first(
+    client: &Client,
+    sources: &mut Sources,
+    state: &StreamState,
+    first: &Record,
+    position: &Position,
+) -> Result<()> {
+    let is_trimmed = state.first_offset > Offset::ZERO;
+    let oldest =
+        find_stored(client, state.stream, None, |found| Some(found.record.clone())).await?;
+    let oldest_us = oldest.as_ref().and_then(|oldest| oldest.event_time_us);
+    match first.event_time_us.zip(oldest_us) {
+        Some((time_us, oldest_us)) if !is_trimmed || time_us >= oldest_us => return Ok(()),
+        None if oldest.as_ref().map(digest) == Some(digest(first)) => {
+            bail!(refusal(ALREADY_STORED))
         }
-        (None, Some((None, stored))) if stored == digest(first) => bail!(refusal(ALREADY_STORED)),
-        _ if is_trimmed => tracing::warn!(
-            "{stream} is trimmed, so the changes of this new source may repeat earlier ones unnoticed"
-        ),
         _ => {}
     }
-    Ok(())
+    match sources.coverage(client, state, position).await? {
+        Coverage::Covered(source) => {
+            bail!(refusal(&format!("the source {source:?} has passed this transaction")))
+        }
+        Coverage::Unknown(source) if is_trimmed => bail!(refusal(&format!(
+            "the trimmed part of its stream may have had this change, from the source {source:?}"
+        ))),
+        Coverage::Unknown(_) | Coverage::New => Ok(()),
+    }
 }
 
 impl StoredChanges {
@@ -158,8 +170,8 @@ fn digest(record: &Record) -> u64 {
 
 fn refusal(cause: &str) -> Refusal {
     let detail = format!(
-        "{cause}, from another or a removed source. Use that --source or a new --prefix, or accept \
-         duplicates with --allow-overlap"
+        "{cause}. Use that --source or a new --prefix. If the input is new, or duplicates are acceptable, \
+         give --allow-overlap"
     );
     Refusal::new(Code::SourceMismatch, detail)
 }

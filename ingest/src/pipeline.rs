@@ -22,7 +22,7 @@ const TRIM_INTERVAL_COMMITS: u64 = 1 << 14;
 pub(crate) struct Pipeline<'a, F = fn(Duration)> {
     pub(crate) ingester: Ingester<'a>,
     pending: VecDeque<Pending>,
-    /// Called with the latency of each commit that has records.
+    /// Called with the latency of each commit that has changes.
     acknowledged: F,
     submitted: u64,
 }
@@ -146,7 +146,7 @@ impl<'a, F: FnMut(Duration)> Pipeline<'a, F> {
     }
 
     fn acknowledge(&mut self, count: usize) {
-        for pending in self.pending.drain(..count).filter(|pending| !pending.records.is_empty()) {
+        for pending in self.pending.drain(..count).filter(|pending| pending.bytes > 0) {
             (self.acknowledged)(pending.sent.elapsed());
         }
     }

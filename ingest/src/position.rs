@@ -7,9 +7,8 @@
 //! format 3  {"format":3,"ordinal":2,"xid":0,"checkpoint":{"at":{"lsn":"0/15AB780"},"last":..,"part":..}}
 //! ```
 //!
-//! Format 2 only adds keys, so readers of format 1 can parse it. Its `gaps`, `file_gaps` and `started` are
-//! optional. Format 3 is for live sources, whose ordinal counts commits. Format 4 adds optional keys to the
-//! checkpoint and to the source's table states.
+//! Format 2 only adds keys, so readers of format 1 can parse it. Format 3 is for live sources, whose ordinal
+//! counts commits. Format 4 adds optional keys to the checkpoint and to the source's table states.
 
 use std::fmt;
 
@@ -25,10 +24,19 @@ pub(crate) const LIVE_FORMAT: u32 = 4;
 /// The format of a capture's position.
 pub(crate) const FORMAT: u32 = 2;
 
+/// The gaps in a stored position. Every commit carries them.
+const GAPS_MAX: usize = 8;
+/// How the names of all sources' streams begin.
+pub(crate) const STREAM_PREFIX: &str = "ingest/";
+
+/// The LSNs before and after a break in the input: the start of a file, or of a run. Transactions between
+/// them were not ingested.
+pub(crate) type Gap = (Lsn, Lsn);
+
 /// The name of the stream that stores a source's position.
 #[must_use]
 pub fn position_stream(source: &str) -> String {
-    format!("ingest/{source}")
+    format!("{STREAM_PREFIX}{source}")
 }
 
 /// The ordinal in a position record's value.
@@ -54,12 +62,9 @@ pub(crate) struct Position {
     pub(crate) lsn: Option<Lsn>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_lsn: Option<Lsn>,
-    /// The latest LSN ranges, without their ends, between a stored position and input that began after it.
+    /// The latest gaps, in order. Earlier ones are in the source's history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) gaps: Vec<(Lsn, Lsn)>,
-    /// The latest such ranges between two files of one run.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) file_gaps: Vec<(Lsn, Lsn)>,
+    pub(crate) gaps: Vec<Gap>,
     /// The latest commit time so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_us: Option<i64>,
@@ -71,9 +76,6 @@ pub(crate) struct Position {
     /// The number of transactions in that chain. If absent, it is `ordinal`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) chained: Option<u64>,
-    /// A version before the source's first commit. Earlier releases do not store it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) started: Option<u64>,
     /// The source began in format 1, and keeps the stream names it had then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) upgraded: bool,
@@ -99,6 +101,11 @@ impl Position {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a struct of numbers and strings serializes")
+    }
+
+    /// Removes the oldest gaps beyond the limit.
+    pub(crate) fn take_excess_gaps(&mut self) -> Vec<Gap> {
+        self.gaps.drain(..self.gaps.len().saturating_sub(GAPS_MAX)).collect()
     }
 
     pub(crate) fn chain_length(&self) -> u64 {

@@ -14,21 +14,19 @@ use common::{Code, Refusal};
 
 use crate::change::UpstreamTransaction;
 use crate::fingerprint::fingerprint;
-use crate::position::{FORMAT, Lsn, Position};
+use crate::position::{FORMAT, Gap, Lsn, Position};
 
 /// How many transactions back a repeat is recognized in a capture with xids but no LSNs.
 pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;
 /// Commit times follow LSN order only roughly. A larger inversion indicates a different database.
 const CLOCK_SKEW_US_MAX: i64 = 10_000_000;
-/// Gaps of each kind that a position remembers. Every commit carries them.
-const GAPS_MAX: usize = 8;
 
 /// What to do with a transaction.
 #[must_use]
 pub(crate) enum Decision {
     /// It is empty, or already in the log.
     Skip,
-    /// Commit it with this position.
+    /// Commit it with this position, whose excess gaps go into the history.
     Commit(Position),
     /// It is the one that a format 1 position points to. Store only this position.
     Upgrade(Position),
@@ -37,6 +35,8 @@ pub(crate) enum Decision {
 /// Tracks the position through the input.
 pub(crate) struct Resume {
     current: Position,
+    /// The gaps before those of `current`, in order.
+    earlier_gaps: Vec<Gap>,
     /// No transaction has been read yet.
     is_at_start: bool,
     /// None of this file has been read yet.
@@ -52,7 +52,7 @@ pub(crate) struct Resume {
 }
 
 impl Resume {
-    pub(crate) fn new(stored: Position) -> Self {
+    pub(crate) fn new(stored: Position, earlier_gaps: Vec<Gap>) -> Self {
         let (current, target) = if stored.lsn.is_some() {
             (stored, None)
         } else {
@@ -63,6 +63,7 @@ impl Resume {
         Self {
             has_caught_up: current.lsn.is_none(),
             current,
+            earlier_gaps,
             is_at_start: true,
             is_at_file_start: true,
             target,
@@ -105,7 +106,9 @@ impl Resume {
         match self.target.take() {
             Some(target) => self.approach(target, transaction),
             None if is_new && !transaction.changes.is_empty() => {
-                Ok(Decision::Commit(self.current.clone()))
+                let position = self.current.clone();
+                self.earlier_gaps.extend(self.current.take_excess_gaps());
+                Ok(Decision::Commit(position))
             }
             None => Ok(Decision::Skip),
         }
@@ -137,7 +140,7 @@ impl Resume {
                 self.add_gap(&transaction.origin, last, lsn);
             } else if lsn > last && self.is_at_file_start {
                 // Every rotation leaves such a gap, so it gets no warning.
-                remember(&mut self.current.file_gaps, (last, lsn));
+                self.current.gaps.push((last, lsn));
             }
             self.is_replaying = lsn < last;
             self.has_caught_up |= lsn >= last;
@@ -160,13 +163,17 @@ impl Resume {
             "{origin}: the input does not contain the source's LSN {last} and continues at {next}; any \
              transactions between them are not ingested. Pass rotated files too, oldest first"
         );
-        remember(&mut self.current.gaps, (last, next));
+        self.current.gaps.push((last, next));
     }
 
     /// Refuses a transaction that an earlier run missed: storing it now would break the commit order.
     fn check_gaps(&self, transaction: &UpstreamTransaction, lsn: Lsn) -> Result<(), Refusal> {
-        let mut gaps = self.current.gaps.iter().chain(&self.current.file_gaps);
-        let gap = gaps.find(|(from, to)| *from < lsn && lsn < *to);
+        let around = |gaps: &[Gap]| {
+            gaps.get(gaps.partition_point(|(_, to)| *to <= lsn))
+                .copied()
+                .filter(|(from, _)| *from < lsn)
+        };
+        let gap = around(&self.earlier_gaps).or_else(|| around(&self.current.gaps));
         let Some((from, to)) = gap.filter(|_| !transaction.changes.is_empty()) else {
             return Ok(());
         };
@@ -277,13 +284,6 @@ impl Resume {
             ))),
         }
     }
-}
-
-fn remember(gaps: &mut Vec<(Lsn, Lsn)>, gap: (Lsn, Lsn)) {
-    if gaps.len() >= GAPS_MAX {
-        gaps.remove(0);
-    }
-    gaps.push(gap);
 }
 
 fn not_a_replay(cause: &str) -> Refusal {

@@ -7,16 +7,18 @@ use anyhow::{Context, Result};
 use client::Transaction;
 use client::face::Client;
 use common::record::Record;
-use common::{Code, Refusal, StreamId, Version};
+use common::{Code, Refusal, StreamId};
 
 use crate::change::{Action, RowChange, UpstreamTransaction};
 use crate::encode::Encoders;
+use crate::history::{Fact, History, Recorded};
 use crate::identity::IdentityIndex;
 use crate::ingester::{Ingester, Source, retry};
 use crate::layout::KeyLayout;
 use crate::overlap::OverlapCheck;
 use crate::pipeline::Pipeline;
-use crate::position::Position;
+use crate::position::{Gap, Position};
+use crate::sources::Sources;
 use crate::streams::{first_row, fold_retained, last_row, warn_of_renaming};
 
 pub(crate) struct Writer<'a, F> {
@@ -24,7 +26,7 @@ pub(crate) struct Writer<'a, F> {
     prefix: &'a str,
     /// Stored with each position, so that later runs use the same stream names.
     dotted_names: bool,
-    started: Option<u64>,
+    history: History<'a>,
     pipeline: Pipeline<'a, F>,
     encoders: Encoders,
     overlap: Option<OverlapCheck>,
@@ -49,26 +51,26 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             return Err(Refusal::new(Code::Malformed, detail).into());
         }
         let dotted_names = keeps_dotted_names || stored.dotted_names;
-        let started = match stored.ordinal {
-            0 => Some(retry(|| async { Ok(client.read_version().await?) }).await?.0),
-            _ => stored.started,
-        };
         let encoders = Encoders::new(dotted_names || stored.began_in_format_1());
         Ok(Self {
             client,
             prefix: &source.prefix,
             dotted_names,
-            started,
+            history: History::new(client, &source.name, ingester.stored_in().0),
             pipeline: Pipeline::new(ingester, acknowledged),
             encoders,
             overlap: None,
         })
     }
 
-    pub(crate) fn refuse_overlap(&mut self) {
-        let is_new = self.stored().ordinal == 0;
-        let unwritten_through = if is_new { Some(Version::MAX) } else { self.started.map(Version) };
-        self.overlap = Some(OverlapCheck::new(unwritten_through));
+    /// Learns what this and other sources have stored before. Returns the gaps that precede the position's.
+    pub(crate) async fn load_history(&mut self, allows_overlap: bool) -> Result<Vec<Gap>> {
+        let (own, stored_at) = self.pipeline.ingester.stored_in();
+        let Recorded { gaps, idle } = self.history.load().await?;
+        let sources = retry(|| Sources::load(self.client, own, stored_at, &idle)).await?;
+        self.history.add(sources.idle_before_run().map(Fact::Idle));
+        self.overlap = (!allows_overlap).then(|| OverlapCheck::new(sources));
+        Ok(gaps)
     }
 
     /// The last position known to be durable.
@@ -83,15 +85,14 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         position: Position,
     ) -> Result<()> {
         let UpstreamTransaction { origin, changes, .. } = transaction;
-        let position =
-            Position { dotted_names: self.dotted_names, started: self.started, ..position };
+        let mut position = Position { dotted_names: self.dotted_names, ..position };
         for change in &changes {
             if let Err(error) = self.prepare_table(change).await {
                 return self.flush().await.and(Err(error.context(origin)));
             }
             self.load_index(change, &origin).await?;
         }
-        let records = match self.encode(changes).await {
+        let records = match self.encode(changes, &position).await {
             Ok(records) => records,
             Err(error) => return self.flush().await.and(Err(error.context(origin))),
         };
@@ -100,6 +101,8 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         for (stream, record) in records {
             commit.record(stream, &record);
         }
+        self.history.add(position.take_excess_gaps().into_iter().map(Fact::Gap));
+        self.history.write_into(&mut commit).await?;
         self.pipeline.submit(origin, commit, bytes, position).await
     }
 
@@ -154,7 +157,11 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
         Ok(())
     }
 
-    async fn encode(&mut self, changes: Vec<RowChange>) -> Result<Vec<(StreamId, Record)>> {
+    async fn encode(
+        &mut self,
+        changes: Vec<RowChange>,
+        position: &Position,
+    ) -> Result<Vec<(StreamId, Record)>> {
         let mut records = Vec::with_capacity(changes.len());
         for change in changes {
             let encoder = self.encoders.of(&change.table)?;
@@ -164,7 +171,7 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             }
             let encoded = encoder.encode(&change)?;
             if let Some(overlap) = &mut self.overlap {
-                let checked = overlap.check(self.client, stream, &encoded).await;
+                let checked = overlap.check(self.client, stream, &encoded, position).await;
                 checked.with_context(|| format!("table {}", change.table))?;
             }
             records.extend(encoded.into_iter().map(|record| (stream, record)));

@@ -21,6 +21,7 @@ use super::checkpoint::Header;
 use super::database::{Definition, Origin, Relation};
 use super::{Format, Options, refuse};
 use crate::change::TableName;
+use crate::history::history_stream;
 use crate::ingester::{OWNER_KEY, retry};
 use crate::position::position_stream;
 use crate::streams::{scan, stream_name, trimmed_through};
@@ -93,7 +94,8 @@ pub(super) async fn stored_settings(client: &Client, source: &str) -> Result<Opt
 /// `unknown_stream` if there is no such source.
 pub async fn remove_source(client: &Client, source: &str) -> Result<()> {
     let mut streams = Vec::new();
-    for name in [position_stream(check_source_name(source)?), state_stream(source)] {
+    let source = check_source_name(source)?;
+    for name in [position_stream(source), state_stream(source), history_stream(source)] {
         streams.extend(client.find_stream(&name).await?);
     }
     if streams.is_empty() {

@@ -9,6 +9,7 @@ mod harness;
 mod import;
 mod keys;
 mod live;
+mod overlap;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod refusals;

@@ -19,67 +19,6 @@ fn overlapping_files_are_ingested_once() {
 }
 
 #[test]
-fn a_renamed_or_removed_source_does_not_store_its_input_again() {
-    let harness = Harness::start();
-    let timed = |n| {
-        let time = format!(r#""timestamp":"2020-01-01 00:00:0{n}+00","action""#);
-        capture([n]).replace(r#""action""#, &time)
-    };
-    let ingest = |source, prefix, text: String, options: &[&str]| {
-        let file = harness.file("capture.jsonl", text);
-        let command = ["ingest", "wal2json", &file, "--source", source, "--prefix", prefix];
-        harness.node.try_cli(&[&command, options].concat())
-    };
-    let cause = "already has this change";
-    assert_committed(ingest("a", "timed/", timed(1) + &timed(2), &[]), 2);
-    assert_refused(ingest("b", "timed/", timed(2) + &timed(3), &[]), 1, cause);
-    assert_committed(ingest("b", "timed/", timed(3), &[]), 1);
-    assert_eq!(harness.numbers("timed"), [1, 2, 3]);
-
-    let trim_through = |offset: usize| {
-        let pulled = harness.node.cli(&["pull", "timed/public.t"]).json();
-        let through = pulled[offset]["version"].to_string();
-        harness.node.cli(&["stream", "trim", "timed/public.t", "--through", &through]);
-    };
-    assert_committed(ingest("b", "timed/", timed(3) + &timed(4), &[]), 1);
-    trim_through(2);
-    assert_refused(ingest("d", "timed/", timed(1), &[]), 1, "trimmed part of its stream");
-    // Also after the source has stored a change of another table.
-    let other_first = timed(1).replace(r#""table":"t""#, r#""table":"u""#) + &timed(2);
-    for _ in 0..2 {
-        assert_refused(ingest("f", "timed/", other_first.clone(), &[]), 4, "trimmed part");
-    }
-    assert_warned(ingest("d", "timed/", timed(5), &[]), "is trimmed", 0);
-    trim_through(1);
-    assert_warned(ingest("e", "timed/", timed(6), &[]), "is trimmed", 1);
-
-    assert_committed(ingest("c", "plain/", capture([1, 2]), &[]), 2);
-    harness.node.cli(&["ingest", "remove", "c"]);
-    assert_refused(ingest("c", "plain/", capture([1, 2]), &[]), 1, cause);
-    assert_committed(ingest("c", "plain/", capture([1, 2]), &["--allow-overlap"]), 2);
-}
-
-#[test]
-fn a_capture_that_starts_before_the_stored_changes_stops_at_them() {
-    let harness = Harness::start();
-    let ingest = |source, numbers: Vec<u64>| {
-        let timed = |n: u64| {
-            let time = format!(r#""timestamp":"2020-01-01 00:00:00.{n:06}+00","action""#);
-            capture([n]).replace(r#""action""#, &time)
-        };
-        let file = harness.file("capture.jsonl", String::from_iter(numbers.into_iter().map(timed)));
-        harness.node.try_cli(&["ingest", "wal2json", &file, "--source", source, "--prefix", "p/"])
-    };
-    // More than one window of stored changes.
-    assert_committed(ingest("even", (1..=17_000).map(|n| 2 * n).collect()), 17_000);
-    let cause = "already has this change";
-    assert_refused(ingest("early", vec![1, 2, 3]), 4, cause);
-    assert_refused(ingest("odd", vec![3, 33_001, 33_998]), 7, cause);
-    assert_committed(ingest("later", vec![5, 33_999, 34_001]), 3);
-    assert_eq!(harness.numbers("p")[17_000..], [1, 3, 33_001, 5, 33_999, 34_001]);
-}
-
-#[test]
 fn a_transaction_may_span_files() {
     let harness = Harness::start();
     let text = capture([2, 3]);
@@ -177,6 +116,27 @@ fn a_file_that_was_left_out_between_two_others_is_refused_later() {
     assert_committed(harness.ingest("s", &[&files[0], &files[2]]), 2);
     assert_refused(harness.ingest("s", &files), 1, "LSN 0/2 was never ingested");
     assert_committed(harness.ingest("s", &[&files[0], &files[2]]), 0);
+}
+
+#[test]
+fn a_file_that_was_left_out_is_refused_after_any_number_of_others() {
+    let harness = Harness::start();
+    let files = Vec::from_iter((1..=40).map(|n| harness.file(&format!("{n}.jsonl"), capture([n]))));
+    let taken = [&files[..1], &files[2..]].concat();
+    assert_committed(harness.ingest("s", &taken[..20]), 20);
+    assert_committed(harness.ingest("s", &taken), 19);
+    assert_refused(harness.ingest("s", &files), 1, "LSN 0/2 was never ingested");
+    assert_refused(harness.ingest("s", &files[1..2]), 1, "LSN 0/2 was never ingested");
+    assert_committed(harness.ingest("s", &taken), 0);
+
+    // The history does not outlive the position.
+    for stream in ["ingest/s", "s/public.t"] {
+        harness.node.cli(&["stream", "delete", stream]);
+    }
+    assert_committed(harness.ingest_text("s", capture(1..=3)), 3);
+    assert_committed(harness.ingest_text("s", capture(1..=4)), 1);
+    harness.node.cli(&["ingest", "remove", "s"]);
+    assert!(!harness.node.cli(&["stream", "list"]).stdout.contains("ingest/s"));
 }
 
 #[test]
