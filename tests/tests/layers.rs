@@ -103,7 +103,7 @@ fn roles_meet_only_in_common() {
 
 #[test]
 fn the_verifier_includes_no_source_from_outside_its_crate() {
-    for file in std::fs::read_dir("../audit/src").unwrap() {
+    for file in std::fs::read_dir("../libs/audit/src").unwrap() {
         let path = file.unwrap().path();
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(!text.contains("#[path") && !text.contains("include!"), "{}", path.display());

@@ -5,7 +5,7 @@ use crate::window::Window;
 
 const WINDOW: u64 = 100;
 /// The proxy's tests compare its encoder with the same file.
-const FIXTURE: &[u8] = include_bytes!("../../tests/data/audit-format-1.bin");
+const FIXTURE: &[u8] = include_bytes!("../../../tests/data/audit-format-1.bin");
 
 const VERDICTS: [Verdict; 5] = [
     Verdict::Committed,

@@ -239,12 +239,12 @@ mod tests {
             }
         }
         let lines: Vec<_> =
-            include_str!("../../../tests/data/source-format-3.jsonl").lines().collect();
+            include_str!("../../../../tests/data/source-format-3.jsonl").lines().collect();
         assert_round_trip::<Position>(&lines[..3]);
         assert_round_trip::<Settings>(&lines[3..4]);
         assert_round_trip::<TableEntry>(&lines[4..7]);
         let lines: Vec<_> =
-            include_str!("../../../tests/data/source-format-4.jsonl").lines().collect();
+            include_str!("../../../../tests/data/source-format-4.jsonl").lines().collect();
         assert_round_trip::<Position>(&lines[..1]);
         assert_round_trip::<TableEntry>(&lines[1..2]);
     }
