@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use anyhow::{Result, bail};
-use client::{Client, Delivered};
+use client::{Client, Delivered, row};
 use common::message::StreamState;
 use common::record::Record;
 use common::{Code, Offset, Refusal, StreamId};
 
 use crate::fingerprint::fingerprint;
+use crate::import;
 use crate::ingester::retry;
 use crate::position::Position;
 use crate::sources::{Coverage, Sources};
@@ -25,7 +26,8 @@ use crate::streams::{describe, find_stored};
 
 /// Stored changes in memory, for each table.
 const WINDOW_CHANGES_MAX: usize = 1 << 14;
-const ALREADY_STORED: &str = "its stream already has this change, from another or a removed source";
+const ALREADY_STORED: &str =
+    "its stream already has this change, from another or a removed source. Leave out what is stored";
 
 pub(crate) struct OverlapCheck {
     sources: Sources,
@@ -89,26 +91,33 @@ async fn check_first(
     first: &Record,
     position: &Position,
 ) -> Result<()> {
+    if import::imported_rows(client, state.stream).await? >= state.next_offset.0 {
+        return Ok(());
+    }
+    // Imported rows can have any event time.
+    let change = |Delivered { record, .. }: &Delivered| {
+        row::header(record, import::BACKFILL.0).is_none().then(|| record.clone())
+    };
+    let oldest = find_stored(client, state.stream, None, change).await?;
+    let times_us = first.event_time_us.zip(oldest.as_ref().and_then(|oldest| oldest.event_time_us));
     let is_trimmed = state.first_offset > Offset::ZERO;
-    let oldest =
-        find_stored(client, state.stream, None, |found| Some(found.record.clone())).await?;
-    let oldest_us = oldest.as_ref().and_then(|oldest| oldest.event_time_us);
-    match first.event_time_us.zip(oldest_us) {
-        Some((time_us, oldest_us)) if !is_trimmed || time_us >= oldest_us => return Ok(()),
-        None if oldest.as_ref().map(digest) == Some(digest(first)) => {
-            bail!(refusal(ALREADY_STORED))
-        }
-        _ => {}
+    if times_us.is_some_and(|(first_us, oldest_us)| !is_trimmed || first_us >= oldest_us) {
+        return Ok(());
     }
-    match sources.coverage(client, state, position).await? {
+    let cause = match sources.coverage(client, state, position).await? {
         Coverage::Covered(source) => {
-            bail!(refusal(&format!("the source {source:?} has passed this transaction")))
+            format!("the source {source:?} has passed this transaction. Continue that source")
         }
-        Coverage::Unknown(source) if is_trimmed => bail!(refusal(&format!(
-            "the trimmed part of its stream may have had this change, from the source {source:?}"
-        ))),
-        Coverage::Unknown(_) | Coverage::New => Ok(()),
-    }
+        Coverage::Unknown(_) if oldest.as_ref().map(digest) == Some(digest(first)) => {
+            ALREADY_STORED.to_owned()
+        }
+        Coverage::Unknown(source) if is_trimmed => format!(
+            "the source {source:?} may have stored this change in the trimmed part of its stream. Leave \
+             out what is stored"
+        ),
+        Coverage::Unknown(_) | Coverage::New => return Ok(()),
+    };
+    bail!(refusal(&cause))
 }
 
 impl StoredChanges {
@@ -168,10 +177,10 @@ fn digest(record: &Record) -> u64 {
     fingerprint([&[record.op as u8][..], &record.key, &record.value]) as u64
 }
 
-fn refusal(cause: &str) -> Refusal {
+fn refusal(cause_and_remedy: &str) -> Refusal {
     let detail = format!(
-        "{cause}. Use that --source or a new --prefix. If the input is new, or duplicates are acceptable, \
-         give --allow-overlap"
+        "{cause_and_remedy}, or use a new --prefix. If the input is new, or duplicates are acceptable, give \
+         --allow-overlap"
     );
     Refusal::new(Code::SourceMismatch, detail)
 }

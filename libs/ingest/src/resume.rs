@@ -19,7 +19,7 @@ use crate::position::{FORMAT, Gap, Lsn, Position};
 /// How many transactions back a repeat is recognized in a capture with xids but no LSNs.
 pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;
 /// Commit times follow LSN order only roughly. A larger inversion indicates a different database.
-const CLOCK_SKEW_US_MAX: i64 = 10_000_000;
+pub(crate) const CLOCK_SKEW_US_MAX: i64 = 10_000_000;
 
 /// What to do with a transaction.
 #[must_use]

@@ -7,15 +7,16 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::face::Client;
+use client::{Batch, Client};
 use common::catalog::Entry;
 use common::message::StreamState;
-use common::{Code, StreamId, Version};
+use common::{Code, StreamId, Version, WallTime};
 
 use crate::history::{HISTORY_SUFFIX, Period};
 use crate::ingester::{client_code, retry};
 use crate::position::{FORMAT, Position, STREAM_PREFIX};
-use crate::streams::{describe, scan};
+use crate::resume::CLOCK_SKEW_US_MAX;
+use crate::streams::{describe, scan_batches};
 
 const DESCRIBED_STREAMS_MAX: usize = 256;
 
@@ -50,8 +51,10 @@ struct OtherSource {
 enum Progress {
     Unread,
     At(Box<Position>),
-    /// It is removed, may not be read, or has a position of another kind.
-    Unknown,
+    /// It is removed, or has a position of another kind. It wrote nothing after this time.
+    Until(WallTime),
+    /// This principal may not read the position, or it is trimmed.
+    Unreadable,
 }
 
 impl Sources {
@@ -64,8 +67,10 @@ impl Sources {
     ) -> Result<Self> {
         let now = client.read_version().await?;
         let mut sources = Self { own_idle: own_idle.to_vec(), loaded_at: now.0, ..Self::default() };
-        scan(client, StreamId::CATALOG, Version::ZERO, now, |found| {
-            sources.apply(Entry::from_record(&found.record)?, found.position.version.0);
+        scan_batches(client, StreamId::CATALOG, Version::ZERO, now, |batch| {
+            for found in batch.records()? {
+                sources.apply(Entry::from_record(&found.record)?, batch);
+            }
             Ok(())
         })
         .await?;
@@ -101,10 +106,12 @@ impl Sources {
         let may_have_written =
             |other: &OtherSource| other.active.0 < last && other.active.1 > created;
         // If none ran then, the last commit is an import's or an application's.
-        let is_last_writer_known = self.others.values().any(|other| contains(other.active, last));
+        let mut readable = self.others.values().filter(|other| !matches!(other.progress, Progress::Unreadable));
+        let is_last_writer_known = readable.any(|other| contains(other.active, last));
         let mut coverage = Coverage::New;
         for (stream, other) in self.others.iter_mut().filter(|(_, other)| may_have_written(other)) {
-            let may_be_last = !is_last_writer_known || contains(other.active, last);
+            let has_run = contains(other.active, last) && !matches!(other.progress, Progress::Unreadable);
+            let may_be_last = has_run || !is_last_writer_known;
             // Without LSNs, any earlier writer may have had the same file.
             if !may_be_last && next.lsn.is_some() {
                 continue;
@@ -118,7 +125,8 @@ impl Sources {
                 {
                     return Ok(Coverage::Covered(other.name.clone()));
                 }
-                Progress::Unknown if may_be_last => {
+                Progress::Until(end) if is_later(next, *end) => {}
+                Progress::Until(_) | Progress::Unreadable if may_be_last => {
                     coverage = Coverage::Unknown(other.name.clone())
                 }
                 _ => {}
@@ -127,10 +135,11 @@ impl Sources {
         Ok(coverage)
     }
 
-    fn apply(&mut self, entry: Entry, version: u64) {
+    fn apply(&mut self, entry: Entry, batch: &Batch) {
+        let version = batch.version.0;
         let Some(name) = entry.name else {
             if let Some(removed) = self.others.get_mut(&entry.stream) {
-                (removed.active.1, removed.progress) = (version, Progress::Unknown);
+                (removed.active.1, removed.progress) = (version, Progress::Until(batch.commit_time));
             }
             return;
         };
@@ -155,8 +164,9 @@ impl Sources {
                     tracing::debug!("describing sources one by one: {error}");
                     requests.extend(streams.chunks(1));
                 }
-                // It counts as running, and `read_progress` meets the same error.
-                Err(error) if is_unreadable(error.code()) => {}
+                Err(error) if is_unreadable(error.code()) => {
+                    self.others.entry(streams[0]).and_modify(|other| other.progress = Progress::Unreadable);
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -173,21 +183,23 @@ impl Sources {
 }
 
 async fn read_progress(client: &Client, stream: StreamId) -> Result<Progress> {
-    let mut stored = None;
+    let mut progress = Progress::Unreadable;
     let read = async {
         let last = describe(client, stream).await?.last_version;
-        scan(client, stream, last.minus_saturating(1), last, |found| {
-            stored = Position::decode(&found.record.value).ok();
+        scan_batches(client, stream, last.minus_saturating(1), last, |batch| {
+            let stored = batch.records()?.pop().and_then(|found| Position::decode(&found.record.value).ok());
+            progress = match stored.filter(|position| position.format == Some(FORMAT)) {
+                Some(position) => Progress::At(Box::new(position)),
+                None => Progress::Until(batch.commit_time),
+            };
             Ok(())
         })
         .await
     };
     match read.await {
-        Err(error) if !client_code(&error).is_some_and(is_unreadable) => return Err(error),
-        _ => {}
+        Err(error) if !client_code(&error).is_some_and(is_unreadable) => Err(error),
+        _ => Ok(progress),
     }
-    let position = stored.filter(|position| position.format == Some(FORMAT));
-    Ok(position.map_or(Progress::Unknown, |position| Progress::At(Box::new(position))))
 }
 
 const fn is_unreadable(code: Code) -> bool {
@@ -199,6 +211,11 @@ fn has_passed(other: &Position, next: &Position) -> bool {
     let by_lsn = other.lsn.zip(next.lsn).map(|(other, next)| next <= other);
     let by_time = other.time_us.zip(next.time_us).map(|(other, next)| next <= other);
     by_lsn.or(by_time).is_some() && by_lsn != Some(false) && by_time != Some(false)
+}
+
+/// Whether the database committed the transaction after `end`, a time of the cluster's clock.
+fn is_later(next: &Position, end: WallTime) -> bool {
+    next.time_us.is_some_and(|time_us| time_us > (end.0 as i64).saturating_add(CLOCK_SKEW_US_MAX))
 }
 
 /// Whether two captures without LSNs begin with the same transaction, and the other one is longer.

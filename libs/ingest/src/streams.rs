@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use client::face::Client;
-use client::{Delivered, RecordRun, row, snapshot};
+use client::{Batch, Delivered, RecordRun, row, snapshot};
 use common::catalog::{Kind, check_name};
 use common::message::StreamState;
 use common::record::{Op, Record};
@@ -113,13 +113,23 @@ pub(crate) async fn scan_exact(
     through: Version,
     mut visit: impl FnMut(Delivered) -> Result<()>,
 ) -> Result<()> {
+    let visit = |batch: &Batch| batch.records()?.into_iter().try_for_each(&mut visit);
+    scan_batches(client, stream, after, through, visit).await
+}
+
+/// Like [`scan_exact`], with the records of one version at a time.
+pub(crate) async fn scan_batches(
+    client: &Client,
+    stream: StreamId,
+    after: Version,
+    through: Version,
+    mut visit: impl FnMut(&Batch) -> Result<()>,
+) -> Result<()> {
     let mut reached = after;
     let mut pull = client.pull([stream], reached).await?;
     while reached < through {
         let pulled = pull.next_until(through).await?;
-        for batch in pulled.batches.iter().filter(|batch| batch.version <= through) {
-            batch.records()?.into_iter().try_for_each(&mut visit)?;
-        }
+        pulled.batches.iter().filter(|batch| batch.version <= through).try_for_each(&mut visit)?;
         reached = pulled.through;
     }
     Ok(())

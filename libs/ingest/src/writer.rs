@@ -102,7 +102,9 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
             commit.record(stream, &record);
         }
         self.history.add(position.take_excess_gaps().into_iter().map(Fact::Gap));
-        self.history.write_into(&mut commit).await?;
+        if let Err(error) = self.history.write_into(&mut commit).await {
+            return self.flush().await.and(Err(error.context(origin)));
+        }
         self.pipeline.submit(origin, commit, bytes, position).await
     }
 

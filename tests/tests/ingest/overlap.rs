@@ -75,6 +75,43 @@ fn a_source_notices_what_another_has_stored_since_its_last_run() {
 }
 
 #[test]
+fn a_change_from_after_a_removal_is_new() {
+    let harness = Harness::start();
+    assert_committed(ingest(&harness, "a", timed([1])), 1);
+    trim(&harness, "t", 1);
+    harness.node.cli(&["ingest", "remove", "a"]);
+    assert_refused(ingest(&harness, "b", timed([2])), 1, TRIMMED);
+    assert_committed(ingest(&harness, "b", timed([2]).replace("2020-", "2200-")), 1);
+}
+
+#[test]
+fn imported_rows_neither_stop_a_source_nor_hide_its_trimmed_changes() {
+    let harness = Harness::start();
+    let import = |id: u64| {
+        let file = harness.file(&format!("{id}.csv"), format!("id,at\n{id},2019-01-01T00:00:00Z\n"));
+        harness.node.cli(&["import", &file, "--stream", "p/public.t", "--event-time", "at"]);
+    };
+    assert_committed(ingest(&harness, "ahead", of_table("u", timed([10]))), 1);
+    import(1);
+    trim(&harness, "t", 1);
+    assert_committed(ingest(&harness, "ahead", of_table("u", timed([11]))), 1);
+    assert_committed(ingest(&harness, "a", timed([1])), 1);
+    trim(&harness, "t", 1);
+    import(2);
+    assert_refused(ingest(&harness, "renamed", timed([1])), 1, PASSED);
+}
+
+#[test]
+fn files_may_begin_with_equal_changes() {
+    let harness = Harness::start();
+    for n in 1..=2 {
+        let file = capture([n]).replace(r#""value":2"#, r#""value":1"#);
+        assert_committed(ingest(&harness, &n.to_string(), file), 1);
+    }
+    assert_eq!(harness.numbers("p"), [1, 1]);
+}
+
+#[test]
 fn sources_with_separate_tables_do_not_stop_each_other() {
     let harness = Harness::start();
     for n in 1..=3 {

@@ -114,7 +114,7 @@ fn concurrent_import() -> Refusal {
     Refusal::new(Code::Conflict, detail)
 }
 
-fn total_rows(positions: &[Position]) -> u64 {
+pub(super) fn total_rows(positions: &[Position]) -> u64 {
     positions.iter().map(|position| position.prefix.rows).sum()
 }
 

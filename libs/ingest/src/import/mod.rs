@@ -223,6 +223,11 @@ impl Import {
     }
 }
 
+/// The rows that imports have put into a stream, trimmed or not.
+pub(crate) async fn imported_rows(client: &Client, stream: StreamId) -> Result<u64> {
+    Ok(ledger::total_rows(&retry(|| ledger::read(client, stream)).await?))
+}
+
 fn malformed(detail: impl Into<String>) -> Refusal {
     Refusal::new(Code::Malformed, detail)
 }

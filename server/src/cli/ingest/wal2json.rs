@@ -38,7 +38,7 @@ pub(crate) struct Wal2jsonArgs {
     /// Makes a new source name streams SCHEMA.TABLE even if the schema has a dot.
     #[arg(long)]
     keep_dotted_names: bool,
-    /// Stores changes although their streams already have them from another source.
+    /// Stores changes although their streams have them, or may have had them, from another source.
     #[arg(long)]
     allow_overlap: bool,
     #[command(flatten)]
