@@ -20,15 +20,17 @@
 //! 3. Every error says what to do about it ([`Error`]).
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "face")]
+pub mod async_client;
 mod audit;
 mod batch;
 #[cfg(feature = "face")]
 pub mod discovery;
 mod error;
-#[cfg(feature = "face")]
-pub mod face;
 pub mod handle;
 mod interactive;
+#[cfg(feature = "face")]
+mod released;
 pub mod row;
 pub mod session;
 mod slice;
@@ -37,15 +39,18 @@ mod transaction;
 mod view;
 mod view_key;
 
+#[cfg(feature = "face")]
+pub use async_client::{
+    Client, CommitFuture, ConnectError, ConnectOptions, Lane, LiveView, PendingTransaction, Pull,
+};
 pub use audit::AuditItem;
 pub use batch::{Batch, Block, Delivered, RecordRun};
 pub use common::table::{conflict_key, conflict_key_end};
 pub use error::Error;
-#[cfg(feature = "face")]
-pub use face::{
-    Client, CommitFuture, ConnectError, ConnectOptions, Lane, LiveView, PendingTransaction, Pull,
-};
 pub use interactive::ReadTransaction;
+#[cfg(feature = "face")]
+#[doc(hidden)]
+pub use released::*;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
 pub use slice::Slice;
 pub use transaction::{Repeat, Transaction};

@@ -1,93 +1,67 @@
-//! What all of Millrace shares: ids, versions, key ranges, transactions, blocks, messages, the wire codec,
-//! knobs, and the seams to clock, randomness, network, disk and register.
+//! The types and messages that all of Millrace shares. A role crate depends on this crate and on no other role.
 //!
-//! Roles meet only here. A role crate depends on this one and on no other role.
+//! | folder or module | contents |
+//! |---|---|
+//! | `data` | ids, times, key ranges, [`record`], [`transaction`], filters, [`catalog`], [`retention`] |
+//! | `cluster` | [`membership`], [`placement`], [`configuration`], key shards, the [`register`] |
+//! | [`message`], [`wire`] | the messages between roles and clients, and their encoding |
+//! | [`machine`], [`disk`] | the events and outputs of a state machine |
+//! | `knobs`, [`error`] | limits, and error codes |
+//! | `hooks` | notes for oracles and metrics, coverage probes, injected bugs |
+//! | `util` | backoff, random numbers, reordering, buffer pools |
+//! | `transport` | frames over QUIC or TCP, and TLS; only with the feature `quic` |
+//! | [`durable`] | creates directories with fsync |
 //!
-//! ```text
-//!  ids time range payload          words and numbers
-//!  record packed transaction       what clients commit and consumers get
-//!  filter time_range               which records a consumer wants
-//!  catalog retention               what the system itself keeps in streams
-//!  message/* wire                  what roles say to each other, and its bytes
-//!  machine disk register           the seams: events in, outputs out
-//!  knobs error note mark           limits, refusals, what oracles and metrics see
-//!  prng ordered gather backoff     small tools of the machines
-//!  cover                           sets of keys; a proxy's own writes
-//!  shares                          which resolver owns which keys, and when
-//!  pool                            large pieces of memory, used again
-//!  durable                         directory creation with fsync (shell code)
-//!  quic                            frames between processes (feature `quic`, shell code)
-//! ```
+//! Only the last two do I/O. The modules of the four folders are exported at the crate's root.
 #![forbid(unsafe_code)]
 
-pub mod ages;
-mod backoff;
-pub mod catalog;
-pub mod configuration;
-pub mod connectivity;
-mod cover;
+mod cluster;
+mod data;
 pub mod disk;
 pub mod durable;
 pub mod error;
-mod filter;
-mod gather;
-mod id_scope;
-mod ids;
-pub mod joined;
+mod hooks;
 mod knobs;
 pub mod machine;
-mod mark;
-pub mod membership;
 pub mod message;
-mod note;
-mod ordered;
-pub mod packed;
-mod payload;
-pub mod placement;
-mod plant;
-mod pool;
-mod prng;
-#[cfg(feature = "quic")]
-pub mod quic;
-mod range;
-pub mod record;
-pub mod register;
-pub mod retention;
+mod released;
+mod util;
 // Tokio has no sockets under loom, so the queue is checked without the rest of its module.
 #[cfg(all(test, loom))]
-#[path = "quic/tcp/queue.rs"]
+#[path = "transport/tcp/queue.rs"]
 mod send_queue;
-mod shares;
-pub mod table;
-mod time;
-mod time_range;
-pub mod transaction;
+#[cfg(feature = "quic")]
+pub mod transport;
 pub mod wire;
 
-pub use backoff::Backoff;
-pub use cover::{Cover, OwnWrites};
-pub use error::{Class, Code, Refusal};
-pub use filter::{FILTER_BYTES_MAX, FILTER_HEADERS_MAX, FILTER_PREFIXES_MAX, Filter};
-pub use gather::{Gather, Gathered};
-pub use id_scope::IdScope;
-pub use ids::{
+pub use cluster::shares::{SHARE_MOVES_MAX, Share, ShareMove, Shares};
+pub use cluster::{configuration, connectivity, joined, membership, placement, register};
+pub use data::cover::{Cover, OwnWrites};
+pub use data::filter::{FILTER_BYTES_MAX, FILTER_HEADERS_MAX, FILTER_PREFIXES_MAX, Filter};
+pub use data::id_scope::IdScope;
+pub use data::ids::{
     Endpoint, Epoch, IdempotencyId, Incarnation, NodeId, Offset, Peer, Position, RequestId, Role,
     SegmentId, Sequence, StreamId, Version,
 };
+pub use data::payload::Payload;
+pub use data::range::{KeyRange, RangeEnd, RangeError, Ranges};
+pub use data::time::{Time, WallTime};
+pub use data::time_range::{TimeKind, TimeRange};
+pub use data::{ages, catalog, packed, record, retention, table, transaction};
+pub use error::{Class, Code, Refusal};
+pub use hooks::bug::{GatewayBug, InjectedBug, InjectedBugs, LogBug};
+pub use hooks::mark::{Mark, Rarity};
+pub use hooks::note::Note;
 pub use knobs::{
     AUDIT_BYTES_WHEN_FULL, DOWNTIME_US_MAX, FENCE_JUMP_VERSIONS, KnobInfo, Knobs,
     LIFE_VERSIONS_MAX, VERSIONS_PER_DOWNTIME_US,
 };
 pub use machine::{Cx, Event, Halt, Output, Timer};
-pub use mark::{Mark, Rarity};
 pub use message::Message;
-pub use note::Note;
-pub use ordered::{Offer, Ordered};
-pub use payload::Payload;
-pub use plant::{GatewayPlant, LogPlant, Plant, Plants};
-pub use pool::{Lent, Pool};
-pub use prng::Prng;
-pub use range::{KeyRange, RangeEnd, RangeError, Ranges};
-pub use shares::{SHARE_MOVES_MAX, Share, ShareMove, Shares};
-pub use time::{Time, WallTime};
-pub use time_range::{TimeKind, TimeRange};
+#[doc(hidden)]
+pub use released::root::*;
+pub use util::backoff::Backoff;
+pub use util::gather::{Gather, Gathered};
+pub use util::ordered::{Offer, Ordered};
+pub use util::pool::{Lent, Pool};
+pub use util::prng::Prng;

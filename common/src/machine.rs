@@ -15,11 +15,11 @@
 //! 5. Events of a peer's earlier incarnation never come once a later one has been seen.
 
 use crate::disk::{DiskCompletion, DiskRequest};
-use crate::mark::Mark;
+use crate::hooks::mark::Mark;
+use crate::hooks::note::Note;
 use crate::message::Message;
-use crate::note::Note;
 use crate::register::{RegisterAnswer, RegisterRequest};
-use crate::{Endpoint, Epoch, Knobs, Peer, Plant, Prng, Time, WallTime};
+use crate::{Endpoint, Epoch, InjectedBug, Knobs, Peer, Prng, Time, WallTime};
 
 /// A timer of a machine; each machine numbers its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -149,8 +149,8 @@ impl Cx<'_> {
 
     /// Whether a planted bug is on: never, but in the simulator.
     #[must_use]
-    pub const fn planted(&self, plant: Plant) -> bool {
-        self.knobs.plants.is_active(plant)
+    pub const fn has_bug(&self, bug: InjectedBug) -> bool {
+        self.knobs.plants.is_active(bug)
     }
 
     /// Says that a rare branch was taken.

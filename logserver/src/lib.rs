@@ -15,10 +15,13 @@
 pub mod driver;
 pub mod format;
 mod log;
+mod released;
 mod role;
 pub mod salvage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use log::{LogSummary, least_bytes, open_read_only};
-pub use role::{LogServer, LogStatus, MendStatus, ScrubPass, ScrubStatus, Standing};
+#[doc(hidden)]
+pub use released::root::*;
+pub use role::{LogServer, LogStatus, RepairStatus, ScrubPass, ScrubStatus, Standing};

@@ -9,8 +9,7 @@ use common::message::{CommitKind, CommitOutcome, LogState, PushBlock};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
 use common::wire::FRAME_BYTES_MAX;
 use common::{
-    AUDIT_BYTES_WHEN_FULL, Code, Cx, KeyRange, Knobs, LogPlant, RangeEnd, Refusal, StreamId,
-    Version,
+    AUDIT_BYTES_WHEN_FULL, Code, Cx, KeyRange, Knobs, LogBug, RangeEnd, Refusal, StreamId, Version,
 };
 
 use crate::Proxy;
@@ -70,7 +69,7 @@ impl Proxy {
             room = room.min(AUDIT_BYTES_WHEN_FULL as usize - BLOCK_OVERHEAD_BYTES);
         }
         let is_altered =
-            cx.knobs.plants.is_active_in_log(LogPlant::VerdictAltered) && cx.rng.chance(1, 20);
+            cx.knobs.plants.is_active_in_log(LogBug::VerdictAltered) && cx.rng.chance(1, 20);
         let value = encode(header, &self.batches[place].transactions, room, is_altered);
         let at = blocks.partition_point(|(block, _)| block.stream < StreamId::AUDIT);
         blocks.insert(at, block(&value));
@@ -171,7 +170,7 @@ mod tests {
     use common::{IdempotencyId, Incarnation, NodeId, Peer, Ranges, RequestId, Role};
 
     use super::*;
-    use crate::door::{Charge, lane_broken};
+    use crate::admission::{Charge, lane_broken};
 
     #[test]
     fn records_are_encoded_as_in_the_fixture_of_format_1() {

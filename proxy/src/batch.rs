@@ -13,7 +13,7 @@ use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
 use common::{Cx, Endpoint, IdScope, Mark, ShareMove, Time, Version, WallTime};
 
-use crate::door::{Charge, lane_broken};
+use crate::admission::{Charge, lane_broken};
 use crate::push::Pushed;
 use crate::resolve::Resolution;
 use crate::{BATCH, Proxy};

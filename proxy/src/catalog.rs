@@ -27,7 +27,8 @@ use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pull, Pulled};
 use common::record::{Record, decode_records, records, sections};
 use common::retention::{CHANGES_MAX, Change, Subject, is_managed};
 use common::{
-    Code, Cx, Endpoint, Filter, Mark, Note, Plant, Refusal, RequestId, StreamId, Time, Version,
+    Code, Cx, Endpoint, Filter, InjectedBug, Mark, Note, Refusal, RequestId, StreamId, Time,
+    Version,
 };
 
 use crate::Proxy;
@@ -150,7 +151,7 @@ impl Proxy {
         match what_it_changes(&transaction) {
             Ok((definitions, changes)) => {
                 transaction.definitions = definitions;
-                if !cx.planted(Plant::RetentionUnordered) {
+                if !cx.has_bug(InjectedBug::RetentionUnordered) {
                     transaction.changes = changes;
                 }
             }

@@ -21,7 +21,7 @@ use common::message::ResolveTransaction;
 use common::retention::Change;
 use common::transaction::{id_key, stream_id_key, stream_name_key};
 use common::{
-    Cx, KeyRange, LIFE_VERSIONS_MAX, Mark, Plant, Ranges, SHARE_MOVES_MAX, Share, ShareMove,
+    Cx, InjectedBug, KeyRange, LIFE_VERSIONS_MAX, Mark, Ranges, SHARE_MOVES_MAX, Share, ShareMove,
     Shares, Version,
 };
 
@@ -41,7 +41,7 @@ impl Proxy {
                 "I6: {moved:?} comes with {version}, after {}",
                 self.shares.moved_at()
             );
-            let late = cx.planted(Plant::MoveTakenLate);
+            let late = cx.has_bug(InjectedBug::MoveTakenLate);
             let moved = if late { self.late_move.replace(moved) } else { Some(moved) };
             if let Some(moved) = moved {
                 self.shares.take(moved);
@@ -69,7 +69,7 @@ pub(crate) struct Cutter<'a> {
 
 impl<'a> Cutter<'a> {
     pub(crate) fn new(cx: &Cx<'_>, shares: &'a Shares, resolver: usize, version: Version) -> Self {
-        let newest_alone = cx.planted(Plant::NewestOwnerAlone);
+        let newest_alone = cx.has_bug(InjectedBug::NewestOwnerAlone);
         Self { shares, resolver, version, newest_alone }
     }
 

@@ -6,14 +6,14 @@
 
 use core::time::Duration;
 
-use common::{Cx, Mark, Plant};
+use common::{Cx, InjectedBug, Mark};
 
 use crate::{HEARTBEAT, Proxy, TICK};
 
 impl Proxy {
     pub(crate) fn arm_tick(&self, cx: &mut Cx<'_>) {
         let pause_us = (cx.knobs.retransmit_ms * 500).max(1);
-        let pause_us = if cx.planted(Plant::Storm) { 0 } else { pause_us };
+        let pause_us = if cx.has_bug(InjectedBug::Storm) { 0 } else { pause_us };
         cx.arm_after(TICK, Duration::from_micros(pause_us));
     }
 

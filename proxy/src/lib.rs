@@ -12,7 +12,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `door` | admission, limits, repeated requests, ordered lanes |
+//! | `admission` | admission, limits, repeated requests, ordered lanes |
 //! | `catalog` | the view of the stream names, and the gate that waits for it |
 //! | `batch` | Batching: what is gathered and when it closes; the batch and its phases |
 //! | `version` | Versioning: the pair of the sequencer |
@@ -42,13 +42,13 @@
 //! The pipeline is pumped after every event: a batch moves as far as it can, the oldest first.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod audit;
 mod batch;
 mod blocks;
 mod catalog;
 mod cut;
 mod degraded;
-mod door;
 mod ends;
 mod heartbeat;
 mod outcomes;
@@ -70,17 +70,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{CommitOutcome, EpochPlan};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, IdScope, Message, NodeId, Plant, Refusal, Role, ShareMove,
-    Shares, Time, Timer, Version,
+    Code, Cx, Endpoint, Epoch, Event, IdScope, InjectedBug, Message, NodeId, Refusal, Role,
+    ShareMove, Shares, Time, Timer, Version,
 };
 
 pub use batch::Phase;
 pub use status::{BatchStatus, LogServerStatus, ProxyStatus};
 pub use timing::{CommitStats, Histogram, LATENCY_BOUNDS_US};
 
+use admission::AdmissionControl;
 use batch::{Batch, Gathering};
 use catalog::CatalogView;
-use door::Door;
 use push::LogServer;
 use read_version::ReadVersions;
 use settle::Settlements;
@@ -109,7 +109,7 @@ pub struct Proxy {
     /// The recovery transaction's commit. It outlasts the leader's connection, unlike other outcomes: log
     /// servers would take a second version of the epoch as proof that it was published (I10).
     recovery_outcome: Option<CommitOutcome>,
-    door: Door,
+    admission: AdmissionControl,
     gathering: Gathering,
     /// Between version and reply, the oldest first; their numbers are dense.
     batches: VecDeque<Batch>,
@@ -152,7 +152,7 @@ impl Proxy {
             is_fenced: false,
             id_scope: IdScope::default(),
             recovery_outcome: None,
-            door: Door::default(),
+            admission: AdmissionControl::default(),
             gathering: Gathering::default(),
             batches: VecDeque::new(),
             next_number: 1,
@@ -213,7 +213,7 @@ impl Proxy {
         let minimum = self.plan.seats.configuration().min_replicas?;
         if self.plan.absent.is_empty()
             || self.plan.keeps_minimum(None)
-            || cx.planted(Plant::MinimumIgnored)
+            || cx.has_bug(InjectedBug::MinimumIgnored)
         {
             return None;
         }
@@ -307,7 +307,7 @@ impl Proxy {
         self.settlements.check(self.judged);
         self.shares.check();
         self.check_batches();
-        self.check_door();
+        self.check_admission();
         self.check_reads();
         self.check_catalog();
     }

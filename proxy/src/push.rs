@@ -16,7 +16,7 @@ use bytes::Bytes;
 use common::message::{
     Announce, CommitOutcome, Durable, EpochPlan, LogState, Push, PushAck, PushBlock,
 };
-use common::{Cx, Endpoint, Offset, Payload, Plant, StreamId, Time, Version, placement};
+use common::{Cx, Endpoint, InjectedBug, Offset, Payload, StreamId, Time, Version, placement};
 
 use crate::Proxy;
 use crate::batch::{Pair, Phase};
@@ -142,7 +142,7 @@ impl Proxy {
         };
         assert!(answered < pair.version, "{answered} is behind {}", pair.version);
         let share = &pushed.servers[server];
-        if cx.planted(Plant::NoEmptyPush) && share.blocks.is_empty() {
+        if cx.has_bug(InjectedBug::NoEmptyPush) && share.blocks.is_empty() {
             return;
         }
         let mut payload = Payload::new();
@@ -269,9 +269,13 @@ pub(crate) const fn is_committed(outcome: &CommitOutcome) -> bool {
 
 /// Who holds a stream, by their place among the plan's log servers.
 fn holders(cx: &Cx<'_>, plan: &EpochPlan, stream: StreamId) -> Vec<usize> {
-    if cx.planted(Plant::SharesMove) {
+    if cx.has_bug(InjectedBug::SharesMove) {
         let all: Vec<_> = plan.log_servers.iter().map(|server| server.node).collect();
         return placement::holders(stream, &plan.seats, &all, &[], plan.replication);
     }
-    if cx.planted(Plant::PreparedNotPushed) { plan.holders(stream) } else { plan.receivers(stream) }
+    if cx.has_bug(InjectedBug::PreparedNotPushed) {
+        plan.holders(stream)
+    } else {
+        plan.receivers(stream)
+    }
 }

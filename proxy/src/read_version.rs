@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use common::message::{Confirm, Confirmed, ReadVersionReply, ReadVersionRequest, Refused};
 use common::{
-    Code, Cx, Endpoint, Gather, Gathered, Note, Peer, Plant, Refusal, RequestId, Role, Time,
+    Code, Cx, Endpoint, Gather, Gathered, InjectedBug, Note, Peer, Refusal, RequestId, Role, Time,
     Version,
 };
 
@@ -114,11 +114,13 @@ impl Proxy {
             Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS)
         } else {
             let (client, request) = (from, request.request);
-            if cx.planted(Plant::ReadUnproven) {
+            if cx.has_bug(InjectedBug::ReadUnproven) {
                 let version = self.known_committed;
                 return cx.send(client, self.plan.epoch, ReadVersionReply { request, version });
             }
-            if let (true, Some(round)) = (cx.planted(Plant::StaleRound), &mut self.reads.round) {
+            if let (true, Some(round)) =
+                (cx.has_bug(InjectedBug::StaleRound), &mut self.reads.round)
+            {
                 return round.askers.push_back(Asker::Client { client, request, asked: cx.now });
             }
             return self.reads.ask(Asker::Client { client, request, asked: cx.now });
@@ -150,7 +152,7 @@ impl Proxy {
         let server_count = self.log_servers.len();
         // The next recovery locks all but fewer than this of them.
         let enough = self.plan.confirmations_needed();
-        let enough = if cx.planted(Plant::ConfirmedByOne) { 1 } else { enough };
+        let enough = if cx.has_bug(InjectedBug::ConfirmedByOne) { 1 } else { enough };
         self.reads.number += 1;
         self.reads.round = Some(Round {
             number: self.reads.number,

@@ -1,7 +1,7 @@
 //! Replying: in version order, each client hears what became of its request, and what it took is given back.
 
 use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest};
-use common::{Cx, Endpoint, Note, Plant, Position};
+use common::{Cx, Endpoint, InjectedBug, Note, Position};
 
 use crate::Proxy;
 use crate::batch::{Batch, Phase, Transaction};
@@ -13,7 +13,7 @@ impl Proxy {
     pub(crate) fn reply_ready(&mut self, cx: &mut Cx<'_>) {
         let mut has_replied = false;
         while self.is_oldest_durable()
-            || (cx.planted(Plant::OneLogMissing) && self.is_oldest_almost_durable())
+            || (cx.has_bug(InjectedBug::OneLogMissing) && self.is_oldest_almost_durable())
         {
             let mut batch = self.batches.pop_front().expect("just seen");
             batch.enter(Phase::Replying, cx.now);
@@ -33,7 +33,7 @@ impl Proxy {
         };
         assert!(
             self.replied < pair.version
-                && (pair.version <= self.known_committed || cx.planted(Plant::OneLogMissing)),
+                && (pair.version <= self.known_committed || cx.has_bug(InjectedBug::OneLogMissing)),
             "I3: {} after {}, known committed {}",
             pair.version,
             self.replied,
@@ -65,11 +65,11 @@ impl Proxy {
         outcome: CommitOutcome,
     ) {
         let Transaction { client, request, charge, .. } = transaction;
-        self.door.give_back(charge);
+        self.admission.give_back(charge);
         if request.kind == CommitKind::Recovery && is_committed(&outcome) {
             self.recovery_outcome = Some(outcome.clone());
         }
-        if !self.door.settle(client, request.request, &outcome) {
+        if !self.admission.settle(client, request.request, &outcome) {
             return self.break_lane_of(cx, client, &request, &outcome);
         }
         match &outcome {

@@ -6,7 +6,7 @@
 use core::time::Duration;
 
 use common::message::{CommitProbe, CommitProbeReply};
-use common::{Cx, Endpoint, Mark, NodeId, Plant, Role, Time};
+use common::{Cx, Endpoint, InjectedBug, Mark, NodeId, Role, Time};
 
 use crate::Proxy;
 use crate::batch::Phase;
@@ -22,7 +22,7 @@ impl Proxy {
         for place in 0..self.batches.len() {
             let batch = &self.batches[place];
             let bytes: u64 = batch.transactions.iter().map(|one| one.charge.bytes()).sum();
-            let is_large = bytes >= PROBED_BYTES_MIN && !cx.planted(Plant::PushRepeated);
+            let is_large = bytes >= PROBED_BYTES_MIN && !cx.has_bug(InjectedBug::PushRepeated);
             let doublings = if is_large { batch.resend_count.min(RESEND_DOUBLINGS_MAX) } else { 0 };
             if cx.now.since(batch.sent_at)
                 < Duration::from_millis(cx.knobs.retransmit_ms << doublings)

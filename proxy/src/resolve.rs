@@ -10,13 +10,14 @@
 use bytes::BytesMut;
 use common::message::{CommitOutcome, Resolve, Resolved, Settlement, Verdict};
 use common::{
-    Code, Cx, Endpoint, Gather, Gathered, Mark, Note, OwnWrites, Plant, Refusal, Shares, Version,
+    Code, Cx, Endpoint, Gather, Gathered, InjectedBug, Mark, Note, OwnWrites, Refusal, Shares,
+    Version,
 };
 
 use crate::Proxy;
+use crate::admission::lane_broken;
 use crate::batch::{Pair, Phase, Transaction};
 use crate::cut::{ARENA_BYTES_USUAL, Cutter, system_keys, with_keys};
-use crate::door::lane_broken;
 
 /// A batch at the resolvers.
 #[derive(Clone, Debug)]
@@ -184,7 +185,7 @@ fn combine(
     own: &mut OwnWrites,
     version: Version,
 ) -> Option<CommitOutcome> {
-    let heard = if cx.planted(Plant::FirstVerdict) { 1 } else { usize::MAX };
+    let heard = if cx.has_bug(InjectedBug::FirstVerdict) { 1 } else { usize::MAX };
     let request = &transaction.request;
     let (mut is_conflict, mut is_left, mut ranges) = (false, false, Vec::new());
     for (resolver, resolved) in resolution.answers.answered().take(heard) {
@@ -204,7 +205,7 @@ fn combine(
     }
     // A report names all, also what a resolver with a conflict of its own left out.
     let wants_own = is_left || (is_conflict && request.report_conflicts);
-    if wants_own && !cx.planted(Plant::OwnIgnored) {
+    if wants_own && !cx.has_bug(InjectedBug::OwnIgnored) {
         let met = own_conflicts(transaction, own);
         if is_left {
             cx.mark(if met.is_empty() { Mark::OwnConflictVoid } else { Mark::OwnConflict });

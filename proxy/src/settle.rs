@@ -19,7 +19,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use common::message::{Settle, Settlement};
-use common::{Cx, Mark, OwnWrites, Plant, Time, Version};
+use common::{Cx, InjectedBug, Mark, OwnWrites, Time, Version};
 
 use crate::Proxy;
 use crate::batch::Phase;
@@ -139,7 +139,8 @@ impl Proxy {
         let patience = Duration::from_millis(cx.knobs.retransmit_ms);
         let now = cx.now;
         let is_late = |one: &Unconfirmed| now.since(one.since) >= patience;
-        if !self.settlements.unconfirmed.iter().any(is_late) || cx.planted(Plant::NeverSettleAgain)
+        if !self.settlements.unconfirmed.iter().any(is_late)
+            || cx.has_bug(InjectedBug::NeverSettleAgain)
         {
             return;
         }

@@ -13,7 +13,7 @@ use common::catalog::{Catalog, Kind};
 use common::record::{Op, borrowed_records, records};
 use common::retention::{Change, Policy, Subject, Value, is_managed};
 use common::table::{check_record, conflict_key, conflict_key_end};
-use common::{Code, Cx, KeyRange, Knobs, LogPlant, RangeEnd, Ranges, Refusal, StreamId};
+use common::{Code, Cx, KeyRange, Knobs, LogBug, RangeEnd, Ranges, Refusal, StreamId};
 
 use crate::batch::Transaction;
 
@@ -44,7 +44,7 @@ pub(crate) fn enforce(
         }
         start += bytes;
     }
-    if !cx.knobs.plants.is_active_in_log(LogPlant::TableWritesUndeclared) {
+    if !cx.knobs.plants.is_active_in_log(LogBug::TableWritesUndeclared) {
         writes.merge_into(&mut request.writes);
     }
     Ok(())

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 use cli_support::toml_file;
 use common::joined::NODE_ID_MAX;
-use common::quic;
+use common::transport;
 use common::{Knobs, NodeId, quic::tls::Identity};
 use sequencer::leader::Topology;
 use serde::Deserialize;
@@ -318,7 +318,8 @@ fn nodes(raw: Vec<RawNode>, directory: &Path) -> Result<Vec<DefinedNode>, Defini
             if !is_address(&node.address) || !addresses.insert(node.address.clone()) {
                 return Err(DefinitionError::Address(node.address));
             }
-            let tls_name = node.tls_name.unwrap_or_else(|| quic::host(&node.address).to_owned());
+            let tls_name =
+                node.tls_name.unwrap_or_else(|| transport::host(&node.address).to_owned());
             if !is_name(&tls_name) || node.label.len() > NAME_BYTES_MAX {
                 let what = format!(
                     "{id}: `tls_name` ({} bytes) must have 1 to {NAME_BYTES_MAX} bytes, and \

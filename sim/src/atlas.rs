@@ -167,7 +167,7 @@ impl Atlas {
     }
 
     /// A node has mended something: it may be harmed again wherever nothing that it holds is harmed now.
-    pub fn mended(&mut self, node: NodeId, disk: &Disk) {
+    pub fn repaired(&mut self, node: NodeId, disk: &Disk) {
         let pages: BTreeSet<_> = disk.harmed().chain(disk.misdirection()).collect();
         let frames = self.frames.get(&node);
         let still: BTreeSet<u64> = pages

@@ -124,7 +124,7 @@ fn of_the_meta_slots_the_older_one_is_harmed() {
 }
 
 #[test]
-fn who_has_mended_all_of_a_window_leaves_it_to_others() {
+fn who_has_repaired_all_of_a_window_leaves_it_to_others() {
     let mut bench = Bench::new(2);
     for node in NODES {
         for (place, version) in [5, 6, 7].iter().enumerate() {
@@ -144,7 +144,7 @@ fn who_has_mended_all_of_a_window_leaves_it_to_others() {
         let content = bench.disks[&one].peek(FIRST, page * PAGE_BYTES, PAGE_BYTES).unwrap();
         let (offset, data) = (page * PAGE_BYTES, content.into());
         bench.run(one, DiskOp::Write { file: FIRST, offset, data, durable: true });
-        bench.atlas.mended(one, &bench.disks[&one]);
+        bench.atlas.repaired(one, &bench.disks[&one]);
     };
     heal(&mut bench, 2);
     assert!(bench.victims(other).is_empty());

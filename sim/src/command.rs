@@ -51,8 +51,8 @@ enum Verb {
         #[arg(long)]
         edits: Option<String>,
         /// The planted bug to switch on, e.g. P04
-        #[arg(long)]
-        plant: Option<String>,
+        #[arg(long, alias = "plant")]
+        bug: Option<String>,
         /// As in `run`
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
         damage: bool,
@@ -158,8 +158,8 @@ impl Command {
         match self.verb {
             Verb::Run(args) => batch::run_seeds(&args),
             Verb::Soak(args) => batch::soak(&args),
-            Verb::Replay { seed, trace, html, edits, plant, damage, clients } => {
-                match replay_options(edits.as_deref(), plant.as_deref()) {
+            Verb::Replay { seed, trace, html, edits, bug, damage, clients } => {
+                match replay_options(edits.as_deref(), bug.as_deref()) {
                     Ok(options) => replay(
                         Mode::new(clients),
                         seed,
@@ -184,12 +184,12 @@ impl Command {
     }
 }
 
-fn replay_options(edits: Option<&str>, plant: Option<&str>) -> Result<Options, String> {
+fn replay_options(edits: Option<&str>, bug: Option<&str>) -> Result<Options, String> {
     let edits: Edits = match edits {
         Some(text) => serde_json::from_str(text).map_err(|error| format!("edits: {error}"))?,
         None => Edits::default(),
     };
-    let plants = bugs::plant_named(plant)?;
+    let plants = bugs::bug_named(bug)?;
     Ok(Options { edits, plants, with_text: true, without_damage: false })
 }
 

@@ -7,7 +7,7 @@
 //! | another node's | halts as `foreign_log` | `O7.foreign` |
 //! | with a failed barrier | halts | `I7.durable` |
 //!
-//! Log servers mend single blocks from each other (`crate::mends`). What ends a node the simulator puts
+//! Log servers mend single blocks from each other (`crate::repairs`). What ends a node the simulator puts
 //! right, as an operator would.
 
 use common::machine::Halt;

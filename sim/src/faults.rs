@@ -11,7 +11,9 @@ use crate::world::Isolation;
 
 mod strike;
 
-pub use self::strike::{Later, Struck, has_heir, strike};
+pub use self::strike::{Later, Struck, has_replacement, strike};
+#[doc(hidden)]
+pub use crate::released::faults::*;
 
 const MS: u64 = 1_000_000;
 /// Wall clocks are set by up to ten seconds, or by up to ten days.

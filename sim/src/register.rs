@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn every_question_has_one_answer_and_an_indeterminate_write_may_have_happened() {
+    fn every_request_has_one_answer_and_an_indeterminate_write_may_have_happened() {
         let profile = RegisterProfile { lost_ppm: 500_000, ..RegisterProfile::default() };
         let (mut happened, mut not) = (0, 0);
         for seed in 0..200 {

@@ -32,7 +32,8 @@ use common::machine::Halt;
 use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
 use common::{
-    Code, Endpoint, Incarnation, Mark, NodeId, Note, Peer, Plants, Prng, RequestId, Role, Version,
+    Code, Endpoint, Incarnation, InjectedBugs, Mark, NodeId, Note, Peer, Prng, RequestId, Role,
+    Version,
 };
 
 pub use self::async_clients::{run_kafka, run_tables};
@@ -48,10 +49,10 @@ use crate::disk::Crash;
 use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
 use crate::kafka::Workload;
-use crate::mends;
 use crate::observe::{ConsumerId, Observation};
 use crate::oracle::{Oracles, Probe, Violation};
 use crate::random::Randomness;
+use crate::repairs;
 use crate::swarm::Config;
 use crate::workload::{FIRST_CLIENT, Shared, SharedHandle};
 use crate::world::{Happened, World};
@@ -88,7 +89,7 @@ pub struct Options {
     /// Keep the text of the trace.
     pub with_text: bool,
     /// Bugs that the roles have.
-    pub plants: Plants,
+    pub plants: InjectedBugs,
     /// What is left out of the run.
     pub edits: Edits,
     /// No bit rot, latent errors and misdirected writes.
@@ -207,7 +208,7 @@ struct Run {
     /// Where reads that are under way may bring what was damaged.
     repaired: BTreeSet<NodeId>,
     /// When each node has mended something last.
-    mended: BTreeMap<NodeId, Moment>,
+    block_repaired_at: BTreeMap<NodeId, Moment>,
     /// The present window of the storm rule: its start, and the events before it.
     window: (Moment, u64),
     /// What a wake-up number stands for.
@@ -298,7 +299,7 @@ impl Run {
             register_backups: Vec::new(),
             struck: BTreeMap::new(),
             repaired: BTreeSet::new(),
-            mended: BTreeMap::new(),
+            block_repaired_at: BTreeMap::new(),
             window: (Moment::ZERO, 0),
             later: BTreeMap::new(),
             next_turn: 0,
@@ -352,7 +353,7 @@ impl Run {
             let last = run.world.register_state().generations.pop();
             let absent = last.map_or_else(Vec::new, |last| last.absent);
             let is_given_up = |node: &NodeId| {
-                run.world.lost() == Some(*node) && !faults::has_heir(&run.world, *node)
+                run.world.lost() == Some(*node) && !faults::has_replacement(&run.world, *node)
             };
             absent.iter().all(is_given_up)
         })?;
@@ -361,8 +362,8 @@ impl Run {
             self.until_disks_are_repaired()?;
         }
         // Somebody reads all logs through, and what is damaged is mended from who has it whole.
-        let mended = self.until("mends", LIVENESS_MS, |run| run.unmended().is_none());
-        mended.map_err(|violation| match self.unmended() {
+        let repaired = self.until("mends", LIVENESS_MS, |run| run.unrepaired().is_none());
+        repaired.map_err(|violation| match self.unrepaired() {
             Some(detail) => Violation { rule: "O7.rotten", detail },
             None => violation,
         })?;
@@ -424,7 +425,7 @@ impl Run {
             }
             self.drive_test()?;
             // A planted bug is for the oracles to find: a role's own check would come first.
-            if self.config.knobs.plants == Plants::NONE {
+            if self.config.knobs.plants == InjectedBugs::NONE {
                 self.world.check_states();
             }
             self.judge_pace()?;
@@ -591,17 +592,17 @@ impl Run {
                 let mut condition = self.condition(node);
                 let now = self.world.now();
                 let is_late = |at: &Moment| now.0 - at.0 < LATE_READ_MS * MS;
-                condition.is_harmed |=
-                    self.repaired.contains(&node) || self.mended.get(&node).is_some_and(is_late);
+                condition.is_harmed |= self.repaired.contains(&node)
+                    || self.block_repaired_at.get(&node).is_some_and(is_late);
                 damage::judge_note(from, note, condition)?;
                 *self.struck.entry("noticed.corrupt_block").or_default() += 1;
             }
             Note::Mended { stream, version, .. } => {
-                self.mended.insert(node, self.world.now());
+                self.block_repaired_at.insert(node, self.world.now());
                 let disk = self.world.disk(node);
                 let eyes = (&self.atlas, disk, &self.oracles);
-                mends::judge(node, *stream, *version, eyes)?;
-                self.atlas.mended(node, disk);
+                repairs::judge(node, *stream, *version, eyes)?;
+                self.atlas.repaired(node, disk);
                 *self.struck.entry("noticed.mended").or_default() += 1;
             }
             _ => {}
@@ -610,13 +611,13 @@ impl Run {
     }
 
     /// A damaged block that could have been mended.
-    fn unmended(&self) -> Option<String> {
+    fn unrepaired(&self) -> Option<String> {
         // Who has left its seat mends nothing: its heir has the share.
         let last = self.world.register_state().generations.pop();
         let nodes = last.map_or_else(Vec::new, |last| last.log_servers);
         let disk = |node: NodeId| self.world.disk(node);
         let damaged = nodes.iter().flat_map(|node| {
-            let blocks = mends::damaged(*node, &self.atlas, disk(*node)).into_iter();
+            let blocks = repairs::damaged(*node, &self.atlas, disk(*node)).into_iter();
             blocks.map(|block| (*node, block))
         });
         let wanted =
@@ -626,7 +627,7 @@ impl Run {
             let others = nodes.iter().filter(|other| *other != node);
             others
                 .into_iter()
-                .any(|other| mends::has_whole(*other, stream, version, &self.atlas, disk(*other)))
+                .any(|other| repairs::has_whole(*other, stream, version, &self.atlas, disk(*other)))
         });
         let (node, block) = mendable.next()?;
         Some(format!("{} at {} on {node}, {:?}", block.stream, block.version, block.file))

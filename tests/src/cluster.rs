@@ -10,8 +10,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use client::face::{Client, ConnectOptions};
-use common::quic::tls::{DEVELOPMENT_NAME, make_development_cluster};
+use client::async_client::{Client, ConnectOptions};
+use common::transport::tls::{DEVELOPMENT_NAME, make_development_cluster};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use client::face::{Client, ConnectOptions};
+use client::async_client::{Client, ConnectOptions};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

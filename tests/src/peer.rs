@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::message::Hello;
-use common::quic::{Lane, PROTOCOLS};
+use common::transport::{Lane, PROTOCOLS};
 use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN};
 use common::{Endpoint, Epoch, Incarnation, Message, NodeId, Role};
 use quinn::crypto::rustls::QuicClientConfig;

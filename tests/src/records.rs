@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::face::{Client, Pull};
+use client::async_client::{Client, Pull};
 use common::{Offset, Position, StreamId, Version};
 
 /// One record and its places.

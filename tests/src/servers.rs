@@ -21,7 +21,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use common::quic::tls::{ClientTls, Development, Identity};
+use common::transport::tls::{ClientTls, Development, Identity};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use client::face::Client;
+use client::async_client::Client;
 use client::{Error, Transaction};
 use common::message::{
     Announce, CommitKind, CommitOutcome, CommitRequest, Confirm, Hello, Lock, Message, Pull, Push,
     Recruited, SectionEntry, Status, VersionRequest,
 };
-use common::quic::{CloseCode, Lane};
 use common::record::Record;
+use common::transport::{CloseCode, Lane};
 use common::wire::{self, Envelope, FRAME_BYTES_MAX, PROTOCOL};
 use common::{
     Code, Endpoint, Epoch, Filter, KeyRange, NodeId, Payload, Ranges, RequestId, Role, StreamId,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, StreamId, Version};
 use serde_json::Value;
 use tests::{Cluster, Roles, Site, run};

@@ -14,10 +14,10 @@ use std::thread;
 use std::time::Duration;
 
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::message::{Hello, NodeHello};
-use common::quic::tls::make_development_cluster;
-use common::quic::{CloseCode, Lane};
+use common::transport::tls::make_development_cluster;
+use common::transport::{CloseCode, Lane};
 use common::{Code, NodeId, StreamId, Version};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;

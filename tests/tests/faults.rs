@@ -31,7 +31,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use client::face::{Client, LiveView};
+use client::async_client::{Client, LiveView};
 use client::{Committed, Error, Transaction};
 use common::{Code, Prng, StreamId, Version};
 use serde_json::Value;

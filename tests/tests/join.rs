@@ -4,7 +4,7 @@
 use std::fs;
 
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::StreamId;
 use tests::{Cluster, Records, Roles, run};
 
@@ -35,7 +35,7 @@ fn without_spare() -> Roles {
 }
 
 #[test]
-fn a_node_that_joins_inherits_a_seat_and_clients_see_nothing() {
+fn a_node_that_joins_inherits_a_slot_and_clients_see_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::serving(directory.path(), without_spare());
     let (client, streams) = run(async {

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use client::face::{Client, CommitFuture};
+use client::async_client::{Client, CommitFuture};
 use client::{Committed, Error, Transaction};
 use common::{Code, IdempotencyId, Prng, StreamId, Version};
 use tests::{Node, Records, SMALL_FILES, millrace, run};

@@ -6,7 +6,7 @@ mod recover;
 use std::fs;
 
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::StreamId;
 use tests::{Cluster, Records, Roles, run};
 
@@ -74,8 +74,8 @@ fn after_a_log_server_is_lost_and_repaired_a_second_one_can_be_lost() {
     assert_eq!(removed.code, Some(0), "{removed:?}");
     let told = removed.one_json();
     assert_eq!(told["seat_passed_on"], true, "{told}");
-    let seated = told["log_servers"].as_array().unwrap();
-    assert!(seated.iter().any(|node| node == "n4") && seated.len() == 3, "{told}");
+    let assigned = told["log_servers"].as_array().unwrap();
+    assert!(assigned.iter().any(|node| node == "n4") && assigned.len() == 3, "{told}");
 
     lose(&mut cluster, 3);
     run(async {
@@ -124,7 +124,7 @@ fn logs_that_were_emptied_one_after_the_other_are_filled_from_the_others() {
 }
 
 #[test]
-fn a_drained_leader_gives_up_its_roles_and_its_seat_and_clients_see_nothing() {
+fn a_drained_leader_gives_up_its_roles_and_its_slot_and_clients_see_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::serving(directory.path(), with_spare());
     let leader = cluster.leader(1);

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use client::face::Client;
+use client::async_client::Client;
 use client::{Committed, Transaction};
 use common::{Code, FENCE_JUMP_VERSIONS, IdempotencyId, StreamId, Version};
 use serde_json::Value;

@@ -6,7 +6,7 @@ mod deletion;
 
 use std::time::Duration;
 
-use client::face::Client;
+use client::async_client::Client;
 use client::{CursorStart, NewCursor, Transaction};
 use common::ages::VersionAges;
 use common::message::Place;

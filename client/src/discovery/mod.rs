@@ -7,13 +7,13 @@ pub mod toml_file;
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
-use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, Identity, TlsError};
+use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Development, Identity, TlsError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use self::layout::{ADDRESS_FILE, CLIENT_FILE, DEFINITION_FILE, development_tls};
-use crate::face::{Client, ConnectError, ConnectOptions};
+use crate::async_client::{Client, ConnectError, ConnectOptions};
 
 /// How often the files of a starting node are checked.
 const START_POLL: Duration = Duration::from_millis(20);

@@ -11,9 +11,9 @@ use common::retention::{Change, Policy};
 use common::{Code, Cx, LIFE_VERSIONS_MAX, Refusal, StreamId, Version};
 
 use super::deletion::Deletion;
-use super::errand::{Errand, Work};
+use super::operation::{Operation, Work};
 use super::pull::{PullFrom, PullerId, Waiter};
-use super::question::Ask;
+use super::request::Ask;
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
 use crate::{Error, Transaction};
 
@@ -42,7 +42,7 @@ pub(super) struct CatalogWork {
     attempts: u32,
 }
 
-impl Errand {
+impl Operation {
     pub(super) fn catalog(call: CallId, want: Want) -> Self {
         let work = CatalogWork {
             want,
@@ -97,7 +97,7 @@ impl Session {
         self.submit(
             cx,
             call,
-            Task::Errand(Errand::catalog(call, Want::Create(name.to_owned(), kind))),
+            Task::Operation(Operation::catalog(call, Want::Create(name.to_owned(), kind))),
         );
     }
 
@@ -107,15 +107,15 @@ impl Session {
     }
 
     pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Errand { work: Work::Catalog(work), deadline, is_asking, .. }) =
-            self.errands.get_mut(&key)
+        let Some(Operation { work: Work::Catalog(work), deadline, is_asking, .. }) =
+            self.operations.get_mut(&key)
         else {
             panic!("{key:?} is not about the catalog");
         };
         let Some(read_version) = work.read_version else {
             *is_asking = true;
             let deadline = Some(*deadline);
-            self.ask(cx, Owner::Errand(key), Ask::ReadVersion, deadline);
+            self.ask(cx, Owner::Operation(key), Ask::ReadVersion, deadline);
             return true;
         };
         if self.catalog.through < read_version {
@@ -127,17 +127,17 @@ impl Session {
             Want::List => {
                 let all = self.catalog.catalog.iter();
                 let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
-                self.finish_errand(key, Ok(Answer::Streams(streams)));
+                self.finish_operation(key, Ok(Answer::Streams(streams)));
             }
             Want::ListDeleted => {
                 let all = self.catalog.catalog.deleted();
                 let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
-                self.finish_errand(key, Ok(Answer::Streams(streams)));
+                self.finish_operation(key, Ok(Answer::Streams(streams)));
             }
             Want::Delete(_) => self.place_deletion(cx, key, read_version),
             Want::Resolve(name) => {
                 let found = self.catalog.catalog.find(&name);
-                self.finish_errand(key, Ok(Answer::Resolved(found)));
+                self.finish_operation(key, Ok(Answer::Resolved(found)));
             }
             Want::Create(name, kind) => self.define(cx, key, name, kind, read_version),
         }
@@ -157,10 +157,10 @@ impl Session {
                 Code::StreamExists,
                 format!("stream {name:?} already exists as {stream}"),
             );
-            return self.finish_errand(key, Err(error));
+            return self.finish_operation(key, Err(error));
         }
         let stream = self.catalog.catalog.next_id();
-        if let Some(Errand { work: Work::Catalog(work), .. }) = self.errands.get_mut(&key) {
+        if let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get_mut(&key) {
             work.defining = stream;
         }
         let mut transaction = Transaction::new();
@@ -186,28 +186,28 @@ impl Session {
         transaction.read_version(read_version);
         let sealed = match transaction.seal(cx.knobs) {
             Ok(sealed) => sealed,
-            Err(error) => return self.finish_errand(key, Err(error)),
+            Err(error) => return self.finish_operation(key, Err(error)),
         };
-        let errand = self.errands.get_mut(&key).expect("the caller has looked it up");
-        let Work::Catalog(work) = &mut errand.work else { panic!("{key:?} defines a stream") };
+        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        let Work::Catalog(work) = &mut operation.work else { panic!("{key:?} defines a stream") };
         work.is_committing = true;
-        errand.is_asking = true;
-        let deadline = errand.deadline;
+        operation.is_asking = true;
+        let deadline = operation.deadline;
         self.bytes += sealed.bytes;
         let began = self.call_start(cx);
-        self.start_commit(cx, Owner::Errand(key), None, sealed, (deadline, began));
+        self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
     }
 
     /// The definition, or the change of a retention, has its verdict.
-    pub(super) fn handle_errand_committed(
+    pub(super) fn handle_operation_committed(
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
         result: Result<Answer, Error>,
     ) {
-        let Some(errand) = self.errands.get_mut(&key) else { return };
-        errand.is_asking = false;
-        let Work::Catalog(work) = &mut errand.work else {
+        let Some(operation) = self.operations.get_mut(&key) else { return };
+        operation.is_asking = false;
+        let Work::Catalog(work) = &mut operation.work else {
             return self.handle_retention_committed(cx, key, result);
         };
         work.is_committing = false;
@@ -218,16 +218,16 @@ impl Session {
         match result {
             Ok(_) => {
                 let stream = work.defining;
-                self.finish_errand(key, Ok(Answer::Created(stream)));
+                self.finish_operation(key, Ok(Answer::Created(stream)));
             }
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists)
                     && work.attempts < DEFINE_ATTEMPTS_MAX =>
             {
                 work.read_version = None;
-                self.retry_errand(cx, key);
+                self.retry_operation(cx, key);
             }
-            Err(error) => self.finish_errand(key, Err(error)),
+            Err(error) => self.finish_operation(key, Err(error)),
         }
     }
 
@@ -285,15 +285,15 @@ impl Session {
             }
         }
         let waiting: Vec<Key> = self
-            .errands
+            .operations
             .iter()
-            .filter(|(_, errand)| matches!(errand.work, Work::Catalog(_)))
+            .filter(|(_, operation)| matches!(operation.work, Work::Catalog(_)))
             .map(|(key, _)| *key)
             .collect();
         match taken {
             Ok(()) => {
                 for key in waiting {
-                    self.ready.insert(Item::Errand(key));
+                    self.ready.insert(Item::Operation(key));
                 }
                 if self.pullers.iter().any(|(id, of)| of.ends_at_deletion && self.is_pulling(*id)) {
                     self.watch_catalog(cx);
@@ -304,9 +304,9 @@ impl Session {
                     self.close_puller(cx, puller);
                 }
                 for key in waiting {
-                    let errand = &self.errands[&key];
-                    if !errand.is_asking {
-                        self.finish_errand(key, Err(error.clone()));
+                    let operation = &self.operations[&key];
+                    if !operation.is_asking {
+                        self.finish_operation(key, Err(error.clone()));
                     }
                 }
             }

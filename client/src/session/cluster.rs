@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Numbers of commit requests are dense for each connection and proxy, from 1 (I15). All other requests share
-//! one space from [`QUESTION_NUMBERS`] on, so that a refusal, which names only a number, is never ambiguous.
+//! one space from [`REQUEST_NUMBERS`] on, so that a refusal, which names only a number, is never ambiguous.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use common::{
 use super::Key;
 
 /// The first number of requests that are no commits.
-pub(super) const QUESTION_NUMBERS: u64 = 1 << 62;
+pub(super) const REQUEST_NUMBERS: u64 = 1 << 62;
 
 #[derive(Clone, Debug, Default)]
 struct Channel {
@@ -225,7 +225,7 @@ impl Cluster {
         let link = self.links.get_mut(&proxy.node).expect("only a connected proxy is picked");
         let channel = link.channels.entry(proxy.role).or_default();
         channel.last += 1;
-        assert!(channel.last < QUESTION_NUMBERS, "{} commits on one connection", channel.last);
+        assert!(channel.last < REQUEST_NUMBERS, "{} commits on one connection", channel.last);
         let number = RequestId(channel.last);
         channel.outstanding.insert(number, key);
         (number, channel.outstanding.first_key_value().map_or(number, |(first, _)| *first))
@@ -256,7 +256,7 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use common::membership::Seats;
+    use common::membership::SlotMap;
     use common::{Incarnation, Version};
 
     use super::*;
@@ -282,7 +282,7 @@ mod tests {
             ],
             absent: Vec::new(),
             replication: 1,
-            seats: Seats::new(),
+            seats: SlotMap::new(),
             phase: String::new(),
             addresses: Vec::new(),
             cluster: String::new(),

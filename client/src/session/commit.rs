@@ -39,13 +39,13 @@ use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, FoundId, IdFound, Message,
 };
 use common::{
-    Backoff, Class, Code, Cx, Endpoint, Epoch, IdempotencyId, LIFE_VERSIONS_MAX, Payload, Plant,
-    Ranges, Refusal, RequestId, Time, Version,
+    Backoff, Class, Code, Cx, Endpoint, Epoch, IdempotencyId, InjectedBug, LIFE_VERSIONS_MAX,
+    Payload, Ranges, Refusal, RequestId, Time, Version,
 };
 
 use super::call_start::CallStart;
 use super::lane::{LaneId, Turn};
-use super::question::{Ask, Reply, unexpected};
+use super::request::{Ask, Reply, unexpected};
 use super::{Answer, Committed, Item, Key, Owner, Session, patience_ms};
 use crate::Error;
 use crate::transaction::{IdChoice, Repeat, Sealed};
@@ -409,7 +409,7 @@ impl Session {
                 self.finish_commit(cx, key, Err(Error::Unknown(refusal)));
                 continue;
             }
-            if cx.planted(Plant::NewIdOnRetry) && matches!(commit.phase, Phase::Sent(_)) {
+            if cx.has_bug(InjectedBug::NewIdOnRetry) && matches!(commit.phase, Phase::Sent(_)) {
                 commit.request.id = Some(IdempotencyId::generated(cx.rng.bytes16()));
                 commit.phase = Phase::Send;
                 self.alarms.clear(Item::Commit(key));

@@ -12,7 +12,7 @@ use common::record::Record;
 use common::{Code, Cx, Endpoint, Epoch, Refusal, StreamId, Version};
 
 use super::catalog::{CatalogWork, Want};
-use super::errand::{Errand, Work};
+use super::operation::{Operation, Work};
 use super::{Answer, CallId, Item, Key, Owner, Session, Task};
 use crate::{Error, Transaction};
 
@@ -57,21 +57,21 @@ impl Session {
             return self.complete(call, Err(Error::new(Code::LimitExceeded, detail)));
         }
         let want = Want::Delete(Box::new(deletion));
-        self.submit(cx, call, Task::Errand(Errand::catalog(call, want)));
+        self.submit(cx, call, Task::Operation(Operation::catalog(call, want)));
     }
 
     /// Answers [`Answer::Streams`] with the deleted streams and their former names, by id.
     pub fn list_deleted_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit(cx, call, Task::Errand(Errand::catalog(call, Want::ListDeleted)));
+        self.submit(cx, call, Task::Operation(Operation::catalog(call, Want::ListDeleted)));
     }
 
     /// Takes the next step, with the catalog known through `read_version`.
     pub(super) fn place_deletion(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
-        let deletion = deletion_of(&mut self.errands, key).expect("the caller has matched it");
+        let deletion = deletion_of(&mut self.operations, key).expect("the caller has matched it");
         if !deletion.is_committed {
             match entries(&self.catalog.catalog, deletion) {
                 Ok(entries) => deletion.entries = entries,
-                Err(error) => return self.finish_errand(key, Err(error)),
+                Err(error) => return self.finish_operation(key, Err(error)),
             }
         }
         deletion.is_probing = self.cluster.view().is_none_or(|view| {
@@ -81,7 +81,7 @@ impl Session {
         let records = match (deletion.is_probing, deletion.is_committed) {
             (true, _) => vec![probe(deletion.entries[0].clone())],
             (false, false) => deletion.entries.iter().map(Entry::to_record).collect(),
-            (false, true) => return self.finish_errand(key, Ok(Answer::Retained)),
+            (false, true) => return self.finish_operation(key, Ok(Answer::Retained)),
         };
         let mut transaction = Transaction::new();
         for record in &records {
@@ -92,8 +92,8 @@ impl Session {
 
     /// The proxy for a commit outside a lane: the usual one, unless the commit is a probe.
     pub(super) fn proxy_for(&mut self, cx: &mut Cx<'_>, owner: Owner) -> Option<Endpoint> {
-        if let Owner::Errand(key) = owner
-            && let Some(deletion) = deletion_of(&mut self.errands, key)
+        if let Owner::Operation(key) = owner
+            && let Some(deletion) = deletion_of(&mut self.operations, key)
             && deletion.is_probing
         {
             let view = self.cluster.view()?;
@@ -112,8 +112,8 @@ impl Session {
         key: Key,
         result: Result<Answer, Error>,
     ) {
-        let deadline = self.errands[&key].deadline;
-        let deletion = deletion_of(&mut self.errands, key).expect("the caller has matched it");
+        let deadline = self.operations[&key].deadline;
+        let deletion = deletion_of(&mut self.operations, key).expect("the caller has matched it");
         match result {
             Ok(_) => {
                 deletion.is_committed = true;
@@ -128,21 +128,25 @@ impl Session {
                     "the deletion is committed, but a proxy may still accept writes: {}",
                     explain(error)
                 );
-                return self
-                    .finish_errand(key, Err(Error::Unknown(Refusal::new(Code::TimedOut, detail))));
+                return self.finish_operation(
+                    key,
+                    Err(Error::Unknown(Refusal::new(Code::TimedOut, detail))),
+                );
             }
             // `unknown_stream` may be about a snapshot stream only; a newer catalog tells.
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld | Code::UnknownStream)
                     && cx.now < deadline =>
             {
-                if let Some(Errand { work: Work::Catalog(work), .. }) = self.errands.get_mut(&key) {
+                if let Some(Operation { work: Work::Catalog(work), .. }) =
+                    self.operations.get_mut(&key)
+                {
                     work.read_version = None;
                 }
             }
-            Err(error) => return self.finish_errand(key, Err(explain(error))),
+            Err(error) => return self.finish_operation(key, Err(explain(error))),
         }
-        self.ready.insert(Item::Errand(key));
+        self.ready.insert(Item::Operation(key));
     }
 }
 
@@ -152,8 +156,8 @@ impl Deletion {
     }
 }
 
-fn deletion_of(errands: &mut BTreeMap<Key, Errand>, key: Key) -> Option<&mut Deletion> {
-    match &mut errands.get_mut(&key)?.work {
+fn deletion_of(operations: &mut BTreeMap<Key, Operation>, key: Key) -> Option<&mut Deletion> {
+    match &mut operations.get_mut(&key)?.work {
         Work::Catalog(CatalogWork { want: Want::Delete(deletion), .. }) => Some(deletion),
         _ => None,
     }

@@ -40,10 +40,10 @@ mod catalog;
 mod cluster;
 mod commit;
 mod deletion;
-mod errand;
 mod lane;
+mod operation;
 mod pull;
-mod question;
+mod request;
 mod retention;
 mod shared_read;
 #[cfg(test)]
@@ -58,7 +58,7 @@ use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, Refused, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, NodeId, Offset, Peer, Plant, Position, RequestId, Role,
+    Code, Cx, Endpoint, Epoch, Event, InjectedBug, NodeId, Offset, Peer, Position, RequestId, Role,
     StreamId, Time, Version, WallTime,
 };
 
@@ -70,12 +70,12 @@ use crate::transaction::Sealed;
 use crate::{Batch, Error, Transaction};
 use alarms::{Alarms, TICK};
 use call_start::CallStart;
-use cluster::{Cluster, Learned, QUESTION_NUMBERS};
+use cluster::{Cluster, Learned, REQUEST_NUMBERS};
 use commit::Commit;
-use errand::Errand;
 use lane::Lane;
+use operation::Operation;
 use pull::Puller;
-use question::Question;
+use request::Request;
 use shared_read::SharedReads;
 use window::Window;
 
@@ -113,9 +113,9 @@ enum Item {
     /// The end of a burst of calls for read versions.
     SharedRead,
     Commit(Key),
-    Errand(Key),
+    Operation(Key),
     Puller(PullerId),
-    Question(Key),
+    Request(Key),
 }
 
 /// Who waits for a result.
@@ -126,7 +126,7 @@ enum Owner {
     /// A commit that needs to know something.
     Commit(Key),
     /// An errand with several steps.
-    Errand(Key),
+    Operation(Key),
     /// A group of streams of a puller.
     Puller(PullerId, u32),
     /// Commits that need a read version for their ids.
@@ -243,7 +243,7 @@ enum Task {
     ChangeMember(NodeId, MemberChange),
     Configure(Box<Reconfiguration>),
     Join(Box<NodeCard>),
-    Errand(Errand),
+    Operation(Operation),
 }
 
 /// A client's session with a cluster.
@@ -262,8 +262,8 @@ pub struct Session {
     lanes: BTreeMap<LaneId, Lane>,
     /// Closed and whole.
     spare_lanes: Vec<(LaneId, Lane)>,
-    errands: BTreeMap<Key, Errand>,
-    questions: BTreeMap<Key, Question>,
+    operations: BTreeMap<Key, Operation>,
+    requests: BTreeMap<Key, Request>,
     /// The questions by the numbers of their requests.
     asked: BTreeMap<RequestId, Key>,
     pullers: BTreeMap<PullerId, Puller>,
@@ -282,7 +282,7 @@ pub struct Session {
     ready: BTreeSet<Item>,
     alarms: Alarms<Item>,
     last_key: u64,
-    last_question: u64,
+    last_request: u64,
     done: Vec<Completion>,
 }
 
@@ -302,8 +302,8 @@ impl Session {
             commits: BTreeMap::new(),
             lanes: BTreeMap::new(),
             spare_lanes: Vec::new(),
-            errands: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            operations: BTreeMap::new(),
+            requests: BTreeMap::new(),
             asked: BTreeMap::new(),
             pullers: BTreeMap::new(),
             pullers_max: PULLERS_MAX,
@@ -317,7 +317,7 @@ impl Session {
             ready: BTreeSet::new(),
             alarms: Alarms::default(),
             last_key: 0,
-            last_question: QUESTION_NUMBERS,
+            last_request: REQUEST_NUMBERS,
             done: Vec::new(),
         }
     }
@@ -397,7 +397,7 @@ impl Session {
 
     /// Asks for the newest version that every acknowledged commit is in (I4).
     pub fn read_version(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        if let (true, Some((version, _))) = (cx.planted(Plant::CachedRead), self.newest) {
+        if let (true, Some((version, _))) = (cx.has_bug(InjectedBug::CachedRead), self.newest) {
             return self.complete(call, Ok(Answer::ReadVersion(version)));
         }
         self.submit(cx, call, Task::ReadVersion);
@@ -405,8 +405,8 @@ impl Session {
 
     /// Where in the stream is that place?
     pub fn find_place(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, place: Place) {
-        let errand = Errand::new(call, errand::Work::Locate { stream, place });
-        self.submit(cx, call, Task::Errand(errand));
+        let operation = Operation::new(call, operation::Work::Locate { stream, place });
+        self.submit(cx, call, Task::Operation(operation));
     }
 
     /// How do these streams stand?
@@ -422,7 +422,7 @@ impl Session {
         streams: Vec<StreamId>,
         version: Version,
     ) {
-        self.submit(cx, call, Task::Errand(Errand::describe(call, streams, version)));
+        self.submit(cx, call, Task::Operation(Operation::describe(call, streams, version)));
     }
 
     /// Who serves?
@@ -463,12 +463,12 @@ impl Session {
 
     /// All streams, by name.
     pub fn list_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit(cx, call, Task::Errand(Errand::list(call)));
+        self.submit(cx, call, Task::Operation(Operation::list(call)));
     }
 
     /// The stream of a name.
     pub fn resolve_stream(&mut self, cx: &mut Cx<'_>, call: CallId, name: &str) {
-        self.submit(cx, call, Task::Errand(Errand::resolve(call, name)));
+        self.submit(cx, call, Task::Operation(Operation::resolve(call, name)));
     }
 
     fn submit(&mut self, cx: &mut Cx<'_>, call: CallId, task: Task) {
@@ -511,7 +511,7 @@ impl Session {
         }
         self.cluster.connect(node, me);
         // Each node is asked, since only those that were asked tell of changes.
-        let request = self.number_question();
+        let request = self.number_request();
         cx.send(node.endpoint(Role::Node), Epoch::ZERO, FindCluster { request });
         self.cluster.in_doubt = true;
         let wait = self.cluster.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
@@ -550,7 +550,7 @@ impl Session {
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
         match message {
             Message::CommitReply(reply) => self.handle_commit_reply(cx, from, epoch, reply),
-            Message::Refused(Refused { request, refusal }) if request.0 < QUESTION_NUMBERS => {
+            Message::Refused(Refused { request, refusal }) if request.0 < REQUEST_NUMBERS => {
                 self.handle_commit_refused(cx, from, request, refusal);
             }
             Message::ClusterView(view) => self.handle_view(cx, *view),
@@ -600,8 +600,8 @@ impl Session {
                 }
                 Item::SharedRead => self.request_shared_read(cx),
                 Item::Commit(key) => self.handle_commit_alarm(cx, key),
-                Item::Errand(key) => self.handle_errand_alarm(cx, key),
-                Item::Question(key) => self.handle_question_alarm(cx, key),
+                Item::Operation(key) => self.handle_operation_alarm(cx, key),
+                Item::Request(key) => self.handle_request_alarm(cx, key),
             }
         }
     }
@@ -652,25 +652,25 @@ impl Session {
                 self.start_commit(cx, owner, lane, *sealed, (deadline, began))
             }
             Task::ReadVersion => {
-                self.ask(cx, owner, question::Ask::ReadVersion, Some(deadline));
+                self.ask(cx, owner, request::Ask::ReadVersion, Some(deadline));
             }
             Task::Cluster => {
-                self.ask(cx, owner, question::Ask::Cluster, Some(deadline));
+                self.ask(cx, owner, request::Ask::Cluster, Some(deadline));
             }
             Task::Status => {
-                self.ask(cx, owner, question::Ask::Status, Some(deadline));
+                self.ask(cx, owner, request::Ask::Status, Some(deadline));
             }
             Task::ChangeMember(node, change) => {
-                let ask = question::Ask::ChangeMember { node, change };
+                let ask = request::Ask::ChangeMember { node, change };
                 self.ask(cx, owner, ask, Some(deadline));
             }
             Task::Configure(wanted) => {
-                self.ask(cx, owner, question::Ask::Configure(wanted), Some(deadline));
+                self.ask(cx, owner, request::Ask::Configure(wanted), Some(deadline));
             }
             Task::Join(card) => {
-                self.ask(cx, owner, question::Ask::Join(card), Some(deadline));
+                self.ask(cx, owner, request::Ask::Join(card), Some(deadline));
             }
-            Task::Errand(errand) => self.start_errand(cx, errand, deadline),
+            Task::Operation(operation) => self.start_operation(cx, operation, deadline),
         }
     }
 
@@ -680,9 +680,9 @@ impl Session {
             Item::Find => self.place_find(cx),
             Item::SharedRead => true,
             Item::Commit(key) => self.place_commit(cx, key),
-            Item::Errand(key) => self.place_errand(cx, key),
+            Item::Operation(key) => self.place_operation(cx, key),
             Item::Puller(puller) => self.place_puller(cx, puller),
-            Item::Question(key) => self.place_question(cx, key),
+            Item::Request(key) => self.place_request(cx, key),
         }
     }
 
@@ -692,7 +692,7 @@ impl Session {
             return true;
         }
         if let Some(node) = self.cluster.any_node(cx.rng) {
-            let request = self.number_question();
+            let request = self.number_request();
             cx.send(node, Epoch::ZERO, FindCluster { request });
         }
         let wait = self.cluster.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
@@ -714,9 +714,9 @@ impl Session {
         Key(self.last_key)
     }
 
-    const fn number_question(&mut self) -> RequestId {
-        self.last_question += 1;
-        RequestId(self.last_question)
+    const fn number_request(&mut self) -> RequestId {
+        self.last_request += 1;
+        RequestId(self.last_request)
     }
 
     fn saw(&mut self, version: Version, now: Time) {
@@ -729,7 +729,7 @@ impl Session {
     fn complete_owner(&mut self, cx: &mut Cx<'_>, owner: Owner, result: Result<Answer, Error>) {
         match owner {
             Owner::Call(call) => self.complete(call, result),
-            Owner::Errand(key) => self.handle_errand_committed(cx, key, result),
+            Owner::Operation(key) => self.handle_operation_committed(cx, key, result),
             Owner::Commit(_) | Owner::Puller(..) | Owner::Floor => {
                 panic!("{owner:?} waits for a message, not for a result")
             }
@@ -747,7 +747,7 @@ impl Session {
     /// The invariants of the state; stops the process when one does not hold.
     pub fn check(&self) {
         self.cluster.check();
-        assert!(self.asked.len() <= self.questions.len(), "a number without a question");
+        assert!(self.asked.len() <= self.requests.len(), "a number without a question");
         let held: u64 = self.commits.values().map(|commit| commit.bytes()).sum();
         assert!(held <= self.bytes, "{held} bytes of commits, {} counted", self.bytes);
         for lane in self.lanes.values() {

@@ -36,7 +36,7 @@ use common::{
 };
 
 use super::catalog::StartCheck;
-use super::question::{Ask, Reply, unexpected};
+use super::request::{Ask, Reply, unexpected};
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
 use crate::{Batch, Block, Error};
 
@@ -129,7 +129,7 @@ struct Group {
     fetched: VecDeque<Batch>,
     fetched_bytes: u64,
     /// What lies behind `through`.
-    question: Option<Asked>,
+    request: Option<Asked>,
     /// What lies behind its answer, which is on its way.
     next: Option<Asked>,
     /// What the question wants to know of; see [`Puller::want`].
@@ -196,7 +196,7 @@ impl Puller {
             let first = group.fetched.front().map_or(group.through, |batch| batch.version);
             let last = group.fetched.back().map_or(first, |batch| batch.version);
             assert!(
-                group.next.is_none() || group.question.is_some(),
+                group.next.is_none() || group.request.is_some(),
                 "what comes behind an answer is asked for, and the answer is not"
             );
             assert!(
@@ -401,7 +401,7 @@ impl Session {
                 through: found.position,
                 fetched: VecDeque::new(),
                 fetched_bytes: 0,
-                question: None,
+                request: None,
                 next: None,
                 asked_want: Version::ZERO,
             });
@@ -415,8 +415,8 @@ impl Session {
         let Some(found) = self.pullers.get_mut(&puller) else { return };
         found.rotation = found.rotation.wrapping_add(1);
         let groups = core::mem::take(&mut found.groups);
-        for question in groups.into_iter().flat_map(|mut group| group.take_questions()) {
-            self.withdraw_pull(cx, question);
+        for request in groups.into_iter().flat_map(|mut group| group.take_requests()) {
+            self.withdraw_pull(cx, request);
         }
         self.ready.insert(Item::Puller(puller));
     }
@@ -453,7 +453,7 @@ impl Session {
             }
             let is_drained = group.through <= position;
             let is_due = match found.bytes_max {
-                Some(_) => wanted && is_drained && group.question.is_none(),
+                Some(_) => wanted && is_drained && group.request.is_none(),
                 None => wanted || is_drained,
             };
             let has_room = group.fetched_bytes < cx.knobs.pull_bytes_max;
@@ -471,17 +471,17 @@ impl Session {
                 asks.push((place, ask));
             }
         }
-        for question in late {
-            self.raise_want(question, want);
+        for request in late {
+            self.raise_want(request, want);
         }
         for (place, ask) in asks {
             let owner = Owner::Puller(puller, place as u32);
-            let question = self.ask(cx, owner, ask, None);
-            self.lengthen_patience(question, timeouts);
+            let request = self.ask(cx, owner, ask, None);
+            self.lengthen_patience(request, timeouts);
             let found = self.pullers.get_mut(&puller).expect("looked up above");
             let group = &mut found.groups[place];
-            let free = if group.question.is_none() { &mut group.question } else { &mut group.next };
-            let replaced = free.replace(Asked { key: question, announced: None });
+            let free = if group.request.is_none() { &mut group.request } else { &mut group.next };
+            let replaced = free.replace(Asked { key: request, announced: None });
             assert!(replaced.is_none(), "two questions at once");
         }
     }
@@ -492,7 +492,7 @@ impl Session {
         let Some(found) = self.pullers.get_mut(&puller) else { return };
         let group = &mut found.groups[place as usize];
         let is_next = group.next.is_some_and(|next| next.key == key);
-        let asked = if is_next { &mut group.next } else { &mut group.question };
+        let asked = if is_next { &mut group.next } else { &mut group.request };
         // Of two announcements the first one counts: what lies behind it may have been asked for.
         let asked = asked.as_mut().filter(|asked| asked.key == key && asked.announced.is_none());
         if let Some(asked) = asked.filter(|_| pulling.through > group.through) {
@@ -511,7 +511,7 @@ impl Session {
         key: Key,
         reply: Reply,
     ) {
-        let Some(found) = self.end_question(cx, puller, group, key, &reply) else { return };
+        let Some(found) = self.end_request(cx, puller, group, key, &reply) else { return };
         let group = &mut found.groups[group as usize];
         let (source, is_late) = (group.source, matches!(reply, Reply::Late));
         let error = match reply {
@@ -548,7 +548,7 @@ impl Session {
     /// Takes a question out that has been answered, and lets the next one take its place; `None` when the
     /// one in front of it waits. The next one goes, too, when the answer does not reach where it begins: a
     /// question that was sent twice may have two answers.
-    fn end_question(
+    fn end_request(
         &mut self,
         cx: &mut Cx<'_>,
         puller: PullerId,
@@ -557,21 +557,21 @@ impl Session {
         reply: &Reply,
     ) -> Option<&mut Puller> {
         let group = &mut self.pullers.get_mut(&puller)?.groups[group as usize];
-        let question = group.question.as_mut().expect("a group with a question is answered");
-        let announced = question.announced.take();
+        let request = group.request.as_mut().expect("a group with a question is answered");
+        let announced = request.announced.take();
         if group.next.take_if(|next| next.key == key).is_some() {
             // Refused, or lost with its source: it is asked again in its turn.
             return None;
         }
-        assert_eq!(question.key, key, "a group has two questions at most");
-        group.question = group.next.take();
+        assert_eq!(request.key, key, "a group has two questions at most");
+        group.request = group.next.take();
         let reaches = match reply {
             Reply::Message(Message::Pulled(pulled)) => Some(pulled.through),
             _ => None,
         };
-        if let Some(stray) = group.question.take_if(|_| announced != reaches) {
+        if let Some(stray) = group.request.take_if(|_| announced != reaches) {
             self.withdraw_pull(cx, stray.key);
-        } else if let Some(next) = group.question {
+        } else if let Some(next) = group.request {
             // Its answer could not come before this one: it has waited for nothing yet.
             self.renew_patience(cx, next.key);
         }
@@ -628,22 +628,22 @@ fn is_final(refusal: &Refusal) -> bool {
 }
 
 impl Group {
-    fn take_questions(&mut self) -> impl Iterator<Item = Key> + use<> {
-        let asked = [self.question.take(), self.next.take()];
+    fn take_requests(&mut self) -> impl Iterator<Item = Key> + use<> {
+        let asked = [self.request.take(), self.next.take()];
         asked.into_iter().flatten().map(|asked| asked.key)
     }
 
     /// The question whose answer is not known to be on its way.
     fn waiting(&self) -> Option<Key> {
-        let mut asked = [self.question, self.next].into_iter().flatten();
+        let mut asked = [self.request, self.next].into_iter().flatten();
         asked.find(|asked| asked.announced.is_none()).map(|asked| asked.key)
     }
 
     /// What nobody has asked for yet lies behind here; `None` until that is known.
     fn unasked(&self) -> Option<Version> {
-        match (self.question, self.next) {
+        match (self.request, self.next) {
             (None, _) => Some(self.through),
-            (Some(question), None) => question.announced,
+            (Some(request), None) => request.announced,
             (Some(_), Some(_)) => None,
         }
     }

@@ -22,11 +22,11 @@ use common::retention::{
     CHANGES_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Ledger, Policy,
     Retention,
 };
-use common::{Code, Cx, Mark, Plant, StreamId, Version, WallTime};
+use common::{Code, Cx, InjectedBug, Mark, StreamId, Version, WallTime};
 
-use super::errand::{Errand, TrimWork, Work};
+use super::operation::{Operation, TrimWork, Work};
 use super::pull::{PullFrom, PullerId, Waiter};
-use super::question::Ask;
+use super::request::Ask;
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
 use crate::{Error, Transaction};
 
@@ -308,13 +308,13 @@ impl Session {
             has_written: false,
             outcome: None,
         };
-        let errand = Errand::new(call, Work::Retention(Box::new(work)));
-        self.submit(cx, call, Task::Errand(errand));
+        let operation = Operation::new(call, Work::Retention(Box::new(work)));
+        self.submit(cx, call, Task::Operation(operation));
     }
 
     fn retention_work(&mut self, key: Key) -> &mut RetentionWork {
-        match self.errands.get_mut(&key) {
-            Some(Errand { work: Work::Retention(work), .. }) => work,
+        match self.operations.get_mut(&key) {
+            Some(Operation { work: Work::Retention(work), .. }) => work,
             other => panic!("{key:?} is not about retention: {other:?}"),
         }
     }
@@ -335,19 +335,19 @@ impl Session {
             Some(read_version) => self.decide(cx, key, read_version),
         };
         match decision {
-            Decision::Answer(result) => self.finish_errand(key, result),
+            Decision::Answer(result) => self.finish_operation(key, result),
             Decision::Wait => return false,
             Decision::Ask(ask) => {
-                let errand = self.errands.get_mut(&key).expect("it was just looked at");
-                errand.is_asking = true;
-                let deadline = Some(errand.deadline);
-                self.ask(cx, Owner::Errand(key), ask, deadline);
+                let operation = self.operations.get_mut(&key).expect("it was just looked at");
+                operation.is_asking = true;
+                let deadline = Some(operation.deadline);
+                self.ask(cx, Owner::Operation(key), ask, deadline);
             }
             Decision::Commit(changes, outcome) => self.commit_changes(cx, key, &changes, outcome),
             Decision::Trim(stream, through, enforced) => {
-                let errand = self.errands.get_mut(&key).expect("it was just looked at");
-                errand.work = Work::Trim(TrimWork::new(stream, through, enforced));
-                return self.place_errand(cx, key);
+                let operation = self.operations.get_mut(&key).expect("it was just looked at");
+                operation.work = Work::Trim(TrimWork::new(stream, through, enforced));
+                return self.place_operation(cx, key);
             }
         }
         true
@@ -370,8 +370,8 @@ impl Session {
         self.retention.has_begun = true;
         self.retention.begun += 1;
         self.retention.through = state.trimmed_through;
-        for errand in self.errands.values_mut() {
-            if let Work::Retention(work) = &mut errand.work
+        for operation in self.operations.values_mut() {
+            if let Work::Retention(work) = &mut operation.work
                 && !work.is_committing
             {
                 work.read_version = None;
@@ -508,7 +508,7 @@ impl Session {
         }
         let by_policy = bounds.into_iter().max();
         let mut floor = entry.allowed(by_policy).min(floor_max).max(entry.floor);
-        if cx.planted(Plant::FloorOverCursors) {
+        if cx.has_bug(InjectedBug::FloorOverCursors) {
             let highest = entry.cursors.values().map(|cursor| cursor.through).max();
             floor = floor.max(highest.unwrap_or(floor));
         } else {
@@ -575,8 +575,8 @@ impl Session {
 
     fn commit_changes(&mut self, cx: &mut Cx<'_>, key: Key, changes: &[Change], outcome: Outcome) {
         let mut transaction = Transaction::new();
-        let errand = self.errands.get_mut(&key).expect("the caller has looked it up");
-        let Work::Retention(work) = &mut errand.work else { panic!("{key:?} retains") };
+        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        let Work::Retention(work) = &mut operation.work else { panic!("{key:?} retains") };
         transaction.read_version(work.read_version.expect("the ledger is known through it"));
         let to_record = match work.want {
             Want::ManagedPolicy(_) | Want::ManagedTrim { .. } | Want::Enforce(..) | Want::Tidy => {
@@ -589,15 +589,15 @@ impl Session {
         }
         let sealed = match transaction.seal(cx.knobs) {
             Ok(sealed) => sealed,
-            Err(error) => return self.finish_errand(key, Err(error)),
+            Err(error) => return self.finish_operation(key, Err(error)),
         };
         work.outcome = Some(outcome);
         work.is_committing = true;
-        errand.is_asking = true;
-        let deadline = errand.deadline;
+        operation.is_asking = true;
+        let deadline = operation.deadline;
         self.bytes += sealed.bytes;
         let began = self.call_start(cx);
-        self.start_commit(cx, Owner::Errand(key), None, sealed, (deadline, began));
+        self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
     }
 
     /// The change has its verdict.
@@ -608,8 +608,8 @@ impl Session {
         result: Result<Answer, Error>,
     ) {
         // The alarm may have passed while the commit was waited for.
-        let deadline = self.errands[&key].deadline;
-        self.alarms.set(Item::Errand(key), deadline.max(cx.now));
+        let deadline = self.operations[&key].deadline;
+        self.alarms.set(Item::Operation(key), deadline.max(cx.now));
         let work = self.retention_work(key);
         let (stream, outcome) = (work.stream, work.outcome.take());
         work.is_committing = false;
@@ -626,32 +626,32 @@ impl Session {
                 work.read_version = None;
                 work.located.clear();
                 if error.code() == Code::TooOld {
-                    return self.retry_errand(cx, key);
+                    return self.retry_operation(cx, key);
                 }
                 // Each conflict is somebody else's success: there is no need to wait.
-                self.ready.insert(Item::Errand(key));
+                self.ready.insert(Item::Operation(key));
                 return;
             }
-            Err(error) => return self.finish_errand(key, Err(error)),
+            Err(error) => return self.finish_operation(key, Err(error)),
         };
         let trim = match outcome.expect("a commit has an outcome") {
-            Outcome::Done => return self.finish_errand(key, Ok(Answer::Retained)),
+            Outcome::Done => return self.finish_operation(key, Ok(Answer::Retained)),
             Outcome::Cursor(cursor) => {
                 let cursor = Cursor { renewed: committed.commit_time, ..cursor };
-                return self.finish_errand(key, Ok(Answer::Cursor(cursor)));
+                return self.finish_operation(key, Ok(Answer::Cursor(cursor)));
             }
             Outcome::Again => {
                 (work.read_version, work.has_written) = (None, true);
-                self.ready.insert(Item::Errand(key));
+                self.ready.insert(Item::Operation(key));
                 return;
             }
             Outcome::Trim(floor) => TrimWork::new(stream, floor, None),
             Outcome::Enforced(enforced) => TrimWork::new(stream, enforced.floor, Some(enforced)),
         };
         // I13: the floor is durable on all its log servers before any of them trims.
-        let errand = self.errands.get_mut(&key).expect("it was just looked at");
-        errand.work = Work::Trim(trim);
-        self.ready.insert(Item::Errand(key));
+        let operation = self.operations.get_mut(&key).expect("it was just looked at");
+        operation.work = Work::Trim(trim);
+        self.ready.insert(Item::Operation(key));
     }
 
     /// All log servers that hold the stream have persisted the trim.
@@ -680,16 +680,17 @@ impl Session {
     /// More of the ledger, or why there is none.
     pub(super) fn handle_ledger(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
         let taken = result.and_then(|pulled| self.take_changes(&pulled));
-        let is_waiting =
-            |errand: &Errand| matches!(errand.work, Work::Retention(_)) && !errand.is_asking;
+        let is_waiting = |operation: &Operation| {
+            matches!(operation.work, Work::Retention(_)) && !operation.is_asking
+        };
         let waiting: Vec<Key> = self
-            .errands
+            .operations
             .iter()
-            .filter(|(_, errand)| is_waiting(errand))
+            .filter(|(_, operation)| is_waiting(operation))
             .map(|(key, _)| *key)
             .collect();
         let Err(error) = taken else {
-            return self.ready.extend(waiting.into_iter().map(Item::Errand));
+            return self.ready.extend(waiting.into_iter().map(Item::Operation));
         };
         if let Some(puller) = self.retention.puller.take() {
             self.close_puller(cx, puller);
@@ -701,9 +702,9 @@ impl Session {
             // What was to be read next is trimmed: the ledger begins anew, further on.
             if error.code() == Code::Trimmed {
                 cx.mark(Mark::LedgerBegunAnew);
-                self.retry_errand(cx, key);
+                self.retry_operation(cx, key);
             } else {
-                self.finish_errand(key, Err(error.clone()));
+                self.finish_operation(key, Err(error.clone()));
             }
         }
     }

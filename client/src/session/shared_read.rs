@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use common::{Cx, Plant};
+use common::{Cx, InjectedBug};
 
 use super::{CallId, Item, Session};
 
@@ -34,7 +34,7 @@ impl Session {
     /// Like [`Session::read_version`], but shares one request with the other calls that are made before the
     /// session's timer fires. The timer is armed without a delay, so the shell should not round it up.
     pub fn read_version_shared(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        if cx.planted(Plant::CachedRead) {
+        if cx.has_bug(InjectedBug::CachedRead) {
             return self.read_version(cx, call);
         }
         self.shared_reads.gathering.push(call);

@@ -4,7 +4,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Body;
 use crate::joined::NodeCard;
-use crate::membership::{MemberChange, Seats};
+use crate::membership::{MemberChange, SlotMap};
 use crate::{
     Endpoint, Epoch, Filter, IdempotencyId, NodeId, Offset, Payload, Position, Ranges, Refusal,
     RequestId, StreamId, TimeRange, Version, WallTime,
@@ -429,7 +429,7 @@ pub struct ClusterView {
     /// How many log servers hold each stream, the absent ones counted.
     pub replication: u8,
     /// Which log servers sit in seats that were others'.
-    pub seats: Seats,
+    pub seats: SlotMap,
     /// The name of the leader's phase, for people.
     pub phase: String,
     /// Where clients reach the cluster's nodes; empty for a node that is alone.

@@ -51,7 +51,7 @@ impl Body for Configure {
 
 impl Body for Degraded {}
 
-/// For released messages that contain `Seats`: their bodies are frozen, so the configuration is the payload.
+/// For released messages that contain `SlotMap`: their bodies are frozen, so the configuration is the payload.
 macro_rules! carries_configuration {
     ($name:ty, $($seats:ident).+) => {
         impl Body for $name {

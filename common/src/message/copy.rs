@@ -4,7 +4,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::client::{PulledBlock, PulledVersion};
 use super::{Body, EpochPlan};
-use crate::membership::Seats;
+use crate::membership::SlotMap;
 use crate::{Epoch, NodeId, Offset, Payload, StreamId, Version};
 
 /// Leader to a log server that is absent from the live generation: catch up, so that the next one has you.
@@ -44,7 +44,7 @@ pub struct Copy {
     /// How many log servers hold each stream.
     pub replication: u8,
     /// Which of them sit in seats that were others'.
-    pub seats: Seats,
+    pub seats: SlotMap,
     /// Whether all trims are wanted, or only those above `after`.
     pub wants_all_trims: bool,
     /// Exclusive.

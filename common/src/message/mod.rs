@@ -34,9 +34,9 @@ mod configure;
 mod copy;
 mod damage;
 mod link;
-mod mend;
 mod pipeline;
 mod recovery;
+mod repair;
 
 pub use balance::{Cut, CutSide, FindCut, FindLoad, Load};
 pub use client::{
@@ -50,7 +50,6 @@ pub use configure::{Configure, Degraded, DegradedReason};
 pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy, SizedCopy};
 pub use damage::{LockSource, LogDamaged};
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
-pub use mend::{FetchBlock, FetchedBlock};
 pub use pipeline::{
     Announce, Confirm, Confirmed, Durable, LogState, Push, PushAck, PushBlock, Resolve,
     ResolveTransaction, Resolved, Settle, Settlement, Verdict, VersionReply, VersionRequest,
@@ -59,6 +58,7 @@ pub use recovery::{
     Beat, EpochPlan, HandOver, Hello, Lock, Locked, Members, NodeHello, Recruit, Recruited,
     ResolverShare, Serve, Serving, Stalled,
 };
+pub use repair::{FetchBlock, FetchedBlock};
 
 use bytes::Bytes;
 use rkyv::rancor::Error;

@@ -5,7 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Body;
 use crate::joined::JoinedNodes;
-use crate::membership::Seats;
+use crate::membership::SlotMap;
 use crate::placement::Placement;
 use crate::{Endpoint, Epoch, NodeId, Peer, Role, StreamId, Version, placement};
 
@@ -73,7 +73,7 @@ pub struct EpochPlan {
     /// How many log servers hold each stream, the absent ones counted.
     pub replication: u8,
     /// Which of the log servers, absent ones among them, sit in seats that were others'.
-    pub seats: Seats,
+    pub seats: SlotMap,
 }
 
 impl EpochPlan {
@@ -90,8 +90,8 @@ impl EpochPlan {
         let (mut places, configuration) = (self.holders(stream), self.seats.configuration());
         if configuration.change.is_some() {
             for (place, server) in self.log_servers.iter().enumerate() {
-                let seat = self.seats.seat_of(server.node);
-                if !places.contains(&place) && configuration.will_hold(seat, stream) {
+                let slot = self.seats.slot_of(server.node);
+                if !places.contains(&place) && configuration.will_hold(slot, stream) {
                     places.push(place);
                 }
             }

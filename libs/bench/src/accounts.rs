@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use cli_support::connect::ConnectArgs;
 use cli_support::output::complain;
 use cli_support::process;
-use client::face::Client;
+use client::async_client::Client;
 use serde_json::{Map, Value, json};
 
 use super::round;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use cli_support::output::{Output, progress};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::StreamId;
 use serde_json::json;
 

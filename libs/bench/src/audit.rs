@@ -12,7 +12,7 @@ use clap::Args;
 use cli_support::child::ChildNode;
 use cli_support::connect::ConnectArgs;
 use cli_support::output::Output;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Prng, StreamId, Version};
 use serde_json::{Value, json};
 

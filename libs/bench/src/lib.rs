@@ -29,7 +29,7 @@ use cli_support::child::ChildNode;
 use cli_support::connect::{ConnectArgs, block_on};
 use cli_support::exit::{Exit, Failure};
 use cli_support::output::Output;
-use client::face::Client;
+use client::async_client::Client;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::output::{Output, progress};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::{StreamId, Version};
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::catalog::StreamDefinition;
 use common::{Code, StreamId};
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use cli_support::output::Output;
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, Prng, StreamId};
 use serde_json::json;
 use tokio::task::spawn_local;

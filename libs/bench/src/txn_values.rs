@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use client::face::Client;
+use client::async_client::Client;
 use common::Prng;
 use millrace_client::{Database, Limits, Range, RunOptions, Table};
 

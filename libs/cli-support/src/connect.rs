@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use client::async_client::Client;
 pub use client::discovery::is_development;
 use client::discovery::{Location, LocationError};
-use client::face::Client;
 use common::StreamId;
-use common::quic::tls::Identity;
+use common::transport::tls::Identity;
 use serde_json::Value;
 use tokio::runtime::{Builder, LocalOptions};
 

@@ -7,7 +7,7 @@ pub mod url;
 use std::path::PathBuf;
 
 pub use cli_support::Secret;
-use common::quic::tls::{Identity, TlsError};
+use common::transport::tls::{Identity, TlsError};
 use thiserror::Error;
 
 use self::url::UrlError;

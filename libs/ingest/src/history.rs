@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::record::Record;
 use common::{Code, Refusal, StreamId, Version};
 use serde::{Deserialize, Serialize};

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use client::face::{Client, CommitFuture, Lane};
+use client::async_client::{Client, CommitFuture, Lane};
 use client::{Error, Transaction};
 use common::{Code, Refusal, StreamId, Version};
 

@@ -106,11 +106,13 @@ impl Sources {
         let may_have_written =
             |other: &OtherSource| other.active.0 < last && other.active.1 > created;
         // If none ran then, the last commit is an import's or an application's.
-        let mut readable = self.others.values().filter(|other| !matches!(other.progress, Progress::Unreadable));
+        let mut readable =
+            self.others.values().filter(|other| !matches!(other.progress, Progress::Unreadable));
         let is_last_writer_known = readable.any(|other| contains(other.active, last));
         let mut coverage = Coverage::New;
         for (stream, other) in self.others.iter_mut().filter(|(_, other)| may_have_written(other)) {
-            let has_run = contains(other.active, last) && !matches!(other.progress, Progress::Unreadable);
+            let has_run =
+                contains(other.active, last) && !matches!(other.progress, Progress::Unreadable);
             let may_be_last = has_run || !is_last_writer_known;
             // Without LSNs, any earlier writer may have had the same file.
             if !may_be_last && next.lsn.is_some() {
@@ -139,7 +141,8 @@ impl Sources {
         let version = batch.version.0;
         let Some(name) = entry.name else {
             if let Some(removed) = self.others.get_mut(&entry.stream) {
-                (removed.active.1, removed.progress) = (version, Progress::Until(batch.commit_time));
+                (removed.active.1, removed.progress) =
+                    (version, Progress::Until(batch.commit_time));
             }
             return;
         };
@@ -165,7 +168,9 @@ impl Sources {
                     requests.extend(streams.chunks(1));
                 }
                 Err(error) if is_unreadable(error.code()) => {
-                    self.others.entry(streams[0]).and_modify(|other| other.progress = Progress::Unreadable);
+                    self.others
+                        .entry(streams[0])
+                        .and_modify(|other| other.progress = Progress::Unreadable);
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -187,7 +192,8 @@ async fn read_progress(client: &Client, stream: StreamId) -> Result<Progress> {
     let read = async {
         let last = describe(client, stream).await?.last_version;
         scan_batches(client, stream, last.minus_saturating(1), last, |batch| {
-            let stored = batch.records()?.pop().and_then(|found| Position::decode(&found.record.value).ok());
+            let stored =
+                batch.records()?.pop().and_then(|found| Position::decode(&found.record.value).ok());
             progress = match stored.filter(|position| position.format == Some(FORMAT)) {
                 Some(position) => Progress::At(Box::new(position)),
                 None => Progress::Until(batch.commit_time),

@@ -1,7 +1,7 @@
 //! Naming, creating and scanning the streams of a source.
 
 use anyhow::Result;
-use client::face::Client;
+use client::async_client::Client;
 use client::{Batch, Delivered, RecordRun, row, snapshot};
 use common::catalog::{Kind, check_name};
 use common::message::StreamState;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::record::Record;
 use common::{Code, Refusal, StreamId};
 

@@ -18,7 +18,7 @@
 use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use common::{GatewayPlant, Position, Version};
+use common::{GatewayBug, Position, Version};
 
 use crate::Gateway;
 use crate::error::{Kafka, Result};
@@ -79,7 +79,7 @@ impl Gateway {
     }
 
     pub(crate) fn check_sent_after(&self, event: Version, sent: SentAfter) -> Result<()> {
-        if self.planted(GatewayPlant::DelayedEndAccepted) { Ok(()) } else { sent.check(event) }
+        if self.has_bug(GatewayBug::DelayedEndAccepted) { Ok(()) } else { sent.check(event) }
     }
 }
 

@@ -36,7 +36,7 @@ use core::time::Duration;
 use std::rc::Rc;
 
 use client::handle::SessionHandle;
-use common::{GatewayPlant, Knobs};
+use common::{GatewayBug, Knobs};
 
 pub use authorize::{Authorizer, Permission};
 pub use connection::{Connection, Handled};
@@ -157,7 +157,7 @@ impl Gateway {
     }
 
     /// Always false outside the simulator.
-    const fn planted(&self, plant: GatewayPlant) -> bool {
-        self.config.knobs.plants.is_active_in_gateway(plant)
+    const fn has_bug(&self, bug: GatewayBug) -> bool {
+        self.config.knobs.plants.is_active_in_gateway(bug)
     }
 }

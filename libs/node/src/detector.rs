@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use common::connectivity::{Connectivity, HUNG_TICKS, LinkState, SILENT_TICKS_MAX};
 use common::message::NodeHeartbeat;
-use common::{Cx, Endpoint, Epoch, Incarnation, Mark, NodeId, Peer, Plant, Role, Time};
+use common::{Cx, Endpoint, Epoch, Incarnation, InjectedBug, Mark, NodeId, Peer, Role, Time};
 
 /// A learned timeout stays below this, unless the configured one is longer.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ impl Detector {
         self.tick += 1;
         self.own_timeout.decay(took);
         self.own_timeout.learn(cx, took);
-        let ticks = match cx.planted(Plant::TimeoutsFixed) {
+        let ticks = match cx.has_bug(InjectedBug::TimeoutsFixed) {
             true => took.div_duration_f32(interval(cx)).round() as u32,
             false => 1,
         };
@@ -220,7 +220,7 @@ impl Timeout {
     fn learn(&mut self, cx: &Cx<'_>, delay: Duration) -> bool {
         let length = self.length(cx);
         let wanted = (2 * delay.min(length)).min(TIMEOUT_MAX);
-        let grows = wanted > length && !cx.planted(Plant::TimeoutsFixed);
+        let grows = wanted > length && !cx.has_bug(InjectedBug::TimeoutsFixed);
         if grows {
             self.learned = wanted;
         }

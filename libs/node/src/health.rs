@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use common::message::{Message, NodeHeartbeat};
 use common::wire::Envelope;
-use common::{Code, Cx, Epoch, NodeId, Peer, Plant, Refusal, Role, Timer};
+use common::{Code, Cx, Epoch, InjectedBug, NodeId, Peer, Refusal, Role, Timer};
 
 use crate::detector::{Detector, interval};
 use crate::routing::role_cx;
@@ -25,7 +25,7 @@ impl Node {
 
     /// The shell has evidence that the process of `peer` has ended.
     pub fn note_dead_peer(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
-        if !s.knobs.plants.is_active(Plant::DeathUnnoticed) {
+        if !s.knobs.plants.is_active(InjectedBug::DeathUnnoticed) {
             self.with_detector(s, |detector, _| detector.note_dead(peer));
             self.update_health(s);
             self.drain_local(s);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::joined::{JoinedNode, JoinedNodes};
-use common::membership::Seats;
+use common::membership::SlotMap;
 use common::message::{
     ClusterView, EpochPlan, FindCluster, Message, NodeAddress, Recruit, Recruited, Serve, Serving,
     StatusReply,
@@ -121,7 +121,7 @@ impl Node {
             log_servers: Vec::new(),
             absent: Vec::new(),
             replication: 0,
-            seats: Seats::new(),
+            seats: SlotMap::new(),
             phase: phase.to_owned(),
             addresses: Vec::new(),
             cluster: String::new(),

@@ -252,11 +252,11 @@ impl Node {
 fn members(status: &LeaderStatus) -> Value {
     let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let sittings = status.membership.seats.sittings().iter();
-    let heirs = sittings.map(|sitting| {
+    let replacements = sittings.map(|sitting| {
         json!({"node": sitting.node.to_string(), "seat": NodeId(sitting.seat.0).to_string()})
     });
     json!({
-        "heirs": heirs.collect::<Vec<_>>(),
+        "heirs": replacements.collect::<Vec<_>>(),
         "drained": names(&status.membership.drained),
         "removed": names(&status.membership.removed),
         "seats_waiting": status.seats_waiting,

@@ -193,8 +193,8 @@ impl Driver {
 
     /// Puts another open file in a file's place, for tests of failures.
     #[cfg(test)]
-    pub(super) fn plant(&self, file: common::disk::File, fd: std::os::fd::OwnedFd) {
-        self.shared.directory.plant(file, fd);
+    pub(super) fn bug(&self, file: common::disk::File, fd: std::os::fd::OwnedFd) {
+        self.shared.directory.bug(file, fd);
     }
 
     /// The ring belongs to the thread that makes it, so the log thread chooses and reports.

@@ -485,7 +485,7 @@ impl Directory {
 
     /// Puts another open file in a file's place, for tests of failures.
     #[cfg(test)]
-    pub(super) fn plant(&self, file: File, fd: OwnedFd) {
+    pub(super) fn bug(&self, file: File, fd: OwnedFd) {
         let handle = Handle::new(fd, false).expect("an open file has a length");
         self.lock().insert(file, Arc::new(handle));
     }

@@ -46,14 +46,16 @@ use super::flaw::{check, read, seal};
 use super::frame::{BlockEntry, FrameHeader};
 use super::rows::{Rows, bisect};
 use super::segment::{FORMAT, SegmentError};
+#[doc(hidden)]
+pub use crate::released::contents::*;
 
-const LEAF_MAGIC: [u8; 4] = *b"MRLF";
-const LEAF_HEAD_BYTES: usize = size_of::<RawLeaf>();
+const INDEX_PAGE_MAGIC: [u8; 4] = *b"MRLF";
+const INDEX_PAGE_HEAD_BYTES: usize = size_of::<RawIndexPage>();
 const ENTRY_BYTES: usize = size_of::<RawEntry>();
 /// Entries of a leaf; only the last one has fewer.
-pub const LEAF_ENTRIES: usize = (PAGE_BYTES as usize - LEAF_HEAD_BYTES) / ENTRY_BYTES;
+pub const PAGE_ENTRIES: usize = (PAGE_BYTES as usize - INDEX_PAGE_HEAD_BYTES) / ENTRY_BYTES;
 
-const _: () = assert!(LEAF_HEAD_BYTES == 40 && ENTRY_BYTES == 52, "as drawn above");
+const _: () = assert!(INDEX_PAGE_HEAD_BYTES == 40 && ENTRY_BYTES == 52, "as drawn above");
 
 // Columns of a chapter.
 const STREAM: usize = 0;
@@ -65,7 +67,7 @@ const BYTES: usize = 5;
 
 /// A block of a sealed segment.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct LeafEntry {
+pub struct PageEntry {
     /// The stream.
     pub stream: StreamId,
     /// The frame's version.
@@ -86,7 +88,7 @@ pub struct LeafEntry {
 
 /// What one stream has in a sealed segment.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Chapter {
+pub struct StreamSummary {
     /// The stream.
     pub stream: StreamId,
     /// Which entries of the segment are its blocks.
@@ -103,7 +105,7 @@ pub struct Chapter {
 
 /// The first entry of a leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Heading {
+pub struct FencePointer {
     /// Its version.
     pub version: Version,
     /// The latest commit time of its stream in the segment up to it.
@@ -115,15 +117,15 @@ pub struct Heading {
 /// What stays in memory of a sealed segment.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Contents {
-    chapters: Rows<6>,
-    headings: Rows<3>,
+    summaries: Rows<6>,
+    fence_pointers: Rows<3>,
     /// Of both.
     checksum: u32,
 }
 
 /// Whose a leaf is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct LeafOwner {
+pub struct PageOwner {
     /// The node.
     pub node: NodeId,
     /// The segment.
@@ -134,17 +136,17 @@ pub struct LeafOwner {
 
 /// How many leaves so many entries take.
 #[must_use]
-pub const fn leaf_count(entries: usize) -> usize {
-    entries.div_ceil(LEAF_ENTRIES)
+pub const fn page_count(entries: usize) -> usize {
+    entries.div_ceil(PAGE_ENTRIES)
 }
 
 /// Bytes of the contents of a segment with so many blocks of so many streams, at most; without the leaves.
 #[must_use]
 pub const fn contents_bytes_max(entries: usize, streams: usize) -> usize {
-    Rows::<6>::bytes_max(streams) + Rows::<3>::bytes_max(leaf_count(entries))
+    Rows::<6>::bytes_max(streams) + Rows::<3>::bytes_max(page_count(entries))
 }
 
-impl LeafEntry {
+impl PageEntry {
     /// A block by its frame; the body lies at `offset` in the file.
     #[must_use]
     pub const fn new(header: &FrameHeader, entry: &BlockEntry, offset: u64) -> Self {
@@ -167,7 +169,7 @@ impl LeafEntry {
     }
 }
 
-impl Chapter {
+impl StreamSummary {
     /// How many bytes the records from `first` on have of it, about: those of a block are taken for equal.
     #[must_use]
     pub fn bytes_from(&self, first: Offset) -> u64 {
@@ -179,16 +181,16 @@ impl Chapter {
 
     /// The leaves that hold its entries.
     #[must_use]
-    pub const fn leaves(&self) -> Range<u32> {
-        let leaf = LEAF_ENTRIES as u32;
-        self.entries.start / leaf..self.entries.end.div_ceil(leaf)
+    pub const fn index_pages(&self) -> Range<u32> {
+        let index_page = PAGE_ENTRIES as u32;
+        self.entries.start / index_page..self.entries.end.div_ceil(index_page)
     }
 }
 
 impl Contents {
     /// Of the entries of a segment, by stream, then by version.
     #[must_use]
-    pub fn new(entries: &[LeafEntry]) -> Self {
+    pub fn new(entries: &[PageEntry]) -> Self {
         match Self::of(entries) {
             Ok(contents) => contents,
             Err(entry) => panic!("I12: {entry:?} does not follow the one before it"),
@@ -199,39 +201,39 @@ impl Contents {
     ///
     /// # Errors
     /// The first entry that can't stand where it does.
-    pub fn of(entries: &[LeafEntry]) -> Result<Self, LeafEntry> {
-        let mut chapters: Vec<[u64; 6]> = Vec::new();
-        let mut headings: Vec<[u64; 3]> = Vec::new();
+    pub fn of(entries: &[PageEntry]) -> Result<Self, PageEntry> {
+        let mut summaries: Vec<[u64; 6]> = Vec::new();
+        let mut fence_pointers: Vec<[u64; 3]> = Vec::new();
         let mut latest = WallTime(0);
         for (place, entry) in entries.iter().enumerate() {
-            let before = chapters.last().map(|chapter| chapter[STREAM]);
+            let before = summaries.last().map(|summary| summary[STREAM]);
             if before.is_none_or(|before| before < entry.stream.0) {
-                chapters.push([entry.stream.0, 0, 0, entry.base_offset.0, 0, 0]);
+                summaries.push([entry.stream.0, 0, 0, entry.base_offset.0, 0, 0]);
                 latest = WallTime(0);
             }
             latest = latest.max(entry.commit_time);
-            if place.is_multiple_of(LEAF_ENTRIES) {
-                headings.push([entry.version.0, latest.0, entry.base_offset.0]);
+            if place.is_multiple_of(PAGE_ENTRIES) {
+                fence_pointers.push([entry.version.0, latest.0, entry.base_offset.0]);
             }
-            let chapter = chapters.last_mut().expect("the first entry began one");
-            let is_next = chapter[STREAM] == entry.stream.0
-                && chapter[END_OFFSET] == entry.base_offset.0
-                && (chapter[LAST] < entry.version.0 || chapter[RECORDS] == 0);
+            let summary = summaries.last_mut().expect("the first entry began one");
+            let is_next = summary[STREAM] == entry.stream.0
+                && summary[END_OFFSET] == entry.base_offset.0
+                && (summary[LAST] < entry.version.0 || summary[RECORDS] == 0);
             if !is_next {
                 return Err(*entry);
             }
-            chapter[ENTRIES_END] = place as u64 + 1;
-            chapter[LAST] = entry.version.0;
-            chapter[END_OFFSET] = entry.end_offset().0;
-            chapter[RECORDS] += u64::from(entry.record_count);
-            chapter[BYTES] += u64::from(entry.bytes);
+            summary[ENTRIES_END] = place as u64 + 1;
+            summary[LAST] = entry.version.0;
+            summary[END_OFFSET] = entry.end_offset().0;
+            summary[RECORDS] += u64::from(entry.record_count);
+            summary[BYTES] += u64::from(entry.bytes);
         }
-        Ok(Self::with(Rows::new(&chapters), Rows::new(&headings)))
+        Ok(Self::with(Rows::new(&summaries), Rows::new(&fence_pointers)))
     }
 
-    fn with(chapters: Rows<6>, headings: Rows<3>) -> Self {
-        let checksum = headings.checksum(chapters.checksum(0));
-        Self { chapters, headings, checksum }
+    fn with(summaries: Rows<6>, fence_pointers: Rows<3>) -> Self {
+        let checksum = fence_pointers.checksum(summaries.checksum(0));
+        Self { summaries, fence_pointers, checksum }
     }
 
     /// Of all that it says.
@@ -242,52 +244,53 @@ impl Contents {
 
     /// Whose the leaves are that belong to it.
     #[must_use]
-    pub const fn leaf_owner(&self, node: NodeId, segment: SegmentId) -> LeafOwner {
-        LeafOwner { node, segment, contents: self.checksum }
+    pub const fn page_owner(&self, node: NodeId, segment: SegmentId) -> PageOwner {
+        PageOwner { node, segment, contents: self.checksum }
     }
 
     pub(super) const fn encoded_bytes(&self) -> usize {
-        self.chapters.encoded_bytes() + self.headings.encoded_bytes()
+        self.summaries.encoded_bytes() + self.fence_pointers.encoded_bytes()
     }
 
     pub(super) fn encode(&self, to: &mut Vec<u8>) {
-        self.chapters.encode(to);
-        self.headings.encode(to);
+        self.summaries.encode(to);
+        self.fence_pointers.encode(to);
     }
 
     pub(super) fn decode(bytes: &Bytes, entries: usize, streams: usize) -> Option<Self> {
-        let chapters = Rows::decode(bytes, streams)?;
-        let headings = Rows::decode(&bytes.slice(chapters.encoded_bytes()..), leaf_count(entries))?;
-        let contents = Self::with(chapters, headings);
+        let summaries = Rows::decode(bytes, streams)?;
+        let fence_pointers =
+            Rows::decode(&bytes.slice(summaries.encoded_bytes()..), page_count(entries))?;
+        let contents = Self::with(summaries, fence_pointers);
         (contents.entry_count() as usize == entries).then_some(contents)
     }
 
     /// How many blocks there are.
     #[must_use]
     pub fn entry_count(&self) -> u32 {
-        self.chapters.len().checked_sub(1).map_or(0, |last| self.entries_end(last))
+        self.summaries.len().checked_sub(1).map_or(0, |last| self.entries_end(last))
     }
 
     /// How many leaves there are.
     #[must_use]
-    pub const fn leaf_count(&self) -> u32 {
-        self.headings.len() as u32
+    pub const fn page_count(&self) -> u32 {
+        self.fence_pointers.len() as u32
     }
 
     /// How many streams there are.
     #[must_use]
-    pub const fn chapter_count(&self) -> usize {
-        self.chapters.len()
+    pub const fn summary_count(&self) -> usize {
+        self.summaries.len()
     }
 
     fn entries_end(&self, row: usize) -> u32 {
-        self.chapters.number(row, ENTRIES_END) as u32
+        self.summaries.number(row, ENTRIES_END) as u32
     }
 
-    fn chapter_at(&self, row: usize) -> Chapter {
-        let [stream, entries_end, last, end_offset, records, bytes] = self.chapters.row(row);
+    fn summary_at(&self, row: usize) -> StreamSummary {
+        let [stream, entries_end, last, end_offset, records, bytes] = self.summaries.row(row);
         let start = row.checked_sub(1).map_or(0, |before| self.entries_end(before));
-        Chapter {
+        StreamSummary {
             stream: StreamId(stream),
             entries: start..entries_end as u32,
             last: Version(last),
@@ -299,30 +302,34 @@ impl Contents {
 
     /// What a stream has here.
     #[must_use]
-    pub fn chapter(&self, stream: StreamId) -> Option<Chapter> {
-        let row = self.chapters.partition_point(STREAM, |other| other < stream.0);
-        let is_here = row < self.chapters.len() && self.chapters.number(row, STREAM) == stream.0;
-        is_here.then(|| self.chapter_at(row))
+    pub fn summary(&self, stream: StreamId) -> Option<StreamSummary> {
+        let row = self.summaries.partition_point(STREAM, |other| other < stream.0);
+        let is_here = row < self.summaries.len() && self.summaries.number(row, STREAM) == stream.0;
+        is_here.then(|| self.summary_at(row))
     }
 
     /// All chapters, ascending by stream.
-    pub fn chapters(&self) -> impl ExactSizeIterator<Item = Chapter> + '_ {
-        (0..self.chapters.len()).map(|row| self.chapter_at(row))
+    pub fn summaries(&self) -> impl ExactSizeIterator<Item = StreamSummary> + '_ {
+        (0..self.summaries.len()).map(|row| self.summary_at(row))
     }
 
     /// The leaf of a chapter that has its last entry for which `is_before` says yes, if there is any; it says
     /// yes up to some entry and no from there on.
     #[must_use]
-    pub fn leaf_of_last(&self, chapter: &Chapter, is_before: impl Fn(Heading) -> bool) -> u32 {
-        let Range { start, end } = chapter.leaves();
+    pub fn page_of_last(
+        &self,
+        summary: &StreamSummary,
+        is_before: impl Fn(FencePointer) -> bool,
+    ) -> u32 {
+        let Range { start, end } = summary.index_pages();
         // The first leaf may begin with another stream.
-        let leaves = start as usize + 1..end as usize;
-        bisect(leaves, |leaf| is_before(self.heading(leaf))) as u32 - 1
+        let index_pages = start as usize + 1..end as usize;
+        bisect(index_pages, |index_page| is_before(self.fence_pointer(index_page))) as u32 - 1
     }
 
-    fn heading(&self, leaf: usize) -> Heading {
-        let [version, commit_time, base_offset] = self.headings.row(leaf);
-        Heading {
+    fn fence_pointer(&self, index_page: usize) -> FencePointer {
+        let [version, commit_time, base_offset] = self.fence_pointers.row(index_page);
+        FencePointer {
             version: Version(version),
             commit_time: WallTime(commit_time),
             base_offset: Offset(base_offset),
@@ -332,18 +339,18 @@ impl Contents {
     /// What it takes in memory, bytes.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
-        self.chapters.memory_bytes() + self.headings.memory_bytes()
+        self.summaries.memory_bytes() + self.fence_pointers.memory_bytes()
     }
 }
 
 /// The leaves of a segment's entries, one page each.
 #[must_use]
-pub fn encode_leaves(owner: LeafOwner, entries: &[LeafEntry]) -> Bytes {
-    let mut pages = Vec::with_capacity(leaf_count(entries.len()) * PAGE_BYTES as usize);
-    for (number, entries) in entries.chunks(LEAF_ENTRIES).enumerate() {
+pub fn encode_index_pages(owner: PageOwner, entries: &[PageEntry]) -> Bytes {
+    let mut pages = Vec::with_capacity(page_count(entries.len()) * PAGE_BYTES as usize);
+    for (number, entries) in entries.chunks(PAGE_ENTRIES).enumerate() {
         let begin = pages.len();
-        let head = RawLeaf {
-            magic: LEAF_MAGIC,
+        let head = RawIndexPage {
+            magic: INDEX_PAGE_MAGIC,
             checksum: U32::ZERO,
             format: FORMAT.into(),
             entry_count: (entries.len() as u16).into(),
@@ -367,10 +374,10 @@ pub fn encode_leaves(owner: LeafOwner, entries: &[LeafEntry]) -> Bytes {
 ///
 /// # Errors
 /// [`SegmentError`]: what it is instead.
-pub fn check_leaf(page: &[u8], owner: LeafOwner, number: u32) -> Result<(), SegmentError> {
-    let LeafOwner { node, segment, contents } = owner;
-    check(page, PAGE_BYTES as usize, LEAF_MAGIC, FORMAT)?;
-    let head: &RawLeaf = read(page).expect("the check has seen a whole page");
+pub fn check_index_page(page: &[u8], owner: PageOwner, number: u32) -> Result<(), SegmentError> {
+    let PageOwner { node, segment, contents } = owner;
+    check(page, PAGE_BYTES as usize, INDEX_PAGE_MAGIC, FORMAT)?;
+    let head: &RawIndexPage = read(page).expect("the check has seen a whole page");
     if head.node.get() != node.0 {
         return Err(SegmentError::OtherNode { found: NodeId(head.node.get()) });
     }
@@ -378,21 +385,21 @@ pub fn check_leaf(page: &[u8], owner: LeafOwner, number: u32) -> Result<(), Segm
         return Err(SegmentError::OtherSegment { found: SegmentId(head.segment.get()) });
     }
     let is_it = (head.contents.get(), head.number.get()) == (contents, number)
-        && usize::from(head.entry_count) <= LEAF_ENTRIES;
+        && usize::from(head.entry_count) <= PAGE_ENTRIES;
     is_it.then_some(()).ok_or(SegmentError::Contradiction { what: "another leaf" })
 }
 
 /// Entry `place` of its segment, out of the checked leaf that has it.
 #[must_use]
-pub fn leaf_entry(page: &[u8], place: u32) -> LeafEntry {
-    let at = LEAF_HEAD_BYTES + place as usize % LEAF_ENTRIES * ENTRY_BYTES;
+pub fn page_entry(page: &[u8], place: u32) -> PageEntry {
+    let at = INDEX_PAGE_HEAD_BYTES + place as usize % PAGE_ENTRIES * ENTRY_BYTES;
     let raw: &RawEntry = read(&page[at..]).expect("a leaf is a whole page");
     raw.into()
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
-struct RawLeaf {
+struct RawIndexPage {
     magic: [u8; 4],
     checksum: U32,
     format: U16,
@@ -417,8 +424,8 @@ struct RawEntry {
     checksum: U32,
 }
 
-impl From<&LeafEntry> for RawEntry {
-    fn from(entry: &LeafEntry) -> Self {
+impl From<&PageEntry> for RawEntry {
+    fn from(entry: &PageEntry) -> Self {
         Self {
             stream: entry.stream.0.into(),
             version: entry.version.0.into(),
@@ -432,7 +439,7 @@ impl From<&LeafEntry> for RawEntry {
     }
 }
 
-impl From<&RawEntry> for LeafEntry {
+impl From<&RawEntry> for PageEntry {
     fn from(raw: &RawEntry) -> Self {
         Self {
             stream: StreamId(raw.stream.get()),

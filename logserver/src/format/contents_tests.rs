@@ -6,16 +6,16 @@ use proptest::prelude::*;
 
 use super::*;
 
-const OWNER: LeafOwner =
-    LeafOwner { node: NodeId(0x0102), segment: SegmentId(0x0304), contents: 0x0506_0708 };
+const OWNER: PageOwner =
+    PageOwner { node: NodeId(0x0102), segment: SegmentId(0x0304), contents: 0x0506_0708 };
 
 /// Blocks of some streams, by stream, then by version.
-fn entries(shape: &[(u64, u32)]) -> Vec<LeafEntry> {
+fn entries(shape: &[(u64, u32)]) -> Vec<PageEntry> {
     let counts: BTreeMap<u64, u32> = shape.iter().copied().collect();
     let mut entries = vec![];
     for (stream, count) in counts {
         for number in 0..u64::from(count) {
-            entries.push(LeafEntry {
+            entries.push(PageEntry {
                 stream: StreamId(stream),
                 version: Version(10 + 10 * number),
                 commit_time: WallTime(1000 + number),
@@ -31,8 +31,8 @@ fn entries(shape: &[(u64, u32)]) -> Vec<LeafEntry> {
 }
 
 #[test]
-fn the_bytes_of_a_leaf_are_frozen() {
-    let entry = LeafEntry {
+fn the_bytes_of_an_index_page_are_frozen() {
+    let entry = PageEntry {
         stream: StreamId(0x11),
         version: Version(0x1213),
         commit_time: WallTime(0x1415),
@@ -42,7 +42,7 @@ fn the_bytes_of_a_leaf_are_frozen() {
         bytes: 0x1a,
         checksum: 0x1b1c_1d1e,
     };
-    let page = encode_leaves(OWNER, &[entry]);
+    let page = encode_index_pages(OWNER, &[entry]);
     let fields: &[&[u8]] = &[
         b"MRLF",
         &crc32c::crc32c(&page[8..]).to_le_bytes(),
@@ -59,29 +59,38 @@ fn the_bytes_of_a_leaf_are_frozen() {
 }
 
 #[test]
-fn a_leaf_of_something_else_is_told_apart() {
-    let pages = encode_leaves(OWNER, &entries(&[(20, 100)]));
+fn an_index_page_of_something_else_is_told_apart() {
+    let pages = encode_index_pages(OWNER, &entries(&[(20, 100)]));
     let (first, second) = pages.split_at(PAGE_BYTES as usize);
-    assert_eq!((check_leaf(first, OWNER, 0), check_leaf(second, OWNER, 1)), (Ok(()), Ok(())));
-    assert!(matches!(check_leaf(second, OWNER, 0), Err(SegmentError::Contradiction { .. })));
-    let other = LeafOwner { segment: SegmentId(9), ..OWNER };
+    assert_eq!(
+        (check_index_page(first, OWNER, 0), check_index_page(second, OWNER, 1)),
+        (Ok(()), Ok(()))
+    );
+    assert!(matches!(check_index_page(second, OWNER, 0), Err(SegmentError::Contradiction { .. })));
+    let other = PageOwner { segment: SegmentId(9), ..OWNER };
     let found = OWNER.segment;
-    assert_eq!(check_leaf(first, other, 0), Err(SegmentError::OtherSegment { found }));
-    let other = LeafOwner { node: NodeId(9), ..OWNER };
-    assert_eq!(check_leaf(first, other, 0), Err(SegmentError::OtherNode { found: OWNER.node }));
-    let sealed_again = LeafOwner { contents: 9, ..OWNER };
-    assert!(matches!(check_leaf(first, sealed_again, 0), Err(SegmentError::Contradiction { .. })));
+    assert_eq!(check_index_page(first, other, 0), Err(SegmentError::OtherSegment { found }));
+    let other = PageOwner { node: NodeId(9), ..OWNER };
+    assert_eq!(
+        check_index_page(first, other, 0),
+        Err(SegmentError::OtherNode { found: OWNER.node })
+    );
+    let sealed_again = PageOwner { contents: 9, ..OWNER };
+    assert!(matches!(
+        check_index_page(first, sealed_again, 0),
+        Err(SegmentError::Contradiction { .. })
+    ));
     let mut harmed = first.to_vec();
     harmed[4000] ^= 1;
-    assert!(matches!(check_leaf(&harmed, OWNER, 0), Err(SegmentError::Flaw(_))));
+    assert!(matches!(check_index_page(&harmed, OWNER, 0), Err(SegmentError::Flaw(_))));
 }
 
 #[test]
 fn bytes_are_shared_out_by_records() {
     let contents = Contents::new(&entries(&[(20, 4)]));
-    let chapter = contents.chapter(StreamId(20)).unwrap();
-    assert_eq!((chapter.base_offset, chapter.end_offset), (Offset(20), Offset(32)));
-    let left = [0, 20, 23, 31, 32, 40].map(|first| chapter.bytes_from(Offset(first)));
+    let summary = contents.summary(StreamId(20)).unwrap();
+    assert_eq!((summary.base_offset, summary.end_offset), (Offset(20), Offset(32)));
+    let left = [0, 20, 23, 31, 32, 40].map(|first| summary.bytes_from(Offset(first)));
     assert_eq!(left, [200, 200, 150, 16, 0, 0]);
 }
 
@@ -94,31 +103,31 @@ proptest! {
         let entries = entries(&shape);
         let contents = Contents::new(&entries);
         prop_assert_eq!(contents.entry_count() as usize, entries.len());
-        let pages = encode_leaves(OWNER, &entries);
-        prop_assert_eq!(contents.leaf_count() as usize, pages.len() / PAGE_BYTES as usize);
+        let pages = encode_index_pages(OWNER, &entries);
+        prop_assert_eq!(contents.page_count() as usize, pages.len() / PAGE_BYTES as usize);
         let entry = |place: u32| {
-            let leaf = place as usize / LEAF_ENTRIES;
-            leaf_entry(&pages[leaf * PAGE_BYTES as usize..], place)
+            let index_page = place as usize / PAGE_ENTRIES;
+            page_entry(&pages[index_page * PAGE_BYTES as usize..], place)
         };
         for stream in (15..41).map(StreamId) {
             let of_stream: Vec<_> = entries.iter().filter(|e| e.stream == stream).copied().collect();
-            let Some(chapter) = contents.chapter(stream) else {
+            let Some(summary) = contents.summary(stream) else {
                 prop_assert!(of_stream.is_empty());
                 continue;
             };
-            let listed: Vec<_> = chapter.entries.clone().map(entry).collect();
+            let listed: Vec<_> = summary.entries.clone().map(entry).collect();
             prop_assert_eq!(&listed, &of_stream);
             let last = of_stream.last().unwrap();
-            prop_assert_eq!((chapter.last, chapter.end_offset), (last.version, last.end_offset()));
-            prop_assert_eq!(chapter.bytes, 50 * of_stream.len() as u64);
+            prop_assert_eq!((summary.last, summary.end_offset), (last.version, last.end_offset()));
+            prop_assert_eq!(summary.bytes, 50 * of_stream.len() as u64);
             // The last one at or below a version, if there is any, is in the leaf that is named.
-            let leaf = contents.leaf_of_last(&chapter, |first| first.version.0 <= asked);
-            prop_assert!(chapter.leaves().contains(&leaf));
+            let index_page = contents.page_of_last(&summary, |first| first.version.0 <= asked);
+            prop_assert!(summary.index_pages().contains(&index_page));
             if let Some(found) = of_stream.iter().rposition(|entry| entry.version.0 <= asked) {
-                let place = chapter.entries.start as usize + found;
-                prop_assert_eq!(leaf as usize, place / LEAF_ENTRIES);
+                let place = summary.entries.start as usize + found;
+                prop_assert_eq!(index_page as usize, place / PAGE_ENTRIES);
             }
         }
-        prop_assert_eq!(contents.chapters().len(), contents.chapter_count());
+        prop_assert_eq!(contents.summaries().len(), contents.summary_count());
     }
 }

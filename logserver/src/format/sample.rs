@@ -5,7 +5,7 @@ use common::disk::padded;
 use common::record::{Record, Section, sections};
 use common::{Epoch, NodeId, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
 
-use super::contents::{Contents, LeafEntry, LeafOwner, encode_leaves};
+use super::contents::{Contents, PageEntry, PageOwner, encode_index_pages};
 use super::frame::{self, BlockEntry, FrameHeader};
 use super::segment::{EpochStart, Footer, SegmentHeader, trailer_offset};
 
@@ -200,25 +200,25 @@ impl Image {
     }
 
     /// All blocks that no later epoch has dropped, by stream, then by version.
-    pub(crate) fn entries(&self) -> Vec<LeafEntry> {
+    pub(crate) fn entries(&self) -> Vec<PageEntry> {
         let is_live = |built: &&Built| {
             let mut later =
                 self.built.iter().filter(|other| other.header.epoch > built.header.epoch);
             later.all(|other| other.header.previous_version >= built.header.version)
         };
         let mut entries: Vec<_> =
-            self.built.iter().filter(is_live).flat_map(leaf_entries).collect();
+            self.built.iter().filter(is_live).flat_map(page_entries).collect();
         entries.sort_by_key(|entry| (entry.stream, entry.version));
         entries
     }
 
     /// Writes leaves behind the footer.
-    pub(crate) fn put_leaves(&mut self, entries: &[LeafEntry]) {
+    pub(crate) fn put_index_pages(&mut self, entries: &[PageEntry]) {
         let contents = self.footer().contents.checksum();
-        let owner = LeafOwner { node: NODE, segment: self.header.segment, contents };
-        let leaves = encode_leaves(owner, entries);
-        let at = self.footer().leaves_offset(self.end) as usize;
-        self.bytes[at..at + leaves.len()].copy_from_slice(&leaves);
+        let owner = PageOwner { node: NODE, segment: self.header.segment, contents };
+        let index_pages = encode_index_pages(owner, entries);
+        let at = self.footer().index_pages_offset(self.end) as usize;
+        self.bytes[at..at + index_pages.len()].copy_from_slice(&index_pages);
     }
 
     pub(crate) fn seal(&mut self) {
@@ -226,18 +226,18 @@ impl Image {
         let encoded = footer.encode();
         let at = self.end as usize;
         self.bytes[at..at + encoded.len()].copy_from_slice(&encoded);
-        self.put_leaves(&self.entries());
+        self.put_index_pages(&self.entries());
         let trailer = footer.trailer(self.end, &encoded).encode();
         let at = trailer_offset(self.header.segment_bytes) as usize;
         self.bytes[at..].copy_from_slice(&trailer);
     }
 }
 
-fn leaf_entries(built: &Built) -> Vec<LeafEntry> {
+fn page_entries(built: &Built) -> Vec<PageEntry> {
     let mut offset = built.offset + frame::head_bytes(built.entries.len()) as u64;
     let mut entries = vec![];
     for entry in &built.entries {
-        entries.push(LeafEntry {
+        entries.push(PageEntry {
             stream: entry.stream,
             version: built.header.version,
             commit_time: built.header.commit_time,

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use common::disk::{PAGE_BYTES, padded};
 use common::{Epoch, NodeId, SegmentId, Sequence, StreamId, Version};
 
-use super::contents::LeafEntry;
+use super::contents::PageEntry;
 use super::flaw::Flaw;
 use super::frame::{
     self, BLOCK_ENTRY_BYTES, BlockEntry, FRAME_HEADER_BYTES, FrameError, FrameHeader,
@@ -112,8 +112,8 @@ impl ScannedFrame {
 
     /// Block `index`, whose entry in the block table this is, as a leaf has it.
     #[must_use]
-    pub fn leaf_entry(&self, index: usize, entry: &BlockEntry) -> LeafEntry {
-        LeafEntry::new(&self.header, entry, self.body_offset(index))
+    pub fn page_entry(&self, index: usize, entry: &BlockEntry) -> PageEntry {
+        PageEntry::new(&self.header, entry, self.body_offset(index))
     }
 
     /// Behind its last byte, in the file.

@@ -58,8 +58,10 @@ use thiserror::Error;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::contents::{Contents, contents_bytes_max, leaf_count};
+use super::contents::{Contents, contents_bytes_max, page_count};
 use super::flaw::{Flaw, check, read, seal};
+#[doc(hidden)]
+pub use crate::released::segment::*;
 
 /// The format version that this build writes, and the only one that it reads.
 pub const FORMAT: u16 = 1;
@@ -97,12 +99,12 @@ pub struct SegmentHeader {
     /// The version of the frame before that.
     pub previous_version: Version,
     /// How the segment ended before it was condensed, if it was.
-    pub condensed: Option<CondensedEnd>,
+    pub condensed: Option<CompactedEnd>,
 }
 
 /// The last frame that a condensed segment had at first: the next segment follows it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct CondensedEnd {
+pub struct CompactedEnd {
     /// Its sequence.
     pub sequence: Sequence,
     /// Its hash.
@@ -204,7 +206,7 @@ pub enum SegmentError {
 pub const fn footer_bytes_max(blocks: usize, streams: usize, epoch_starts: usize) -> u64 {
     let contents = contents_bytes_max(blocks, streams);
     let footer = FOOTER_HEAD_BYTES + epoch_starts * EPOCH_START_BYTES + contents;
-    padded(footer as u64) + leaf_count(blocks) as u64 * PAGE_BYTES
+    padded(footer as u64) + page_count(blocks) as u64 * PAGE_BYTES
 }
 
 /// Where the trailer lies in a file of `segment_bytes`; frames and footer end there at the latest.
@@ -222,7 +224,7 @@ impl SegmentHeader {
     /// The page, complete.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let end = self.condensed.unwrap_or(CondensedEnd { sequence: Sequence::ZERO, hash: 0 });
+        let end = self.condensed.unwrap_or(CompactedEnd { sequence: Sequence::ZERO, hash: 0 });
         let raw = RawSegmentHeader {
             magic: HEADER_MAGIC,
             checksum: U32::ZERO,
@@ -237,7 +239,7 @@ impl SegmentHeader {
             previous_version: self.previous_version.0.into(),
             last_sequence: end.sequence.0.into(),
             last_hash: end.hash.into(),
-            is_condensed: u32::from(self.condensed.is_some()).into(),
+            is_compacted: u32::from(self.condensed.is_some()).into(),
         };
         sealed_pages(raw.as_bytes().to_vec())
     }
@@ -258,7 +260,7 @@ impl SegmentHeader {
             previous_hash: raw.previous_hash.get(),
             epoch: Epoch(raw.epoch.get()),
             previous_version: Version(raw.previous_version.get()),
-            condensed: (raw.is_condensed.get() != 0).then_some(CondensedEnd {
+            condensed: (raw.is_compacted.get() != 0).then_some(CompactedEnd {
                 sequence: Sequence(raw.last_sequence.get()),
                 hash: raw.last_hash.get(),
             }),
@@ -307,7 +309,7 @@ impl Footer {
             last_commit_time: self.last_commit_time.0.into(),
             epoch_start_count: count(self.epoch_starts.len()),
             entry_count: self.contents.entry_count().into(),
-            chapter_count: count(self.contents.chapter_count()),
+            summary_count: count(self.contents.summary_count()),
             zero_too: U32::ZERO,
             end: self.end.0.into(),
             reserved: [0; 8],
@@ -343,10 +345,10 @@ impl Footer {
         check(bytes, bare, FOOTER_MAGIC, FORMAT)?;
         let starts_end = FOOTER_HEAD_BYTES
             .saturating_add(EPOCH_START_BYTES.saturating_mul(raw.epoch_start_count.get() as usize));
-        let (entries, chapters) =
-            (raw.entry_count.get() as usize, raw.chapter_count.get() as usize);
+        let (entries, summaries) =
+            (raw.entry_count.get() as usize, raw.summary_count.get() as usize);
         let lists = (starts_end <= bare).then(|| bytes.slice(starts_end..bare));
-        let contents = lists.and_then(|lists| Contents::decode(&lists, entries, chapters));
+        let contents = lists.and_then(|lists| Contents::decode(&lists, entries, summaries));
         let Some(contents) = contents else {
             return Err(SegmentError::Contradiction { what: "length and counts" });
         };
@@ -380,7 +382,7 @@ impl Footer {
 
     /// Where the leaves begin in the file, behind a footer at `footer_offset`.
     #[must_use]
-    pub fn leaves_offset(&self, footer_offset: u64) -> u64 {
+    pub fn index_pages_offset(&self, footer_offset: u64) -> u64 {
         footer_offset + padded(self.encoded_bytes() as u64)
     }
 
@@ -510,7 +512,7 @@ struct RawSegmentHeader {
     previous_version: U64,
     last_sequence: U64,
     last_hash: U32,
-    is_condensed: U32,
+    is_compacted: U32,
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -533,7 +535,7 @@ struct RawFooter {
     last_commit_time: U64,
     epoch_start_count: U32,
     entry_count: U32,
-    chapter_count: U32,
+    summary_count: U32,
     zero_too: U32,
     end: U64,
     reserved: [u8; 8],

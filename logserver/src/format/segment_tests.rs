@@ -4,7 +4,7 @@ use common::{Offset, StreamId, WallTime};
 use proptest::prelude::*;
 
 use super::*;
-use crate::format::contents::LeafEntry;
+use crate::format::contents::PageEntry;
 
 const NODE: NodeId = NodeId(0x0102);
 const SEGMENT: SegmentId = SegmentId(0x0304);
@@ -22,8 +22,8 @@ fn header() -> SegmentHeader {
     }
 }
 
-fn entry(stream: u64, offset: u64, bytes: u32) -> LeafEntry {
-    LeafEntry {
+fn entry(stream: u64, offset: u64, bytes: u32) -> PageEntry {
+    PageEntry {
         stream: StreamId(stream),
         version: Version(0x1112),
         commit_time: WallTime(0x1314),
@@ -165,17 +165,17 @@ fn the_room_kept_is_enough() {
     for count in [0, 1, 77, 78, 79, 500] {
         // The widest numbers, and as many streams as blocks.
         let entries: Vec<_> = (0..count)
-            .map(|i| LeafEntry {
+            .map(|i| PageEntry {
                 version: Version(u64::MAX >> (i % 2 * 60)),
                 base_offset: Offset(i % 2 * (u64::MAX >> 8)),
                 ..entry(i * (u64::MAX / 501), u64::MAX >> 1, u32::MAX >> (i % 2 * 30))
             })
             .collect();
         let footer = Footer { contents: Contents::new(&entries), ..footer() };
-        let taken = footer.encode().len() + leaf_count(entries.len()) * PAGE_BYTES as usize;
+        let taken = footer.encode().len() + page_count(entries.len()) * PAGE_BYTES as usize;
         let kept = footer_bytes_max(count as usize, count as usize, 1);
         assert!(taken as u64 <= kept, "{taken} of {kept} for {count}");
-        assert_eq!(footer.leaves_offset(0), footer.encode().len() as u64);
+        assert_eq!(footer.index_pages_offset(0), footer.encode().len() as u64);
     }
 }
 

@@ -22,7 +22,7 @@ use common::{StreamId, TimeRange, Version};
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::contents::LeafOwner;
+use super::contents::PageOwner;
 use super::flaw::{check, read};
 use super::rows::{Rows, bisect};
 use super::segment::{SegmentError, sealed_pages};
@@ -60,7 +60,7 @@ impl TimeIndex {
     }
 
     /// Whole pages. `last_hash` covers all frames, so a leftover index never passes for other records.
-    pub(crate) fn encode(&self, owner: LeafOwner, last_hash: u32) -> Bytes {
+    pub(crate) fn encode(&self, owner: PageOwner, last_hash: u32) -> Bytes {
         let head = RawHead {
             magic: MAGIC,
             checksum: U32::ZERO,
@@ -79,7 +79,7 @@ impl TimeIndex {
     /// `None` if the pages do not start with this segment's index. `Flaw::Short` says how much to read.
     pub(crate) fn decode(
         pages: &[u8],
-        owner: LeafOwner,
+        owner: PageOwner,
         last_hash: u32,
     ) -> Result<Option<Self>, SegmentError> {
         let owner = RawOwner::new(owner, last_hash);
@@ -150,7 +150,7 @@ struct RawOwner {
 }
 
 impl RawOwner {
-    fn new(owner: LeafOwner, last_hash: u32) -> Self {
+    fn new(owner: PageOwner, last_hash: u32) -> Self {
         Self {
             last_hash: last_hash.into(),
             node: owner.node.0.into(),
@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    const OWNER: LeafOwner = LeafOwner { node: NodeId(1), segment: SegmentId(2), contents: 3 };
+    const OWNER: PageOwner = PageOwner { node: NodeId(1), segment: SegmentId(2), contents: 3 };
     const HASH: u32 = 4;
 
     fn sample() -> TimeIndex {
@@ -202,6 +202,6 @@ mod tests {
             assert_eq!(TimeIndex::decode(&page, OWNER, HASH).unwrap_or(None), None, "bit {bit}");
         }
         assert_eq!(TimeIndex::decode(&page, OWNER, HASH + 1), Ok(None));
-        assert_eq!(TimeIndex::decode(&page, LeafOwner { contents: 0, ..OWNER }, HASH), Ok(None));
+        assert_eq!(TimeIndex::decode(&page, PageOwner { contents: 0, ..OWNER }, HASH), Ok(None));
     }
 }

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use common::disk::{DiskOp, File, Lane, padded};
 use common::message::{LogState, PushBlock};
 use common::{
-    Cx, Epoch, Mark, Note, Offset, Payload, Plant, Sequence, StreamId, Version, WallTime,
+    Cx, Epoch, InjectedBug, Mark, Note, Offset, Payload, Sequence, StreamId, Version, WallTime,
 };
 
 use super::index::{BlockRef, IsFirst};
 use super::segments::Segment;
 use super::{Edition, Log, LogEvent, Purpose};
-use crate::format::contents::LeafEntry;
+use crate::format::contents::PageEntry;
 use crate::format::frame::{
     BlockEntry, FrameHeader, encode_head, frame_bytes, head_bytes, header_hash,
 };
@@ -204,7 +204,7 @@ impl Log {
             last_epoch: self.tip.epoch,
             bytes: data.len() as u64,
         });
-        let durable = !cx.planted(Plant::AckBeforeSync);
+        let durable = !cx.has_bug(InjectedBug::AckBeforeSync);
         let op = DiskOp::Write { file: File::Segment(id), offset, data, durable };
         self.request(cx, Lane::Log, Purpose::Flush, op);
     }
@@ -283,7 +283,7 @@ impl Log {
 
 /// Where a block came to lie.
 pub(super) const fn place(header: &FrameHeader, entry: &BlockEntry, at: u64) -> BlockRef {
-    BlockRef::new(header.segment, Edition::FIRST, &LeafEntry::new(header, entry, at))
+    BlockRef::new(header.segment, Edition::FIRST, &PageEntry::new(header, entry, at))
 }
 
 impl Segment {

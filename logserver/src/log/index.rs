@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! stream s17   trimmed through v40, first offset 9
-//!              filed  through v80, offsets .. 31       in sealed segments: see `filed`
+//!              filed  through v80, offsets .. 31       in sealed segments: see `on_disk`
 //!              v92 offsets 31..33   segment g7 at 8192
 //!              v97 offsets 33..34   segment g7 at 16384
 //!              next offset 34
@@ -23,7 +23,7 @@ use common::disk::{File, PAGE_BYTES, padded};
 use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
 use super::Edition;
-use crate::format::contents::{Chapter, LeafEntry};
+use crate::format::contents::{PageEntry, StreamSummary};
 use crate::format::meta::StreamTrim;
 
 /// A block's place and shape.
@@ -52,7 +52,7 @@ pub(crate) struct BlockRef {
 impl BlockRef {
     /// A block of a sealed segment, by its entry there.
     #[must_use]
-    pub(crate) const fn new(segment: SegmentId, edition: Edition, entry: &LeafEntry) -> Self {
+    pub(crate) const fn new(segment: SegmentId, edition: Edition, entry: &PageEntry) -> Self {
         Self {
             version: entry.version,
             commit_time: entry.commit_time,
@@ -80,8 +80,8 @@ impl BlockRef {
 
     /// Its entry among those of its segment.
     #[must_use]
-    pub(crate) const fn entry(&self, stream: StreamId) -> LeafEntry {
-        LeafEntry {
+    pub(crate) const fn entry(&self, stream: StreamId) -> PageEntry {
+        PageEntry {
             stream,
             version: self.version,
             commit_time: self.commit_time,
@@ -120,7 +120,7 @@ pub(crate) struct Stream {
     blocks: VecDeque<BlockRef>,
     /// Of `blocks`.
     bytes: u64,
-    filed: Filed,
+    on_disk: OnDisk,
     next_offset: Offset,
     trimmed_through: Version,
     /// The offset behind the last trimmed record.
@@ -130,7 +130,7 @@ pub(crate) struct Stream {
 
 /// What is known in memory of a stream's filed blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Filed {
+pub(crate) struct OnDisk {
     /// The last one's version; it may be trimmed by now.
     pub(crate) last: Version,
     /// The offset behind its last record.
@@ -146,7 +146,7 @@ pub(crate) struct Index {
     /// Blocks whose places are in memory.
     resident_count: u64,
     /// Blocks that are filed; of a chapter all or none.
-    filed_count: u64,
+    on_disk_count: u64,
     /// No stream is trimmed through a later version.
     newest_trim: Version,
 }
@@ -209,22 +209,25 @@ impl Index {
     ///
     /// # Errors
     /// [`NotDense`]: something between it and what was entered before is missing.
-    pub(crate) fn restore_chapter(&mut self, chapter: &Chapter) -> Result<Option<u64>, NotDense> {
-        let entry = self.streams.entry(chapter.stream).or_default();
-        assert!(entry.blocks.is_empty(), "{} is filed behind its blocks", chapter.stream);
-        if chapter.last <= entry.trimmed_through {
+    pub(crate) fn restore_summary(
+        &mut self,
+        summary: &StreamSummary,
+    ) -> Result<Option<u64>, NotDense> {
+        let entry = self.streams.entry(summary.stream).or_default();
+        assert!(entry.blocks.is_empty(), "{} is filed behind its blocks", summary.stream);
+        if summary.last <= entry.trimmed_through {
             return Ok(None);
         }
         let expected = entry.end_offset();
         let is_trimmed_within = expected == entry.trimmed_offset
-            && (chapter.base_offset..chapter.end_offset).contains(&expected);
-        if expected != chapter.base_offset && !is_trimmed_within {
-            let Chapter { stream, last: version, base_offset: found, .. } = *chapter;
+            && (summary.base_offset..summary.end_offset).contains(&expected);
+        if expected != summary.base_offset && !is_trimmed_within {
+            let StreamSummary { stream, last: version, base_offset: found, .. } = *summary;
             return Err(NotDense { stream, version, expected, found });
         }
-        entry.next_offset = chapter.end_offset;
-        self.filed_count += chapter.entries.len() as u64;
-        Ok(Some(entry.enter_filed(chapter)))
+        entry.next_offset = summary.end_offset;
+        self.on_disk_count += summary.entries.len() as u64;
+        Ok(Some(entry.add_on_disk(summary)))
     }
 
     /// Sets a stream's trim before its blocks are restored.
@@ -240,13 +243,13 @@ impl Index {
 
     /// Forgets where the blocks of a chapter lie: they are the stream's first ones, if they are not
     /// trimmed. How many bytes of it are live, about.
-    pub(crate) fn file(&mut self, segment: SegmentId, chapter: &Chapter) -> u64 {
-        let entry = self.streams.get_mut(&chapter.stream).expect("a stream with blocks is known");
+    pub(crate) fn file(&mut self, segment: SegmentId, summary: &StreamSummary) -> u64 {
+        let entry = self.streams.get_mut(&summary.stream).expect("a stream with blocks is known");
         let count = entry.blocks.partition_point(|block| block.segment <= segment);
-        let filed = entry.blocks.drain(..count);
+        let on_disk = entry.blocks.drain(..count);
         let (mut bytes, mut last) = (0, None);
-        for block in filed {
-            assert_eq!(block.segment, segment, "{} is filed in order", chapter.stream);
+        for block in on_disk {
+            assert_eq!(block.segment, segment, "{} is filed in order", summary.stream);
             bytes += u64::from(block.bytes);
             last = Some((block.version, block.end_offset()));
         }
@@ -255,28 +258,28 @@ impl Index {
         let Some(last) = last else { return 0 };
         assert_eq!(
             last,
-            (chapter.last, chapter.end_offset),
+            (summary.last, summary.end_offset),
             "{segment} lists another end of {}",
-            chapter.stream
+            summary.stream
         );
-        self.filed_count += chapter.entries.len() as u64;
-        entry.enter_filed(chapter)
+        self.on_disk_count += summary.entries.len() as u64;
+        entry.add_on_disk(summary)
     }
 
     /// A trim from `old_first` on leaves of a filed chapter what begins at `first`, or nothing of it: how
     /// many bytes go.
-    pub(crate) fn trim_filed(
+    pub(crate) fn trim_on_disk(
         &mut self,
-        chapter: &Chapter,
+        summary: &StreamSummary,
         old_first: Offset,
         first: Offset,
     ) -> u64 {
-        let entry = self.streams.get_mut(&chapter.stream).expect("a stream with blocks is known");
-        assert!(old_first <= first, "I13: {} goes back to {first}", chapter.stream);
-        let gone = chapter.bytes_from(old_first) - chapter.bytes_from(first);
-        entry.filed.bytes -= gone;
-        if first >= chapter.end_offset {
-            self.filed_count -= chapter.entries.len() as u64;
+        let entry = self.streams.get_mut(&summary.stream).expect("a stream with blocks is known");
+        assert!(old_first <= first, "I13: {} goes back to {first}", summary.stream);
+        let gone = summary.bytes_from(old_first) - summary.bytes_from(first);
+        entry.on_disk.bytes -= gone;
+        if first >= summary.end_offset {
+            self.on_disk_count -= summary.entries.len() as u64;
         }
         gone
     }
@@ -284,23 +287,23 @@ impl Index {
     /// A segment lists less than before: how many streams of it are live, and how many bytes.
     pub(crate) fn list_anew(
         &mut self,
-        old: impl Iterator<Item = Chapter>,
-        new: impl Iterator<Item = Chapter>,
+        old: impl Iterator<Item = StreamSummary>,
+        new: impl Iterator<Item = StreamSummary>,
     ) -> (u64, u64) {
-        for chapter in old {
-            let entry = self.streams.get_mut(&chapter.stream).expect("a listed stream is known");
-            if chapter.last > entry.trimmed_through {
-                entry.filed.bytes -= chapter.bytes_from(entry.trimmed_offset);
-                self.filed_count -= chapter.entries.len() as u64;
+        for summary in old {
+            let entry = self.streams.get_mut(&summary.stream).expect("a listed stream is known");
+            if summary.last > entry.trimmed_through {
+                entry.on_disk.bytes -= summary.bytes_from(entry.trimmed_offset);
+                self.on_disk_count -= summary.entries.len() as u64;
             }
         }
         let (mut streams, mut bytes) = (0, 0);
-        for chapter in new {
-            let entry = self.streams.get_mut(&chapter.stream).expect("a listed stream is known");
-            if chapter.last > entry.trimmed_through {
-                let live = chapter.bytes_from(entry.trimmed_offset);
-                entry.filed.bytes += live;
-                self.filed_count += chapter.entries.len() as u64;
+        for summary in new {
+            let entry = self.streams.get_mut(&summary.stream).expect("a listed stream is known");
+            if summary.last > entry.trimmed_through {
+                let live = summary.bytes_from(entry.trimmed_offset);
+                entry.on_disk.bytes += live;
+                self.on_disk_count += summary.entries.len() as u64;
                 (streams, bytes) = (streams + 1, bytes + live);
             }
         }
@@ -313,7 +316,7 @@ impl Index {
         let count = entry.blocks.partition_point(|block| block.version <= through);
         match count.checked_sub(1) {
             Some(last) => entry.blocks[last].end_offset(),
-            None => entry.filed.end_offset.max(entry.trimmed_offset),
+            None => entry.on_disk.end_offset.max(entry.trimmed_offset),
         }
     }
 
@@ -335,7 +338,7 @@ impl Index {
 
     /// Forgets what is at or below `through`, so that `first_offset` is the first one left: all that is here,
     /// where another replica has trimmed more than this one has. Segments in which nothing of the stream is
-    /// left go to `left`; what is filed is [`Index::trim_filed`]'s.
+    /// left go to `left`; what is filed is [`Index::trim_on_disk`]'s.
     pub(crate) fn trim(
         &mut self,
         stream: StreamId,
@@ -357,7 +360,7 @@ impl Index {
         assert!(
             first_offset >= entry.trimmed_offset
                 && next.is_none_or(|next| first_offset <= next)
-                && (is_all_here || (next.is_none() && entry.filed.last <= through)),
+                && (is_all_here || (next.is_none() && entry.on_disk.last <= through)),
             "I12: {stream} is trimmed through {through} from {} to {first_offset}; next {next:?}, {}",
             entry.trimmed_offset,
             entry.next_offset
@@ -383,9 +386,9 @@ impl Index {
             }
             entry.next_offset = entry.end_offset();
             assert!(
-                entry.filed.last <= version,
+                entry.on_disk.last <= version,
                 "I9: {stream} is filed through {}, above {version}",
-                entry.filed.last
+                entry.on_disk.last
             );
             assert!(
                 entry.trimmed_through <= version || entry.blocks.is_empty(),
@@ -430,7 +433,7 @@ impl Index {
     /// How many blocks; of what a stream has in a filed segment all or none.
     #[must_use]
     pub(crate) const fn block_count(&self) -> u64 {
-        self.resident_count + self.filed_count
+        self.resident_count + self.on_disk_count
     }
 
     /// How many blocks have their places in memory.
@@ -444,8 +447,8 @@ impl Index {
         let mut resident_count = 0;
         for (stream, entry) in &self.streams {
             resident_count += entry.blocks.len() as u64;
-            let mut at = entry.filed.end_offset.max(entry.trimmed_offset);
-            let mut after = entry.filed.last.max(entry.trimmed_through);
+            let mut at = entry.on_disk.end_offset.max(entry.trimmed_offset);
+            let mut after = entry.on_disk.last.max(entry.trimmed_through);
             for block in &entry.blocks {
                 assert_eq!(
                     block.base_offset, at,
@@ -459,8 +462,8 @@ impl Index {
             assert!(at <= entry.next_offset, "I12: {stream} has {at} of {}", entry.next_offset);
             let bytes: u64 = entry.blocks.iter().map(|block| u64::from(block.bytes)).sum();
             assert_eq!(bytes, entry.bytes, "{stream} counts its bytes");
-            let is_left = entry.filed.last > entry.trimmed_through;
-            assert!(is_left || entry.filed.bytes == 0, "{stream} has filed bytes: {entry:?}");
+            let is_left = entry.on_disk.last > entry.trimmed_through;
+            assert!(is_left || entry.on_disk.bytes == 0, "{stream} has filed bytes: {entry:?}");
         }
         assert_eq!(resident_count, self.resident_count, "the index counts its blocks");
     }
@@ -477,7 +480,7 @@ pub(crate) enum IsFirst {
 impl Stream {
     fn push(&mut self, block: BlockRef) -> IsFirst {
         let before = self.blocks.back().map(|last| (last.version, last.segment));
-        let after = before.map_or(self.trimmed_through.max(self.filed.last), |(last, _)| last);
+        let after = before.map_or(self.trimmed_through.max(self.on_disk.last), |(last, _)| last);
         assert!(block.version > after, "a stream's blocks ascend: {after} -> {}", block.version);
         self.bytes += u64::from(block.bytes);
         self.blocks.push_back(block);
@@ -485,25 +488,25 @@ impl Stream {
         if is_first { IsFirst::Yes } else { IsFirst::No }
     }
 
-    fn enter_filed(&mut self, chapter: &Chapter) -> u64 {
+    fn add_on_disk(&mut self, summary: &StreamSummary) -> u64 {
         assert!(
-            chapter.last > self.filed.last && chapter.end_offset > self.filed.end_offset,
-            "{chapter:?} is filed behind {:?}",
-            self.filed
+            summary.last > self.on_disk.last && summary.end_offset > self.on_disk.end_offset,
+            "{summary:?} is filed behind {:?}",
+            self.on_disk
         );
-        let live = chapter.bytes_from(self.trimmed_offset);
-        self.filed = Filed {
-            last: chapter.last,
-            end_offset: chapter.end_offset,
-            bytes: self.filed.bytes + live,
+        let live = summary.bytes_from(self.trimmed_offset);
+        self.on_disk = OnDisk {
+            last: summary.last,
+            end_offset: summary.end_offset,
+            bytes: self.on_disk.bytes + live,
         };
         live
     }
 
     /// The offset behind the last block that has a place.
     fn end_offset(&self) -> Offset {
-        let filed = self.filed.end_offset.max(self.trimmed_offset);
-        self.blocks.back().map_or(filed, BlockRef::end_offset)
+        let on_disk = self.on_disk.end_offset.max(self.trimmed_offset);
+        self.blocks.back().map_or(on_disk, BlockRef::end_offset)
     }
 
     /// The blocks in memory above `after` (exclusive), ascending.
@@ -534,14 +537,14 @@ impl Stream {
         let count = self.blocks.partition_point(|block| block.version <= through);
         match count.checked_sub(1) {
             Some(last) => Some((self.blocks[last].version, self.blocks[last].end_offset())),
-            None => self.last_filed(),
+            None => self.last_on_disk(),
         }
     }
 
     /// The version of the last filed block that is not trimmed, and the offset behind it.
     #[must_use]
-    pub(crate) fn last_filed(&self) -> Option<(Version, Offset)> {
-        let Filed { last, end_offset, .. } = self.filed;
+    pub(crate) fn last_on_disk(&self) -> Option<(Version, Offset)> {
+        let OnDisk { last, end_offset, .. } = self.on_disk;
         (last > self.trimmed_through).then_some((last, end_offset))
     }
 
@@ -578,8 +581,8 @@ impl Stream {
         let count = self.blocks.partition_point(|block| block.version <= through);
         if let Some(last) = count.checked_sub(1) {
             self.blocks[last].version
-        } else if self.filed.last <= through {
-            self.last_gone.max(self.filed.last)
+        } else if self.on_disk.last <= through {
+            self.last_gone.max(self.on_disk.last)
         } else if first_offset > self.trimmed_offset {
             // Which of the filed blocks is the last one to go would have to be looked up.
             through
@@ -591,7 +594,7 @@ impl Stream {
     /// Bytes of the blocks that are left; of what is filed, about.
     #[must_use]
     pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes + self.filed.bytes
+        self.bytes + self.on_disk.bytes
     }
 }
 
@@ -631,8 +634,8 @@ mod tests {
     }
 
     /// What the first segment would list of the three blocks.
-    fn chapter() -> Chapter {
-        Chapter {
+    fn summary() -> StreamSummary {
+        StreamSummary {
             stream: S,
             entries: 0..3,
             last: Version(30),
@@ -676,32 +679,32 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_found_when_chapters_are_restored() {
-        let next = Chapter { last: Version(50), base_offset: Offset(6), ..chapter() };
-        let next = Chapter { end_offset: Offset(9), ..next };
+    fn a_hole_is_found_when_summaries_are_restored() {
+        let next = StreamSummary { last: Version(50), base_offset: Offset(6), ..summary() };
+        let next = StreamSummary { end_offset: Offset(9), ..next };
         for (through, first) in [(0, 0), (10, 2), (25, 5)] {
             let mut index = Index::default();
             index.restore_trim(&trim(through, first));
-            assert!(matches!(index.restore_chapter(&chapter()), Ok(Some(_))));
-            assert!(matches!(index.restore_chapter(&next), Ok(Some(_))));
+            assert!(matches!(index.restore_summary(&summary()), Ok(Some(_))));
+            assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
             assert_eq!((index.block_count(), index.assign(S, 1)), (6, Offset(9)));
         }
         let mut index = Index::default();
-        let error = index.restore_chapter(&next).unwrap_err();
+        let error = index.restore_summary(&next).unwrap_err();
         assert_eq!((error.expected, error.found), (Offset(0), Offset(6)));
         index.restore_trim(&trim(30, 6));
-        assert_eq!(index.restore_chapter(&chapter()), Ok(None), "all of it is trimmed");
-        assert!(matches!(index.restore_chapter(&next), Ok(Some(_))));
+        assert_eq!(index.restore_summary(&summary()), Ok(None), "all of it is trimmed");
+        assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
     }
 
     #[test]
-    fn what_is_filed_leaves_memory_and_is_trimmed_by_chapters() {
+    fn what_is_on_disk_leaves_memory_and_is_trimmed_by_summaries() {
         let mut index = three_blocks();
         let base = index.assign(S, 1);
         let more = BlockRef { segment: SegmentId(2), ..block(40, base.0, 1) };
         assert_eq!(index.insert(S, more), IsFirst::Yes);
         index.trim(S, Version(10), Offset(2), |segment| panic!("there is more in {segment}"));
-        assert_eq!(index.file(SegmentId(1), &chapter()), 20);
+        assert_eq!(index.file(SegmentId(1), &summary()), 20);
         index.check();
         assert_eq!((index.resident_count(), index.block_count()), (1, 4));
         assert_eq!(index.stream(S).unwrap().bytes(), 30, "a third of the chapter is gone");
@@ -709,7 +712,7 @@ mod tests {
         assert_eq!(index.stream(S).unwrap().last_gone(), Version(10), "nothing more went");
         index.trim(S, Version(25), Offset(5), |segment| panic!("{segment} is filed"));
         assert_eq!(index.stream(S).unwrap().last_gone(), Version(25), "of the filed ones");
-        assert_eq!(index.trim_filed(&chapter(), Offset(2), Offset(6)), 20);
+        assert_eq!(index.trim_on_disk(&summary(), Offset(2), Offset(6)), 20);
         index.trim(S, Version(35), Offset(6), |segment| panic!("{segment} has more, or is filed"));
         index.check();
         assert_eq!((index.block_count(), index.stream(S).unwrap().bytes()), (1, 10));

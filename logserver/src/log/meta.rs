@@ -19,7 +19,7 @@ use common::disk::{DiskOp, File, Lane};
 use common::message::EpochPlan;
 use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version};
 
-use super::filed::Found;
+use super::disk_index::Found;
 use super::{Log, Purpose};
 use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};

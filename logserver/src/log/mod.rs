@@ -9,14 +9,14 @@
 //! - [`append`]: gathering and flushing; one flush is in flight, what comes meanwhile is the next
 //! - [`segments`]: preparing, sealing and recycling files
 //! - [`index`], [`tail`]: where recent blocks lie, on disk and in memory
-//! - [`filed`], [`leaves`]: where all others lie, by what sealed segments list; [`refile`] when that is
-//!   damaged, [`condense`] when little of a segment is live; both [`walk`] over its frames
+//! - [`on_disk`], [`index_pages`]: where all others lie, by what sealed segments list; [`reindex`] when that is
+//!   damaged, [`compact`] when little of a segment is live; both [`walk`] over its frames
 //! - [`times`]: which blocks a time-bounded pull can skip
 //! - [`meta`]: locks, epochs and trims, persisted beside the log
 //! - [`open`]: reading all of it back
 //! - [`witness`]: the durable end, outside the active segment; [`discard`]: dropping what is damaged
 //! - [`read`]: bodies of blocks that have left the tail
-//! - [`mend`]: writing a damaged block again, where it lies
+//! - [`repair`]: writing a damaged block again, where it lies
 //!
 //! # Invariants
 //! ```text
@@ -26,16 +26,16 @@
 //! An error of a write or of a barrier ends the log: nothing is announced after it.
 
 mod append;
-mod condense;
+mod compact;
 mod discard;
-pub(crate) mod filed;
+pub(crate) mod disk_index;
 pub(crate) mod index;
-mod leaves;
-mod mend;
+mod index_pages;
 mod meta;
 mod open;
 mod read;
-mod refile;
+mod reindex;
+mod repair;
 mod segments;
 mod tail;
 pub(crate) mod times;
@@ -44,10 +44,10 @@ mod walk;
 mod witness;
 
 pub(crate) use append::{Accepted, AcceptedBlock};
-pub(crate) use leaves::LookupId;
-pub(crate) use mend::{MendId, MendOutcome};
+pub(crate) use index_pages::LookupId;
 pub use open::{LogSummary, open_read_only};
 pub(crate) use read::{ReadFailure, ReadId, is_near, read_bytes};
+pub(crate) use repair::{RepairId, RepairOutcome};
 pub(crate) use segments::fits_segment;
 
 use core::ops::Range;
@@ -58,19 +58,21 @@ use common::disk::{
     DiskCompletion, DiskError, DiskOp, DiskOpId, DiskOutput, DiskRequest, File, Lane,
 };
 use common::message::LogState;
-use common::{Cx, Epoch, NodeId, Plant, SegmentId, Sequence, StreamId, Timer, Version, WallTime};
+use common::{
+    Cx, Epoch, InjectedBug, NodeId, SegmentId, Sequence, StreamId, Timer, Version, WallTime,
+};
 
-use crate::format::contents::Chapter;
+use crate::format::contents::StreamSummary;
 use append::Flight;
-use condense::{CondenseOp, Condenser};
+use compact::{CompactOp, Compactor};
 use discard::{Closing, Damaged};
 use index::Index;
-use leaves::Leaves;
-use mend::{MendOp, MendsOnDisk};
+use index_pages::IndexPages;
 use meta::MetaSlots;
 use open::Opening;
 use read::Reads;
-use refile::Refiles;
+use reindex::Refiles;
+use repair::{RepairOp, RepairsOnDisk};
 pub use segments::least_bytes;
 use segments::{Files, Segment};
 use tail::Tail;
@@ -81,7 +83,7 @@ use witness::WitnessFile;
 /// Tries to make spare segments again.
 pub(crate) const SPARES: Timer = Timer(0);
 /// A segment of which little is live may be written again.
-pub(crate) const CONDENSE: Timer = Timer(8);
+pub(crate) const COMPACT: Timer = Timer(8);
 /// The witness is due.
 pub(crate) const WITNESS: Timer = Timer(11);
 
@@ -103,7 +105,7 @@ pub(crate) enum LogEvent {
         /// The bodies in the order asked; or the blocks that can't be had, ascending by version.
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     },
-    /// Leaves were read: what was [`filed::Missing`] may be asked again.
+    /// Leaves were read: what was [`disk_index::Missing`] may be asked again.
     LookedUp {
         /// Which reading.
         id: LookupId,
@@ -113,11 +115,11 @@ pub(crate) enum LogEvent {
         result: Result<(), String>,
     },
     /// A block was looked at again, or written.
-    Mend {
+    Repair {
         /// Which one.
-        id: MendId,
+        id: RepairId,
         /// What came of it.
-        outcome: MendOutcome,
+        outcome: RepairOutcome,
     },
 }
 
@@ -164,15 +166,15 @@ enum Purpose {
     /// A run of a read.
     Read { id: ReadId, run: usize },
     /// Looking at a damaged block, or writing it.
-    Mend { id: MendId, op: MendOp },
+    Repair { id: RepairId, op: RepairOp },
     /// Some leaves of a reading.
-    Leaves { id: LookupId, leaves: Range<u32> },
+    IndexPages { id: LookupId, index_pages: Range<u32> },
     /// A segment's time index, or its first page.
     Times { id: SegmentId, bytes: u64 },
     /// Frames of a walk.
     Walk { id: WalkId, bytes: u64 },
     /// A smaller segment takes shape.
-    Condense(CondenseOp),
+    Compact(CompactOp),
     /// The new leaves of a segment.
     Refiled(SegmentId),
 }
@@ -183,7 +185,7 @@ impl Purpose {
     const fn is_read(&self) -> bool {
         matches!(
             self,
-            Self::Read { .. } | Self::Leaves { .. } | Self::Walk { .. } | Self::Times { .. }
+            Self::Read { .. } | Self::IndexPages { .. } | Self::Walk { .. } | Self::Times { .. }
         )
     }
 }
@@ -231,17 +233,17 @@ pub(crate) struct Log {
 
     index: Index,
     /// The last segment whose blocks are filed, and its last version.
-    filed: (SegmentId, Version),
-    leaves: Leaves,
+    on_disk: (SegmentId, Version),
+    index_pages: IndexPages,
     refiles: Refiles,
     walks: Walks,
-    condenser: Condenser,
+    compactor: Compactor,
     tail: Tail,
     meta: MetaSlots,
     witness: WitnessFile,
     may_rebuild: bool,
     reads: Reads,
-    mends: MendsOnDisk,
+    repairs: RepairsOnDisk,
     /// What this step has led to.
     events: Vec<LogEvent>,
 }
@@ -267,17 +269,17 @@ impl Log {
             durable: Version::ZERO,
             known_committed: Version::ZERO,
             index: Index::default(),
-            filed: <_>::default(),
-            leaves: Leaves::default(),
+            on_disk: <_>::default(),
+            index_pages: IndexPages::default(),
             refiles: Refiles::default(),
             walks: Walks::default(),
-            condenser: Condenser::default(),
+            compactor: Compactor::default(),
             tail: Tail::default(),
             meta: MetaSlots::new(node),
             witness: WitnessFile::default(),
             may_rebuild: false,
             reads: Reads::default(),
-            mends: MendsOnDisk::default(),
+            repairs: RepairsOnDisk::default(),
             events: Vec::new(),
         }
     }
@@ -306,12 +308,12 @@ impl Log {
             (Purpose::Open(op), result) => self.handle_open(cx, op, result),
             (Purpose::CreateSpare(number), result) => self.handle_created(cx, number, result),
             (Purpose::Read { id, run }, result) => self.handle_run(cx, id, run, result),
-            (Purpose::Mend { id, op: MendOp::Read { offset, bytes } }, result) => {
+            (Purpose::Repair { id, op: RepairOp::Read { offset, bytes } }, result) => {
                 self.handle_look(cx, id, offset, bytes, result.map(data));
             }
-            (Purpose::Mend { id, op: MendOp::Write }, Ok(_)) => self.handle_rewritten(cx, id),
-            (Purpose::Leaves { id, leaves }, result) => {
-                self.handle_leaves(cx, id, leaves, result.map(data));
+            (Purpose::Repair { id, op: RepairOp::Write }, Ok(_)) => self.handle_rewritten(cx, id),
+            (Purpose::IndexPages { id, index_pages }, result) => {
+                self.handle_index_pages(cx, id, index_pages, result.map(data));
             }
             (Purpose::Times { id, bytes }, result) => {
                 self.handle_times(cx, id, bytes, result.map(data));
@@ -319,9 +321,9 @@ impl Log {
             (Purpose::Walk { id, bytes }, result) => {
                 self.handle_walked(cx, id, bytes, result.map(data));
             }
-            (Purpose::Condense(op), result) => self.handle_condensed(cx, op, result),
+            (Purpose::Compact(op), result) => self.handle_compacted(cx, op, result),
             (Purpose::Refiled(segment), Ok(_)) => self.let_go(segment),
-            (Purpose::Flush, Err(_)) if cx.planted(Plant::IgnoreSyncError) => {
+            (Purpose::Flush, Err(_)) if cx.has_bug(InjectedBug::IgnoreSyncError) => {
                 self.handle_flushed(cx);
             }
             (purpose, Err(error)) => self.fail(cx, &purpose, &error),
@@ -355,9 +357,9 @@ impl Log {
             return;
         }
         self.start_flush(cx);
-        self.seal_closed(cx, self.filed.0);
+        self.seal_closed(cx, self.on_disk.0);
         self.file_sealed(cx);
-        self.swap_condensed(cx);
+        self.swap_compacted(cx);
         self.prepare_segments(cx);
         self.recycle(cx);
         self.write_meta(cx);
@@ -422,9 +424,9 @@ impl Log {
             | Purpose::Witness
             | Purpose::Discard
             | Purpose::Trailer(_)
-            | Purpose::Mend { .. }
+            | Purpose::Repair { .. }
             | Purpose::Refiled(_)
-            | Purpose::Condense(CondenseOp::Write) => "fsync_failed",
+            | Purpose::Compact(CompactOp::Write) => "fsync_failed",
             _ => "write_failed",
         };
         self.end(cx, reason, format!("{purpose:?}: {error}"));
@@ -535,9 +537,9 @@ impl Log {
 
     fn drop_above(&mut self, version: Version) {
         assert!(
-            version >= self.filed.1,
+            version >= self.on_disk.1,
             "I9: {version} is below {}, which is filed: that was committed",
-            self.filed.1
+            self.on_disk.1
         );
         let segments = &mut self.segments;
         self.index.drop_above(version, |id| segments::release(segments, id));
@@ -561,8 +563,8 @@ impl Log {
         let bytes: u64 = self.gathering.iter().map(Accepted::frame_bytes).sum();
         assert_eq!(bytes, self.gathering_bytes, "the gathering counts its bytes");
         self.files.check();
-        self.mends.check();
-        self.leaves.check();
+        self.repairs.check();
+        self.index_pages.check();
         self.walks.check();
         if !self.is_open() {
             return;
@@ -578,12 +580,12 @@ impl Log {
         self.index.check();
         for (id, segment) in &self.segments {
             let is_listed =
-                |chapter: &Chapter| chapter.last > self.index.trimmed_through(chapter.stream);
+                |summary: &StreamSummary| summary.last > self.index.trimmed_through(summary.stream);
             let has_blocks = |stream: &StreamId| {
                 self.index.stream(*stream).is_some_and(|of| of.within(*id).next().is_some())
             };
-            let live = match segment.shelf.as_ref().filter(|_| *id <= self.filed.0) {
-                Some(shelf) => shelf.contents.chapters().filter(is_listed).count(),
+            let live = match segment.shelf.as_ref().filter(|_| *id <= self.on_disk.0) {
+                Some(shelf) => shelf.contents.summaries().filter(is_listed).count(),
                 None => segment.streams.iter().filter(|stream| has_blocks(stream)).count(),
             };
             assert_eq!(live as u64, segment.live_streams, "{id} counts its live streams");
@@ -608,13 +610,13 @@ impl Edition {
     /// As it was appended to.
     pub(crate) const FIRST: Self = Self(0);
     /// What is found on the disk may be a later one of the same name: numbers count from the start.
-    const CONDENSED: Self = Self(1);
+    const COMPACTED: Self = Self(1);
     const RECONDENSED: Self = Self(2);
 
     const fn file(self, id: SegmentId) -> File {
         match self.0 {
             0 => File::Segment(id),
-            odd if odd % 2 == 1 => File::Condensed(id),
+            odd if odd % 2 == 1 => File::Compacted(id),
             _ => File::Recondensed(id),
         }
     }

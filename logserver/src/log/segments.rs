@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A segment is sealed when all that it holds is known to be committed: no epoch ever drops a block that a
-//! footer lists. So what is filed (see `filed`) changes by trims alone. One of which little is left is
-//! written again: see `condense`.
+//! footer lists. So what is filed (see `on_disk`) changes by trims alone. One of which little is left is
+//! written again: see `compact`.
 //!
 //! All of it goes through the background lane: a flush waits for a file only when none was ready
 //! ([`Mark::SegmentLate`]). A full disk shows when a spare can't be made. The server then says so at once,
@@ -23,13 +23,13 @@ use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, DiskOutput, File, Lane, PAGE_BYTES, padded};
 use common::message::LogState;
 use common::{
-    Code, Cx, Epoch, Knobs, Mark, NodeId, Note, Payload, Plant, SegmentId, Sequence, StreamId,
-    Version,
+    Code, Cx, Epoch, InjectedBug, Knobs, Mark, NodeId, Note, Payload, SegmentId, Sequence,
+    StreamId, Version,
 };
 
 use super::times::Times;
 use super::{Edition, Log, LogEvent, Phase, Purpose, SPARES, Tip};
-use crate::format::contents::{Contents, encode_leaves};
+use crate::format::contents::{Contents, encode_index_pages};
 use crate::format::frame::head_bytes;
 use crate::format::segment::{
     EpochStart, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max, trailer_offset,
@@ -111,9 +111,9 @@ pub(super) struct Segment {
 pub(super) struct Shelf {
     pub(super) contents: Contents,
     /// Where the leaves begin in the file.
-    pub(super) leaves_at: u64,
+    pub(super) index_pages_at: u64,
     /// The leaves themselves, until they are durable.
-    pub(super) leaves: Option<Bytes>,
+    pub(super) index_pages: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -385,10 +385,10 @@ impl Log {
             entries.extend(within.map(|block| block.entry(*stream)));
         }
         let contents = Contents::new(&entries);
-        assert_eq!(contents.chapter_count() as u64, segment.live_streams, "{id} lists all streams");
-        let owner = contents.leaf_owner(self.node, id);
-        let leaves = Some(encode_leaves(owner, &entries));
-        segment.shelf = Some(Shelf { contents, leaves_at: 0, leaves });
+        assert_eq!(contents.summary_count() as u64, segment.live_streams, "{id} lists all streams");
+        let owner = contents.page_owner(self.node, id);
+        let index_pages = Some(encode_index_pages(owner, &entries));
+        segment.shelf = Some(Shelf { contents, index_pages_at: 0, index_pages });
     }
 
     /// Writes the footer and the leaves of a segment whose frames are all durable, and committed.
@@ -411,17 +411,17 @@ impl Log {
         let shelf = segment.shelf.as_mut().expect("it was just listed");
         let offset = padded(segment.frames_end);
         let trailer_at = trailer_offset(segment.file_bytes);
-        shelf.leaves_at = footer.leaves_offset(offset);
+        shelf.index_pages_at = footer.index_pages_offset(offset);
         let encoded = footer.encode();
         let trailer = self.meta.witness().embed(&footer.trailer(offset, &encoded).encode());
         let mut data = Payload::from(encoded);
-        data.push(shelf.leaves.clone().expect("leaves are in memory until they are durable"));
+        data.push(shelf.index_pages.clone().expect("leaves are in memory until they are durable"));
         assert!(
             offset + data.len() as u64 <= trailer_at,
             "the footer of {id} at {offset} reaches {trailer_at}"
         );
         let times = TimeIndex::new(segment.times.zones());
-        let pages = times.encode(footer.contents.leaf_owner(node, id), footer.last_hash);
+        let pages = times.encode(footer.contents.page_owner(node, id), footer.last_hash);
         segment.times = Times::Sealed(times);
         // A segment that an older build has filled may lack the room.
         if offset + (data.len() + pages.len()) as u64 <= trailer_at {
@@ -440,12 +440,12 @@ impl Log {
         assert_eq!(segment.seal, Seal::Sealing, "{id} is sealed once");
         segment.seal = Seal::Sealed;
         self.may_recycle = true;
-        segment.shelf.as_mut().expect("it was listed").leaves = None;
+        segment.shelf.as_mut().expect("it was listed").index_pages = None;
     }
 
     /// Lets the places of blocks leave memory that are listed in a sealed segment and have left the tail.
     pub(super) fn file_sealed(&mut self, cx: &mut Cx<'_>) {
-        while let Some((id, segment)) = self.segments.range(self.filed.0.plus(1)..).next() {
+        while let Some((id, segment)) = self.segments.range(self.on_disk.0.plus(1)..).next() {
             // Only filed segments are made smaller, and into a full log comes nothing that would push them
             // out of the tail.
             if segment.seal == Seal::Sealed && self.files.state == LogState::Full {
@@ -462,14 +462,14 @@ impl Log {
 
     /// Takes the blocks of a segment out of the index in memory: its list has them.
     pub(super) fn file(&mut self, id: SegmentId) {
-        assert!(id > self.filed.0, "{id} is filed after {}", self.filed.0);
+        assert!(id > self.on_disk.0, "{id} is filed after {}", self.on_disk.0);
         let segment = self.segments.get_mut(&id).expect("a segment that is filed exists");
         segment.streams = BTreeSet::new();
         let shelf = segment.shelf.as_ref().expect("a sealed segment is listed");
-        for chapter in shelf.contents.chapters() {
-            segment.live_bytes += self.index.file(id, &chapter);
+        for summary in shelf.contents.summaries() {
+            segment.live_bytes += self.index.file(id, &summary);
         }
-        self.filed = (id, self.filed.1.max(segment.end));
+        self.on_disk = (id, self.on_disk.1.max(segment.end));
     }
 
     /// Makes spares, and the next segment out of one.
@@ -543,7 +543,7 @@ impl Log {
 
     /// A spare has come; a full log opens again when all of them are there.
     fn has_space(&mut self, cx: &mut Cx<'_>) {
-        self.condenser.may_displace();
+        self.compactor.may_displace();
         let is_stocked = self.files.spares.len() as u64 >= spares_wanted(cx.knobs);
         if self.files.state == LogState::Full && is_stocked {
             self.files.state = LogState::Open;
@@ -572,7 +572,7 @@ impl Log {
         // An empty segment need not be sealed first. Sealing waits for a commit, and on a full disk the next
         // commit may need the segment that an interrupted recovery has used.
         let goes = |segment: &Segment| {
-            (segment.live_streams == 0 || cx.planted(Plant::RecycleLive))
+            (segment.live_streams == 0 || cx.has_bug(InjectedBug::RecycleLive))
                 && segment.readers == 0
                 && segment.seal != Seal::Sealing
         };
@@ -609,10 +609,10 @@ impl Log {
         for id in gone {
             let segment = self.segments.remove(&id).expect("it was just found");
             cx.mark(Mark::SegmentRecycled);
-            let listed = segment.shelf.iter().flat_map(|shelf| shelf.contents.chapters());
+            let listed = segment.shelf.iter().flat_map(|shelf| shelf.contents.summaries());
             cx.note(Note::Recycled {
                 last_version: segment.last.version,
-                streams: listed.map(|chapter| (chapter.stream, chapter.last)).collect(),
+                streams: listed.map(|summary| (summary.stream, summary.last)).collect(),
             });
             self.retire(cx, segment.file(id), segment.file_bytes);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES, padded};
 use common::{Cx, Note, SegmentId, StreamId, TimeRange, Version};
 
-use super::filed::LOOKUPS_MAX;
+use super::disk_index::LOOKUPS_MAX;
 use super::{Log, Purpose};
 use crate::format::Flaw;
 use crate::format::segment::{SegmentError, trailer_offset};
@@ -39,10 +39,10 @@ impl Log {
         mut after: Version,
         range: TimeRange,
     ) -> Candidates {
-        let filed = self.filed_behind(after).map(|(_, segment, _)| segment);
-        let recent = self.segments.range(self.filed.0.plus(1)..).map(|(_, segment)| segment);
+        let on_disk = self.on_disk_after_it(after).map(|(_, segment, _)| segment);
+        let recent = self.segments.range(self.on_disk.0.plus(1)..).map(|(_, segment)| segment);
         let mut lookups = 0;
-        for segment in filed.chain(recent) {
+        for segment in on_disk.chain(recent) {
             if segment.end <= after {
                 continue;
             }
@@ -83,7 +83,7 @@ impl Log {
     fn times_extent(&self, id: SegmentId) -> (u64, u64) {
         let segment = &self.segments[&id];
         let shelf = segment.shelf.as_ref().expect("only a sealed segment has unknown times");
-        let offset = shelf.leaves_at + u64::from(shelf.contents.leaf_count()) * PAGE_BYTES;
+        let offset = shelf.index_pages_at + u64::from(shelf.contents.page_count()) * PAGE_BYTES;
         (offset, trailer_offset(segment.file_bytes).saturating_sub(offset))
     }
 
@@ -102,7 +102,7 @@ impl Log {
         result: Result<Bytes, DiskError>,
     ) {
         self.let_go(id);
-        let (owner, room) = (self.leaf_owner(id), self.times_extent(id).1);
+        let (owner, room) = (self.page_owner(id), self.times_extent(id).1);
         let segment = self.segments.get_mut(&id).expect("a segment with readers stays");
         match result.map(|pages| TimeIndex::decode(&pages, owner, segment.last.hash)) {
             Ok(Ok(Some(index))) => segment.times = Times::Sealed(index),

@@ -21,15 +21,15 @@ impl Log {
         let old_first =
             self.index.stream(stream).map_or(Offset::ZERO, |entry| entry.first_offset());
         // Of the last one a part may stay.
-        let chapters = self.chapters_after(stream, before);
-        let chapters: Vec<_> = chapters
-            .take_while(|(_, _, chapter)| chapter.base_offset < first_offset)
-            .map(|(id, _, chapter)| (id, chapter))
+        let summaries = self.summaries_after(stream, before);
+        let summaries: Vec<_> = summaries
+            .take_while(|(_, _, summary)| summary.base_offset < first_offset)
+            .map(|(id, _, summary)| (id, summary))
             .collect();
-        for (id, chapter) in chapters {
-            let gone = self.index.trim_filed(&chapter, old_first, first_offset);
+        for (id, summary) in summaries {
+            let gone = self.index.trim_on_disk(&summary, old_first, first_offset);
             self.segments.get_mut(&id).expect("a filed segment is there").live_bytes -= gone;
-            if chapter.last <= through {
+            if summary.last <= through {
                 segments::release(&mut self.segments, id);
             }
         }

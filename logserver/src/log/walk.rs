@@ -14,8 +14,8 @@ use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES};
 use common::{Cx, SegmentId, Sequence};
 
-use super::condense::Condensing;
-use super::refile::Refile;
+use super::compact::Compacting;
+use super::reindex::Reindex;
 use super::{Log, Purpose};
 use crate::format::scan::{ScanStart, ScannedFrame, Scanner};
 
@@ -41,8 +41,8 @@ struct Walk {
 /// What the frames are for.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
-    Refile(Refile),
-    Condense(Condensing),
+    Reindex(Reindex),
+    Compact(Compacting),
 }
 
 impl Walks {
@@ -54,9 +54,9 @@ impl Walks {
 
     pub(super) fn check(&self) {
         for (id, walk) in &self.running {
-            if let Goal::Refile(refile) = &walk.goal {
+            if let Goal::Reindex(reindex) = &walk.goal {
                 assert!(
-                    refile.is_awaited(),
+                    reindex.is_awaited(),
                     "nobody waits for the leaves of {} ({id:?})",
                     walk.segment
                 );
@@ -76,8 +76,8 @@ impl Log {
             ..ScanStart::from(&holder.header(self.node, segment))
         };
         let scanner = match &goal {
-            Goal::Refile(_) => Scanner::of_heads(start),
-            Goal::Condense(_) => Scanner::new(start),
+            Goal::Reindex(_) => Scanner::of_heads(start),
+            Goal::Compact(_) => Scanner::new(start),
         };
         let id = WalkId(self.walks.next);
         self.walks.next += 1;
@@ -125,8 +125,8 @@ impl Log {
         let Walk { segment, goal, last, .. } =
             self.walks.running.remove(&id).expect("it was just looked at");
         match goal {
-            Goal::Refile(refile) => self.end_refile(cx, segment, refile, last),
-            Goal::Condense(condensing) => self.end_condense(cx, segment, condensing),
+            Goal::Reindex(reindex) => self.end_reindex(cx, segment, reindex, last),
+            Goal::Compact(compacting) => self.end_compact(cx, segment, compacting),
         }
     }
 
@@ -140,10 +140,10 @@ impl Log {
         let holder = &self.segments[&walk.segment];
         let contents = &holder.shelf.as_ref().expect("a sealed segment is listed").contents;
         match &mut walk.goal {
-            Goal::Refile(refile) => refile.take(contents, frame),
-            Goal::Condense(condensing) => {
+            Goal::Reindex(reindex) => reindex.take(contents, frame),
+            Goal::Compact(compacting) => {
                 let index = &self.index;
-                condensing.take(frame, |stream, version| version > index.trimmed_through(stream));
+                compacting.take(frame, |stream, version| version > index.trimmed_through(stream));
             }
         }
     }

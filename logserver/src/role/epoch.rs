@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use common::message::{EpochPlan, Lock, LockSource, Locked, LogState, Recruit, Recruited, Serve};
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, Note, Ordered, Plant, Refusal, Role, StreamId, Version,
+    Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Ordered, Refusal, Role, StreamId, Version,
 };
 
 use super::LogServer;
@@ -178,7 +178,7 @@ impl LogServer {
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
         self.log.note_member_of(lock.generation);
-        let kept = cx.planted(Plant::LockedPush).then(|| self.generation.clone());
+        let kept = cx.has_bug(InjectedBug::LockedPush).then(|| self.generation.clone());
         self.begin_takeover(from, epoch, Aim::Lock(lock));
         self.generation = kept.unwrap_or_else(|| self.generation.take());
     }
@@ -287,7 +287,7 @@ impl LogServer {
     pub(super) fn raise_claim(&mut self, cx: &Cx<'_>, version: Version) {
         let generation = self.generation.as_mut().expect("it is about the live epoch");
         generation.claimed = generation.claimed.max(version);
-        if generation.confirmed || cx.planted(Plant::ClaimUnwritten) {
+        if generation.confirmed || cx.has_bug(InjectedBug::ClaimUnwritten) {
             self.log.raise_known_committed(generation.claimed);
         }
     }
@@ -389,7 +389,7 @@ impl LogServer {
             cx.mark(Mark::StrangeLogLocked);
             Locked { durable: Version::ZERO, known_committed: Version::ZERO }
         } else {
-            let all = cx.planted(Plant::LockAllThereIs);
+            let all = cx.has_bug(InjectedBug::LockAllThereIs);
             let durable = if all { durable } else { self.log.end_of(lock.generation) };
             Locked { durable, known_committed: self.served_limit() }
         };
@@ -420,7 +420,7 @@ impl LogServer {
         let epoch = plan.epoch;
         assert!(epoch >= self.locked, "I8: {epoch} begins under {}", self.locked);
         assert_eq!(self.log.last(), plan.recovery_version, "I1: {epoch} begins at RV");
-        if cx.planted(Plant::IdsDropped) {
+        if cx.has_bug(InjectedBug::IdsDropped) {
             self.ids.drop_above(Version::ZERO);
         }
         self.generation = Some(Generation::new(plan, cx.knobs.pushes_waiting_max));

@@ -35,17 +35,17 @@
 
 mod epoch;
 mod ids;
+mod lookup;
 mod pull;
 mod push;
 mod repair;
-mod seek;
 mod share;
 mod status;
 #[cfg(test)]
 mod tests;
 mod trim;
 
-pub use repair::mend::MendStatus;
+pub use repair::block::RepairStatus;
 pub use repair::scrub::{ScrubPass, ScrubStatus};
 pub use status::{LogStatus, Standing};
 
@@ -58,17 +58,17 @@ use common::{
     Timer, Version,
 };
 
-use crate::log::{CONDENSE, Log, LogEvent, SPARES, WITNESS};
+use crate::log::{COMPACT, Log, LogEvent, SPARES, WITNESS};
 use epoch::{Generation, Takeover};
 use ids::Ids;
+use lookup::Seeks;
 use pull::Pulls;
+use repair::block::Repairs;
 use repair::copy::Copies;
 use repair::follower::Follower;
-use repair::mend::Mends;
 use repair::rebuild::Rebuild;
 use repair::scrub::Scrub;
 use repair::trim_sync::TrimSync;
-use seek::Seeks;
 use share::Share;
 use trim::Trims;
 
@@ -79,7 +79,7 @@ const FINDS: Timer = Timer(2);
 /// Copies: asks again, or for news.
 const COPIES: Timer = Timer(3);
 /// Mends: an answer is late, or it is time to try again.
-const MENDS: Timer = Timer(4);
+const REPAIRS: Timer = Timer(4);
 /// Reading the log through goes on.
 const SCRUB: Timer = Timer(5);
 /// A pull that waited for commits to have their turn may go on.
@@ -89,7 +89,7 @@ pub(crate) const AHEAD: Timer = Timer(10);
 /// More has become visible: consumers are served once whoever committed it has been answered.
 pub(crate) const NEWS: Timer = Timer(9);
 /// Recalling ids goes on.
-const RECALL: Timer = Timer(6);
+const RELOAD: Timer = Timer(6);
 /// Other replicas are asked for their trims again.
 const TRIM_SYNC: Timer = Timer(12);
 /// Timers are numbered from 0, the log's own among them.
@@ -127,7 +127,7 @@ pub struct LogServer {
     share: Option<Share>,
     trim_sync: TrimSync,
     copies: Copies,
-    mends: Mends,
+    repairs: Repairs,
     scrub: Scrub,
     seeks: Seeks,
     pulls: Pulls,
@@ -157,7 +157,7 @@ impl LogServer {
             share: None,
             trim_sync: TrimSync::default(),
             copies: Copies::default(),
-            mends: Mends::default(),
+            repairs: Repairs::default(),
             scrub: Scrub::default(),
             seeks: Seeks::default(),
             pulls: Pulls::default(),
@@ -187,19 +187,19 @@ impl LogServer {
                 self.handle_message(cx, from, epoch, message)
             }
             Event::Timer(SPARES) => self.log.handle_spares_timer(cx),
-            Event::Timer(CONDENSE) => self.log.handle_condense_timer(cx),
+            Event::Timer(COMPACT) => self.log.handle_compact_timer(cx),
             Event::Timer(PULLS) => self.handle_pulls_timer(cx),
             Event::Timer(FINDS) => self.handle_finds_timer(cx),
             Event::Timer(WITNESS) => self.log.handle_witness_timer(cx),
             Event::Timer(TRIM_SYNC) => self.handle_trim_sync_timer(cx),
             Event::Timer(COPIES) if self.rebuild.is_some() => self.progress_rebuild(cx),
             Event::Timer(COPIES) => self.handle_copies_timer(cx),
-            Event::Timer(MENDS) => self.handle_mends_timer(cx),
+            Event::Timer(REPAIRS) => self.handle_repairs_timer(cx),
             Event::Timer(SCRUB) => self.handle_scrub_timer(cx),
             Event::Timer(PACE) => self.handle_pace_timer(cx),
             Event::Timer(NEWS) => self.handle_news_timer(cx),
             Event::Timer(AHEAD) => self.handle_ahead_timer(cx),
-            Event::Timer(RECALL) => self.handle_recall_timer(cx),
+            Event::Timer(RELOAD) => self.handle_reload_timer(cx),
             Event::Timer(timer) => panic!("{timer:?} is no timer of a log server"),
             Event::Disk(completion) => {
                 for event in self.log.handle_disk(cx, completion) {
@@ -211,7 +211,7 @@ impl LogServer {
                 self.pulls.forget(peer);
                 self.seeks.forget(peer);
                 self.ids.forget_asker(peer);
-                self.mends.forget(peer);
+                self.repairs.forget(peer);
             }
         }
         if self.log.is_open()
@@ -225,7 +225,7 @@ impl LogServer {
         self.progress_follower(cx);
         self.progress_trims(cx);
         self.handle_limit(cx, before);
-        self.progress_mends(cx);
+        self.progress_repairs(cx);
         self.log.pump(cx);
         self.arm_timers(cx);
     }
@@ -255,7 +255,7 @@ impl LogServer {
         self.log.check();
         self.pulls.check();
         self.copies.check();
-        self.mends.check(self.log.mend_count());
+        self.repairs.check(self.log.repair_count());
         self.scrub.check();
         self.seeks.check();
         self.ids.check();
@@ -370,8 +370,8 @@ impl LogServer {
             LogEvent::Read { id, result } if self.copies.is_reading(id) => {
                 self.handle_copy_read(cx, id, result);
             }
-            LogEvent::Read { id, result } if self.ids.recall.is_reading(id) => {
-                self.handle_recalled(cx, result);
+            LogEvent::Read { id, result } if self.ids.reload.is_reading(id) => {
+                self.handle_reloaded(cx, result);
             }
             LogEvent::Read { id, result } if self.ids.is_reading(id) => {
                 self.handle_id_read(cx, id, result);
@@ -379,14 +379,14 @@ impl LogServer {
             LogEvent::Read { id, result } if self.scrub.is_reading(id) => {
                 self.handle_scrub_read(cx, result);
             }
-            LogEvent::Read { id, result } if self.mends.is_fetching(id) => {
+            LogEvent::Read { id, result } if self.repairs.is_fetching(id) => {
                 self.handle_fetch_read(cx, id, result);
             }
             LogEvent::Read { id, result } => self.handle_read(cx, id, result),
             LogEvent::LookedUp { id, segment, result } => {
                 self.handle_looked_up(cx, id, segment, result);
             }
-            LogEvent::Mend { id, outcome } => self.handle_mend(cx, id, outcome),
+            LogEvent::Repair { id, outcome } => self.handle_repair(cx, id, outcome),
         }
     }
 
@@ -400,11 +400,11 @@ impl LogServer {
         self.locked = self.locked.max(self.log.locked()).max(above_seen);
         self.trim_sync.is_due = true;
         self.pulls.begin_life(self.log.last());
-        self.begin_recall(cx);
+        self.begin_reload(cx);
         self.log.load_times(cx, SegmentId::ZERO);
         self.begin_scrub(cx);
         if cx.knobs.condense_ms > 0 {
-            cx.arm_after(CONDENSE, Duration::from_millis(cx.knobs.condense_ms));
+            cx.arm_after(COMPACT, Duration::from_millis(cx.knobs.condense_ms));
         }
     }
 

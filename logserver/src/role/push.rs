@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use common::message::{Announce, Confirm, Confirmed, Durable, Push, PushAck};
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, Note, Offer, Offset, Payload, Plant, RequestId, Role,
+    Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Offer, Offset, Payload, RequestId, Role,
     StreamId, Version,
 };
 
@@ -43,7 +43,7 @@ impl LogServer {
         epoch: Epoch,
         push: Push,
     ) {
-        let goes_on = cx.planted(Plant::LockedPush) && self.epoch() == epoch;
+        let goes_on = cx.has_bug(InjectedBug::LockedPush) && self.epoch() == epoch;
         if !self.is_accepting(epoch) && !goes_on {
             return self.refuse_epoch(cx, from, epoch);
         }
@@ -63,7 +63,7 @@ impl LogServer {
         self.raise_claim(cx, push.known_committed);
         let (version, mut previous) = (push.version, push.previous_version);
         let generation = self.generation.as_mut().expect("is_accepting looked at it");
-        if cx.planted(Plant::HoleCounts) && version > generation.chain.at() {
+        if cx.has_bug(InjectedBug::HoleCounts) && version > generation.chain.at() {
             previous = generation.chain.at();
         }
         let pusher = generation.pushers.get_mut(&from).expect("it was looked at");
@@ -95,7 +95,7 @@ impl LogServer {
         while self.log.unflushed_bytes() < cx.knobs.unflushed_bytes_max {
             let Some((previous, version, checked)) = generation.chain.take_next() else { break };
             assert!(
-                self.locked <= epoch || cx.planted(Plant::LockedPush),
+                self.locked <= epoch || cx.has_bug(InjectedBug::LockedPush),
                 "I8: {version} of {epoch} is taken under {}",
                 self.locked
             );
@@ -126,7 +126,7 @@ impl LogServer {
                     .collect(),
             });
             self.pulls.expect(version, push.blocks.iter().map(|block| block.stream));
-            if cx.planted(Plant::ReplyBeforeLogs) {
+            if cx.has_bug(InjectedBug::ReplyBeforeLogs) {
                 let acks = vec![PushAck { version, base_offsets: bases.clone() }];
                 let state = self.log.state();
                 cx.send(from, epoch, Durable { durable: version, acks, state });
@@ -158,7 +158,7 @@ impl LogServer {
             cx.send(*proxy, epoch, Durable { durable, acks: acks.collect(), state });
         }
         // All log servers of the epoch have it: consumers need not wait for a proxy to say so (I11).
-        if generation.is_alone() || cx.planted(Plant::ClaimOwnDurable) {
+        if generation.is_alone() || cx.has_bug(InjectedBug::ClaimOwnDurable) {
             self.raise_claim(cx, durable);
         }
     }

@@ -3,10 +3,10 @@
 //! Until then a client cannot have a wrong idea of them, and nothing is checked. Afterwards a client with an
 //! old view could take the silence of a former holder for the absence of records, so it is refused.
 
-use common::membership::Seat;
+use common::membership::SlotId;
 use common::message::{EpochPlan, StreamState};
 use common::placement::Placement;
-use common::{Code, Cx, Epoch, Mark, Plant, StreamId, Version};
+use common::{Code, Cx, Epoch, InjectedBug, Mark, StreamId, Version};
 
 use super::LogServer;
 use crate::format::meta::RELEASED;
@@ -16,7 +16,7 @@ use crate::format::meta::RELEASED;
 pub(super) struct Share {
     epoch: Epoch,
     changed_in: Epoch,
-    seat: Seat,
+    slot: SlotId,
     placement: Placement,
 }
 
@@ -29,10 +29,10 @@ impl LogServer {
         let is_new = self.share.as_ref().is_none_or(|share| share.epoch < plan.epoch);
         let changed_in = plan.seats.configuration().changed_in;
         let is_checked = changed_in > Epoch::ZERO || self.share.is_some();
-        self.share = (is_checked && !cx.planted(Plant::ServeMoved)).then(|| Share {
+        self.share = (is_checked && !cx.has_bug(InjectedBug::ServeMoved)).then(|| Share {
             epoch: plan.epoch,
             changed_in,
-            seat: plan.seats.seat_of(cx.me.node),
+            slot: plan.seats.slot_of(cx.me.node),
             placement: plan.placement(),
         });
         if is_new && self.share.is_some() {
@@ -42,8 +42,8 @@ impl LogServer {
 
     /// Refuses streams that other log servers hold.
     pub(super) fn judge_share(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
-        let Some(Share { seat, placement, epoch, .. }) = &self.share else { return Ok(()) };
-        match streams.iter().find(|stream| !placement.holds(*seat, **stream)) {
+        let Some(Share { slot, placement, epoch, .. }) = &self.share else { return Ok(()) };
+        match streams.iter().find(|stream| !placement.holds(*slot, **stream)) {
             Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),
             None => Ok(()),
         }
@@ -61,9 +61,9 @@ impl LogServer {
         if !plan.seats.is_configured() {
             return;
         }
-        let (seat, placement) = (plan.seats.seat_of(cx.me.node), plan.placement());
+        let (slot, placement) = (plan.seats.slot_of(cx.me.node), plan.placement());
         let is_kept =
-            |stream| placement.holds(seat, stream) || configuration.will_hold(seat, stream);
+            |stream| placement.holds(slot, stream) || configuration.will_hold(slot, stream);
         let streams = self.log.index().streams();
         let released: Vec<StreamState> = streams
             .filter(|(stream, entry)| entry.trimmed_through() != RELEASED && !is_kept(*stream))

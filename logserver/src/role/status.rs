@@ -4,8 +4,8 @@ use common::message::LogState;
 use common::{Epoch, Version};
 
 use super::LogServer;
+use super::repair::block::RepairStatus;
 use super::repair::follower::Follower;
-use super::repair::mend::MendStatus;
 use super::repair::scrub::ScrubStatus;
 
 /// What a log server does now.
@@ -61,7 +61,7 @@ pub struct LogStatus {
     /// Pulls that read, or wait for their turn to.
     pub pulls_reading: u64,
     /// Damaged blocks.
-    pub mends: MendStatus,
+    pub mends: RepairStatus,
     /// Reading the log through.
     pub scrub: ScrubStatus,
     /// What was read ahead of consumers that catch up and is not asked for yet, bytes.
@@ -103,7 +103,7 @@ impl LogServer {
             ids: self.ids.count() as u64,
             pulls_waiting: self.pulls.waiting_count() as u64,
             pulls_reading: self.pulls.reading_count() as u64,
-            mends: self.mends.status(),
+            mends: self.repairs.status(),
             scrub: self.scrub.status(),
             read_ahead_bytes: self.pulls.ahead.bytes(),
             waits: self.waits(),
@@ -133,7 +133,7 @@ impl LogServer {
         let copies = self.copies.reading_count();
         let trims = self.trims.waiting_count();
         let finds = self.ids.waiting_count();
-        let held = self.mends.held_count();
+        let held = self.repairs.held_count();
         let seeks = self.seeks.count();
         for (count, what) in [
             (early, "pushes wait for their predecessor or for room"),
@@ -147,7 +147,7 @@ impl LogServer {
                 waits.push(format!("{count} {what}"));
             }
         }
-        if let Some((from, to)) = self.ids.recall.left() {
+        if let Some((from, to)) = self.ids.reload.left() {
             waits.push(format!("ids from {from} to {to} are read back; questions after them wait"));
         }
         waits

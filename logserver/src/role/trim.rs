@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{Describe, Described, Locate, Located, StreamState, Trim, Trimmed};
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, Note, Offset, Plant, RequestId, Role, StreamId, Version,
+    Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Offset, RequestId, Role, StreamId, Version,
 };
 
 use super::LogServer;
-use super::seek::Then;
-use crate::log::filed::Missing;
+use super::lookup::Then;
+use crate::log::disk_index::Missing;
 
 /// Trims that wait for the disk, at most.
 const TRIMS_WAITING_MAX: usize = 16_384;
@@ -75,8 +75,9 @@ impl LogServer {
         }
         // What is not committed may still be replaced.
         let through = trim.through.min(self.served_limit());
-        let through = if cx.planted(Plant::TrimFurther) { self.served_limit() } else { through };
-        if cx.planted(Plant::TrimUnpersisted) {
+        let through =
+            if cx.has_bug(InjectedBug::TrimFurther) { self.served_limit() } else { through };
+        if cx.has_bug(InjectedBug::TrimUnpersisted) {
             self.answer_trim(cx, Some((from, trim.request)), trim.stream, through);
             return self.begin_trim(cx, None, trim.stream, through);
         }

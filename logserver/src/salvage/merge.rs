@@ -8,10 +8,10 @@ use common::{StreamId, Version};
 
 use super::Survey;
 use super::segment::SegmentFile;
-use crate::format::contents::LeafEntry;
+use crate::format::contents::PageEntry;
 
 /// The blocks of one version. A body is `None` if no replica has it intact.
-pub(super) type Blocks = BTreeMap<StreamId, (LeafEntry, Option<Bytes>)>;
+pub(super) type Blocks = BTreeMap<StreamId, (PageEntry, Option<Bytes>)>;
 
 /// A pass over the versions that have blocks, ascending.
 pub(super) struct Merge<'a> {

@@ -18,7 +18,7 @@ use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, StreamId, Version, Wall
 use super::merge::Merge;
 use super::writer::{Block, Writer};
 use super::{Survey, catalog};
-use crate::format::contents::LeafEntry;
+use crate::format::contents::PageEntry;
 use crate::format::meta::StreamTrim;
 
 /// Versions skipped when no file tells when the log was last written: about nine years of operation.
@@ -204,8 +204,8 @@ impl<'a> Salvage<'a> {
         Ok(last)
     }
 
-    fn take(&mut self, block: &LeafEntry, mut body: Option<Bytes>) {
-        let LeafEntry { stream: id, version, base_offset, .. } = *block;
+    fn take(&mut self, block: &PageEntry, mut body: Option<Bytes>) {
+        let PageEntry { stream: id, version, base_offset, .. } = *block;
         match (id, &body) {
             (StreamId::CATALOG, Some(bytes)) if !catalog::apply(&mut self.catalog, bytes) => {
                 self.rejected.insert(version);

@@ -10,7 +10,7 @@ use common::disk::{File, PAGE_BYTES};
 use common::{Epoch, NodeId, SegmentId, Sequence};
 
 use crate::format::Flaw;
-use crate::format::contents::{LEAF_ENTRIES, LeafEntry, check_leaf, leaf_entry};
+use crate::format::contents::{PAGE_ENTRIES, PageEntry, check_index_page, page_entry};
 use crate::format::frame::{FrameError, FrameHeader, head_bytes, parse_head, parse_header};
 use crate::format::segment::{Footer, SegmentHeader, Trailer};
 
@@ -34,10 +34,10 @@ pub(super) struct SegmentFile {
 pub(super) struct Segment {
     pub(super) bytes: Bytes,
     /// Frames with an intact header; the blocks are `None` if the table is corrupt.
-    pub(super) frames: Vec<(FrameHeader, Option<Vec<LeafEntry>>)>,
+    pub(super) frames: Vec<(FrameHeader, Option<Vec<PageEntry>>)>,
     pub(super) footer: Option<Footer>,
     /// Entries of the intact index pages.
-    indexed: Vec<LeafEntry>,
+    indexed: Vec<PageEntry>,
 }
 
 /// The segments of a directory, ascending.
@@ -45,7 +45,7 @@ pub(super) fn list(directory: &Path, node: NodeId) -> io::Result<Vec<SegmentFile
     let mut newest = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
         let file = entry?.file_name().to_str().and_then(File::parse);
-        if let Some(file @ (File::Segment(id) | File::Condensed(id) | File::Recondensed(id))) = file
+        if let Some(file @ (File::Segment(id) | File::Compacted(id) | File::Recondensed(id))) = file
         {
             let known = newest.entry(id).or_insert(file);
             *known = file.max(*known);
@@ -86,7 +86,7 @@ impl SegmentFile {
             let blocks = parse_head(&segment.bytes[at..]).ok().map(|(_, entries)| {
                 let mut offset = (at + head_bytes(entries.len())) as u64;
                 let locate = |entry| {
-                    let block = LeafEntry::new(&header, entry, offset);
+                    let block = PageEntry::new(&header, entry, offset);
                     offset += u64::from(block.bytes);
                     block
                 };
@@ -100,7 +100,7 @@ impl SegmentFile {
 
 impl Segment {
     /// The blocks of the frames, then those of the index, which no later epoch can have dropped.
-    pub(super) fn blocks(&self) -> impl Iterator<Item = (Epoch, &LeafEntry)> {
+    pub(super) fn blocks(&self) -> impl Iterator<Item = (Epoch, &PageEntry)> {
         let framed = self.frames.iter().flat_map(|(header, blocks)| {
             blocks.iter().flatten().map(|block| (header.epoch, block))
         });
@@ -108,7 +108,7 @@ impl Segment {
     }
 
     /// `None` if the body is corrupt.
-    pub(super) fn body(&self, block: &LeafEntry) -> Option<Bytes> {
+    pub(super) fn body(&self, block: &PageEntry) -> Option<Bytes> {
         let body = self.bytes.get(block.offset as usize..)?.get(..block.bytes as usize)?;
         (crc32c::crc32c(body) == block.checksum).then(|| self.bytes.slice_ref(body))
     }
@@ -121,12 +121,12 @@ impl Segment {
         let trailer = Trailer::decode(&self.bytes[length - PAGE..], length as u64).ok()?;
         let footer = Footer::decode(&self.bytes.slice(trailer.footer_offset as usize..)).ok()?;
         footer.belongs(node, id).ok()?;
-        let pages = self.bytes.get(footer.leaves_offset(trailer.footer_offset) as usize..)?;
-        let (owner, count) = (footer.contents.leaf_owner(node, id), footer.contents.entry_count());
-        for (number, page) in (0..footer.contents.leaf_count()).zip(pages.chunks_exact(PAGE)) {
-            if check_leaf(page, owner, number).is_ok() {
-                let places = (number * LEAF_ENTRIES as u32..count).take(LEAF_ENTRIES);
-                self.indexed.extend(places.map(|place| leaf_entry(page, place)));
+        let pages = self.bytes.get(footer.index_pages_offset(trailer.footer_offset) as usize..)?;
+        let (owner, count) = (footer.contents.page_owner(node, id), footer.contents.entry_count());
+        for (number, page) in (0..footer.contents.page_count()).zip(pages.chunks_exact(PAGE)) {
+            if check_index_page(page, owner, number).is_ok() {
+                let places = (number * PAGE_ENTRIES as u32..count).take(PAGE_ENTRIES);
+                self.indexed.extend(places.map(|place| page_entry(page, place)));
             }
         }
         Some(footer)

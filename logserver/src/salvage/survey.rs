@@ -194,7 +194,7 @@ impl Survey {
         self.highest = self.highest.max(footer.last_version);
         self.locked = self.locked.max(footer.last_epoch);
         self.known_committed = self.known_committed.max(footer.end);
-        let summaries = footer.contents.chapters();
+        let summaries = footer.contents.summaries();
         self.sealed_ends.extend(summaries.map(|of| (of.stream, (of.last, of.end_offset))));
     }
 

@@ -10,7 +10,7 @@ use common::disk::{File, PAGE_BYTES, padded};
 use common::{Epoch, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
 
 use super::Target;
-use crate::format::contents::{Contents, LeafEntry, encode_leaves};
+use crate::format::contents::{Contents, PageEntry, encode_index_pages};
 use crate::format::frame::{BlockEntry, FrameHeader, encode_head, frame_bytes, header_hash};
 use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, StreamTrim};
@@ -36,7 +36,7 @@ pub(super) struct Writer<'a> {
     /// Of the current segment, as are the next four.
     header: SegmentHeader,
     frames: Vec<u8>,
-    entries: Vec<LeafEntry>,
+    entries: Vec<PageEntry>,
     zones: Zones,
     commit_time: WallTime,
     /// Of the last frame, as are the next two.
@@ -125,7 +125,7 @@ impl<'a> Writer<'a> {
         self.frames.extend_from_slice(&head);
         for block in blocks {
             let offset = PAGE_BYTES + self.frames.len() as u64;
-            self.entries.push(LeafEntry::new(&header, &block.entry, offset));
+            self.entries.push(PageEntry::new(&header, &block.entry, offset));
             self.zones.add(&header, block.entry.stream, core::slice::from_ref(&block.body));
             self.frames.extend_from_slice(&block.body);
         }
@@ -188,8 +188,8 @@ impl<'a> Writer<'a> {
         let encoded = footer.encode();
         bytes.resize(padded(bytes.len() as u64) as usize, 0);
         bytes.extend_from_slice(&encoded);
-        let owner = footer.contents.leaf_owner(node, segment);
-        bytes.extend_from_slice(&encode_leaves(owner, &entries));
+        let owner = footer.contents.page_owner(node, segment);
+        bytes.extend_from_slice(&encode_index_pages(owner, &entries));
         let zones = mem::replace(&mut self.zones, Zones::new(self.segment_bytes));
         bytes.extend_from_slice(&TimeIndex::new(&zones).encode(owner, self.hash));
         bytes.resize((segment_bytes - 2 * PAGE_BYTES) as usize, 0);

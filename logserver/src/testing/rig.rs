@@ -227,7 +227,7 @@ impl Rig {
             absent: Vec::new(),
             returning: Vec::new(),
             replication: self.replication,
-            seats: common::membership::Seats::new(),
+            seats: common::membership::SlotMap::new(),
         }
     }
 

@@ -285,7 +285,7 @@ fn a_full_disk_refuses_what_would_leave_a_record() {
 }
 
 #[test]
-fn a_read_version_is_proven_after_the_question() {
+fn a_read_version_is_proven_after_the_request() {
     let mut world = World::serving(plan(1, &[""], 3, 2), Knobs::small(), CALM, 1);
     let before = world.read_version(client(0), 0, 1);
     let CommitOutcome::Committed { position, .. } = world.settle(client(1), 0, &append(1, "x"))
@@ -316,7 +316,7 @@ fn a_read_version_is_proven_after_the_question() {
 }
 
 #[test]
-fn questions_are_bounded() {
+fn requests_are_bounded() {
     let knobs = Knobs { read_versions_waiting_max: 4, ..Knobs::small() };
     let mut world = World::serving(one(), knobs, CALM, 1);
     world.cut.push((None, None, "Confirmed"));

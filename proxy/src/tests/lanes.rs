@@ -81,7 +81,7 @@ fn one_that_fails_takes_down_those_behind_it_in_every_phase() {
 }
 
 #[test]
-fn a_refusal_at_the_door_breaks_the_lane_as_well() {
+fn a_refusal_at_the_admission_breaks_the_lane_as_well() {
     let mut world = World::serving(one(), Knobs::small(), CALM, 1);
     let bad = CommitRequest { reads: points(&["\u{ff}"]), ..append(2, "x") };
     let bad = CommitRequest { writes: Ranges::from_ranges([KeyRange::point(&[0xff])]), ..bad };

@@ -19,7 +19,7 @@ pub(super) enum Body {
 
 impl Body {
     /// A question to a run costs about as much as merging so many entries.
-    pub(super) const ENTRIES_PER_QUESTION: usize = 4;
+    pub(super) const ENTRIES_PER_REQUEST: usize = 4;
 
     pub(super) const fn low(&self) -> Seq {
         match self {
@@ -43,10 +43,10 @@ impl Body {
     }
 
     /// What a question pays for: merging a run, or making one of what is packed.
-    pub(super) const fn entries_per_question(&self) -> usize {
+    pub(super) const fn entries_per_request(&self) -> usize {
         match self {
-            Self::Packed(_) => 4 * Self::ENTRIES_PER_QUESTION,
-            Self::Run(_) => Self::ENTRIES_PER_QUESTION,
+            Self::Packed(_) => 4 * Self::ENTRIES_PER_REQUEST,
+            Self::Run(_) => Self::ENTRIES_PER_REQUEST,
         }
     }
 

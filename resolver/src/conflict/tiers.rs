@@ -144,8 +144,8 @@ impl Tiers {
                 let again: Vec<_> = open.iter().map(|query| re_encode(known, query)).collect();
                 tier.body.meet(self.kind, log, &again.iter().collect::<Vec<_>>(), met);
             }
-            tier.paid += open.len() * tier.body.entries_per_question();
-            self.budget += open.len() * Body::ENTRIES_PER_QUESTION;
+            tier.paid += open.len() * tier.body.entries_per_request();
+            self.budget += open.len() * Body::ENTRIES_PER_REQUEST;
             self.asked_from = self.asked_from.min(place);
         }
     }

@@ -36,7 +36,8 @@ use common::message::{
     Verdict,
 };
 use common::{
-    Cx, Endpoint, Epoch, Event, Mark, Message, Note, Offer, Ordered, Plant, Ranges, Role, Version,
+    Cx, Endpoint, Epoch, Event, InjectedBug, Mark, Message, Note, Offer, Ordered, Ranges, Role,
+    Version,
 };
 
 use load::Gauge;
@@ -191,7 +192,7 @@ impl Resolver {
 
     fn offer(&mut self, cx: &mut Cx<'_>, pair: (Version, Version), waiting: Waiting) {
         let (mut previous_version, version) = pair;
-        if cx.planted(Plant::ResolveOutOfOrder) && version > self.chain.at() {
+        if cx.has_bug(InjectedBug::ResolveOutOfOrder) && version > self.chain.at() {
             previous_version = self.chain.at();
         }
         let is_next = previous_version == self.chain.at();
@@ -342,22 +343,22 @@ impl Resolver {
 /// The mistakes of settling that are planted.
 fn slips(cx: &mut Cx<'_>) -> Slips {
     Slips {
-        decides_unsettled: cx.planted(Plant::DecideUnsettled),
-        keeps_aborted: cx.planted(Plant::KeepAborted),
-        settles_next: cx.planted(Plant::SettleWrongBatch) && cx.rng.chance(1, 4),
+        decides_unsettled: cx.has_bug(InjectedBug::DecideUnsettled),
+        keeps_aborted: cx.has_bug(InjectedBug::KeepAborted),
+        settles_next: cx.has_bug(InjectedBug::SettleWrongBatch) && cx.rng.chance(1, 4),
     }
 }
 
 /// The planted mistakes with what a batch reads and writes.
 fn slip(cx: &mut Cx<'_>, transactions: &mut [ResolveTransaction], oldest: Version) {
     for transaction in transactions {
-        if cx.planted(Plant::SkipReads) && cx.rng.chance(1, 20) {
+        if cx.has_bug(InjectedBug::SkipReads) && cx.rng.chance(1, 20) {
             transaction.reads = Ranges::default();
         }
-        if cx.planted(Plant::ForgetWrites) && cx.rng.chance(1, 20) {
+        if cx.has_bug(InjectedBug::ForgetWrites) && cx.rng.chance(1, 20) {
             transaction.writes = Ranges::default();
         }
-        if cx.planted(Plant::IgnoreTooOld) {
+        if cx.has_bug(InjectedBug::IgnoreTooOld) {
             transaction.read_version = transaction.read_version.max(oldest);
         }
     }

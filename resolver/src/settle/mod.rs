@@ -41,7 +41,7 @@
 //! nobody has open waits for nothing; nor does one of what the asker has open. A transaction that one
 //! resolver decides alone is final and never open. With a single resolver everything is: a batch takes the
 //! old way straight into the conflict set, no settlement is sent, and nothing is kept. (What falls with its
-//! lane then leaves its writes behind: the one false conflict that is left, see the proxy's `door`.) Only a
+//! lane then leaves its writes behind: the one false conflict that is left, see the proxy's `admission`.) Only a
 //! read that meets what another proxy has open waits, for the rest of that batch's verdicts and one way.
 //!
 //! # Early, late, twice, lost

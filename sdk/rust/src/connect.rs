@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use client::discovery::{Location, LocationError};
 use client::{Client, ConnectError};
 use common::Code;
-use common::quic::tls::Identity;
+use common::transport::tls::Identity;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::Instant;

@@ -59,7 +59,7 @@ impl Leader {
             };
             cx.send(whoever(*node, Role::LogServer), self.epoch, catch_up);
         }
-        self.ask_heirs_to_catch_up(cx);
+        self.ask_replacements_to_catch_up(cx);
     }
 
     pub(super) fn handle_caught_up(
@@ -130,7 +130,7 @@ impl Leader {
             let returned = self.plan.iter().flat_map(|plan| &plan.returning);
             if returned
                 .into_iter()
-                .any(|node| self.state.membership.seats.seat_of(*node).0 != node.0)
+                .any(|node| self.state.membership.seats.slot_of(*node).0 != node.0)
             {
                 cx.mark(Mark::SeatInherited);
             }

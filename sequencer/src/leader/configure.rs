@@ -7,7 +7,7 @@
 //! Numbers of roles apply from that epoch on. `rebalance` carries out a change of placement.
 
 use common::configuration::{Configuration, PlacementChange, ROLE_COUNT_MAX, Reconfiguration};
-use common::membership::{Membership, Seat};
+use common::membership::{Membership, SlotId};
 use common::message::{Configure, MemberChanged, Refused};
 use common::placement::{Placement, SLOTS_MAX};
 use common::{Code, Cx, Endpoint, Epoch, NodeId, Refusal};
@@ -127,16 +127,16 @@ impl Leader {
     }
 
     /// The log server in a slot, or the node that is being added in it.
-    pub(super) fn node_in(&self, seat: Seat) -> NodeId {
+    pub(super) fn node_in(&self, slot: SlotId) -> NodeId {
         let seats = &self.state.membership.seats;
         let mut placed = self.placed().into_iter();
-        placed.find(|node| seats.seat_of(*node) == seat).unwrap_or(NodeId(seat.0))
+        placed.find(|node| seats.slot_of(*node) == slot).unwrap_or(NodeId(slot.0))
     }
 
     /// The placement that keeps the replicas of a stream on nodes with different labels.
     pub(super) fn spread(&self, nodes: &[NodeId], replication: u8) -> Placement {
         let seats = &self.state.membership.seats;
-        let slots = nodes.iter().map(|node| (seats.seat_of(*node), self.domain(*node)));
+        let slots = nodes.iter().map(|node| (seats.slot_of(*node), self.domain(*node)));
         Placement::new(slots, replication)
     }
 
@@ -172,7 +172,7 @@ impl Leader {
         let target = if is_spread && spread.is_valid() {
             spread
         } else {
-            Placement::new(spread.seats().map(|seat| (seat, None::<()>)), replication)
+            Placement::new(spread.slot_ids().map(|slot| (slot, None::<()>)), replication)
         };
         let allows_single_replica =
             wanted.allows_single_replica || base.is_some_and(|change| change.allows_single_replica);
@@ -186,7 +186,7 @@ impl Leader {
         wanted: &Reconfiguration,
     ) -> Result<Vec<NodeId>, Refusal> {
         let (known, placed) = (self.nodes(), self.placed());
-        let mut nodes: Vec<NodeId> = from.seats().map(|seat| self.node_in(seat)).collect();
+        let mut nodes: Vec<NodeId> = from.slot_ids().map(|slot| self.node_in(slot)).collect();
         let mut named = wanted.add.iter().chain(&wanted.remove);
         if let Some(node) = named.find(|node| !known.contains(node) && !placed.contains(node)) {
             let detail = format!("{node} is not in the cluster configuration and has not joined");
@@ -224,8 +224,8 @@ impl Leader {
         current: &Placement,
         change: &PlacementChange,
     ) -> Result<(), Refusal> {
-        let rebuilt = current.seats().filter(|seat| current.gains(*seat, &change.target));
-        let rebuilt: Vec<NodeId> = rebuilt.map(|seat| self.node_in(seat)).collect();
+        let rebuilt = current.slot_ids().filter(|slot| current.gains(*slot, &change.target));
+        let rebuilt: Vec<NodeId> = rebuilt.map(|slot| self.node_in(slot)).collect();
         let replication = current.replication();
         if rebuilt.is_empty() || configuration.rebuild_missing_max(change, replication) > 0 {
             return Ok(());

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use common::connectivity::{HUNG_TICKS, LinkState};
 use common::message::{Degraded, DegradedReason, EpochPlan, NodeHeartbeat};
-use common::{Cx, Endpoint, Mark, NodeId, Note, Plant, Time};
+use common::{Cx, Endpoint, InjectedBug, Mark, NodeId, Note, Time};
 
 use super::{Leader, Phase, doubled};
 
@@ -95,13 +95,14 @@ impl Leader {
             let since = self.exclusions.slow_since.get(&node);
             let stays_slow =
                 since.is_some_and(|at| cx.now.since(*at).as_millis() >= slow_ms.into());
-            if self.has_hung_disk(cx, plan, node) && !cx.planted(Plant::HungDiskStays) {
+            if self.has_hung_disk(cx, plan, node) && !cx.has_bug(InjectedBug::HungDiskStays) {
                 return Some((node, Defect::HungDisk));
             }
             if self.is_starved(cx, node) && node != cx.me.node {
                 return Some((node, Defect::Starved));
             }
-            (stays_slow && !cx.planted(Plant::SlowDiskStays)).then_some((node, Defect::SlowDisk))
+            (stays_slow && !cx.has_bug(InjectedBug::SlowDiskStays))
+                .then_some((node, Defect::SlowDisk))
         };
         let mut defects = plan.log_servers.iter().filter_map(|server| defect_of(server.node));
         if let Some((node, defect)) = defects.find(|(node, of)| can_leave_out(plan, *node, *of)) {

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use common::connectivity::LinkState;
 use common::message::HandOver;
-use common::{Cx, Epoch, Knobs, Mark, NodeId, Plant, Role, Time};
+use common::{Cx, Epoch, InjectedBug, Knobs, Mark, NodeId, Role, Time};
 
 use super::lock::whoever;
 use super::{BEAT, Leader, Phase, list};
@@ -143,7 +143,7 @@ impl Leader {
                 && leader.1 != self.epoch
                 && self.election.handed_over != Some(*leader)
         });
-        let is_deaf = cx.planted(Plant::DeposeUnasked) || !self.has_rivals();
+        let is_deaf = cx.has_bug(InjectedBug::DeposeUnasked) || !self.has_rivals();
         current.map(|(_, epoch)| epoch).max().filter(|_| !is_deaf)
     }
 
@@ -168,7 +168,7 @@ impl Leader {
         let rivals = self.linked_rivals(me).filter(|node| is_eligible(*node));
         let best = rivals.max_by_key(|node| rank(*node))?;
         let is_better = rank(best) > rank(me) && self.coverage_of(cx, best).is_enough;
-        (is_better && !cx.planted(Plant::LinksIgnored)).then_some(best)
+        (is_better && !cx.has_bug(InjectedBug::LinksIgnored)).then_some(best)
     }
 
     /// This candidate was asked to take over and does not. A faster one that `leader` cannot reach is asked
@@ -234,7 +234,7 @@ impl Leader {
             nodes.clone_from(&self.topology.log_servers);
         }
         let seats = &self.state.membership.seats;
-        nodes.retain(|node| !is_usable(*node) && !seats.heir(*node).is_some_and(&is_usable));
+        nodes.retain(|node| !is_usable(*node) && !seats.replacement(*node).is_some_and(&is_usable));
         nodes
     }
 
@@ -253,7 +253,7 @@ impl Leader {
         let is_smaller = here < there
             && self.rivals(cx.me.node).any(is_cut_off)
             && self.coverage(cx, is_cut_off).is_enough
-            && !cx.planted(Plant::MinorityClaims);
+            && !cx.has_bug(InjectedBug::MinorityClaims);
         if is_smaller { (there.0 - here.0).div_ceil(2).max(1) as u32 } else { 0 }
     }
 

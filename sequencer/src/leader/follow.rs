@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use common::connectivity::LinkState;
 use common::message::{Beat, HandOver};
-use common::{Cx, Endpoint, Epoch, Mark, NodeId, Plant, Role};
+use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Role};
 
 use super::lock::whoever;
 use super::replicas::Replicas;
@@ -49,7 +49,7 @@ impl Leader {
         self.last_cause = cause;
         (self.is_leading, self.plan) = (false, None);
         // An answer that is still on its way comes to nobody: it must not shorten the patience.
-        self.register_question += 1;
+        self.register_request += 1;
         self.lives.clear();
         self.changes.clear();
         self.heard_at.clear();
@@ -125,7 +125,7 @@ impl Leader {
         }
         let link = self.heard_from.map(|leader| self.connectivity.link(leader.node));
         let is_silent = cx.now.since(self.beat_at).as_millis() >= cx.knobs.leader_silence_ms.into();
-        let may_lead = !cx.planted(Plant::NobodyFollows);
+        let may_lead = !cx.has_bug(InjectedBug::NobodyFollows);
         if had_leader && (is_silent || link == Some(LinkState::Dead)) && may_lead {
             self.take_over(cx);
         }
@@ -145,7 +145,7 @@ impl Leader {
             return self.forward_hand_over(cx, leader);
         }
         self.election.handed_over = Some((serving.unwrap_or(from.node), epoch));
-        if self.other_leader(cx).is_some() || cx.planted(Plant::NobodyFollows) {
+        if self.other_leader(cx).is_some() || cx.has_bug(InjectedBug::NobodyFollows) {
             self.election.handed_over = None;
             return;
         }
@@ -165,9 +165,9 @@ impl Leader {
     pub fn hand_over(&mut self, cx: &mut Cx<'_>) {
         let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
         let can_lead = |node: &NodeId| stays(node) && self.lives.contains_key(node);
-        let heir = self.rivals(cx.me.node).find(can_lead);
-        if let Some(heir) = heir.filter(|_| matches!(self.phase, Phase::Serving)) {
-            cx.send(whoever(heir, Role::Leader), self.epoch, HandOver {});
+        let replacement = self.rivals(cx.me.node).find(can_lead);
+        if let Some(replacement) = replacement.filter(|_| matches!(self.phase, Phase::Serving)) {
+            cx.send(whoever(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "handed_over");
         }
     }

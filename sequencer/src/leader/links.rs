@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use common::connectivity::{Connectivity, LinkState};
 use common::message::EpochPlan;
-use common::{Cx, Mark, NodeId, Plant, Time};
+use common::{Cx, InjectedBug, Mark, NodeId, Time};
 
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
@@ -68,12 +68,12 @@ impl Leader {
     pub(super) fn is_starved(&self, cx: &Cx<'_>, node: NodeId) -> bool {
         cx.knobs.degraded_after_ms > 0
             && self.connectivity.is_starved(node)
-            && !cx.planted(Plant::StarvedNodeStays)
+            && !cx.has_bug(InjectedBug::StarvedNodeStays)
     }
 
     /// Whether a role on `node` could talk to all of `others`.
     pub(super) fn is_linked_to_all(&self, cx: &Cx<'_>, node: NodeId, others: &[NodeId]) -> bool {
-        cx.planted(Plant::LinksIgnored)
+        cx.has_bug(InjectedBug::LinksIgnored)
             || others.iter().all(|other| self.connectivity.are_linked(node, *other))
     }
 
@@ -90,7 +90,8 @@ impl Leader {
     }
 
     fn observe_plan(&mut self, cx: &mut Cx<'_>) {
-        let Some(plan) = self.plan.as_ref().filter(|_| !cx.planted(Plant::DeadRoleIgnored)) else {
+        let Some(plan) = self.plan.as_ref().filter(|_| !cx.has_bug(InjectedBug::DeadRoleIgnored))
+        else {
             return;
         };
         let links: Vec<_> =

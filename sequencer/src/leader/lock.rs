@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use common::connectivity::LinkState;
 use common::message::{ClusterView, FindCluster, Lock, Locked};
-use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Plant, Role, Time};
+use common::{Cx, Endpoint, Gather, Gathered, InjectedBug, Mark, NodeId, Role, Time};
 
 use super::recovery_version::Start;
 use super::watch::LATE_FINDINGS;
@@ -81,8 +81,8 @@ impl Leader {
     /// Whether a recovery can do without these log servers of the last generation.
     pub(super) fn can_do_without(&self, cx: &Cx<'_>, missing: &[NodeId]) -> bool {
         let Some(last) = self.state.generations.last() else { return missing.is_empty() };
-        let mut excused = usize::from(cx.planted(Plant::TooFewLocked));
-        if cx.planted(Plant::AbsentNotCounted) {
+        let mut excused = usize::from(cx.has_bug(InjectedBug::TooFewLocked));
+        if cx.has_bug(InjectedBug::AbsentNotCounted) {
             excused += last.absent.len();
         }
         self.leaves_a_replica(&missing[excused.min(missing.len())..])

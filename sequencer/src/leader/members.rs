@@ -21,7 +21,7 @@ use core::time::Duration;
 
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
-use common::membership::{MEMBERS_PAST_MAX, MemberChange, Membership, Seat};
+use common::membership::{MEMBERS_PAST_MAX, MemberChange, Membership, SlotId};
 use common::message::{CatchUp, ChangeMember, EpochPlan, HandOver, MemberChanged, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal, Role, Time, Version};
 
@@ -37,14 +37,14 @@ const YIELDS_MAX: u32 = 4;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Change {
     Member(NodeId, MemberChange),
-    Heir {
+    Replacement {
         of: NodeId,
-        heir: NodeId,
+        replacement: NodeId,
     },
     Join(Box<NodeCard>),
     Configure(Box<Reconfiguration>),
     /// Calls off the rebuild of a slot.
-    Unprepare(Seat),
+    Unprepare(SlotId),
 }
 
 /// What is to be done about a request.
@@ -170,29 +170,30 @@ impl Leader {
                         membership.seats.configure(configuration);
                     }
                 }
-                Change::Unprepare(seat) => {
+                Change::Unprepare(slot) => {
                     let mut configuration = membership.seats.configuration().clone();
                     // Another leader may have taken it back meanwhile: then its log is complete.
-                    let is_absent = !self.old_log_servers().contains(&self.node_in(*seat));
+                    let is_absent = !self.old_log_servers().contains(&self.node_in(*slot));
                     if let Some(change) = &mut configuration.change
                         && is_absent
-                        && placed.contains(&self.node_in(*seat))
+                        && placed.contains(&self.node_in(*slot))
                     {
-                        change.prepared.retain(|(other, _)| other != seat);
+                        change.prepared.retain(|(other, _)| other != slot);
                     }
                     membership.seats.configure(configuration);
                 }
                 _ if membership.is_full() => {}
                 // A stale decision must not take a node from a change of placement.
-                Change::Member(node, _) | Change::Heir { heir: node, .. }
+                Change::Member(node, _) | Change::Replacement { replacement: node, .. }
                     if self.is_being_added(*node) => {}
                 Change::Member(node, change) => membership.decide(*node, *change),
                 Change::Join(card) => self.take_in(&mut membership, card),
-                Change::Heir { of, heir } => {
-                    let (of, heir) = (*of, *heir);
-                    let is_free = !membership.seats.has_moved(heir) && !placed.contains(&heir);
-                    if is_free && !membership.is_leaving(heir) && placed.contains(&of) {
-                        membership.give_seat(of, heir);
+                Change::Replacement { of, replacement } => {
+                    let (of, replacement) = (*of, *replacement);
+                    let is_free =
+                        !membership.seats.has_moved(replacement) && !placed.contains(&replacement);
+                    if is_free && !membership.is_leaving(replacement) && placed.contains(&of) {
+                        membership.reassign_slot(of, replacement);
                     }
                 }
             }
@@ -219,16 +220,16 @@ impl Leader {
         assert!(matches!(self.phase, Phase::Serving), "members wait in {}", self.phase.name());
         let absent = self.plan.iter().flat_map(|plan| &plan.absent).copied();
         self.overdue = absent.filter(|node| self.is_overdue(cx, *node)).collect();
-        self.name_heirs(cx);
+        self.name_replacements(cx);
         if !self.changes.is_empty() {
             return self.recover(cx, "seat_given");
         }
         let membership = &self.state.membership;
         let can_lead =
             |node: &NodeId| self.lives.contains_key(node) && !membership.is_leaving(*node);
-        let heir = self.topology.candidates.iter().copied().find(can_lead);
-        if let Some(heir) = heir.filter(|_| membership.is_leaving(cx.me.node)) {
-            cx.send(whoever(heir, Role::Leader), self.epoch, HandOver {});
+        let replacement = self.topology.candidates.iter().copied().find(can_lead);
+        if let Some(replacement) = replacement.filter(|_| membership.is_leaving(cx.me.node)) {
+            cx.send(whoever(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "leader_leaves");
         }
     }
@@ -244,35 +245,35 @@ impl Leader {
     }
 
     /// Seats that pass on: their log server is leaving, or was silent for too long, or has an heir already.
-    fn passing_seats(&self) -> Vec<NodeId> {
+    fn slots_to_reassign(&self) -> Vec<NodeId> {
         let replication = self.state.generations.last().map_or(1, |last| last.replication);
         let membership = &self.state.membership;
         let passes = |node: &NodeId| {
             membership.is_leaving(*node)
-                || membership.seats.heir(*node).is_some()
+                || membership.seats.replacement(*node).is_some()
                 || self.overdue.contains(node)
         };
         // With one copy there is nobody to copy from.
         self.placed().into_iter().filter(|node| replication > 1 && passes(node)).collect()
     }
 
-    fn name_heirs(&mut self, cx: &mut Cx<'_>) {
-        for of in self.passing_seats() {
-            let heir = self.state.membership.seats.heir(of);
-            let is_lost = heir.is_some_and(|heir| {
-                self.state.membership.is_leaving(heir) || self.is_overdue(cx, heir)
+    fn name_replacements(&mut self, cx: &mut Cx<'_>) {
+        for of in self.slots_to_reassign() {
+            let replacement = self.state.membership.seats.replacement(of);
+            let is_lost = replacement.is_some_and(|replacement| {
+                self.state.membership.is_leaving(replacement) || self.is_overdue(cx, replacement)
             });
-            if (heir.is_some() && !is_lost) || self.changes.len() >= CHANGES_MAX {
+            if (replacement.is_some() && !is_lost) || self.changes.len() >= CHANGES_MAX {
                 continue;
             }
-            if let Some(heir) = self.spare(of) {
+            if let Some(replacement) = self.spare(of) {
                 if is_lost {
                     cx.mark(Mark::HeirReplaced);
                 }
                 if !self.state.membership.is_leaving(of) {
                     cx.mark(Mark::SeatOverdue);
                 }
-                self.changes.push(Change::Heir { of, heir });
+                self.changes.push(Change::Replacement { of, replacement });
             }
         }
     }
@@ -285,7 +286,9 @@ impl Leader {
             return None;
         }
         let is_named = |node: NodeId| {
-            self.changes.iter().any(|c| matches!(c, Change::Heir { heir, .. } if *heir == node))
+            self.changes.iter().any(
+                |c| matches!(c, Change::Replacement { replacement, .. } if *replacement == node),
+            )
         };
         let is_free = |node: &NodeId| {
             let is_alive = self.lives.contains_key(node)
@@ -305,33 +308,33 @@ impl Leader {
         apart.or(alike).or(free.first()).copied()
     }
 
-    pub(super) fn ask_heirs_to_catch_up(&self, cx: &mut Cx<'_>) {
-        for of in self.passing_seats() {
-            let Some(heir) = self.state.membership.seats.heir(of) else { continue };
-            if let Some(plan) = self.plan_with_heir(of) {
+    pub(super) fn ask_replacements_to_catch_up(&self, cx: &mut Cx<'_>) {
+        for of in self.slots_to_reassign() {
+            let Some(replacement) = self.state.membership.seats.replacement(of) else { continue };
+            if let Some(plan) = self.plan_with_replacement(of) {
                 let catch_up = CatchUp {
                     plan,
                     present_in: Epoch::ZERO,
                     absent_since: Epoch(1),
                     absent_from: Version::ZERO,
                 };
-                cx.send(whoever(heir, Role::LogServer), self.epoch, catch_up);
+                cx.send(whoever(replacement, Role::LogServer), self.epoch, catch_up);
             }
         }
     }
 
     /// The plan as if the heir of `of` sat there and were absent; `None` while too many copies are missing.
-    fn plan_with_heir(&self, of: NodeId) -> Option<EpochPlan> {
+    fn plan_with_replacement(&self, of: NodeId) -> Option<EpochPlan> {
         let seats = &self.state.membership.seats;
         let mut plan = self.catch_up_plan()?.clone();
         // The epoch serves, so they are whole.
         plan.returning.clear();
         for absent in &mut plan.absent {
-            *absent = seats.heir(*absent).unwrap_or(*absent);
+            *absent = seats.replacement(*absent).unwrap_or(*absent);
         }
         if let Some(place) = plan.log_servers.iter().position(|server| server.node == of) {
             plan.log_servers.remove(place);
-            plan.absent.extend(seats.heir(of));
+            plan.absent.extend(seats.replacement(of));
         }
         let present = plan.log_servers.iter().map(|server| server.node);
         plan.seats = seats.among(&present.chain(plan.absent.iter().copied()).collect::<Vec<_>>());
@@ -342,51 +345,54 @@ impl Leader {
 
     /// Who gives its seat to `node`.
     pub(super) fn inherits_from(&self, node: NodeId) -> Option<NodeId> {
-        self.placed().into_iter().find(|of| self.state.membership.seats.heir(*of) == Some(node))
+        self.placed()
+            .into_iter()
+            .find(|of| self.state.membership.seats.replacement(*of) == Some(node))
     }
 
     /// Those that sit in the seats of the next generation, in the order of placement: heirs that are ready
     /// sit down. Those that are ready and may return with it.
-    pub(super) fn seat_heirs(
+    pub(super) fn promote_replacements(
         &self,
         placed: &[NodeId],
         replication: u8,
         whole: &[NodeId],
         ready: Vec<NodeId>,
     ) -> (Vec<NodeId>, Vec<NodeId>) {
-        let seat = |ready: &[NodeId]| -> Vec<NodeId> {
-            let heir = |node: NodeId| self.state.membership.seats.heir(node);
-            let sits =
-                |node: NodeId| heir(node).filter(|heir| ready.contains(heir)).unwrap_or(node);
+        let slot = |ready: &[NodeId]| -> Vec<NodeId> {
+            let replacement = |node: NodeId| self.state.membership.seats.replacement(node);
+            let sits = |node: NodeId| {
+                replacement(node).filter(|replacement| ready.contains(replacement)).unwrap_or(node)
+            };
             placed.iter().map(|node| sits(*node)).collect()
         };
-        let seated = seat(&ready);
+        let assigned = slot(&ready);
         // One that is back just as its heir is ready has lost its seat.
-        let is_seated = |node: &NodeId| seated.contains(node);
-        let ready: Vec<NodeId> = ready.into_iter().filter(is_seated).collect();
-        let incomplete = seated.iter().copied().filter(|node| !whole.contains(node));
+        let has_slot = |node: &NodeId| assigned.contains(node);
+        let ready: Vec<NodeId> = ready.into_iter().filter(has_slot).collect();
+        let incomplete = assigned.iter().copied().filter(|node| !whole.contains(node));
         if self.state.membership.seats.domain_count(incomplete) < usize::from(replication) {
-            return (seated, ready);
+            return (assigned, ready);
         }
         // Somebody else is missing: an heir of one that is whole would be one copy too few (I9).
         let is_needed =
             |node: &NodeId| self.inherits_from(*node).is_none_or(|before| !whole.contains(&before));
         let ready: Vec<NodeId> = ready.into_iter().filter(is_needed).collect();
-        (seat(&ready), ready)
+        (slot(&ready), ready)
     }
 
     /// Why seats that should pass on don't, for `status`.
     pub(super) fn seats_waiting(&self) -> Vec<String> {
         let membership = &self.state.membership;
-        let waits = |of: NodeId| match membership.seats.heir(of) {
+        let waits = |of: NodeId| match membership.seats.replacement(of) {
             None => format!("{of} needs a live standby node to replace it"),
-            Some(heir) if self.plan_with_heir(of).is_none() => {
+            Some(replacement) if self.plan_with_replacement(of).is_none() => {
                 format!(
-                    "{heir} is waiting to copy the streams of {of}: too many replicas are missing"
+                    "{replacement} is waiting to copy the streams of {of}: too many replicas are missing"
                 )
             }
-            Some(heir) => format!("{heir} is copying the streams of {of}"),
+            Some(replacement) => format!("{replacement} is copying the streams of {of}"),
         };
-        self.passing_seats().into_iter().map(waits).collect()
+        self.slots_to_reassign().into_iter().map(waits).collect()
     }
 }

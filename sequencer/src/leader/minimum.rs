@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use common::connectivity::LinkState;
 use common::membership::Membership;
 use common::message::EpochPlan;
-use common::{Cx, FENCE_JUMP_VERSIONS, Mark, NodeId, Peer, Plant};
+use common::{Cx, FENCE_JUMP_VERSIONS, InjectedBug, Mark, NodeId, Peer};
 
 use super::recovery_version::Start;
 use super::{Leader, Phase};
@@ -27,7 +27,7 @@ impl Leader {
         let seats = &self.state.membership.seats;
         let Some(last) = self.state.generations.last() else { return true };
         seats.keeps_minimum(last.replication, missing.iter().copied())
-            || cx.planted(Plant::MinimumIgnored)
+            || cx.has_bug(InjectedBug::MinimumIgnored)
     }
 
     /// Whether the log servers that have answered the lock are enough, with those that are `ready` to return.
@@ -44,7 +44,8 @@ impl Leader {
         // A log server that catches up under an epoch cannot return in it.
         self.returns.take_ready();
         let last = self.state.generations.last().expect("a generation is locked");
-        let has_replacement = |node: &NodeId| self.state.membership.seats.heir(*node).is_some();
+        let has_replacement =
+            |node: &NodeId| self.state.membership.seats.replacement(*node).is_some();
         if last.absent.is_empty() && !last.log_servers.iter().any(has_replacement) {
             return;
         }

@@ -64,8 +64,8 @@ use common::membership::Membership;
 use common::message::{EpochPlan, Locked};
 use common::register::{RegisterState, Revision};
 use common::{
-    Backoff, Code, Cx, Endpoint, Epoch, Event, Gather, Mark, Message, NodeId, Note, Peer, Plant,
-    RequestId, Time, Timer,
+    Backoff, Code, Cx, Endpoint, Epoch, Event, Gather, InjectedBug, Mark, Message, NodeId, Note,
+    Peer, RequestId, Time, Timer,
 };
 use history::History;
 pub use history::Recovery;
@@ -206,7 +206,7 @@ pub struct Leader {
     /// The register as last read or written.
     state: RegisterState,
     revision: Revision,
-    register_question: u64,
+    register_request: u64,
     backoff: Backoff,
     /// Questions in a row that the register has not answered in time.
     register_patience: u32,
@@ -296,7 +296,7 @@ impl Leader {
             gone: BTreeSet::new(),
             state: RegisterState::empty(),
             revision: Revision(0),
-            register_question: 0,
+            register_request: 0,
             backoff: Backoff::default(),
             register_patience: 0,
             rewrite_count: 0,
@@ -347,7 +347,7 @@ impl Leader {
             Event::PeerDown(peer) => self.handle_peer_down(cx, peer),
             Event::Timer(_) | Event::Disk(_) => {}
         }
-        if !cx.planted(Plant::ServeUnwritten) && !cx.planted(Plant::LostIsWritten) {
+        if !cx.has_bug(InjectedBug::ServeUnwritten) && !cx.has_bug(InjectedBug::LostIsWritten) {
             self.check();
         }
     }
@@ -464,7 +464,7 @@ impl Leader {
     fn handle_retry(&mut self, cx: &mut Cx<'_>) {
         match &self.phase {
             Phase::Idle => {}
-            Phase::Following if cx.planted(Plant::NobodyFollows) => {}
+            Phase::Following if cx.has_bug(InjectedBug::NobodyFollows) => {}
             Phase::Following => return self.take_over(cx),
             // Another leader may have changed the log servers or `min_replicas` meanwhile.
             Phase::Waiting => self.read_register(cx, None),

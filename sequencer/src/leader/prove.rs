@@ -1,7 +1,7 @@
 //! Proving and Announcing: the recovery transaction through the normal path, then the nodes may serve.
 
 use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest, Serve};
-use common::{Cx, Endpoint, Gather, Gathered, Note, Plant, Role};
+use common::{Cx, Endpoint, Gather, Gathered, InjectedBug, Note, Role};
 
 use super::{Leader, Phase};
 
@@ -33,7 +33,7 @@ impl Leader {
                     "the epoch began at {}, below its first version {first_version}",
                     position.version
                 );
-                if cx.planted(Plant::ServeUnwritten) {
+                if cx.has_bug(InjectedBug::ServeUnwritten) {
                     return self.announce(cx);
                 }
                 self.publish(cx);

@@ -105,10 +105,10 @@ impl Leader {
     /// A log server will not discard its log, because it may be needed: it returns with that log for now.
     pub(super) fn handle_rebuild_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint) {
         let Some(plan) = self.catch_up_plan() else { return };
-        let seat = plan.seats.seat_of(from.node);
-        if plan.absent.contains(&from.node) && plan.seats.configuration().is_prepared(seat) {
+        let slot = plan.seats.slot_of(from.node);
+        if plan.absent.contains(&from.node) && plan.seats.configuration().is_prepared(slot) {
             cx.mark(Mark::RebuildWithdrawn);
-            self.changes.push(Change::Unprepare(seat));
+            self.changes.push(Change::Unprepare(slot));
             self.recover(cx, "rebuild_withdrawn");
         }
     }
@@ -121,7 +121,7 @@ impl Leader {
     /// The nodes of the target that are not log servers yet.
     fn being_added(&self, change: &PlacementChange) -> Vec<NodeId> {
         let placed = self.placed();
-        let nodes = change.target.seats().map(|seat| self.node_in(seat));
+        let nodes = change.target.slot_ids().map(|slot| self.node_in(slot));
         nodes.filter(|node| !placed.contains(node)).collect()
     }
 
@@ -144,12 +144,12 @@ impl Leader {
         let (seats, placed) = (&self.state.membership.seats, self.placed());
         let is_prepared = |node: &NodeId| seats.is_prepared(*node);
         let missing = || placed.iter().copied().filter(|node| !whole.contains(node));
-        if let Some(node) = missing().find(|node| change.target.contains(seats.seat_of(*node))) {
+        if let Some(node) = missing().find(|node| change.target.contains(seats.slot_of(*node))) {
             let what = if is_prepared(&node) { "rebuild its log" } else { "return" };
             return Err(format!("waiting for {node} to {what}"));
         }
-        let gaining = current.seats().filter(|seat| current.gains(*seat, &change.target));
-        if let Some(node) = gaining.map(|seat| self.node_in(seat)).find(|node| !is_prepared(node)) {
+        let gaining = current.slot_ids().filter(|slot| current.gains(*slot, &change.target));
+        if let Some(node) = gaining.map(|slot| self.node_in(slot)).find(|node| !is_prepared(node)) {
             let missing_max =
                 seats.configuration().rebuild_missing_max(change, current.replication());
             if seats.domain_count(missing().chain([node])) <= missing_max {
@@ -181,7 +181,7 @@ impl Leader {
     /// clients sent only to the old holders (I13).
     fn plan_switch(&self, plan: &mut EpochPlan, change: &PlacementChange) {
         let (current, mut configuration) = (plan.placement(), plan.seats.configuration().clone());
-        let nodes: Vec<NodeId> = change.target.seats().map(|seat| self.node_in(seat)).collect();
+        let nodes: Vec<NodeId> = change.target.slot_ids().map(|slot| self.node_in(slot)).collect();
         let servers = nodes.iter().map(|node| self.life(*node, Role::LogServer)).collect();
         configuration.previous = Some(Sources {
             whole: core::mem::replace(&mut plan.log_servers, servers),
@@ -189,7 +189,7 @@ impl Leader {
             replication: plan.replication,
             domains: configuration.domains.clone(),
         });
-        plan.returning = change.prepared.iter().map(|(seat, _)| self.node_in(*seat)).collect();
+        plan.returning = change.prepared.iter().map(|(slot, _)| self.node_in(*slot)).collect();
         plan.replication = change.target.replication();
         configuration.complete_change(&current, plan.epoch);
         plan.seats.configure(configuration);
@@ -202,6 +202,6 @@ fn plan_rebuild(plan: &mut EpochPlan, node: NodeId) {
     plan.absent.push(node);
     let mut configuration = plan.seats.configuration().clone();
     let change = configuration.change.as_mut().expect("a step belongs to a change");
-    change.prepared.push((plan.seats.seat_of(node), plan.epoch));
+    change.prepared.push((plan.seats.slot_of(node), plan.epoch));
     plan.seats.configure(configuration);
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use common::membership::Seats;
+use common::membership::SlotMap;
 use common::message::{EpochPlan, Recruit, ResolverShare};
-use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Note, Plant, Role, Version};
+use common::{Cx, Endpoint, Gather, Gathered, InjectedBug, Mark, NodeId, Note, Role, Version};
 
 use super::recovery_version::Start;
 use super::{Leader, Phase, Topology};
@@ -31,8 +31,8 @@ impl Leader {
         if is_expected && !self.takes_back_absent(&plan) {
             self.note_failed_return(cx);
         }
-        if cx.planted(Plant::SeatByNumber) {
-            plan.seats = Seats::new();
+        if cx.has_bug(InjectedBug::SeatByNumber) {
+            plan.seats = SlotMap::new();
         }
         if !plan.absent.is_empty() {
             cx.mark(Mark::RecoveredWithoutLog);
@@ -64,7 +64,8 @@ impl Leader {
             Some(last) => ([&last.log_servers[..], &last.absent].concat(), last.replication),
             None => (topology.log_servers.clone(), topology.replication),
         };
-        let (mut placed, returning) = self.seat_heirs(&placed, replication, whole, returning);
+        let (mut placed, returning) =
+            self.promote_replacements(&placed, replication, whole, returning);
         placed.sort_by_key(|node| topology.log_servers.iter().position(|other| other == node));
         let is_present = |node: &NodeId| whole.contains(node) || returning.contains(node);
         let seats = self.state.membership.seats.among(&placed);
@@ -188,7 +189,7 @@ impl Leader {
     pub(super) fn handle_recruited(&mut self, cx: &mut Cx<'_>, from: Endpoint, role: Role) {
         let Phase::Recruiting { roles } = &mut self.phase else { return };
         if roles.answer(from.with_role(role), ()) == Gathered::Enough {
-            if cx.planted(Plant::PublishUnproven) {
+            if cx.has_bug(InjectedBug::PublishUnproven) {
                 return self.publish(cx);
             }
             self.prove(cx);

@@ -7,7 +7,7 @@ use common::register::{
     Generation, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest, RegisterState,
     Revision,
 };
-use common::{Cx, Epoch, Mark, Note, Plant};
+use common::{Cx, Epoch, InjectedBug, Mark, Note};
 
 use super::absent::last_with;
 use super::election::Decision;
@@ -46,9 +46,9 @@ impl Leader {
 
     fn ask_register(&mut self, cx: &mut Cx<'_>, op: RegisterOp) {
         // Only the answer to the newest question counts: an older write is settled by reading.
-        self.register_question += 1;
+        self.register_request += 1;
         self.election.note_register_request(cx.now);
-        cx.register(RegisterRequest { id: self.register_question, op });
+        cx.register(RegisterRequest { id: self.register_request, op });
     }
 
     pub(super) fn handle_register(&mut self, cx: &mut Cx<'_>, answer: RegisterAnswer) {
@@ -56,7 +56,7 @@ impl Leader {
             answer.outcome,
             RegisterOutcome::Indeterminate(_) | RegisterOutcome::Unavailable(_)
         );
-        if answer.id != self.register_question {
+        if answer.id != self.register_request {
             if has_responded && matches!(self.phase, Phase::Following) {
                 self.election.note_late_register_response();
             }
@@ -74,7 +74,7 @@ impl Leader {
             RegisterOutcome::Written(revision) => self.handle_register_written(cx, revision),
             RegisterOutcome::Lost => {
                 cx.mark(Mark::RegisterLost);
-                if cx.planted(Plant::LostIsWritten)
+                if cx.has_bug(InjectedBug::LostIsWritten)
                     && matches!(self.phase, Phase::Publishing { .. })
                 {
                     return self.announce(cx);
@@ -83,7 +83,7 @@ impl Leader {
             }
             RegisterOutcome::Indeterminate(_) => {
                 cx.mark(Mark::RegisterIndeterminate);
-                if cx.planted(Plant::TrustIndeterminate) {
+                if cx.has_bug(InjectedBug::TrustIndeterminate) {
                     return self.handle_register_written(cx, Revision(self.revision.0 + 1));
                 }
                 match self.phase.clone() {
@@ -135,7 +135,7 @@ impl Leader {
                 self.write_again(cx, Phase::Claiming { wanted });
             }
             Some(Checking::Publish(wanted)) if self.state == wanted => {
-                if cx.planted(Plant::TrustReadBack) {
+                if cx.has_bug(InjectedBug::TrustReadBack) {
                     return self.published(cx);
                 }
                 self.write_again(cx, Phase::Publishing { wanted });

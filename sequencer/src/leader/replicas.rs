@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::message::{EpochPlan, LockSource, Locked, LogDamaged, Refused};
 use common::{
-    Code, Cx, Endpoint, FENCE_JUMP_VERSIONS, Mark, NodeId, Note, Peer, Plant, Refusal, RequestId,
-    Role, Time, Version,
+    Code, Cx, Endpoint, FENCE_JUMP_VERSIONS, InjectedBug, Mark, NodeId, Note, Peer, Refusal,
+    RequestId, Role, Time, Version,
 };
 
 use super::recovery_version::{LogEnd, Start, choose};
@@ -111,7 +111,7 @@ impl Leader {
             cx.note(Note::Warning { code: "log_lost", detail: loss() });
         }
         let mut start =
-            planted_start(cx, &logs, &known).unwrap_or_else(|| Start::at(version, &logs));
+            faulty_start(cx, &logs, &known).unwrap_or_else(|| Start::at(version, &logs));
         start.lagging.retain(|node| !self.replicas.failed_to_copy.contains(node));
         self.leave_out_degraded(cx, &mut start);
         self.replicas.lagging.clone_from(&start.lagging);
@@ -225,13 +225,13 @@ impl Leader {
 }
 
 /// The start that an injected bug chooses.
-fn planted_start(cx: &Cx<'_>, logs: &[LogEnd], known: &[Version]) -> Option<Start> {
+fn faulty_start(cx: &Cx<'_>, logs: &[LogEnd], known: &[Version]) -> Option<Start> {
     let ends = logs.iter().map(|log| log.end);
-    let version = if cx.planted(Plant::ShortestLog) {
+    let version = if cx.has_bug(InjectedBug::ShortestLog) {
         ends.min()?
-    } else if cx.planted(Plant::LongestLog) {
+    } else if cx.has_bug(InjectedBug::LongestLog) {
         ends.max()?
-    } else if cx.planted(Plant::LeastKnown) {
+    } else if cx.has_bug(InjectedBug::LeastKnown) {
         *known.iter().min()?
     } else {
         return None;

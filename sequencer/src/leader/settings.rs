@@ -26,7 +26,7 @@ impl Leader {
     pub fn change_status(&self) -> Option<ChangeStatus> {
         let change = self.change().filter(|_| !matches!(self.phase, Phase::Following))?;
         Some(ChangeStatus {
-            log_servers: change.target.seats().map(|seat| self.node_in(seat)).collect(),
+            log_servers: change.target.slot_ids().map(|slot| self.node_in(slot)).collect(),
             replication: change.target.replication(),
             progress: self.progress(change),
         })
@@ -118,19 +118,19 @@ impl Leader {
             }
         }
         let listed: BTreeSet<_> =
-            topology.log_servers.iter().map(|of| seats.seat_of(*of)).collect();
-        if !wanted.seats().eq(listed.iter().copied()) {
-            let added = listed.iter().copied().filter(|seat| !wanted.contains(*seat));
-            let removed = wanted.seats().filter(|seat| !listed.contains(seat));
-            let options = added.map(|seat| ("add", seat)).chain(removed.map(|of| ("remove", of)));
+            topology.log_servers.iter().map(|of| seats.slot_of(*of)).collect();
+        if !wanted.slot_ids().eq(listed.iter().copied()) {
+            let added = listed.iter().copied().filter(|slot| !wanted.contains(*slot));
+            let removed = wanted.slot_ids().filter(|slot| !listed.contains(slot));
+            let options = added.map(|slot| ("add", slot)).chain(removed.map(|of| ("remove", of)));
             let options: String = options
-                .map(|(verb, seat)| format!(" --{verb}-log-server {}", self.node_in(seat).0))
+                .map(|(verb, slot)| format!(" --{verb}-log-server {}", self.node_in(slot).0))
                 .collect();
             warnings.push(format!(
                 "the cluster file lists {} and the cluster {}; apply it with `millrace cluster \
                  configure{options}`, or correct the file",
                 list("log_servers", topology.log_servers.iter().copied()),
-                list("has", wanted.seats().map(|seat| self.node_in(seat))),
+                list("has", wanted.slot_ids().map(|slot| self.node_in(slot))),
             ));
         }
         warnings
@@ -138,7 +138,7 @@ impl Leader {
 
     /// Whether two replicas of a stream can be on nodes with one label.
     fn label_warning(&self, cx: &Cx<'_>, wanted: &Placement) -> Option<String> {
-        let nodes: Vec<NodeId> = wanted.seats().map(|seat| self.node_in(seat)).collect();
+        let nodes: Vec<NodeId> = wanted.slot_ids().map(|slot| self.node_in(slot)).collect();
         let (replication, configuration) =
             (wanted.replication(), self.state.membership.seats.configuration());
         let spread = self.spread(&nodes, replication);

@@ -173,7 +173,7 @@ impl World {
                 log_servers: vec![],
                 absent: Vec::new(),
                 replication: 1,
-                seats: common::membership::Seats::new(),
+                seats: common::membership::SlotMap::new(),
                 phase: String::new(),
                 addresses: Vec::new(),
                 cluster: String::new(),
@@ -520,11 +520,11 @@ fn a_late_answer_of_the_register_does_not_end_the_patience_of_a_follower() {
     let mut world = with_rival();
     world.fates = vec![("read", Fate::Lose)];
     world.run(None);
-    let question = world.leader.register_question;
+    let request = world.leader.register_request;
     world.run(Some(beat(5)));
     assert_eq!(world.leader.status().phase, "following");
     let outcome = RegisterOutcome::Unavailable("late".to_owned());
-    let out = world.step(Some(Event::Register(RegisterAnswer { id: question, outcome })));
+    let out = world.step(Some(Event::Register(RegisterAnswer { id: request, outcome })));
     assert!(out.is_empty(), "{out:?}");
 }
 
@@ -533,7 +533,7 @@ fn a_follower_misses_the_register_until_it_responds() {
     let mut world = with_rival();
     world.fates = vec![("read", Fate::Lose)];
     world.run(None);
-    let id = world.leader.register_question;
+    let id = world.leader.register_request;
     world.run(Some(beat(5)));
     let later = world.now.plus(Duration::from_secs(10));
     assert!(world.leader.has_register(world.now, &world.knobs));
@@ -606,7 +606,7 @@ fn a_recovery_that_does_not_end_stops_the_beats() {
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_and_the_heir_claims_at_once() {
+fn a_leader_that_stops_hands_over_and_the_replacement_claims_at_once() {
     let mut world = with_rival();
     rival_claims(&mut world, 5);
     world.run(None);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use common::connectivity::SILENT_TICKS_MAX;
 use common::message::{EpochPlan, FindCluster, Serve};
-use common::{Cx, Endpoint, Epoch, Mark, NodeId, Peer, Plant, Role};
+use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Peer, Role};
 
 use super::lock::whoever;
 use super::recruit::all_roles;
@@ -47,7 +47,7 @@ impl Leader {
         if !matches!(self.phase, Phase::Serving) {
             return;
         }
-        if cx.planted(Plant::DeadRoleIgnored) {
+        if cx.has_bug(InjectedBug::DeadRoleIgnored) {
             return;
         }
         let silent = self.silent_ticks.iter().filter(|(_, ticks)| **ticks > SILENT_TICKS_MAX);
@@ -143,7 +143,7 @@ impl Leader {
         if self.misses_log(from.node) {
             return self.recover(cx, "log_server_found");
         }
-        let is_ignored = cx.planted(Plant::DeadRoleIgnored);
+        let is_ignored = cx.has_bug(InjectedBug::DeadRoleIgnored);
         let is_new = known.is_some_and(|peer| peer != from.peer());
         let is_needed = has_role(self.plan.as_ref(), from.node);
         if self.is_past_finding() && is_new && is_needed && !is_ignored {
@@ -171,7 +171,7 @@ impl Leader {
     }
 
     pub(super) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
-        let is_ignored = cx.planted(Plant::DeadRoleIgnored);
+        let is_ignored = cx.has_bug(InjectedBug::DeadRoleIgnored);
         if !self.is_past_finding() || self.lives.get(&peer.node) != Some(&peer) || is_ignored {
             return;
         }

@@ -32,7 +32,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::message::{EpochPlan, VersionReply, VersionRequest};
-use common::{Cx, Endpoint, Epoch, Event, Mark, Message, Note, Plant, Role, Time, Version};
+use common::{Cx, Endpoint, Epoch, Event, InjectedBug, Mark, Message, Note, Role, Time, Version};
 
 use balance::{BALANCE, Balance};
 pub use balance::{BalanceStatus, Rest, ShareStatus};
@@ -155,7 +155,7 @@ impl Sequencer {
 
         if number <= asker.served {
             // A reply that is gone has been received, so that this is a late copy of the question.
-            if cx.planted(Plant::FreshPairAgain) {
+            if cx.has_bug(InjectedBug::FreshPairAgain) {
                 let reply = self.assign(cx, number);
                 return cx.send(from, self.epoch, reply);
             }
@@ -201,7 +201,7 @@ impl Sequencer {
     fn assign(&mut self, cx: &Cx<'_>, number: u64) -> VersionReply {
         let previous_version = self.last;
         let version = if previous_version == self.recovery_version {
-            if cx.planted(Plant::FirstVersionLow) {
+            if cx.has_bug(InjectedBug::FirstVersionLow) {
                 previous_version.plus(1)
             } else {
                 self.first_version
@@ -213,13 +213,13 @@ impl Sequencer {
         };
         assert!(version > previous_version, "I1: {previous_version} -> {version}");
         assert!(
-            version >= self.first_version || cx.planted(Plant::FirstVersionLow),
+            version >= self.first_version || cx.has_bug(InjectedBug::FirstVersionLow),
             "I5: {version} < RTV {}",
             self.first_version
         );
         self.last = version;
         self.last_at = cx.now;
-        let previous_version = if cx.planted(Plant::ChainSkips) && number.is_multiple_of(50) {
+        let previous_version = if cx.has_bug(InjectedBug::ChainSkips) && number.is_multiple_of(50) {
             self.recovery_version
         } else {
             previous_version

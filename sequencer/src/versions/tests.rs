@@ -25,7 +25,7 @@ pub(super) fn plan(proxies: u8) -> EpochPlan {
         absent: Vec::new(),
         returning: Vec::new(),
         replication: 1,
-        seats: common::membership::Seats::new(),
+        seats: common::membership::SlotMap::new(),
     }
 }
 

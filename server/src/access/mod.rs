@@ -25,7 +25,7 @@ use std::time::Instant;
 use anyhow::Result;
 use cli_support::exit::Failure;
 use cli_support::toml_file;
-use common::quic::tls::ServerTls;
+use common::transport::tls::ServerTls;
 use common::{Code, Refusal};
 use kafka_listener::Users;
 use rustls::pki_types::CertificateDer;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use client::face::{Client, ConnectOptions};
+use client::async_client::{Client, ConnectOptions};
 use common::StreamId;
 use common::catalog::{Catalog, Kind, import_name, snapshot_name};
 use tokio::sync::mpsc;

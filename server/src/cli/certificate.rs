@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use cli_support::layout::DEFINITION_FILE;
 use cli_support::toml_file;
-use common::quic::tls;
+use common::transport::tls;
 use rcgen::KeyPair;
 use serde_json::json;
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use client::face::{Client, ConnectOptions};
+use client::async_client::{Client, ConnectOptions};
 use common::joined::{DiskId, NodeCard};
 use common::message::ClusterView;
-use common::quic;
-use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Identity};
+use common::transport;
+use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Identity};
 use common::{Code, Epoch, NodeId};
 
 use super::connect::is_development;
@@ -70,7 +70,7 @@ impl JoinArgs {
         let ca = self.tls_ca.clone().context("--tls-ca")?;
         let listen = listen.map(|listen| listen.to_string());
         let address = self.advertise.clone().or(listen).context("--listen")?;
-        let host = || quic::host(&address).to_owned();
+        let host = || transport::host(&address).to_owned();
         let tls_name = self.tls_name.clone().unwrap_or_else(host);
         let card = Card { address, label: self.label.clone(), tls_name };
         let lock = MemberLock::take(&directory)?;

@@ -251,7 +251,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
         Some(RegisterSetupError::File(_)) | None => {}
         Some(_) => return Exit::Usage,
     }
-    match error.downcast_ref::<client::face::ConnectError>() {
+    match error.downcast_ref::<client::async_client::ConnectError>() {
         Some(_) => Exit::Unavailable,
         None => Exit::Failed,
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 use cli_support::REGISTER_VARIABLE;
-use common::quic::tls::Identity;
+use common::transport::tls::Identity;
 
 use super::exit::Failure;
 use crate::definition::Definition;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
-use client::face::Client;
+use client::async_client::Client;
 use client::{CursorStart, NewCursor};
 use common::message::Place;
 use common::retention::{Cursor, Expiry, Policy};

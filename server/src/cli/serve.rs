@@ -14,7 +14,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
 use cli_support::toml_file;
-use common::quic::tls::{Identity, ServerTls};
+use common::transport::tls::{Identity, ServerTls};
 use common::{Halt, Knobs};
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
 use serde_json::json;

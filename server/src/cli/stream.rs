@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Subcommand;
 use client::Error;
-use client::face::Client;
+use client::async_client::Client;
 use common::catalog::{Catalog, Kind};
 use common::{Code, Version};
 use serde_json::json;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use client::face::Client;
+use client::async_client::Client;
 use client::{Transaction, conflict_key};
 use common::catalog::{Catalog, Kind};
 use common::{Code, IdempotencyId, Refusal, StreamId, Version};

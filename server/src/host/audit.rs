@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::face::Client;
+use client::async_client::Client;
 use common::ages::VersionAges;
 use common::message::{ClusterView, Place, StreamState};
 use common::retention::Retention;

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use common::quic::tls::{self, Development, ServerTls, TlsError};
+use common::transport::tls::{self, Development, ServerTls, TlsError};
 use common::{Code, Refusal};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::UnixTime;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
-use common::quic::tls::{self, ServerTls};
+use common::transport::tls::{self, ServerTls};
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use x509_cert::Certificate;

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
-use client::face::Client;
+use client::async_client::Client;
 use common::message::Place;
 use common::retention::Retention;
 use common::{Offset, StreamId, Version};

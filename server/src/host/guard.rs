@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use client::face::ConnectOptions;
+use client::async_client::ConnectOptions;
 use common::message::Pulled;
-use common::quic::{CloseCode, Connection, ConnectionId};
 use common::transaction::{self, request_bytes};
+use common::transport::{CloseCode, Connection, ConnectionId};
 use common::wire::Envelope;
 use common::{Code, Message, Refusal, StreamId};
 

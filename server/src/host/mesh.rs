@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 
 use common::joined::{JoinedNode, JoinedNodes, NodeCard};
 use common::message::NodeHello;
-use common::quic::tls::{TlsError, Voucher};
-use common::quic::{CloseCode, CloseReason, ConnectError, ConnectFailure};
+use common::transport::tls::{TlsError, Voucher};
+use common::transport::{CloseCode, CloseReason, ConnectError, ConnectFailure};
 use common::wire::{FRAME_BYTES_MAX, PROTOCOL, PROTOCOL_MIN, negotiate};
 use common::{Backoff, Code, Incarnation, Knobs, NodeId, Peer, Prng, Refusal};
 use rustls::pki_types::CertificateDer;
@@ -517,7 +517,7 @@ mod tests {
     use std::path::Path;
 
     use common::joined::DiskId;
-    use common::quic::tls::{certificates, make_development_cluster};
+    use common::transport::tls::{certificates, make_development_cluster};
 
     use super::*;
     use crate::definition::Definition;

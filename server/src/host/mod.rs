@@ -16,13 +16,13 @@ mod ages;
 mod audit;
 mod certificate;
 mod directory;
+mod enforcer;
 mod expiry;
 mod gateway;
 mod groups;
 mod guard;
 mod identity;
 mod idle;
-mod keeper;
 mod mesh;
 mod monitor;
 mod network;
@@ -46,9 +46,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use common::disk::{DiskCompletion, DiskRequest};
-use common::quic::tls::{ClientTls, DEVELOPMENT_NAME, Development, ServerTls};
-use common::quic::{CloseCode, Event, NetworkThreads, QuicEndpoint};
 use common::register::RegisterAnswer;
+use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Development, ServerTls};
+use common::transport::{CloseCode, Event, NetworkThreads, QuicEndpoint};
 use common::{Halt, Knobs, Note, Prng, Role, Time, WallTime};
 use logserver::driver::{Driver, Options as DriverOptions};
 use node::{Node, NodeEvent, NodeOutput, Readiness, Surroundings};
@@ -56,6 +56,7 @@ use sequencer::leader::Topology;
 use tokio::sync::{Notify, mpsc};
 
 use self::ages::AgesFile;
+use self::enforcer::{EnforcerOptions, EnforcerThread};
 use self::expiry::Expiries;
 pub(crate) use self::expiry::not_after;
 pub(crate) use self::gateway::GatewayOptions;
@@ -65,7 +66,6 @@ pub(crate) use self::identity::{
     adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of,
 };
 use self::idle::IdlePoll;
-use self::keeper::{KeeperOptions, KeeperThread};
 use self::mesh::Mesh;
 use self::monitor::Monitor;
 pub(crate) use self::network::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
@@ -78,7 +78,7 @@ pub(crate) use self::reload::{Hangups, Loader, ReloadOptions};
 use self::report::Meters;
 use self::timers::Timers;
 use crate::access::Access;
-use crate::http::{HttpThread, Question};
+use crate::http::{HttpThread, StatusRequest};
 use crate::register::{RegisterOptions, corruption};
 pub use cli_support::layout::development_tls;
 pub use cli_support::process;
@@ -167,10 +167,10 @@ pub struct Host {
     monitor: Monitor,
     /// Ends with the host.
     http: Option<HttpThread>,
-    questions: mpsc::Receiver<Question>,
+    requests: mpsc::Receiver<StatusRequest>,
     /// Started when the first epoch serves; ends with the host.
-    keeper: Option<KeeperThread>,
-    keeping: Option<KeeperOptions>,
+    enforcer: Option<EnforcerThread>,
+    keeping: Option<EnforcerOptions>,
     gateway: Option<kafka_listener::Listener>,
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
     tls: ServerTls,
@@ -227,11 +227,11 @@ impl Host {
         let access = serve.access.as_ref();
         let tls = access.map(|access| access.trust(&tls)).transpose()?.unwrap_or(tls);
         let network @ NetworkOptions { connections_max, .. } = serve.network.within_open_files();
-        let mut quic = common::quic::Options { connections_max, ..Default::default() };
+        let mut quic = common::transport::Options { connections_max, ..Default::default() };
         if place.is_some() {
             quic.attempt_deadline = NODE_DIAL_DEADLINE;
         }
-        let mut own_tls = keeper_tls(options, dialing.as_ref())?;
+        let mut own_tls = enforcer_tls(options, dialing.as_ref())?;
         if access.is_some() {
             // The node's certificate exempts its own clients from the policy.
             own_tls.identity = Some(tls.identity.clone());
@@ -240,7 +240,7 @@ impl Host {
         let bind = || QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic.clone());
         let (endpoint, events) = network.bind(options.listen, bind)?;
         let network_threads = network.start_threads(&endpoint).context("network threads")?;
-        let mut own_client = keeper::own_client(
+        let mut own_client = enforcer::own_client(
             own_tls,
             endpoint.local_addr().unwrap_or(options.listen),
             place.map(Place::addresses).unwrap_or_default(),
@@ -249,7 +249,7 @@ impl Host {
         own_client.1.knobs.transaction_bytes_max = options.knobs.transaction_bytes_max;
         own_client.1.knobs.pull_streams_max = options.knobs.pull_streams_max;
         let guard = access.map(|access| Guard::start(access, own_client.clone())).transpose()?;
-        let keeping = (!options.retention_pass.is_zero()).then(|| KeeperOptions {
+        let keeping = (!options.retention_pass.is_zero()).then(|| EnforcerOptions {
             node: peer.node,
             cluster: own_client.clone(),
             pass: options.retention_pass,
@@ -270,8 +270,8 @@ impl Host {
         let http = options
             .http
             .map(|listen| HttpThread::start(listen, http_tls, access, monitor.routes()));
-        let (http, questions) = match http.transpose()? {
-            Some((http, questions)) => (Some(http), questions),
+        let (http, requests) = match http.transpose()? {
+            Some((http, requests)) => (Some(http), requests),
             // Nobody asks.
             None => (None, mpsc::channel(1).1),
         };
@@ -313,14 +313,14 @@ impl Host {
             meters: Meters::default(),
             monitor,
             http,
-            questions,
+            requests,
             gateway: None,
             bound_gateway: None,
             tls,
             reloader,
             expiries,
             own_client,
-            keeper: None,
+            enforcer: None,
             keeping,
             halt: None,
             idle: IdlePoll::new(options.idle_poll),
@@ -412,7 +412,7 @@ impl Host {
                 Some(loaded) = self.reloader.next() => self.handle_reload(loaded),
                 // Few come of these two, and a flood of the third must not hold them up.
                 answer = next_answer(&mut self.register) => self.handle_register(answer),
-                Some(question) = self.questions.recv() => question.answer(self.report()),
+                Some(request) = self.requests.recv() => request.answer(self.report()),
                 names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk_wake.notified() => {}
@@ -461,8 +461,8 @@ impl Host {
     /// From the first epoch on, retention is enforced.
     fn keep_retention(&mut self) {
         let Some(options) = self.keeping.take() else { return };
-        match KeeperThread::start(options) {
-            Ok(keeper) => self.keeper = Some(keeper),
+        match EnforcerThread::start(options) {
+            Ok(enforcer) => self.enforcer = Some(enforcer),
             Err(error) => tracing::error!("retention is not enforced: {error:#}"),
         }
     }
@@ -491,7 +491,7 @@ impl Host {
     }
 
     async fn close(&mut self, halt: &Halt) {
-        self.keeper = None;
+        self.enforcer = None;
         self.gateway = None;
         let mut drains = tokio::task::JoinSet::new();
         for connection in self.peers.nodes() {
@@ -629,7 +629,7 @@ impl Host {
 }
 
 /// How the node connects to itself, and to the others of its cluster.
-fn keeper_tls(options: &HostOptions, dialing: Option<&ClientTls>) -> Result<ClientTls> {
+fn enforcer_tls(options: &HostOptions, dialing: Option<&ClientTls>) -> Result<ClientTls> {
     Ok(match (dialing, &options.tls) {
         (Some(dialing), _) => dialing.clone(),
         (None, Some(given)) => ClientTls {

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
 
-use common::quic::{BindError, NetworkThreads, QuicEndpoint, Transport};
+use common::transport::{BindError, NetworkThreads, QuicEndpoint, Transport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::Host;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use common::message::NodeHello;
-use common::quic::{CloseCode, CloseReason, ConnectError, Connection, ConnectionId};
+use common::transport::{CloseCode, CloseReason, ConnectError, Connection, ConnectionId};
 use common::wire::Envelope;
 use common::{Code, Epoch, Halt, NodeId, Peer, Refusal, Role};
 use node::NodeEvent;

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
 use common::message::{CommitOutcome, CommitReply, Hello, MessageLane, Pulled, Refused};
-use common::quic::{
+use common::transport::{
     CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError, Transport,
 };
 use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN, WireError};

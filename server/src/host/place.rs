@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use common::NodeId;
 use common::message::NodeAddress;
-use common::quic::tls::{ClientTls, Identity, ServerTls};
+use common::transport::tls::{ClientTls, Identity, ServerTls};
 use sequencer::leader::Topology;
 
 use crate::definition::{DefinedNode, Definition};

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use client::face::Client;
+use client::async_client::Client;
 use common::StreamId;
 use common::catalog::DELETIONS_MAX;
 use common::message::StreamState;
 use common::retention::{Policy, Retention};
 use tokio::task::JoinSet;
 
-use super::keeper::{IN_FLIGHT, is_held};
+use super::enforcer::{IN_FLIGHT, is_held};
 
 /// Streams per `Describe` request, and purged streams that one pass checks again.
 const DESCRIBED_MAX: u64 = 1024;

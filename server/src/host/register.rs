@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::register::{Register, RegisterOptions, RegisterUrl};
 
 /// Questions that wait; the leader has one at a time, and gives a few up while a server hangs.
-const QUESTIONS_MAX: usize = 16;
+const REQUESTS_MAX: usize = 16;
 /// Answers that wait for the loop.
 const ANSWERS_MAX: usize = 16;
 /// How long a server is left alone before the thread asks it whether it is there.
@@ -36,7 +36,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The register as the loop sees it.
 pub(super) struct RegisterThread {
-    questions: Option<mpsc::Sender<RegisterRequest>>,
+    requests: Option<mpsc::Sender<RegisterRequest>>,
     answers: mpsc::Receiver<RegisterAnswer>,
     /// Answers that need no register.
     refusals: VecDeque<RegisterAnswer>,
@@ -85,7 +85,7 @@ impl RegisterThread {
             Register::Postgres(postgres) => postgres.url().to_string(),
             _ => options.url.to_string(),
         };
-        let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
+        let (requests, asked) = mpsc::channel(REQUESTS_MAX);
         let (answered, answers) = mpsc::channel(ANSWERS_MAX);
         let (stop, stopped) = oneshot::channel();
         let history = Arc::new(Mutex::new(History::default()));
@@ -108,7 +108,7 @@ impl RegisterThread {
             })
             .context("starting the register thread")?;
         Ok(Self {
-            questions: Some(questions),
+            requests: Some(requests),
             answers,
             refusals: VecDeque::new(),
             stop: Some(stop),
@@ -122,8 +122,8 @@ impl RegisterThread {
     /// Puts a question; [`RegisterThread::answer`] brings the answer. What there is no room for is
     /// unavailable.
     pub(super) fn ask(&mut self, request: RegisterRequest) -> Result<(), Ended> {
-        let questions = self.questions.as_ref().ok_or(Ended)?;
-        match questions.try_send(request) {
+        let requests = self.requests.as_ref().ok_or(Ended)?;
+        match requests.try_send(request) {
             Ok(()) => {}
             Err(TrySendError::Full(RegisterRequest { id, .. })) => {
                 let what = "earlier register requests are still pending".to_owned();
@@ -166,7 +166,7 @@ impl RegisterThread {
 
 impl Drop for RegisterThread {
     fn drop(&mut self) {
-        drop((self.questions.take(), self.stop.take()));
+        drop((self.requests.take(), self.stop.take()));
         if let Some(thread) = self.thread.take() {
             // Its panic was told when it happened.
             let _ = thread.join();
@@ -270,11 +270,11 @@ mod tests {
             let options = RegisterOptions::new(url.parse().unwrap());
             let mut register = RegisterThread::start(&options, Path::new("")).unwrap();
             // One is being asked and as many as may wait are waiting; the next are refused.
-            for id in 0..QUESTIONS_MAX as u64 + 3 {
+            for id in 0..REQUESTS_MAX as u64 + 3 {
                 assert!(register.ask(RegisterRequest { id, op: RegisterOp::Read }).is_ok());
             }
             let answer = register.answer().await;
-            assert!(answer.id >= QUESTIONS_MAX as u64, "{answer:?}");
+            assert!(answer.id >= REQUESTS_MAX as u64, "{answer:?}");
             assert!(matches!(answer.outcome, RegisterOutcome::Unavailable(_)), "{answer:?}");
             let report = register.report();
             assert_eq!(report["at"], format!("postgres://me@127.0.0.1:{port}/db"));

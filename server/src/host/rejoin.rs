@@ -13,8 +13,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::face::{Client, ConnectOptions};
-use common::quic::tls::ClientTls;
+use client::async_client::{Client, ConnectOptions};
+use common::transport::tls::ClientTls;
 use common::{Incarnation, NodeId};
 use serde_json::Value;
 use tokio::task::JoinSet;

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use common::quic::tls::{
+use common::transport::tls::{
     self, ClientTls, LoadedClientTls, LoadedServerTls, ServerTls, SharedClientTls, Voucher,
 };
 use kafka_listener::Users;

@@ -1,13 +1,13 @@
 //! What the shell adds to a node's status, and what it counts.
 
 use common::message::StatusReply;
-use common::quic::Transport;
+use common::transport::Transport;
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, Note, RequestId, Role};
 use serde_json::{Value, json};
 
 use super::Host;
-use super::keeper::KeeperThread;
+use super::enforcer::EnforcerThread;
 use super::mesh::Mesh;
 use super::monitor::SUMMARY_REQUEST;
 use super::process;
@@ -108,7 +108,7 @@ impl Host {
         });
         report["register"] = self.register.as_ref().map_or(Value::Null, RegisterThread::report);
         report["cluster"] = self.mesh.as_ref().map_or(Value::Null, Mesh::report);
-        report["retention"] = self.keeper.as_ref().map_or(Value::Null, KeeperThread::report);
+        report["retention"] = self.enforcer.as_ref().map_or(Value::Null, EnforcerThread::report);
         report["kafka"] = json!(self.gateway.as_ref().map(kafka_listener::Listener::status));
         report["certificates"] = self.expiries.report();
         report["reload"] = self.reloader.report();

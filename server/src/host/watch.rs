@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use common::quic::{
+use common::transport::{
     CloseCode, CloseReason, ConnectError, ConnectFailure, Connection, ConnectionId, Transport,
 };
 use common::{NodeId, Peer};

@@ -43,7 +43,7 @@ use crate::access::Access;
 /// Connections at a time; the next ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
 /// Questions that wait for the loop; more are refused.
-const QUESTIONS_MAX: usize = 16;
+const REQUESTS_MAX: usize = 16;
 /// How long the loop is given to answer.
 const LOOP_PATIENCE: Duration = Duration::from_secs(2);
 /// The wait before another try to accept, when the system has no room for a connection.
@@ -53,9 +53,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 type Tls = Option<Arc<ServerConfig>>;
 
 /// A question to the node's loop: its status.
-pub(crate) struct Question(oneshot::Sender<Value>);
+pub(crate) struct StatusRequest(oneshot::Sender<Value>);
 
-impl Question {
+impl StatusRequest {
     /// Answers it. Whoever asked may have given up.
     pub(crate) fn answer(self, status: Value) {
         let _gone = self.0.send(status);
@@ -80,15 +80,15 @@ impl HttpThread {
         tls: Tls,
         access: Option<&Access>,
         page: Router,
-    ) -> Result<(Self, mpsc::Receiver<Question>)> {
+    ) -> Result<(Self, mpsc::Receiver<StatusRequest>)> {
         let listener = TcpListener::bind(listen)
             .with_context(|| format!("http_address: cannot listen on {listen}"))?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
+        let (requests, asked) = mpsc::channel(REQUESTS_MAX);
         let (stop, stopped) = oneshot::channel();
         let (tls, current_tls) = watch::channel(tls);
-        let node = Arc::new(Desk { questions, metrics: Mutex::new(Metrics::default()) });
+        let node = Arc::new(Desk { requests, metrics: Mutex::new(Metrics::default()) });
         let routes = Access::protect(access, router(node).merge(page));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new()
@@ -135,7 +135,7 @@ impl Drop for HttpThread {
 
 /// What a request gets at.
 struct Desk {
-    questions: mpsc::Sender<Question>,
+    requests: mpsc::Sender<StatusRequest>,
     metrics: Mutex<Metrics>,
 }
 
@@ -143,7 +143,7 @@ impl Desk {
     /// What the loop says of itself.
     async fn status(&self) -> Result<Value, Refused> {
         let (answer, answered) = oneshot::channel();
-        let asked = self.questions.try_send(Question(answer));
+        let asked = self.requests.try_send(StatusRequest(answer));
         asked.map_err(|error| match error {
             TrySendError::Full(_) => Refused("too many status requests are pending"),
             TrySendError::Closed(_) => Refused("the node is stopping"),
@@ -217,7 +217,7 @@ async fn accept_with(listener: TcpListener, router: Router, tls: watch::Receiver
     };
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let seat = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
+        let slot = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -231,7 +231,7 @@ async fn accept_with(listener: TcpListener, router: Router, tls: watch::Receiver
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an HTTP connection ended");
             }
-            drop(seat);
+            drop(slot);
         });
     }
 }
@@ -254,21 +254,21 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_that_hangs_or_ends_is_not_alive_and_questions_are_bounded() {
+    fn a_loop_that_hangs_or_ends_is_not_alive_and_requests_are_bounded() {
         let (http, mut asked) =
             HttpThread::start(([127, 0, 0, 1], 0).into(), None, None, Router::new()).unwrap();
         let address = http.address();
-        let askers: Vec<_> = (0..QUESTIONS_MAX + 4)
+        let askers: Vec<_> = (0..REQUESTS_MAX + 4)
             .map(|_| std::thread::spawn(move || get(address, "/livez")))
             .collect();
         let answers: Vec<_> = askers.into_iter().map(|asker| asker.join().unwrap()).collect();
         assert!(answers.iter().all(|(code, _)| code == "503"), "{answers:?}");
         let count = |why: &str| answers.iter().filter(|(_, body)| body.contains(why)).count();
-        assert_eq!(count("not responding"), QUESTIONS_MAX, "{answers:?}");
+        assert_eq!(count("not responding"), REQUESTS_MAX, "{answers:?}");
         assert_eq!(count("too many status requests"), 4, "{answers:?}");
         // The loop goes on: what nobody waits for any more does no harm.
-        while let Ok(question) = asked.try_recv() {
-            question.answer(json!({"serving": false}));
+        while let Ok(request) = asked.try_recv() {
+            request.answer(json!({"serving": false}));
         }
         let ready = std::thread::spawn(move || get(address, "/readyz"));
         asked.blocking_recv().unwrap().answer(json!({"serving": true, "ready": false}));

@@ -18,8 +18,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::quic::tls::{self, Identity, TlsError};
 use common::register::{RegisterOp, RegisterOutcome, Revision};
+use common::transport::tls::{self, Identity, TlsError};
 use db_connect::Secret;
 use db_connect::url::Bracketed;
 use etcd_client::{

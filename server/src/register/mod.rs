@@ -26,8 +26,8 @@ mod url;
 
 use std::path::Path;
 
-use common::quic::tls::TlsError;
 use common::register::{REGISTER_BYTES_MAX, RegisterOp, RegisterOutcome};
+use common::transport::tls::TlsError;
 use db_connect::SettingsError;
 pub use db_connect::url::{ANSWER_TIMEOUT, ServerUrl, UrlError as RegisterUrlError};
 pub use db_connect::{Secret, TlsFiles as RegisterTls};

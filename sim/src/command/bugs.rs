@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
-use common::{GatewayPlant, LogPlant, Plant, Plants};
+use common::{GatewayBug, InjectedBug, InjectedBugs, LogBug};
 use serde::Serialize;
 use sim::oracle::Violation;
 use sim::run::Options;
@@ -50,60 +50,61 @@ struct Bug {
     id: &'static str,
     text: &'static str,
     expected: &'static [&'static str],
-    plants: Plants,
+    plants: InjectedBugs,
 }
 
 /// Wrong verdicts that the audit's verifier must find too, from the log alone.
-const AUDITED: [(&str, Plant); 9] = [
-    ("V02", Plant::SkipReads),
-    ("V03", Plant::IgnoreTooOld),
-    ("V04", Plant::ForgetWrites),
-    ("V05", Plant::FirstVerdict),
-    ("V06", Plant::DecideUnsettled),
-    ("V07", Plant::KeepAborted),
-    ("V08", Plant::SettleWrongBatch),
-    ("V09", Plant::OwnIgnored),
-    ("V10", Plant::NewestOwnerAlone),
+const AUDITED: [(&str, InjectedBug); 9] = [
+    ("V02", InjectedBug::SkipReads),
+    ("V03", InjectedBug::IgnoreTooOld),
+    ("V04", InjectedBug::ForgetWrites),
+    ("V05", InjectedBug::FirstVerdict),
+    ("V06", InjectedBug::DecideUnsettled),
+    ("V07", InjectedBug::KeepAborted),
+    ("V08", InjectedBug::SettleWrongBatch),
+    ("V09", InjectedBug::OwnIgnored),
+    ("V10", InjectedBug::NewestOwnerAlone),
 ];
 
 fn all_bugs() -> impl Iterator<Item = Bug> {
     let bug = |id, text, expected, plants| Bug { id, text, expected, plants };
-    let roles =
-        Plant::ALL.iter().map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only(*of)));
-    let gateway = GatewayPlant::ALL
+    let roles = InjectedBug::ALL
         .iter()
-        .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_gateway(*of)));
-    let log = LogPlant::ALL
+        .map(move |of| bug(of.id(), of.text(), of.expected(), InjectedBugs::only(*of)));
+    let gateway = GatewayBug::ALL
         .iter()
-        .map(move |of| bug(of.id(), of.text(), of.expected(), Plants::only_in_log(*of)));
-    let audited = AUDITED.map(|(id, of)| bug(id, of.text(), &["I19"], Plants::only(of)));
+        .map(move |of| bug(of.id(), of.text(), of.expected(), InjectedBugs::only_in_gateway(*of)));
+    let log = LogBug::ALL
+        .iter()
+        .map(move |of| bug(of.id(), of.text(), of.expected(), InjectedBugs::only_in_log(*of)));
+    let audited = AUDITED.map(|(id, of)| bug(id, of.text(), &["I19"], InjectedBugs::only(of)));
     roles.chain(gateway).chain(log).chain(audited)
 }
 
 /// The switch of a planted bug, if one is asked for.
-pub(super) fn plant_named(id: Option<&str>) -> Result<Plants, String> {
-    let Some(id) = id else { return Ok(Plants::NONE) };
-    let found = all_bugs().find(|plant| plant.id == id);
-    let plant = found.ok_or_else(|| format!("no planted bug is called {id}"))?;
+pub(super) fn bug_named(id: Option<&str>) -> Result<InjectedBugs, String> {
+    let Some(id) = id else { return Ok(InjectedBugs::NONE) };
+    let found = all_bugs().find(|bug| bug.id == id);
+    let bug = found.ok_or_else(|| format!("no planted bug is called {id}"))?;
     if !cfg!(feature = "plants") {
         return Err("this build has no planted bugs; build with --features plants".to_owned());
     }
-    Ok(plant.plants)
+    Ok(bug.plants)
 }
 
 pub(super) fn find_bugs(args: &BugsArgs) -> ExitCode {
     if !cfg!(feature = "plants") {
-        return run_with_plants();
+        return run_with_bugs();
     }
     let wanted: Vec<Bug> = all_bugs()
-        .filter(|plant| args.only.is_empty() || args.only.iter().any(|id| id == plant.id))
+        .filter(|bug| args.only.is_empty() || args.only.iter().any(|id| id == bug.id))
         .collect();
     let (next, all) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..args.jobs {
             scope.spawn(|| {
-                while let Some(plant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let found = find(*plant, args.seeds_max, args.finds);
+                while let Some(bug) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let found = find(*bug, args.seeds_max, args.finds);
                     if args.output == Output::Text {
                         say(&line(&found));
                     }
@@ -133,12 +134,12 @@ fn line(found: &Found) -> String {
     )
 }
 
-fn find(plant: Bug, seeds_max: u64, finds: u64) -> Found {
-    let options = Options { plants: plant.plants, ..Options::default() };
+fn find(bug: Bug, seeds_max: u64, finds: u64) -> Found {
+    let options = Options { plants: bug.plants, ..Options::default() };
     let mut found = Found {
-        id: plant.id,
-        text: plant.text,
-        expected_oracle: plant.expected[0],
+        id: bug.id,
+        text: bug.text,
+        expected_oracle: bug.expected[0],
         found_by: None,
         seeds_needed: None,
         also_found_by: Vec::new(),
@@ -153,7 +154,7 @@ fn find(plant: Bug, seeds_max: u64, finds: u64) -> Found {
     for seed in 0..seeds_max {
         let Some(failure) = run_placed(mode, seed, &options).failure else { continue };
         let rule = bitten_by(&failure);
-        if plant.expected.iter().any(|expected| is_of(&rule, expected)) {
+        if bug.expected.iter().any(|expected| is_of(&rule, expected)) {
             times += 1;
             found.found_by = Some(rule);
             found.seeds_needed = Some((seed + 1).div_ceil(times));
@@ -189,7 +190,7 @@ fn is_of(rule: &str, oracle: &str) -> bool {
 
 /// Planted bugs are a feature of their own, so that no other build has them: cargo, if it runs this, builds
 /// it so.
-fn run_with_plants() -> ExitCode {
+fn run_with_bugs() -> ExitCode {
     let Some(cargo) = std::env::var_os("CARGO") else {
         say(
             "this build has no planted bugs: cargo run --profile sim -p sim --features plants -- bugs",

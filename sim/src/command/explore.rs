@@ -17,8 +17,8 @@ pub(super) struct ExploreArgs {
     #[arg(long, default_value_t = 100_000)]
     states: usize,
     /// The planted bug to switch on, e.g. M12
-    #[arg(long)]
-    plant: Option<String>,
+    #[arg(long, alias = "plant")]
+    bug: Option<String>,
     /// Messages that may be lost on one way
     #[arg(long)]
     drops: Option<u8>,
@@ -64,7 +64,7 @@ pub(super) fn explore_scopes(args: &ExploreArgs) -> ExitCode {
 }
 
 fn searches(args: &ExploreArgs) -> Result<Vec<Search>, String> {
-    let plants = bugs::plant_named(args.plant.as_deref())?;
+    let plants = bugs::bug_named(args.bug.as_deref())?;
     let is_asked = |scope: &Scope| args.scope.as_deref().is_none_or(|name| name == scope.name());
     let scopes: Vec<Scope> = Scope::ALL.iter().copied().filter(is_asked).collect();
     if scopes.is_empty() {

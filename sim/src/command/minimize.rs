@@ -16,12 +16,12 @@ pub(super) struct ShrinkArgs {
     #[arg(long, default_value_t = 600)]
     runs: u64,
     /// The planted bug to switch on, e.g. P04
-    #[arg(long)]
-    plant: Option<String>,
+    #[arg(long, alias = "plant")]
+    bug: Option<String>,
 }
 
 pub(super) fn shrink_seed(args: &ShrinkArgs) -> ExitCode {
-    let plants = match bugs::plant_named(args.plant.as_deref()) {
+    let plants = match bugs::bug_named(args.bug.as_deref()) {
         Ok(plants) => plants,
         Err(what) => {
             say(&what);
@@ -48,7 +48,7 @@ pub(super) fn shrink_seed(args: &ShrinkArgs) -> ExitCode {
         shrunk.edits.plainer
     ));
     let edits = serde_json::to_string(&shrunk.edits).expect("plain data serializes");
-    let plant = args.plant.as_ref().map(|plant| format!(" --plant {plant}")).unwrap_or_default();
-    say(&format!("commit={} sim replay {}{plant} --edits '{edits}'", commit(), args.seed));
+    let bug = args.bug.as_ref().map(|bug| format!(" --plant {bug}")).unwrap_or_default();
+    say(&format!("commit={} sim replay {}{bug} --edits '{edits}'", commit(), args.seed));
     ExitCode::from(FAILED)
 }

@@ -356,9 +356,9 @@ fn who_writes_what_was_read_brings_a_flipped_bit_along() {
     let mut bench = ready(1);
     bench.write(0, 1, true);
     bench.disk.harm(FILE, 0, Harm::Flipped(8 * 100 + 3));
-    let rotten = bench.page(0);
-    write_again(&mut bench, 0, rotten.clone(), true);
-    assert!(bench.page(0) == rotten && bench.disk.is_harmed());
+    let corrupt = bench.page(0);
+    write_again(&mut bench, 0, corrupt.clone(), true);
+    assert!(bench.page(0) == corrupt && bench.disk.is_harmed());
     bench.disk.repair();
     assert!(bench.is_all(0, 1), "nobody has forgotten what was there");
 }

@@ -38,7 +38,7 @@ impl Letter {
         matches!(self, Self::Message { .. })
     }
 
-    pub(super) const fn is_open_question(&self) -> bool {
+    pub(super) const fn is_open_request(&self) -> bool {
         matches!(self, Self::Ask { is_answered: true, .. })
     }
 

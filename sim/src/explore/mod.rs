@@ -22,7 +22,7 @@ mod tests;
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use common::Plants;
+use common::InjectedBugs;
 use serde::Serialize;
 
 pub use self::letter::Trouble;
@@ -43,7 +43,7 @@ pub struct Search {
     /// States that are looked at, at most.
     pub states_max: usize,
     /// Bugs that the roles have.
-    pub plants: Plants,
+    pub plants: InjectedBugs,
     /// The register does not compare before it sets: to see that this is noticed.
     pub is_register_blind: bool,
 }
@@ -53,7 +53,7 @@ impl Search {
     #[must_use]
     pub const fn new(scope: Scope, states_max: usize) -> Self {
         let trouble = scope.trouble();
-        Self { scope, trouble, states_max, plants: Plants::NONE, is_register_blind: false }
+        Self { scope, trouble, states_max, plants: InjectedBugs::NONE, is_register_blind: false }
     }
 }
 

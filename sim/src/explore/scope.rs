@@ -3,7 +3,8 @@
 use common::message::{CommitKind, CommitRequest};
 use common::wire::Envelope;
 use common::{
-    Endpoint, Epoch, Incarnation, KeyRange, Knobs, NodeId, Peer, Plants, Ranges, RequestId, Role,
+    Endpoint, Epoch, Incarnation, InjectedBugs, KeyRange, Knobs, NodeId, Peer, Ranges, RequestId,
+    Role,
 };
 use sequencer::leader::Topology;
 
@@ -64,7 +65,7 @@ impl Scope {
     pub(super) fn start(
         self,
         trouble: Trouble,
-        plants: Plants,
+        plants: InjectedBugs,
         is_register_blind: bool,
     ) -> Result<Small, Violation> {
         let mut rules = self.rules(plants);
@@ -98,7 +99,7 @@ impl Scope {
         Ok(small)
     }
 
-    fn rules(self, plants: Plants) -> Rules {
+    fn rules(self, plants: InjectedBugs) -> Rules {
         let alone = |node: u64, logs: &[u64]| Topology {
             log_servers: logs.iter().copied().map(NodeId).collect(),
             replication: u8::try_from(logs.len()).expect("a few log servers"),

@@ -21,7 +21,9 @@ use common::register::{
     RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest, RegisterState, Revision,
 };
 use common::wire::Envelope;
-use common::{Endpoint, Incarnation, Knobs, NodeId, Note, Peer, Plants, Prng, Time, WallTime};
+use common::{
+    Endpoint, Incarnation, InjectedBugs, Knobs, NodeId, Note, Peer, Prng, Time, WallTime,
+};
 use node::{Node, NodeEvent, NodeOutput, Surroundings, TimerKey};
 use sequencer::leader::Topology;
 
@@ -206,7 +208,7 @@ impl Small {
             if is_message && trouble.drops > 0 {
                 choices.push(Choice::Drop(*name));
             }
-            if posted.letter.is_open_question() && trouble.unsures > 0 {
+            if posted.letter.is_open_request() && trouble.unsures > 0 {
                 choices.push(Choice::Unsure(*name));
             }
         }
@@ -480,7 +482,7 @@ impl Small {
             }
         }
         let host = self.host_mut(node);
-        if rules.knobs.plants == Plants::NONE {
+        if rules.knobs.plants == InjectedBugs::NONE {
             host.node.check();
         }
         host.digest = host.digest_now();

@@ -37,21 +37,26 @@ fn a_register_that_does_not_compare_is_found() {
 /// `cargo test -p sim --features plants`: found by an oracle, or by the role's own check of an invariant.
 #[cfg(feature = "plants")]
 #[test]
-fn planted_bugs_are_found() {
-    use common::Plant;
+fn injected_bugs_are_found() {
+    use common::InjectedBug;
     let none = Trouble::default();
-    for (scope, trouble, plant, signs) in [
-        (Scope::Pipeline, Scope::Pipeline.trouble(), Plant::FreshPairAgain, &["I1", "I15"][..]),
-        (Scope::Pipeline, none, Plant::HoleCounts, &["I1"]),
-        (Scope::Disk, none, Plant::AckBeforeSync, &["I7"]),
+    for (scope, trouble, bug, signs) in [
+        (
+            Scope::Pipeline,
+            Scope::Pipeline.trouble(),
+            InjectedBug::FreshPairAgain,
+            &["I1", "I15"][..],
+        ),
+        (Scope::Pipeline, none, InjectedBug::HoleCounts, &["I1"]),
+        (Scope::Disk, none, InjectedBug::AckBeforeSync, &["I7"]),
     ] {
-        let plants = Plants::only(plant);
+        let plants = InjectedBugs::only(bug);
         let search = Search { trouble, plants, ..Search::new(scope, STATES_MAX) };
         let broken = explore(&search).broken;
         let sign = broken.as_ref().map_or("nothing", |broken| match broken.rule {
             "panic" => &broken.detail,
             rule => rule,
         });
-        assert!(signs.iter().any(|start| sign.starts_with(start)), "{plant:?}: {broken:?}");
+        assert!(signs.iter().any(|start| sign.starts_with(start)), "{bug:?}: {broken:?}");
     }
 }

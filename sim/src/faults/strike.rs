@@ -141,12 +141,12 @@ fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
         && !crate::run::may_leave_one_replica(&state)
         && world.live(node).is_some()
         && !world.is_on_foreign_disk(node)
-        && (!is_placed || (others_have_it && has_heir(world, node)))
+        && (!is_placed || (others_have_it && has_replacement(world, node)))
 }
 
 /// Whether somebody copies for the seat of a node, or could.
 #[must_use]
-pub fn has_heir<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
+pub fn has_replacement<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let state = world.register_state();
     let (membership, last) = (&state.membership, state.generations.last());
     let is_placed = |of: &NodeId| {
@@ -159,8 +159,8 @@ pub fn has_heir<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
             && !membership.is_leaving(of)
             && !membership.seats.is_prepared(of)
     };
-    let heir = membership.seats.heir(node);
-    heir.is_some_and(|heir| !membership.is_leaving(heir))
+    let replacement = membership.seats.replacement(node);
+    replacement.is_some_and(|replacement| !membership.is_leaving(replacement))
         || world.hosts().filter(|of| of.0 < FIRST_CLIENT).any(is_spare)
 }
 

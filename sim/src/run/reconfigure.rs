@@ -203,7 +203,7 @@ pub(crate) fn may_leave_one_replica(state: &RegisterState) -> bool {
     };
     let placed = [&last.log_servers[..], &last.absent].concat();
     let current = Placement::of(seats, &placed, last.replication);
-    let rebuilds = current.seats().any(|seat| current.gains(seat, &change.target));
+    let rebuilds = current.slot_ids().any(|slot| current.gains(slot, &change.target));
     change.target.replication() < 2 || (rebuilds && last.replication < 3)
 }
 

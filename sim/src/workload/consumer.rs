@@ -7,8 +7,8 @@ use common::record::{Op, Record};
 use common::{Code, Cx, StreamId};
 
 use super::actor::{Caller, Io};
+use super::filtered_reader::FilteredReader;
 use super::plan::{balance_of, goes_on, is_whole, list_of, txn_of};
-use super::sifter::Sifter;
 use super::writer::LIST_PREFIX;
 use super::{Cursor, FIRST_CLIENT};
 use crate::observe::{ConsumerId, Observation, SeenBlock, SeenSection};
@@ -20,9 +20,9 @@ const RETRY_US: u64 = 5_000;
 pub(super) struct Consumer {
     puller: Option<PullerId>,
     is_waiting: bool,
-    sifter: Option<Sifter>,
+    filtered_reader: Option<FilteredReader>,
     /// The sifter's pull is the one that is waited for.
-    is_sifting: bool,
+    is_filtering: bool,
 }
 
 impl Consumer {
@@ -34,8 +34,8 @@ impl Consumer {
             return rest(cx, io, RETRY_US);
         };
         self.puller = Some(puller);
-        if self.sifter.is_none() && io.rng.chance(1, 8) {
-            self.open_sifter(cx, session, io);
+        if self.filtered_reader.is_none() && io.rng.chance(1, 8) {
+            self.open_filtered_reader(cx, session, io);
         }
         self.is_waiting = true;
         let call = io.call(Caller::Consumer);
@@ -73,16 +73,20 @@ impl Consumer {
         result: Result<Answer, Error>,
     ) {
         self.is_waiting = false;
-        if core::mem::take(&mut self.is_sifting) {
-            self.sifted(cx, session, io, result);
+        if core::mem::take(&mut self.is_filtering) {
+            self.filtered(cx, session, io, result);
             return self.go_on(cx, session, io);
         }
         match result {
             Ok(Answer::Pulled(pulled)) => {
                 self.pulled(io, &pulled);
                 // Records that can't be read have been complained about.
-                if self.sifter.as_mut().is_some_and(|sifter| sifter.expect(&pulled).is_err()) {
-                    self.close_sifter(cx, session);
+                if self
+                    .filtered_reader
+                    .as_mut()
+                    .is_some_and(|filtered_reader| filtered_reader.expect(&pulled).is_err())
+                {
+                    self.close_filtered_reader(cx, session);
                 }
             }
             Ok(other) => io.broken(format!("a pull was answered with {other:?}")),
@@ -97,7 +101,7 @@ impl Consumer {
                 if let Some(puller) = self.puller.take() {
                     session.close_puller(cx, puller);
                 }
-                self.close_sifter(cx, session);
+                self.close_filtered_reader(cx, session);
                 return rest(cx, io, RETRY_US);
             }
         }
@@ -107,17 +111,21 @@ impl Consumer {
     /// Lets the sifter catch up, then pulls again after a rest.
     fn go_on(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
         let is_stopping = io.shared.borrow().is_stopping;
-        if let Some(sifter) = self.sifter.as_mut().filter(|sifter| is_stopping || sifter.is_due()) {
-            if let Some(want) = sifter.is_behind() {
-                (self.is_waiting, self.is_sifting) = (true, true);
-                return session.pull(cx, io.call(Caller::Consumer), sifter.puller, want);
+        if let Some(filtered_reader) = self
+            .filtered_reader
+            .as_mut()
+            .filter(|filtered_reader| is_stopping || filtered_reader.is_due())
+        {
+            if let Some(want) = filtered_reader.is_behind() {
+                (self.is_waiting, self.is_filtering) = (true, true);
+                return session.pull(cx, io.call(Caller::Consumer), filtered_reader.puller, want);
             }
-            if let Some(flaw) = sifter.judge() {
+            if let Some(flaw) = filtered_reader.judge() {
                 io.broken(format!("{:?} filters: {flaw}", id(io)));
             }
             // Another one comes, with another filter.
             if io.rng.chance(1, 16) {
-                self.close_sifter(cx, session);
+                self.close_filtered_reader(cx, session);
             }
         }
         let rest_us = if is_stopping { 0 } else { io.shared.borrow().mix.consumer_rest_us };
@@ -130,34 +138,34 @@ impl Consumer {
         }
     }
 
-    fn open_sifter(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    fn open_filtered_reader(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
         let (streams, after) = {
             let shared = io.shared.borrow();
             let streams: Vec<StreamId> = shared.streams.iter().copied().flatten().collect();
             (streams, shared.cursors[&id(io)].through)
         };
-        match Sifter::open(cx, session, &mut io.rng, streams, after) {
-            Ok(sifter) => self.sifter = Some(sifter),
+        match FilteredReader::open(cx, session, &mut io.rng, streams, after) {
+            Ok(filtered_reader) => self.filtered_reader = Some(filtered_reader),
             Err(error) => io.broken(format!("{:?} can't filter: {error}", id(io))),
         }
     }
 
-    fn close_sifter(&mut self, cx: &mut Cx<'_>, session: &mut Session) {
-        if let Some(sifter) = self.sifter.take() {
-            session.close_puller(cx, sifter.puller);
+    fn close_filtered_reader(&mut self, cx: &mut Cx<'_>, session: &mut Session) {
+        if let Some(filtered_reader) = self.filtered_reader.take() {
+            session.close_puller(cx, filtered_reader.puller);
         }
     }
 
-    fn sifted(
+    fn filtered(
         &mut self,
         cx: &mut Cx<'_>,
         session: &mut Session,
         io: &mut Io,
         result: Result<Answer, Error>,
     ) {
-        let sifter = self.sifter.as_mut().expect("its pull was answered");
+        let filtered_reader = self.filtered_reader.as_mut().expect("its pull was answered");
         let error = match result {
-            Ok(Answer::Pulled(pulled)) => match sifter.find(&pulled) {
+            Ok(Answer::Pulled(pulled)) => match filtered_reader.find(&pulled) {
                 Ok(()) => return,
                 Err(error) => error,
             },
@@ -176,7 +184,7 @@ impl Consumer {
         if !fine.contains(&error.code()) && !error.is_retryable() && !is_rot {
             io.broken(format!("{:?} filters: {error}", id(io)));
         }
-        self.close_sifter(cx, session);
+        self.close_filtered_reader(cx, session);
     }
 
     fn pulled(&self, io: &mut Io, pulled: &Pulled) {

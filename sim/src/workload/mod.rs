@@ -14,10 +14,10 @@
 mod actor;
 mod consumer;
 mod deletion;
+mod enforcer;
 mod expiry;
-mod keeper;
+mod filtered_reader;
 mod plan;
-mod sifter;
 mod writer;
 
 use std::cell::RefCell;
@@ -153,7 +153,7 @@ pub struct Shared {
     /// Consumers and their places.
     pub cursors: BTreeMap<ConsumerId, Cursor>,
     /// Cursors that the product keeps, as their owners know them.
-    pub retained: BTreeMap<(StreamId, String), keeper::Known>,
+    pub retained: BTreeMap<(StreamId, String), enforcer::Known>,
     /// Consumers ask for everything through here at once.
     pub want: Version,
     /// Calls of writers that are open.

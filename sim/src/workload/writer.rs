@@ -10,7 +10,7 @@ use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 
 use super::actor::{Caller, Io};
 use super::deletion::{Deleting, Reader};
-use super::keeper::Keeping;
+use super::enforcer::Keeping;
 use super::plan::{
     Naming, Plan, Span, Write, balance_of, balance_value, event_value, list_of, list_value,
 };

@@ -20,7 +20,7 @@ pub(crate) enum Target {
     SealedFrameHead,
     SealedFooter,
     SealedSegment,
-    CondensedSegment,
+    CompactedSegment,
     OlderMeta,
     NewerMeta,
     BothMetas,
@@ -64,7 +64,7 @@ pub(crate) const KINDS: &[(Target, &[Damage])] = {
         (Target::SealedFrameHead, PART),
         (Target::SealedFooter, PART),
         (Target::SealedSegment, &[Deleted, RolledBack]),
-        (Target::CondensedSegment, &[Flipped, Zeroed, Truncated, Deleted, RolledBack]),
+        (Target::CompactedSegment, &[Flipped, Zeroed, Truncated, Deleted, RolledBack]),
         (Target::OlderMeta, FILE),
         (Target::NewerMeta, FILE),
         (Target::BothMetas, FILE),
@@ -80,7 +80,7 @@ pub(crate) const KINDS: &[(Target, &[Damage])] = {
 pub(crate) fn apply(template: &Template, nodes: &Deployment, target: Target, damage: Damage) {
     let earlier = match (damage, target) {
         (Damage::Restored, _) => &template.backup,
-        (_, Target::CondensedSegment) => &template.condensed.data,
+        (_, Target::CompactedSegment) => &template.compacted.data,
         (_, Target::SealedSegment) => &template.sealed.data,
         _ => &template.active.data,
     };
@@ -121,7 +121,7 @@ fn locate(template: &Template, nodes: &Deployment, target: Target) -> Vec<Locati
         Target::SealedBody | Target::SealedSegment => layout.body(sealed),
         Target::SealedFrameHead => layout.frame_head(sealed).plus(FIELD),
         Target::SealedFooter => layout.footer(sealed).plus(FIELD),
-        Target::CondensedSegment => layout.body(template.condensed.version),
+        Target::CompactedSegment => layout.body(template.compacted.version),
         Target::OlderMeta => older,
         Target::NewerMeta => newer,
         Target::BothMetas => return vec![older, newer],

@@ -106,15 +106,15 @@ fn unpack(archive: &Path) -> (Deployment, Model) {
     let nodes = Deployment::restore(replicas, data.path());
 
     assert!(model.has_trims_and_cursors());
-    let mut condensed = 0;
+    let mut compacted = 0;
     for directory in nodes.nodes().into_iter().map(|id| nodes.directory(id)) {
         let layout = Layout::read(&directory);
         assert!(layout.has_compressed_block(), "no compressed block in {}", directory.display());
-        condensed += usize::from(layout.has_condensed_segment());
+        compacted += usize::from(layout.has_compacted_segment());
         let report = millrace(&["inspect", "segments", "-o", "json", directory.to_str().unwrap()]);
         let meta = &report.with_code(0).json()[0]["meta"];
         assert_eq!(meta["clean_shutdown"].is_null(), killed, "{meta}");
     }
-    assert!(condensed > 0, "no condensed segment");
+    assert!(compacted > 0, "no condensed segment");
     (nodes, model)
 }

@@ -82,8 +82,8 @@ impl Layout {
         slots.map(Location::start)
     }
 
-    pub(crate) fn has_condensed_segment(&self) -> bool {
-        self.frames.iter().any(|frame| is_condensed(&self.header(frame.version).path))
+    pub(crate) fn has_compacted_segment(&self) -> bool {
+        self.frames.iter().any(|frame| is_compacted(&self.header(frame.version).path))
     }
 
     pub(crate) fn has_compressed_block(&self) -> bool {
@@ -107,14 +107,14 @@ pub(crate) fn segment_file(directory: &Path, segment: u64) -> Option<PathBuf> {
     ["segment", "recondensed", "condensed"].into_iter().map(path).find(|path| path.exists())
 }
 
-pub(crate) fn is_condensed(path: &Path) -> bool {
+pub(crate) fn is_compacted(path: &Path) -> bool {
     path.file_name().unwrap().to_str().unwrap().contains("condensed-")
 }
 
 /// Whether this is a segment file with frames of its own, as opposed to a preallocated or recycled one.
 pub(crate) fn holds_frames(path: &Path, bytes: &[u8]) -> bool {
     let name = path.file_name().unwrap().to_str().unwrap();
-    let Some(id) = name.strip_prefix("segment-") else { return is_condensed(path) };
+    let Some(id) = name.strip_prefix("segment-") else { return is_compacted(path) };
     let id = usize::from_str_radix(id, 16).unwrap();
     let mut pages = bytes.chunks_exact(PAGE_BYTES);
     pages.any(|page| page.starts_with(b"MRFR") && little_endian(&page[16..24]) == id)

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::deployment::{Deployment, Stop};
-use crate::layout::{Layout, is_condensed, segment_file};
+use crate::layout::{Layout, is_compacted, segment_file};
 use crate::model::{ALL, BULK, KEPT, Model};
 
 /// A single node may lose the commits of the last second before SIGKILL to damage without noticing.
@@ -36,7 +36,7 @@ pub(crate) struct Template {
     /// The data between the two runs.
     pub(crate) backup: TempDir,
     /// In the middle of a condensed segment of the victim.
-    pub(crate) condensed: Checkpoint,
+    pub(crate) compacted: Checkpoint,
     /// In the middle of its last sealed segment.
     pub(crate) sealed: Checkpoint,
     /// In the middle of its active segment.
@@ -67,14 +67,14 @@ impl Template {
         nodes.start_all().unwrap();
         let mut model = Model::create(nodes);
         model.write_with_header(nodes, "events");
-        let condensed = checkpoint(nodes, &mut model, ALL);
+        let compacted = checkpoint(nodes, &mut model, ALL);
         model.advance_cursor(nodes, "rows", "slow");
         model.advance_cursor(nodes, "rows", "fast");
         model.write(nodes, ALL, 14).unwrap();
-        let segment = segment_of(condensed.version);
+        let segment = segment_of(compacted.version);
         model.trim(nodes, BULK, 4);
         let is_done =
-            |_: &mut _| Ok(segment_file(&directory, segment).is_some_and(|f| is_condensed(&f)));
+            |_: &mut _| Ok(segment_file(&directory, segment).is_some_and(|f| is_compacted(&f)));
         nodes.wait_until("the segment is condensed", is_done).unwrap();
         nodes.wait_until_settled().unwrap();
         nodes.stop_all(Stop::Clean);
@@ -102,7 +102,7 @@ impl Template {
         }
         nodes.stop_all(stop);
         assert_eq!(segment_of(active.version), segment_of(last), "the active segment filled up");
-        Self { replicas, victim, model, data: nodes.save(), backup, condensed, sealed, active }
+        Self { replicas, victim, model, data: nodes.save(), backup, compacted, sealed, active }
     }
 
     /// A stopped deployment with a copy of the data.

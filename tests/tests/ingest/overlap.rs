@@ -88,7 +88,8 @@ fn a_change_from_after_a_removal_is_new() {
 fn imported_rows_neither_stop_a_source_nor_hide_its_trimmed_changes() {
     let harness = Harness::start();
     let import = |id: u64| {
-        let file = harness.file(&format!("{id}.csv"), format!("id,at\n{id},2019-01-01T00:00:00Z\n"));
+        let file =
+            harness.file(&format!("{id}.csv"), format!("id,at\n{id},2019-01-01T00:00:00Z\n"));
         harness.node.cli(&["import", &file, "--stream", "p/public.t", "--event-time", "at"]);
     };
     assert_committed(ingest(&harness, "ahead", of_table("u", timed([10]))), 1);

@@ -123,7 +123,7 @@ fn the_older_register_variable_overrides_the_file() {
 fn settings_without_effect_are_logged_as_json_and_the_node_starts() {
     let (directory, path) =
         config_file("dir = 'data'\nlog_format = 'json'\n[knobs]\nclient_timeout_ms = 900");
-    common::quic::tls::Development::open(&directory.path().join("data/tls"), &[]).unwrap();
+    common::transport::tls::Development::open(&directory.path().join("data/tls"), &[]).unwrap();
     let options = ["--config", &path, "--cluster-name", "blue", "--tls-dev-name", "new.example"];
     let variables = [("MILLRACE_SERVE_LISEN", "x"), ("MILLRACE_QUOTA_BYTES", "1")];
     let mut node = Process::spawn(&[&LISTEN[..], &options].concat(), &variables);

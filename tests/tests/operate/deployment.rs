@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use common::quic::{self, tls};
+use common::transport::{self, tls};
 use rustix::process::{Pid, Signal, kill_process};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
@@ -174,7 +174,7 @@ pub(crate) fn tls_stream(
             builder.with_client_auth_cert(chain, key).unwrap()
         }
     };
-    let name = quic::host(address).to_owned().try_into().unwrap();
+    let name = transport::host(address).to_owned().try_into().unwrap();
     let socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(HANG)).unwrap();
     StreamOwned::new(ClientConnection::new(Arc::new(config), name).unwrap(), socket)

@@ -1,7 +1,7 @@
 //! Stored bytes of register formats 5 and 6, and of protocols 3 and 4.
 
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
-use common::membership::{Seat, Seats};
+use common::membership::{SlotId, SlotMap};
 use common::message::{
     CommitProbe, Configure, Copy, Degraded, DegradedReason, NodeHeartbeat, PullProbe, SizedCopy,
 };
@@ -34,7 +34,7 @@ fn the_frames_of_protocol_3_are_frozen() {
     (wanted.add, wanted.remove) = (vec![NodeId(4)], vec![NodeId(2)]);
     (wanted.replication, wanted.spread, wanted.proxy_count) = (Some(3), Some(true), Some(5));
     wanted.cancels = true;
-    let mut seats = Seats::new();
+    let mut seats = SlotMap::new();
     seats.configure(configuration());
     let server = PEER.endpoint(Role::LogServer);
     let messages: [Message; 3] = [
@@ -48,7 +48,7 @@ fn the_frames_of_protocol_3_are_frozen() {
 #[test]
 fn register_format_6_is_frozen_and_used_only_with_min_replicas() {
     let mut state = RegisterState { epoch: Epoch(9), ..RegisterState::empty() };
-    state.membership.seats = seats_with_minimum();
+    state.membership.seats = slots_with_minimum();
     assert_eq!(RegisterState::decode(REGISTER_6).unwrap(), state);
     assert_eq!((state.encode()[4], &state.encode()[..]), (6, REGISTER_6));
 }
@@ -62,7 +62,7 @@ fn the_frames_of_protocol_4_are_frozen() {
     (heartbeat.unreachable, heartbeat.hung) = (vec![NodeId(2)], vec![NodeId(3)]);
     (heartbeat.leader, heartbeat.flush_us) = (Some((NodeId(4), Epoch(9))), Some(500));
     (heartbeat.disk_wait_ms, heartbeat.stalled_percent) = (50, 10);
-    let copy = copy(seats_with_minimum());
+    let copy = copy(slots_with_minimum());
     let messages = [
         Configure { request: RequestId(7), wanted }.into(),
         heartbeat.into(),
@@ -89,7 +89,7 @@ fn frames(messages: impl IntoIterator<Item = Message>, protocol: u16) -> Vec<u8>
     written
 }
 
-fn copy(seats: Seats) -> Copy {
+fn copy(seats: SlotMap) -> Copy {
     Copy {
         round: 1,
         node: NodeId(4),
@@ -103,8 +103,8 @@ fn copy(seats: Seats) -> Copy {
     }
 }
 
-fn seats_with_minimum() -> Seats {
-    let (mut seats, mut configuration) = (Seats::new(), configuration());
+fn slots_with_minimum() -> SlotMap {
+    let (mut seats, mut configuration) = (SlotMap::new(), configuration());
     configuration.min_replicas = Some(2);
     seats.configure(configuration);
     seats
@@ -112,7 +112,7 @@ fn seats_with_minimum() -> Seats {
 
 /// Every field of format 5 is set.
 fn configuration() -> Configuration {
-    let racks = |count| Placement::new((1..=count).map(|seat| (Seat(seat), Some(seat % 2))), 2);
+    let racks = |count| Placement::new((1..=count).map(|slot| (SlotId(slot), Some(slot % 2))), 2);
     let change_to = |target| PlacementChange {
         target,
         is_spread: true,

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use client::face::Client;
+use client::async_client::Client;
 use client::{Error, Transaction};
 use common::message::Hello;
-use common::quic::Lane;
+use common::transport::Lane;
 use common::{StreamId, Version};
 use serde_json::{Value, json};
 use tests::{

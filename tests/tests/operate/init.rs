@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use common::quic::tls::{Voucher, certificates};
+use common::transport::tls::{Voucher, certificates};
 use tests::millrace;
 
 use crate::deployment::{Deployment, get, https, unused_address};

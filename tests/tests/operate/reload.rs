@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
+use client::async_client::Client;
 use client::discovery::Location;
-use client::face::Client;
 use serde_json::Value;
 use tests::{HANG, millrace, millrace_with_stdin, run, wait_until};
 

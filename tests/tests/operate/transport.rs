@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Transaction;
-use client::face::{Client, ConnectOptions};
+use client::async_client::{Client, ConnectOptions};
 use common::{StreamId, Version};
 use serde_json::Value;
 use tests::{Cluster, Node, Roles, SMALL_FILES, millrace, run};

@@ -75,7 +75,7 @@ fn etcd_is_verified_and_asks_for_a_password_and_a_certificate() {
         let tls = Some(RegisterTls { identity: None, ..files.clone() });
         assert!(is_refused(&RegisterOptions { tls, ..right.clone() }, "hunter2").await);
         let directory = tempfile::tempdir().unwrap();
-        common::quic::tls::Development::open(directory.path(), &[]).unwrap();
+        common::transport::tls::Development::open(directory.path(), &[]).unwrap();
         let tls = Some(RegisterTls { ca: directory.path().join("ca.pem"), ..files });
         assert!(is_refused(&RegisterOptions { tls, ..right }, "hunter2").await);
     });

@@ -4,8 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use common::quic::tls::Development;
 use common::register::{RegisterOp, RegisterOutcome};
+use common::transport::tls::Development;
 use millrace::register::{PostgresRegister, RegisterOptions, RegisterUrl};
 use tests::{POSTGRES_PASSWORD, RegisterServer, binary, run};
 

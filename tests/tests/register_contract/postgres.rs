@@ -158,7 +158,7 @@ fn postgres_is_verified_and_asks_for_a_password_and_a_certificate() {
         assert!(is_refused(&RegisterOptions { tls, ..right.clone() }, POSTGRES_PASSWORD).await);
         // A CA that has not signed it, as an impostor's would be.
         let directory = tempfile::tempdir().unwrap();
-        common::quic::tls::Development::open(directory.path(), &[]).unwrap();
+        common::transport::tls::Development::open(directory.path(), &[]).unwrap();
         let tls = Some(RegisterTls { ca: directory.path().join("ca.pem"), ..files });
         assert!(is_refused(&RegisterOptions { tls, ..right }, POSTGRES_PASSWORD).await);
     });

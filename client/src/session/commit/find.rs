@@ -7,7 +7,7 @@ use common::message::{CommitOutcome, FoundId, FoundSection, IdFound, Message};
 use common::{Class, Code, Cx, IdempotencyId, Mark, Offset, Position, Time, Version};
 
 use super::{ATTEMPTS_MAX, Phase, Sent};
-use crate::session::question::{Ask, Reply, unexpected};
+use crate::session::request::{Ask, Reply, unexpected};
 use crate::session::{Committed, Item, Key, Owner, Session, lane};
 use crate::{Block, Error};
 

@@ -46,7 +46,7 @@ struct Envelope {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Door {
+struct Admission {
     settled: BTreeMap<RequestId, Option<CommitOutcome>>,
     answered_below: RequestId,
     lanes: BTreeMap<u64, (u64, bool, BTreeMap<u64, CommitRequest>)>,
@@ -69,7 +69,7 @@ pub(super) struct Fake {
     pub(super) log: Vec<Entry>,
     writes: Vec<(Vec<u8>, Vec<u8>, Version)>,
     offsets: BTreeMap<StreamId, Offset>,
-    doors: BTreeMap<(Endpoint, Role), Door>,
+    admissions: BTreeMap<(Endpoint, Role), Admission>,
     incarnation: u64,
     linked: BTreeMap<NodeId, Incarnation>,
     /// From the first withheld commit on nothing is known committed.
@@ -97,9 +97,9 @@ pub(super) struct Fake {
     /// So many pulls are refused, since the copy is damaged.
     pub(super) rot: u32,
     /// All pulls here are refused, since the copy is damaged.
-    pub(super) rotten: Option<NodeId>,
+    pub(super) corrupt: Option<NodeId>,
     /// All pulls of this stream are refused, since all copies of it are damaged.
-    pub(super) rotten_stream: Option<StreamId>,
+    pub(super) corrupt_stream: Option<StreamId>,
     /// Whether pulls without news wait for some, unless a mark will do for them.
     pub(super) waits: bool,
     waiting: Vec<(Endpoint, Endpoint, Pull)>,
@@ -132,7 +132,7 @@ impl Fake {
             log: Vec::new(),
             writes: Vec::new(),
             offsets: BTreeMap::new(),
-            doors: BTreeMap::new(),
+            admissions: BTreeMap::new(),
             incarnation: 0,
             linked: BTreeMap::new(),
             withheld: None,
@@ -151,8 +151,8 @@ impl Fake {
             flip: 0,
             skip: false,
             rot: 0,
-            rotten: None,
-            rotten_stream: None,
+            corrupt: None,
+            corrupt_stream: None,
             waits: false,
             waiting: Vec::new(),
             lagging: 0,
@@ -265,7 +265,7 @@ impl Fake {
         self.recovery_version = rv;
         self.version = rv.plus(common::FENCE_JUMP_VERSIONS);
         self.writes.clear();
-        self.doors.clear();
+        self.admissions.clear();
         if self.rng.chance(1, 2) {
             // Some nodes tell at once, the others when they are asked.
             let told: Vec<NodeId> = self.linked.keys().copied().collect();
@@ -294,7 +294,7 @@ impl Fake {
             log_servers: (1..=NODES).map(|n| peer(NodeId(n)).endpoint(Role::LogServer)).collect(),
             absent: Vec::new(),
             replication: REPLICATION,
-            seats: common::membership::Seats::new(),
+            seats: common::membership::SlotMap::new(),
             phase: "serving".to_owned(),
             addresses: Vec::new(),
             cluster: String::new(),
@@ -466,7 +466,7 @@ impl Fake {
 
     pub(super) fn holds(node: NodeId, stream: StreamId) -> bool {
         let nodes: Vec<NodeId> = (1..=NODES).map(NodeId).collect();
-        placement::holders(stream, &common::membership::Seats::new(), &nodes, &[], REPLICATION)
+        placement::holders(stream, &common::membership::SlotMap::new(), &nodes, &[], REPLICATION)
             .iter()
             .any(|place| nodes[*place] == node)
     }
@@ -491,25 +491,25 @@ impl Fake {
             return self.reply(proxy, client, Refused { request: request.request, refusal });
         }
         common::transaction::validate(&request, &self.knobs).expect("the session has checked");
-        let door = self.doors.entry((client, proxy.role)).or_default();
-        door.answered_below = door.answered_below.max(request.answered_below);
-        door.settled = door.settled.split_off(&door.answered_below);
-        if request.request < door.answered_below {
+        let admission = self.admissions.entry((client, proxy.role)).or_default();
+        admission.answered_below = admission.answered_below.max(request.answered_below);
+        admission.settled = admission.settled.split_off(&admission.answered_below);
+        if request.request < admission.answered_below {
             return;
         }
-        if let Some(outcome) = door.settled.get(&request.request) {
+        if let Some(outcome) = admission.settled.get(&request.request) {
             if let Some(outcome) = outcome.clone() {
                 self.reply(proxy, client, CommitReply { request: request.request, outcome });
             }
             return;
         }
-        door.settled.insert(request.request, None);
+        admission.settled.insert(request.request, None);
         let Some(order) = request.lane else { return self.decide(client, proxy, request) };
-        let (_, _, waiting) = door.lanes.entry(order.lane).or_default();
+        let (_, _, waiting) = admission.lanes.entry(order.lane).or_default();
         waiting.insert(order.sequence, request);
         loop {
-            let door = self.doors.get_mut(&(client, proxy.role)).expect("entered above");
-            let (next, _, waiting) = door.lanes.get_mut(&order.lane).expect("entered above");
+            let admission = self.admissions.get_mut(&(client, proxy.role)).expect("entered above");
+            let (next, _, waiting) = admission.lanes.get_mut(&order.lane).expect("entered above");
             let Some(request) = waiting.remove(next) else { break };
             *next += 1;
             self.decide(client, proxy, request);
@@ -519,22 +519,23 @@ impl Fake {
     fn decide(&mut self, client: Endpoint, proxy: Endpoint, request: CommitRequest) {
         let lane = request.lane.map(|order| order.lane);
         let outcome = {
-            let door = &self.doors[&(client, proxy.role)];
-            let is_broken = lane.is_some_and(|lane| door.lanes[&lane].1);
+            let admission = &self.admissions[&(client, proxy.role)];
+            let is_broken = lane.is_some_and(|lane| admission.lanes[&lane].1);
             if is_broken {
                 CommitOutcome::Refused(Refusal::new(Code::LaneBroken, "broken"))
             } else {
                 self.verdict(&request)
             }
         };
-        let door = self.doors.get_mut(&(client, proxy.role)).expect("entered by the caller");
+        let admission =
+            self.admissions.get_mut(&(client, proxy.role)).expect("entered by the caller");
         if let (Some(lane), false) = (lane, matches!(outcome, CommitOutcome::Committed { .. })) {
-            door.lanes.get_mut(&lane).expect("entered by the caller").1 = true;
+            admission.lanes.get_mut(&lane).expect("entered by the caller").1 = true;
         }
         if self.withheld.is_some() {
             return;
         }
-        door.settled.insert(request.request, Some(outcome.clone()));
+        admission.settled.insert(request.request, Some(outcome.clone()));
         self.reply(proxy, client, CommitReply { request: request.request, outcome });
     }
 
@@ -599,8 +600,8 @@ impl Fake {
         for stream in &pull.streams {
             assert!(Self::holds(to.node, *stream), "{} does not hold {stream}", to.node);
         }
-        let is_rotten = self.rotten_stream.is_some_and(|stream| pull.streams.contains(&stream));
-        if self.rot > 0 || self.rotten == Some(to.node) || is_rotten {
+        let is_corrupt = self.corrupt_stream.is_some_and(|stream| pull.streams.contains(&stream));
+        if self.rot > 0 || self.corrupt == Some(to.node) || is_corrupt {
             self.rot = self.rot.saturating_sub(1);
             let refusal = Refusal::new(Code::Corrupt, "rot");
             return self.reply(to, from, Refused { request: pull.request, refusal });

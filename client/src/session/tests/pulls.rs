@@ -80,7 +80,7 @@ fn damage_to_all_copies_is_told_though_other_streams_have_news() {
     for (call, stream) in (1..).zip(STREAMS) {
         commit(&mut fake, call, StreamId(stream));
     }
-    fake.rotten_stream = Some(FIRST);
+    fake.corrupt_stream = Some(FIRST);
     let puller = open(&mut fake);
     ask(&mut fake, 100, puller);
     assert_eq!(answer(&mut fake, 100).unwrap_err().code(), Code::Corrupt);

@@ -497,7 +497,7 @@ fn what_lies_behind_a_large_answer_is_asked_for_before_it_comes() {
 }
 
 #[test]
-fn a_question_that_waits_is_asked_again_under_its_number_when_a_mark_will_do() {
+fn a_request_that_waits_is_asked_again_under_its_number_when_a_mark_will_do() {
     let mut fake = Fake::connected(21);
     commit(&mut fake, 1, line());
     fake.settle();
@@ -550,11 +550,11 @@ fn a_gap_ends_a_pull_and_one_damaged_answer_does_not() {
 
     // One log server holds all that is pulled, the others a part each: they will do when that one is damaged.
     let widest = |node: &NodeId| [A, B].iter().all(|stream| Fake::holds(*node, *stream));
-    fake.rotten = (1..=3).map(NodeId).find(widest);
-    assert!(fake.rotten.is_some());
+    fake.corrupt = (1..=3).map(NodeId).find(widest);
+    assert!(fake.corrupt.is_some());
     let puller = open(&mut fake, all());
     assert!(pull(&mut fake, 108, puller).is_ok(), "the other replicas have it");
-    fake.rotten = None;
+    fake.corrupt = None;
 
     let third = fake.log[2].version;
     fake.skip = true;

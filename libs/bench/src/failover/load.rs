@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use client::face::Client;
+use client::async_client::Client;
 use client::{Committed, Transaction};
 use common::StreamId;
 

@@ -21,7 +21,7 @@ use cli_support::Secret;
 use cli_support::connect::block_on;
 use cli_support::exit::Exit;
 use cli_support::output::{Output, complain};
-use client::face::Client;
+use client::async_client::Client;
 use common::{StreamId, Version};
 use rustix::process::Signal;
 use serde_json::{Value, json};

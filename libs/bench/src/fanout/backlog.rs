@@ -7,7 +7,7 @@
 //! ```
 
 use anyhow::Result;
-use client::face::Client;
+use client::async_client::Client;
 use common::StreamId;
 
 use super::lagging::Backlog;

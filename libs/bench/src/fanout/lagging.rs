@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use cli_support::connect::{ConnectArgs, block_on};
-use client::face::Client;
+use client::async_client::Client;
 use common::{StreamId, Version};
 use thread_priority::ThreadPriority;
 use thread_priority::unix::{

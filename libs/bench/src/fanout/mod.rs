@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use cli_support::exit::Failure;
 use cli_support::output::Output;
-use client::face::{Client, Pull};
+use client::async_client::{Client, Pull};
 use common::{Knobs, StreamId};
 
 use self::lagging::{Backlog, Lagging};

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use cli_support::output::progress;
 use client::Transaction;
-use client::face::{Client, Pull};
+use client::async_client::{Client, Pull};
 use common::StreamId;
 
 use super::lagging::Lagging;

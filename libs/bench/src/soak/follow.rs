@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use client::Error;
-use client::face::{Client, Pull};
+use client::async_client::{Client, Pull};
 use client::session::{PullFrom, Pulled};
 use common::{Offset, StreamId, Version};
 

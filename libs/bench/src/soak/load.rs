@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use client::face::Client;
+use client::async_client::Client;
 use client::{Error, Transaction, conflict_key};
 use common::{Code, IdempotencyId, Prng, StreamId, Version};
 

@@ -28,7 +28,7 @@ use cli_support::connect::{ConnectArgs, block_on};
 use cli_support::exit::{Exit, Failure};
 use cli_support::output::{Output, complain, progress};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::{StreamId, Version};
 use tokio::task::{JoinHandle, spawn_local};
 

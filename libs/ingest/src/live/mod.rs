@@ -28,7 +28,7 @@ mod values;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, Refusal};
 use db_connect::SettingsError;
 use db_connect::url::UrlError;

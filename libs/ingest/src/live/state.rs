@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::face::Client;
+use client::async_client::Client;
 use common::record::Record;
 use common::{Code, StreamId, Version};
 use serde::de::DeserializeOwned;

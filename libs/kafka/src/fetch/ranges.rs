@@ -12,7 +12,7 @@ use client::RecordRun;
 use client::snapshot::Snapshot;
 use common::catalog::snapshot_name;
 use common::message::StreamState;
-use common::{Code, GatewayPlant, Knobs, Offset, Plants, StreamId, Version};
+use common::{Code, GatewayBug, InjectedBugs, Knobs, Offset, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
 use crate::error::Result;
@@ -36,7 +36,7 @@ pub(crate) type Round = Rc<BTreeMap<StreamId, Result<Range>>>;
 pub(crate) struct Ranges {
     store: Rc<Store>,
     streams_per_request: usize,
-    plants: Plants,
+    plants: InjectedBugs,
     rounds: Rounds<BTreeSet<StreamId>, Round>,
     trimmed: RefCell<BTreeMap<StreamId, Trimmed>>,
 }
@@ -136,7 +136,7 @@ impl Ranges {
 
     async fn run_round(&self, streams: Vec<StreamId>) -> Result<Round> {
         let session = &self.store.session;
-        let version = if self.plants.is_active_in_gateway(GatewayPlant::StaleWatermark) {
+        let version = if self.plants.is_active_in_gateway(GatewayBug::StaleWatermark) {
             self.store.state().through
         } else {
             session.read_version().await?
@@ -174,7 +174,7 @@ impl Ranges {
         let StreamState { stream, first_offset, .. } = *state;
         let mut trimmed = Trimmed { first_offset, snapshot: None };
         if self.store.state().catalog.find(&snapshot_name(stream)).is_some()
-            && !self.plants.is_active_in_gateway(GatewayPlant::SnapshotIgnored)
+            && !self.plants.is_active_in_gateway(GatewayBug::SnapshotIgnored)
         {
             let latest =
                 self.store.within_timeout(Snapshot::latest(&self.store.session, stream)).await?;

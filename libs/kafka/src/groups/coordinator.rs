@@ -7,7 +7,7 @@ use core::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use common::{GatewayPlant, Position, Time};
+use common::{GatewayBug, Position, Time};
 use futures_util::lock::Mutex;
 
 use super::check_name;
@@ -51,7 +51,7 @@ impl Gateway {
             _ => self.load_group(name).await?,
         };
         let outcome = change(&mut loaded.group, self.runtime.now());
-        if self.planted(GatewayPlant::AssignmentUnpersisted)
+        if self.has_bug(GatewayBug::AssignmentUnpersisted)
             && loaded.group.row.phase == Phase::Stable
         {
             loaded.group.is_dirty = false;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Buf;
-use common::{GatewayPlant, StreamId};
+use common::{GatewayBug, StreamId};
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
@@ -44,7 +44,7 @@ impl Gateway {
         mut request: OffsetCommitRequest,
         own: &OffsetCommits,
     ) -> OffsetCommitResponse {
-        if self.planted(GatewayPlant::CommitUnfenced)
+        if self.has_bug(GatewayBug::CommitUnfenced)
             && let Some(group) = self.store.state().groups.get(request.group_id.as_str())
         {
             request.generation_id_or_member_epoch = group.row.generation;
@@ -102,9 +102,8 @@ impl Gateway {
         let state = self.store.state();
         let offsets: BTreeMap<_, _> =
             state.offsets_of(&request.group_id).filter(|_| error_code == 0).collect();
-        let is_checked = request.require_stable
-            && error_code == 0
-            && !self.planted(GatewayPlant::UnstableOffset);
+        let is_checked =
+            request.require_stable && error_code == 0 && !self.has_bug(GatewayBug::UnstableOffset);
         let pending = state
             .unfinished_transactions()
             .filter(|_| is_checked)

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use client::Committed;
-use common::{GatewayPlant, Offset, StreamId, Version, WallTime};
+use common::{GatewayBug, Offset, StreamId, Version, WallTime};
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 
@@ -167,7 +167,7 @@ impl Gateway {
         incoming: &[Incoming<'_>],
     ) -> Vec<PartitionProduceResponse> {
         let mut unread = Version::ZERO;
-        if self.planted(GatewayPlant::StaleProducerRow) {
+        if self.has_bug(GatewayBug::StaleProducerRow) {
             unread = self.session.read_version().await.unwrap_or_default();
         }
         let is_known =
@@ -176,7 +176,7 @@ impl Gateway {
         let read_ends = async || self.read_ends(incoming).await;
         let outcome =
             self.store.read_and_commit(Some(needed), read_ends, |state, changes, ends| {
-                if self.planted(GatewayPlant::StaleProducerRow) {
+                if self.has_bug(GatewayBug::StaleProducerRow) {
                     changes.transaction.read_version(unread.max(state.through));
                 }
                 Plan::new(self, state, changes, progress, ends).build(incoming)
@@ -235,7 +235,7 @@ impl Gateway {
         committed: Option<&Committed>,
     ) -> Result<PartitionProduceResponse> {
         let Planned { stream, preceding, earlier, staged_offset, timestamps } = planned;
-        let preceding = if self.planted(GatewayPlant::SharedBaseOffset) { 0 } else { preceding };
+        let preceding = if self.has_bug(GatewayBug::SharedBaseOffset) { 0 } else { preceding };
         let (base, commit_time) = match (staged_offset, earlier) {
             (Some(offset), _) => (Some(Offset(offset)), self.runtime.wall()),
             (None, Some(position)) => self.find_transaction(stream, position).await?,

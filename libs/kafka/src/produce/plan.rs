@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::{GatewayPlant, Offset, StreamId, Version};
+use common::{GatewayBug, Offset, StreamId, Version};
 
 use super::sequences::Admission;
 use super::{Failed, Progress};
@@ -225,7 +225,7 @@ impl<'a> Plan<'a> {
             .get(&key)
             .cloned()
             .or_else(|| self.state.producers.get(&key).map(ProducerRow::resume));
-        if row.is_none() && !self.gateway.planted(GatewayPlant::FirstBatchOvertaken) {
+        if row.is_none() && !self.gateway.has_bug(GatewayBug::FirstBatchOvertaken) {
             incoming.check_first(&self.failed, sequence)?;
         }
         Ok(row.unwrap_or_default())
@@ -240,7 +240,7 @@ impl<'a> Plan<'a> {
                 format!("millrace.expected-offset is {expected}, but the next offset is {next}"),
             );
         }
-        if !self.gateway.planted(GatewayPlant::EndUnread) {
+        if !self.gateway.has_bug(GatewayBug::EndUnread) {
             self.changes.transaction.read_end(planned.stream);
         }
         Ok(())

@@ -6,7 +6,7 @@
 use core::cell::RefCell;
 use std::collections::BTreeSet;
 
-use common::{GatewayPlant, StreamId, Version};
+use common::{GatewayBug, StreamId, Version};
 
 use super::staging::Part;
 use crate::Gateway;
@@ -95,7 +95,7 @@ impl Gateway {
             changes.append(*stream, records.clone());
         }
         if let Some(mut uncopied) = part.rest {
-            if self.planted(GatewayPlant::CopyRepeated) && row.status == Status::Ongoing {
+            if self.has_bug(GatewayBug::CopyRepeated) && row.status == Status::Ongoing {
                 uncopied = row.uncopied;
             }
             return Ok(TransactionRow { status: Status::Committing, uncopied, ..row.clone() });

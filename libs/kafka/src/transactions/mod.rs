@@ -16,7 +16,7 @@ mod timers;
 
 use core::time::Duration;
 
-use common::{GatewayPlant, Version};
+use common::{GatewayBug, Version};
 use kafka_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
 };
@@ -169,7 +169,7 @@ impl Gateway {
     ) -> Result<&'a TransactionRow> {
         let stored = state.transactions.get(id).filter(|of| of.row.producer.id == producer.id);
         let row = &stored.ok_or(Kafka::InvalidProducerIdMapping)?.row;
-        if row.producer != producer && !self.planted(GatewayPlant::TransactionUnfenced) {
+        if row.producer != producer && !self.has_bug(GatewayBug::TransactionUnfenced) {
             return Err(Kafka::InvalidProducerEpoch.into());
         }
         Ok(row)
@@ -203,7 +203,7 @@ impl Gateway {
                 }
                 Some(row)
                     if row.status == Status::Committing
-                        && !self.planted(GatewayPlant::CommitAborted) =>
+                        && !self.has_bug(GatewayBug::CommitAborted) =>
                 {
                     return Err(Kafka::ConcurrentTransactions.into());
                 }
@@ -227,7 +227,7 @@ impl Gateway {
         match row.status {
             Status::Ongoing | Status::OverLimit => return Ok(()),
             Status::Committing => return Err(Kafka::ConcurrentTransactions.into()),
-            Status::Aborted if self.planted(GatewayPlant::AbortedCopied) => {}
+            Status::Aborted if self.has_bug(GatewayBug::AbortedCopied) => {}
             Status::Empty | Status::Committed | Status::Aborted => row.begun = 0,
         }
         (row.status, row.staging) =

@@ -223,7 +223,7 @@ fn damage_around_the_frames_is_found() {
     let mut log = Log::new();
     let mut entries = log.images[0].entries();
     entries[1].checksum ^= 1;
-    log.images[0].put_leaves(&entries);
+    log.images[0].put_index_pages(&entries);
     log.assert_only(FindingKind::Footer, 0, "entry 1");
 
     let mut log = Log::new();

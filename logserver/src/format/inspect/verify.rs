@@ -18,7 +18,7 @@ use common::{Epoch, Offset, SegmentId, StreamId, Version};
 use super::walk::{Directory, Seal, SegmentFile, Tip};
 use super::{SegmentReader, meta_of};
 use crate::format::Flaw;
-use crate::format::contents::{Contents, LeafEntry};
+use crate::format::contents::{Contents, PageEntry};
 use crate::format::meta::MetaChoice;
 use crate::format::scan::{ScanEnd, ScannedFrame};
 use crate::format::segment::{EpochStart, Footer, SegmentError};
@@ -134,7 +134,7 @@ struct Check<'a> {
     /// Blocks that their sealed segments do not list.
     unlisted: Vec<(SegmentId, StreamId, Version)>,
     /// Where the log is interrupted: what follows can't be held against it.
-    rotten: BTreeSet<SegmentId>,
+    corrupt: BTreeSet<SegmentId>,
 }
 
 /// A block in a stream.
@@ -157,7 +157,7 @@ impl<'a> Check<'a> {
             blocks: BTreeMap::new(),
             before: SegmentId::ZERO,
             unlisted: vec![],
-            rotten: BTreeSet::new(),
+            corrupt: BTreeSet::new(),
         }
     }
 
@@ -260,23 +260,23 @@ impl<'a> Check<'a> {
         if has_frames || file.header.is_ok() {
             *tip = Some(file.end(reader.tip));
         }
-        let leaves = match &file.seal {
-            Seal::Sealed(footer) => reader.leaves(file, footer),
+        let index_pages = match &file.seal {
+            Seal::Sealed(footer) => reader.index_pages(file, footer),
             Seal::Open | Seal::Damaged(_) => Ok(vec![]),
         };
         let end = reader.finish();
         match (&end, &file.seal) {
             (ScanEnd::Rot(report), _) => {
-                self.rotten.insert(file.segment);
+                self.corrupt.insert(file.segment);
                 *tip = None;
                 self.find(FindingKind::Rot, report.to_string());
             }
             (_, Seal::Sealed(found)) => {
                 // The footer of a condensed segment speaks of frames that are gone.
-                if !file.is_condensed() {
+                if !file.is_compacted() {
                     self.footer(found, &footer);
                 }
-                self.leaves(file.segment, leaves, &found.contents, footer.entries);
+                self.index_pages(file.segment, index_pages, &found.contents, footer.entries);
             }
             _ => {}
         }
@@ -302,7 +302,7 @@ impl<'a> Check<'a> {
             self.find(FindingKind::Order, detail);
         } else if header.epoch == before.epoch
             && header.previous_version < before.version
-            && !file.is_condensed()
+            && !file.is_compacted()
         {
             let (sequence, previous) = (header.sequence, header.previous_version);
             let detail =
@@ -314,7 +314,7 @@ impl<'a> Check<'a> {
             self.find(FindingKind::Order, detail);
         }
         // The first frames of a condensed segment may be gone.
-        if header.epoch > before.epoch && !file.is_condensed() {
+        if header.epoch > before.epoch && !file.is_compacted() {
             let start = self.epochs.entry(header.epoch).or_insert(header.previous_version);
             if *start > header.previous_version {
                 let begun = *start;
@@ -362,12 +362,12 @@ impl<'a> Check<'a> {
     }
 
     /// Compares what a sealed segment lists with its frames.
-    fn leaves(
+    fn index_pages(
         &mut self,
         segment: SegmentId,
-        found: Result<Vec<LeafEntry>, SegmentError>,
+        found: Result<Vec<PageEntry>, SegmentError>,
         contents: &Contents,
-        mut built: BTreeMap<(StreamId, Version), LeafEntry>,
+        mut built: BTreeMap<(StreamId, Version), PageEntry>,
     ) {
         let found = match found {
             Ok(found) => found,
@@ -411,7 +411,7 @@ impl<'a> Check<'a> {
             let mut before: Option<(Epoch, u64)> = None;
             let mut segment = SegmentId::ZERO;
             for block in blocks {
-                if self.rotten.range(segment..block.segment).next().is_some() {
+                if self.corrupt.range(segment..block.segment).next().is_some() {
                     before = None;
                 }
                 segment = block.segment;
@@ -461,7 +461,7 @@ struct FooterBuilder {
     tip: Tip,
     frames_end: Option<u64>,
     epoch_starts: Vec<EpochStart>,
-    entries: BTreeMap<(StreamId, Version), LeafEntry>,
+    entries: BTreeMap<(StreamId, Version), PageEntry>,
 }
 
 impl FooterBuilder {
@@ -483,7 +483,7 @@ impl FooterBuilder {
             self.epoch_starts.push(start);
         }
         for (index, entry) in frame.entries.iter().enumerate() {
-            self.entries.insert((entry.stream, header.version), frame.leaf_entry(index, entry));
+            self.entries.insert((entry.stream, header.version), frame.page_entry(index, entry));
         }
         self.frames_end = Some(frame.end());
         self.tip = Tip {

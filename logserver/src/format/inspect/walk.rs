@@ -11,7 +11,7 @@ use bytes::Bytes;
 use common::disk::{File, PAGE_BYTES};
 use common::{Epoch, NodeId, SegmentId, Sequence, Version};
 
-use crate::format::contents::{LEAF_ENTRIES, LeafEntry, check_leaf, leaf_entry};
+use crate::format::contents::{PAGE_ENTRIES, PageEntry, check_index_page, page_entry};
 use crate::format::frame::{FRAME_HEADER_BYTES, parse_header};
 use crate::format::meta::{MetaChoice, choose};
 use crate::format::scan::{ScanEnd, ScanStart, ScannedFrame, Scanner};
@@ -47,20 +47,20 @@ pub(super) struct SegmentFile {
     pub(super) header: Result<SegmentHeader, SegmentError>,
     pub(super) seal: Seal,
     /// Where the leaves begin, if it is sealed.
-    pub(super) leaves_offset: u64,
+    pub(super) index_pages_offset: u64,
     /// Frames up to here were durable, by the footer, by the next segments or by a clean shutdown.
     pub(super) durable_at_least: Sequence,
 }
 
 impl SegmentFile {
-    pub(super) const fn is_condensed(&self) -> bool {
-        matches!(self.name, File::Condensed(_) | File::Recondensed(_))
+    pub(super) const fn is_compacted(&self) -> bool {
+        matches!(self.name, File::Compacted(_) | File::Recondensed(_))
     }
 
     /// What the next segment follows, once this one was read up to `tip`.
     pub(super) fn end(&self, tip: Tip) -> Tip {
-        let condensed = self.header.as_ref().ok().and_then(|header| header.condensed);
-        condensed.map_or(tip, |end| Tip { sequence: end.sequence.plus(1), hash: end.hash, ..tip })
+        let compacted = self.header.as_ref().ok().and_then(|header| header.condensed);
+        compacted.map_or(tip, |end| Tip { sequence: end.sequence.plus(1), hash: end.hash, ..tip })
     }
 }
 
@@ -105,7 +105,7 @@ impl Directory {
             match File::parse(&name) {
                 Some(
                     file @ (File::Segment(segment)
-                    | File::Condensed(segment)
+                    | File::Compacted(segment)
                     | File::Recondensed(segment)),
                 ) => {
                     directory.add_segment(file, segment, bytes)?;
@@ -142,7 +142,7 @@ impl Directory {
             header.belongs(header.node, segment)?;
             Ok(header)
         });
-        let (seal, leaves_offset) = read_seal(&file, segment, file_bytes);
+        let (seal, index_pages_offset) = read_seal(&file, segment, file_bytes);
         let durable_at_least = match &seal {
             Seal::Sealed(footer) => footer.last_sequence,
             Seal::Open | Seal::Damaged(_) => Sequence::ZERO,
@@ -153,7 +153,7 @@ impl Directory {
             file_bytes,
             header,
             seal,
-            leaves_offset,
+            index_pages_offset,
             durable_at_least,
         });
         Ok(())
@@ -243,7 +243,7 @@ impl Directory {
             epoch: tip.epoch,
             previous_version: tip.version,
             durable_at_least: file.durable_at_least,
-            has_gaps: file.is_condensed(),
+            has_gaps: file.is_compacted(),
         }
     }
 }
@@ -274,21 +274,21 @@ impl SegmentReader {
     }
 
     /// The blocks that a sealed segment lists.
-    pub(super) fn leaves(
+    pub(super) fn index_pages(
         &self,
         file: &SegmentFile,
         footer: &Footer,
-    ) -> Result<Vec<LeafEntry>, SegmentError> {
+    ) -> Result<Vec<PageEntry>, SegmentError> {
         let count = footer.contents.entry_count();
-        let owner = footer.contents.leaf_owner(footer.node, footer.segment);
+        let owner = footer.contents.page_owner(footer.node, footer.segment);
         let mut entries = Vec::with_capacity(count as usize);
-        for number in 0..footer.contents.leaf_count() {
-            let at = file.leaves_offset + u64::from(number) * PAGE_BYTES;
+        for number in 0..footer.contents.page_count() {
+            let at = file.index_pages_offset + u64::from(number) * PAGE_BYTES;
             let page = read_page(&self.file, at);
-            check_leaf(&page, owner, number)?;
-            let first = number * LEAF_ENTRIES as u32;
-            let places = first..count.min(first + LEAF_ENTRIES as u32);
-            entries.extend(places.map(|place| leaf_entry(&page, place)));
+            check_index_page(&page, owner, number)?;
+            let first = number * PAGE_ENTRIES as u32;
+            let places = first..count.min(first + PAGE_ENTRIES as u32);
+            entries.extend(places.map(|place| page_entry(&page, place)));
         }
         Ok(entries)
     }
@@ -366,8 +366,8 @@ fn read_seal(file: &fs::File, segment: SegmentId, file_bytes: u64) -> (Seal, u64
         if footer.frames_end > trailer.footer_offset {
             return Err(SegmentError::Contradiction { what: "frames end and footer offset" });
         }
-        let leaves_offset = footer.leaves_offset(trailer.footer_offset);
-        Ok((Seal::Sealed(footer), leaves_offset))
+        let index_pages_offset = footer.index_pages_offset(trailer.footer_offset);
+        Ok((Seal::Sealed(footer), index_pages_offset))
     };
     match judge() {
         Ok(sealed) => sealed,

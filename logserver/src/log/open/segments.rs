@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::disk::{DiskError, PAGE_BYTES, padded};
-use common::{Cx, Epoch, LogPlant, Mark, Note, Plant, SegmentId, Sequence, StreamId};
+use common::{Cx, Epoch, InjectedBug, LogBug, Mark, Note, SegmentId, Sequence, StreamId};
 
 use super::{Damage, Found, Judged, Log, OpenOp, Scan, corrupt, unknown_format};
 use crate::format::Flaw;
@@ -200,7 +200,7 @@ impl Log {
                 "segment {id} starts with {sequence}, {expected} was expected"
             ));
         }
-        if cx.planted(Plant::HolesIgnored) {
+        if cx.has_bug(InjectedBug::HolesIgnored) {
             Ok(())
         } else {
             self.judge_gap(id, expected..sequence)
@@ -257,15 +257,15 @@ impl Log {
         let trailer = found.trailer.expect("it named the footer");
         segment.shelf = Some(Shelf {
             contents: footer.contents.clone(),
-            leaves_at: footer.leaves_offset(trailer.footer_offset),
-            leaves: None,
+            index_pages_at: footer.index_pages_offset(trailer.footer_offset),
+            index_pages: None,
         });
         let last = segment.last;
         if found.edition.has_gaps() {
-            segment.kept_bytes = footer.contents.chapters().map(|chapter| chapter.bytes).sum();
+            segment.kept_bytes = footer.contents.summaries().map(|summary| summary.bytes).sum();
         }
-        for chapter in footer.contents.chapters() {
-            match self.index.restore_chapter(&chapter) {
+        for summary in footer.contents.summaries() {
+            match self.index.restore_summary(&summary) {
                 Ok(None) => {}
                 Ok(Some(bytes)) => {
                     segment.live_streams += 1;
@@ -275,7 +275,7 @@ impl Log {
             }
         }
         self.segments.insert(id, segment);
-        self.filed = (id, self.filed.1.max(footer.end));
+        self.on_disk = (id, self.on_disk.1.max(footer.end));
         // Its own frames are too old to say so: it was sealed when they were.
         self.known_committed = self.known_committed.max(footer.end);
         self.opening().in_doubt.clear();
@@ -286,7 +286,7 @@ impl Log {
     /// one. Its footer is written again when everything has been read.
     fn file_scanned(&mut self) {
         let scanned: Vec<SegmentId> =
-            self.segments.range(self.filed.0.plus(1)..).map(|(id, _)| *id).collect();
+            self.segments.range(self.on_disk.0.plus(1)..).map(|(id, _)| *id).collect();
         for id in scanned {
             self.shelve(id);
             self.file(id);
@@ -301,7 +301,7 @@ impl Log {
             return corrupt(format!("segment {id} has frames of {epoch}, the meta knows {known}"));
         }
         // No epoch drops a committed version (I9), except the one that rebuilds the log.
-        let committed = tip.known_committed.max(self.filed.1);
+        let committed = tip.known_committed.max(self.on_disk.1);
         if self.meta.is_dropped(tip.epoch, committed) {
             return corrupt(format!("segment {id} is a copy from before the log was rebuilt"));
         }
@@ -476,7 +476,7 @@ impl Log {
         segment.enter_frame(header, epoch_before, frame.offset);
         if self.meta.is_dropped(header.epoch, header.version) {
             segment.end = end_before;
-        } else if !cx.knobs.plants.is_active_in_log(LogPlant::ScanUnindexed) {
+        } else if !cx.knobs.plants.is_active_in_log(LogBug::ScanUnindexed) {
             segment.times.zones().add_frame(frame);
         }
         let tip = Tip {
@@ -512,14 +512,14 @@ impl Log {
         }
         let end = scan.scanner.finish();
         if self.listed(id).edition.has_gaps() {
-            self.finish_condensed(id, &end)?;
+            self.finish_compacted(id, &end)?;
         } else if self.segments.get(&id).is_some_and(|segment| !segment.has_room_for_footer()) {
             // Without a header nothing else shows that the file was truncated.
             return corrupt(format!("segment {id} is too short for the footer of its frames"));
         }
         // The next segment follows what a condensed one had at first.
-        let condensed = self.opening().found[&id].header.and_then(|header| header.condensed);
-        if let Some(end) = condensed.filter(|_| has_frames) {
+        let compacted = self.opening().found[&id].header.and_then(|header| header.condensed);
+        if let Some(end) = compacted.filter(|_| has_frames) {
             (self.tip.sequence, self.tip.hash) = (end.sequence, end.hash);
             self.segments.get_mut(&id).expect("it has frames").last = self.tip;
         }
@@ -547,7 +547,7 @@ impl Log {
         self.next_segment(cx)
     }
     /// A condensed segment was complete and committed before it got its name, so it has no torn tail.
-    fn finish_condensed(&mut self, id: SegmentId, end: &ScanEnd) -> Judged<()> {
+    fn finish_compacted(&mut self, id: SegmentId, end: &ScanEnd) -> Judged<()> {
         let Found { header, last_frame, .. } = *self.listed(id);
         let is_complete = self.segments.contains_key(&id)
             && header.is_some()

@@ -13,7 +13,7 @@
 //! each with its version; the rest is read when somebody asks. The server trims their stream itself.
 
 mod known;
-mod recall;
+mod reload;
 mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,16 +23,16 @@ use bytes::{Buf, Bytes};
 use common::message::{FindId, FoundId, FoundSection, IdFound};
 use common::record::{Record, records, sections};
 use common::{
-    Code, Cx, Endpoint, IdScope, IdempotencyId, Note, Peer, Plant, Position, StreamId, Time,
+    Code, Cx, Endpoint, IdScope, IdempotencyId, InjectedBug, Note, Peer, Position, StreamId, Time,
     Version,
 };
 
-use self::recall::Recall;
+use self::reload::IdReload;
 use self::scopes::Scopes;
-use super::repair::mend::Finder;
-use super::seek::Then;
+use super::lookup::Then;
+use super::repair::block::Finder;
 use super::{FINDS, LogServer};
-use crate::log::filed::Found;
+use crate::log::disk_index::Found;
 use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId};
 
@@ -67,7 +67,7 @@ pub(super) struct Ids {
     /// Of the connected clients that have asked.
     askers: BTreeMap<Peer, IdScope>,
     /// What was found when the log was opened and is not entered yet.
-    pub(super) recall: Recall,
+    pub(super) reload: IdReload,
     reading: BTreeMap<ReadId, Asked>,
     /// By what they wait for.
     waiting: BTreeMap<(Version, u64), Waiting>,
@@ -97,10 +97,10 @@ impl Ids {
         if !self.is_recalling() {
             return self.enter(cx, version, body);
         }
-        self.recall.push_behind(version, body);
+        self.reload.push_behind(version, body);
         // Each has an id at least: all that is left would be forgotten for them.
-        if self.recall.behind_count() as u64 >= cx.knobs.ids_max
-            && let Some(last) = self.recall.give_up()
+        if self.reload.behind_count() as u64 >= cx.knobs.ids_max
+            && let Some(last) = self.reload.give_up()
         {
             self.forget_through(last);
         }
@@ -134,7 +134,7 @@ impl Ids {
     /// Versions above `version` are no part of history.
     pub(super) fn drop_above(&mut self, version: Version) {
         self.known.drop_above(version);
-        self.recall.drop_above(version);
+        self.reload.drop_above(version);
     }
 
     /// The ids at or below are not known any more.
@@ -144,7 +144,7 @@ impl Ids {
 
     pub(super) fn check(&self) {
         self.known.check();
-        self.recall.check();
+        self.reload.check();
         assert_eq!(self.deadlines.len(), self.waiting.len(), "each question has a deadline");
     }
 
@@ -169,7 +169,7 @@ impl LogServer {
 
     pub(super) fn handle_find_id(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId) {
         let limit = self.served_limit();
-        if limit < find.at_least && cx.planted(Plant::FindTooEarly) {
+        if limit < find.at_least && cx.has_bug(InjectedBug::FindTooEarly) {
             let (found, forgotten_through) = (None, Version::ZERO);
             let (request, through) = (find.request, find.at_least);
             let answer = IdFound { request, found, through, forgotten_through };
@@ -210,7 +210,7 @@ impl LogServer {
             self.ids.deadlines.remove(&(deadline, key));
             let waiting = self.ids.waiting.remove(&key).expect("a deadline is of a question");
             let (at_least, limit) = (waiting.find.at_least, self.served_limit());
-            let detail = match self.ids.recall.left() {
+            let detail = match self.ids.reload.left() {
                 None => format!("{at_least} is not known committed; the log is at {limit}"),
                 Some((from, to)) => format!("ids from {from} to {to} are being read back"),
             };

@@ -22,8 +22,8 @@ use common::message::Pull;
 use common::{Cx, Endpoint, Mark, Peer, Time, Version};
 
 use super::gather::{Gathered, Room};
+use crate::role::lookup::Then;
 use crate::role::pull::{READING_MAX, Reading, Wanted};
-use crate::role::seek::Then;
 use crate::role::{AHEAD, LogServer};
 
 /// Answers of one consumer that are read or kept ahead of its pulls: while one is on its way, the disk must

@@ -15,7 +15,7 @@ use common::message::PulledVersion;
 use common::{StreamId, TimeRange, Version};
 
 use crate::log::Log;
-use crate::log::filed::{Found, Part};
+use crate::log::disk_index::{Found, Part};
 use crate::log::index::BlockRef;
 use crate::log::{is_near, read_bytes};
 
@@ -139,7 +139,7 @@ pub(in crate::role) fn gather(
     limit: Version,
     bytes_max: u64,
 ) -> Found<Gathered> {
-    if let Some(Part { blocks, through }) = log.filed_after(streams, after, bytes_max)? {
+    if let Some(Part { blocks, through }) = log.on_disk_after(streams, after, bytes_max)? {
         return Ok(merge(blocks.into_iter(), after, through.min(limit), bytes_max));
     }
     let blocks = streams.iter().filter_map(|stream| {

@@ -17,10 +17,10 @@
 //! at: a consumer of fifty streams costs no more than one of a single stream.
 
 mod ahead;
-mod entered;
+mod filtering;
 pub(super) mod gather;
-mod pace;
-mod sift;
+mod throttle;
+mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -28,18 +28,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::message::{Pull, Pulled, PulledBlock, Pulling};
 use common::{
-    Code, Cx, Endpoint, Mark, Note, Payload, Peer, Plant, RequestId, Role, StreamId, Time, Version,
+    Code, Cx, Endpoint, InjectedBug, Mark, Note, Payload, Peer, RequestId, Role, StreamId, Time,
+    Version,
 };
 
 use self::ahead::{Ahead, Read};
-use self::entered::{Entered, PullId};
+use self::filtering::{Filtered, apply_filter};
 use self::gather::{Gathered, Room, gather, gather_within};
-use self::pace::Pace;
-use self::sift::{Sifted, sift};
-use super::repair::mend::Finder;
-use super::seek::Then;
+use self::throttle::Pace;
+use self::waiters::{Entered, PullId};
+use super::lookup::Then;
+use super::repair::block::Finder;
 use super::{LogServer, NEWS, PULLS};
-use crate::log::filed::Found;
+use crate::log::disk_index::Found;
 use crate::log::index::Index;
 use crate::log::{ReadFailure, ReadId};
 
@@ -347,7 +348,7 @@ impl LogServer {
             return Err((Code::Malformed, format!("{} after {}", pair[1], pair[0])));
         }
         pull.filter.check().map_err(|refusal| (refusal.code(), refusal.detail))?;
-        let waiting = self.pulls.count() + self.mends.held_count();
+        let waiting = self.pulls.count() + self.repairs.held_count();
         if waiting as u64 >= cx.knobs.pulls_waiting_max && !is_urgent(from) {
             let detail = format!("{waiting} pulls wait; the limit is reached");
             return Err((Code::Overloaded, detail));
@@ -379,7 +380,7 @@ impl LogServer {
         if pull.wants_to_know_of(limit) {
             return true;
         }
-        if self.log.has_filed_after(&pull.streams, pull.after) {
+        if self.log.has_on_disk_after(&pull.streams, pull.after) {
             return true;
         }
         let news = |stream: &StreamId| {
@@ -404,12 +405,13 @@ impl LogServer {
     ) -> Found<Gathered> {
         let bytes_max = bytes_max.min(u64::from(pull.bytes_max)).min(cx.knobs.pull_bytes_max);
         let limit = self.served_limit();
-        let limit = if cx.planted(Plant::ServeUncommitted) { self.log.durable() } else { limit };
+        let limit =
+            if cx.has_bug(InjectedBug::ServeUncommitted) { self.log.durable() } else { limit };
         let mut answer = match pull.filter.time_range() {
             Some(range) => gather_within(&self.log, streams, pull.after, limit, bytes_max, range)?,
             None => gather(&self.log, streams, pull.after, limit, bytes_max)?,
         };
-        if cx.planted(Plant::ThroughTooFar) {
+        if cx.has_bug(InjectedBug::ThroughTooFar) {
             answer.through = limit.max(pull.after);
         }
         assert!(
@@ -472,8 +474,8 @@ impl LogServer {
         let (mut blocks, payload) = self.join(&answer, bodies);
         let looked_at = payload.len() as u64;
         let bytes_max = cx.knobs.pull_bytes_max.min(self.pulls.pace.answer_room(cx).bytes);
-        let Sifted { payload, unpacked_bytes } =
-            sift(cx, &pull.filter, bytes_max, &answer, &mut blocks, payload);
+        let Filtered { payload, unpacked_bytes } =
+            apply_filter(cx, &pull.filter, bytes_max, &answer, &mut blocks, payload);
         if !bodies.is_empty() {
             let taken = Room {
                 bytes: looked_at + unpacked_bytes,

@@ -38,7 +38,7 @@ use common::message::{
     CatchUp, CaughtUp, Copied, EpochPlan, LogState, PullProbeReply, PushBlock, Recruited, Refused,
 };
 use common::{
-    Code, Cx, Endpoint, Epoch, Mark, NodeId, Note, Offset, Plant, Refusal, RequestId, Role,
+    Code, Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Note, Offset, Refusal, RequestId, Role,
     StreamId, Version, WallTime,
 };
 
@@ -144,7 +144,7 @@ impl LogServer {
             self.log.last()
         } else if started >= catch_up.absent_since {
             start.max(self.log.known_committed()).min(self.log.last())
-        } else if cx.planted(Plant::KeepVoid) {
+        } else if cx.has_bug(InjectedBug::KeepVoid) {
             self.log.last()
         } else if started < catch_up.present_in {
             // It was recruited then, and does not know: another disk, or one that has lost what it wrote.
@@ -189,7 +189,7 @@ impl LogServer {
         }
         let (last, at) = (self.log.last(), follower.at);
         assert!(last <= at && self.log.durable() == last, "{last} is here, {at} was copied");
-        let has_asked = follower.rounds > 0 || cx.planted(Plant::ReturnUnasked);
+        let has_asked = follower.rounds > 0 || cx.has_bug(InjectedBug::ReturnUnasked);
         match &follower.aim {
             // Certain and durable: so it is committed, as far as anybody may ask here.
             Aim::Live => self.log.raise_known_committed(last),
@@ -305,7 +305,7 @@ impl LogServer {
     /// Asks for the trims that the answers bring to be persisted: the ticket.
     fn adopt_trims(&mut self, cx: &mut Cx<'_>, answers: &[Copied]) -> u64 {
         let mut ticket = self.log.persisted();
-        if cx.planted(Plant::TrimsNotAdopted) {
+        if cx.has_bug(InjectedBug::TrimsNotAdopted) {
             return ticket;
         }
         for trim in answers.iter().flat_map(|copied| &copied.trims) {
@@ -330,7 +330,7 @@ impl LogServer {
         };
         assert!(through >= follower.at, "{through} was copied after {}", follower.at);
         follower.at = through;
-        let is_none = cx.planted(Plant::TrimsNotAdopted);
+        let is_none = cx.has_bug(InjectedBug::TrimsNotAdopted);
         let trims = answers.iter().flat_map(|copied| &copied.trims).filter(|_| !is_none);
         for trim in trims {
             if self.log.index().trimmed_through(trim.stream) < trim.through {
@@ -394,7 +394,7 @@ impl LogServer {
             taken.iter().zip(&bases).map(|((stream, count), base)| (*stream, *base, *count));
         cx.note(Note::Copied { epoch, version, blocks: blocks.collect() });
         self.pulls.expect(version, taken.iter().map(|(stream, _)| *stream));
-        if let Some(body) = id_body.filter(|_| !cx.planted(Plant::IdsNotCopied)) {
+        if let Some(body) = id_body.filter(|_| !cx.has_bug(InjectedBug::IdsNotCopied)) {
             self.ids.take(cx, version, &body);
         }
         true

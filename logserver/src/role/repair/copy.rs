@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::message::{Copied, CopiedTrim, Copy, SizedCopy};
-use common::{Code, Cx, Endpoint, Epoch, Plant, RequestId, StreamId, Version, placement};
+use common::{Code, Cx, Endpoint, Epoch, InjectedBug, RequestId, StreamId, Version, placement};
 
-use super::mend::Finder;
+use super::block::Finder;
 use crate::format::meta::RELEASED;
 use crate::log::{ReadFailure, ReadId};
 use crate::role::LogServer;
@@ -83,7 +83,7 @@ impl LogServer {
             return;
         }
         let streams = self.share(cx, copy);
-        let all = cx.planted(Plant::CopyUncommitted);
+        let all = cx.has_bug(InjectedBug::CopyUncommitted);
         let through = if all { self.log.durable() } else { copy.through };
         let limit = self.served_limit().max(through.min(self.log.durable()));
         let bytes_max = bytes_max.clamp(1, cx.knobs.pull_bytes_max.max(1));
@@ -133,9 +133,9 @@ impl LogServer {
             let holders = placement::holders(stream, &copy.seats, &all, &[], copy.replication);
             let Copy { seats, whole, others, replication, .. } = copy;
             let first = placement::holders(stream, seats, whole, others, *replication);
-            let count = if cx.planted(Plant::CopyLess) { 1 } else { holders.len() };
+            let count = if cx.has_bug(InjectedBug::CopyLess) { 1 } else { holders.len() };
             (holders.iter().take(count).any(|place| all[*place] == copy.node)
-                || seats.configuration().will_hold(seats.seat_of(copy.node), stream))
+                || seats.configuration().will_hold(seats.slot_of(copy.node), stream))
                 && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
         };
         let streams = self.log.index().streams().map(|(stream, _)| stream);

@@ -15,10 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::configuration::{PlacementChange, Sources};
-use common::membership::Seats;
+use common::membership::SlotMap;
 use common::message::{Copied, Copy, EpochPlan, PullProbe, PullProbeReply, SizedCopy};
 use common::{
-    Cx, Endpoint, Epoch, Mark, NodeId, Payload, Plant, Role, StreamId, Time, Version, placement,
+    Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Payload, Role, StreamId, Time, Version,
+    placement,
 };
 
 use crate::role::COPIES;
@@ -55,7 +56,7 @@ pub(in crate::role) struct Follower {
     whole: Vec<Endpoint>,
     others: Vec<NodeId>,
     replication: u8,
-    seats: Seats,
+    seats: SlotMap,
     /// Everything of the share is here up to this version, inclusive.
     pub(super) at: Version,
     /// For a dry run: the sources are to send this much, whether or not they know it to be committed.
@@ -168,7 +169,7 @@ impl Follower {
             self.begin_round(cx, last_round);
         }
         for source in self.silent_sources() {
-            if is_new || cx.planted(Plant::CopyRepeated) {
+            if is_new || cx.has_bug(InjectedBug::CopyRepeated) {
                 self.request(cx, source);
             } else {
                 cx.send(source.with_role(Role::Node), self.epoch, PullProbe::new(cx.now.0));
@@ -214,7 +215,7 @@ impl Follower {
         }
         self.transfer.received_bytes += copied.payload.len() as u64;
         self.answers.insert(from.node, copied);
-        if self.answers.len() < self.asked.len() && !cx.planted(Plant::FirstCopyOnly) {
+        if self.answers.len() < self.asked.len() && !cx.has_bug(InjectedBug::FirstCopyOnly) {
             return None;
         }
         let answers = core::mem::take(&mut self.answers);
@@ -348,7 +349,7 @@ impl Follower {
 
 impl Transfer {
     fn bytes_max(&self, cx: &Cx<'_>) -> u64 {
-        let halvings = if cx.planted(Plant::CopyRepeated) { 0 } else { self.halvings };
+        let halvings = if cx.has_bug(InjectedBug::CopyRepeated) { 0 } else { self.halvings };
         (cx.knobs.pull_bytes_max >> halvings).max(1)
     }
 
@@ -389,7 +390,7 @@ fn after(copied: &Copied, end: Version) -> Option<Copied> {
 }
 
 /// Whom to copy from under `plan`, and the placement to name in requests.
-fn sources_of(plan: &EpochPlan) -> (Sources, Seats) {
+fn sources_of(plan: &EpochPlan) -> (Sources, SlotMap) {
     let mut configuration = plan.seats.configuration().clone();
     let Some(previous) = configuration.previous.take() else {
         let is_whole = |server: &Endpoint| !plan.returning.contains(&server.node);
@@ -406,7 +407,7 @@ fn sources_of(plan: &EpochPlan) -> (Sources, Seats) {
     configuration.change = Some(PlacementChange {
         target: plan.placement(),
         is_spread: configuration.is_spread,
-        prepared: plan.returning.iter().map(|of| (plan.seats.seat_of(*of), plan.epoch)).collect(),
+        prepared: plan.returning.iter().map(|of| (plan.seats.slot_of(*of), plan.epoch)).collect(),
         allows_single_replica: false,
     });
     let mut seats = plan.seats.clone();

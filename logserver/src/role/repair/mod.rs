@@ -1,14 +1,14 @@
 //! Keeping this replica complete.
 //!
-//! - [`scrub`] finds corrupt blocks, and [`mend`] repairs them in place
+//! - [`scrub`] finds corrupt blocks, and [`block`] repairs them in place
 //! - [`catch_up`] fetches missed versions, which [`copy`] serves on the other replicas
 //! - [`rebuild`] discards damage that block repair cannot fix, so that catching up replaces it
 //! - [`trim_sync`] restores trims that a restarted replica lacks
 
+pub(super) mod block;
 pub(super) mod catch_up;
 pub(super) mod copy;
 pub(in crate::role) mod follower;
-pub(super) mod mend;
 pub(super) mod rebuild;
 pub(super) mod scrub;
 pub(super) mod trim_sync;

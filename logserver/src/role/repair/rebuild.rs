@@ -15,7 +15,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use common::message::{CatchUp, Confirm, Copied, EpochPlan, Lock, LogDamaged, Message};
-use common::{Code, Cx, Endpoint, Epoch, Mark, Note, Plant, Role, SegmentId, Timer, Version};
+use common::{Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Role, SegmentId, Timer, Version};
 
 use super::catch_up::{in_epoch, is_asked_to_catch_up};
 use super::follower::{Aim, Follower, Round};
@@ -107,8 +107,8 @@ impl LogServer {
     /// Whether the log is from before its slot gained streams (I18).
     pub(in crate::role) fn is_obsolete(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
         let (node, seats) = (cx.me.node, &plan.seats);
-        self.log.epoch() < seats.configuration().obsolete_before(node, seats.seat_of(node))
-            && !cx.planted(Plant::KeepObsolete)
+        self.log.epoch() < seats.configuration().obsolete_before(node, seats.slot_of(node))
+            && !cx.has_bug(InjectedBug::KeepObsolete)
     }
 
     /// Begins to replace an open log that is obsolete. Asked again in the same epoch, it goes on.
@@ -130,7 +130,7 @@ impl LogServer {
         let configuration = plan.seats.configuration();
         let missing_count = plan.seats.domain_count(plan.absent.iter().copied());
         let is_needed = configuration.change.as_ref().is_some_and(|change| {
-            configuration.is_prepared(plan.seats.seat_of(cx.me.node))
+            configuration.is_prepared(plan.seats.slot_of(cx.me.node))
                 && missing_count > configuration.rebuild_missing_max(change, plan.replication)
         });
         if is_replica && is_needed {

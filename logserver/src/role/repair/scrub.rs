@@ -19,12 +19,12 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use common::{Cx, Mark, Note, Plant, SegmentId, StreamId, Time};
+use common::{Cx, InjectedBug, Mark, Note, SegmentId, StreamId, Time};
 
-use super::mend::Finder;
+use super::block::Finder;
 use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId};
-use crate::role::seek::Then;
+use crate::role::lookup::Then;
 use crate::role::{LogServer, SCRUB};
 
 /// After a start, clients come first.
@@ -174,8 +174,8 @@ impl LogServer {
         };
         self.scrub.segment = segment;
         // Read again although they may be in memory: damage is looked for.
-        match self.log.all_leaves(segment) {
-            Some(leaves) => self.seek(cx, leaves, Then::Scrub),
+        match self.log.all_index_pages(segment) {
+            Some(index_pages) => self.seek(cx, index_pages, Then::Scrub),
             None => self.list_segment(cx),
         }
     }
@@ -207,7 +207,7 @@ impl LogServer {
     ) {
         let (_, count, extent) = self.scrub.reading.take().expect("a pass has read");
         if let Err(failures) = result
-            && !cx.planted(Plant::ScrubBlind)
+            && !cx.has_bug(InjectedBug::ScrubBlind)
         {
             let damaged = failures.len() as u64;
             assert!(damaged <= count, "{damaged} of {count} blocks are damaged");

@@ -426,7 +426,7 @@ fn a_whole_server_gives_its_share_and_no_more_than_is_committed_or_asked_for() {
         whole: vec![NODE],
         others: vec![NodeId(WHOLE)],
         replication: 2,
-        seats: common::membership::Seats::new(),
+        seats: common::membership::SlotMap::new(),
         wants_all_trims: false,
         after: Version::ZERO,
         through: Version(10),
@@ -544,7 +544,7 @@ fn an_empty_log_that_was_locked_before_its_removal_joins_again() {
     rig.settle();
     let mut plan = plan(&rig, 8, 20, false);
     let mut configuration = plan.seats.configuration().clone();
-    configuration.rebuilt = vec![(plan.seats.seat_of(NODE), Epoch(4))];
+    configuration.rebuilt = vec![(plan.seats.slot_of(NODE), Epoch(4))];
     plan.seats.configure(configuration);
     let (present_in, absent_since, absent_from) = (Epoch::ZERO, Epoch(1), Version::ZERO);
     let catch_up = CatchUp { plan, present_in, absent_since, absent_from };

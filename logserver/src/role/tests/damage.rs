@@ -80,7 +80,7 @@ fn a_block_that_rots_in_an_open_log_is_never_served() {
 }
 
 #[test]
-fn what_lies_before_a_rotten_block_is_served() {
+fn what_lies_before_a_corrupt_block_is_served() {
     let mut rig = filled(7, 30);
     rig.disk.flip(File::Segment(SegmentId(1)), 5 * 20480 + 9000);
     rig.pull(&[17], 0, u32::MAX, 0);
@@ -234,9 +234,9 @@ fn a_pull_whose_blocks_went_before_its_damage_was_found_hears_of_the_trim() {
         rig.settle();
         assert!(rig.segments().contains(&first), "it has a block of {small}");
         let entry = rig.server.log.index().stream(small).expect("it was written");
-        let rotten = entry.after(Version(10)).next().expect("v350");
-        assert!(rotten.segment > SegmentId(1), "{rotten:?}");
-        rig.disk.flip(File::Segment(rotten.segment), rotten.at + 5);
+        let corrupt = entry.after(Version(10)).next().expect("v350");
+        assert!(corrupt.segment > SegmentId(1), "{corrupt:?}");
+        rig.disk.flip(File::Segment(corrupt.segment), corrupt.at + 5);
         rig.sent.clear();
         rig.pull(&[19], 0, u32::MAX, 0);
         rig.send(client(), 1, trim(2, small, Version(10)));

@@ -88,7 +88,7 @@ fn an_id_is_found_once_it_is_committed() {
 }
 
 #[test]
-fn a_question_does_not_wait_for_ever() {
+fn a_request_does_not_wait_for_ever() {
     let mut rig = with_ids(2);
     rig.knobs.pull_wait_ms_max = 100;
     find(&mut rig, 2, 20);
@@ -130,7 +130,7 @@ fn opened(rig: &mut Rig) {
 }
 
 #[test]
-fn questions_wait_until_the_ids_are_read_back() {
+fn requests_wait_until_the_ids_are_read_back() {
     let mut rig = with_ids(7);
     opened(&mut rig);
     find(&mut rig, 1, 0);

@@ -83,7 +83,7 @@ fn an_orderly_end_waits_for_no_consumer() {
 }
 
 #[test]
-fn who_asks_again_has_the_place_of_the_earlier_question() {
+fn who_asks_again_has_the_place_of_the_earlier_request() {
     let pull = |request, want| Pull {
         request: RequestId(request),
         streams: vec![StreamId(17)],
@@ -161,8 +161,8 @@ fn who_waits_far_behind_hears_of_news_in_many_streams() {
     rig.pull(&streams, 10, 1 << 20, 10_000);
     // Segments are filed behind it, more than are looked through in one go.
     let mut at = 10;
-    let is_filed = |mark: &&Mark| **mark == Mark::SegmentFiled;
-    while rig.marks.iter().filter(is_filed).count() < 6 {
+    let is_on_disk = |mark: &&Mark| **mark == Mark::SegmentFiled;
+    while rig.marks.iter().filter(is_on_disk).count() < 6 {
         rig.push(1, push(at, at + 10, &[(99, 1, 30_000)]));
         at += 10;
         rig.settle();

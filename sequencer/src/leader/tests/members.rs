@@ -1,6 +1,6 @@
 //! Nodes that are drained or removed, and seats that pass to an heir.
 
-use common::membership::{MemberChange, Seat, Sitting};
+use common::membership::{MemberChange, SlotAssignment, SlotId};
 use common::message::{CaughtUp, ChangeMember};
 use common::register::Generation;
 
@@ -86,7 +86,7 @@ impl World {
 }
 
 #[test]
-fn the_heir_of_a_removed_log_server_copies_and_then_sits_in_its_seat() {
+fn the_replacement_of_a_removed_log_server_copies_and_then_sits_in_its_slot() {
     let mut world = without_the_rival(2);
     world.serve_with_spare();
     assert_eq!(world.state().generations.last().unwrap().absent, [RIVAL]);
@@ -99,8 +99,8 @@ fn the_heir_of_a_removed_log_server_copies_and_then_sits_in_its_seat() {
 
     world.run(Some(Event::Timer(RETRY)));
     assert_eq!(world.leader.status().cause, "seat_given");
-    let heir = Sitting { seat: Seat(RIVAL.0), node: SPARE };
-    assert_eq!(world.state().membership.seats.sittings(), [heir]);
+    let replacement = SlotAssignment { seat: SlotId(RIVAL.0), node: SPARE };
+    assert_eq!(world.state().membership.seats.sittings(), [replacement]);
     world.serve_with_spare();
     let last = world.state().generations.last().unwrap().clone();
     assert_eq!((last.log_servers, last.absent), (vec![NODE], vec![RIVAL]), "it has nothing yet");
@@ -115,7 +115,7 @@ fn the_heir_of_a_removed_log_server_copies_and_then_sits_in_its_seat() {
     world.run(Some(of(SPARE, Role::Node, 0, view)));
     let plan = world.leader.plan.clone().expect("nobody waits for a removed node");
     assert_eq!((plan.returning, plan.absent), (vec![SPARE], vec![]));
-    assert_eq!(plan.seats.seat_of(SPARE), Seat(RIVAL.0));
+    assert_eq!(plan.seats.slot_of(SPARE), SlotId(RIVAL.0));
     let epoch = world.leader.epoch.0;
     world.run(Some(of(SPARE, Role::Node, epoch, Recruited { role: Role::LogServer })));
     world.serve_with_spare();
@@ -140,7 +140,7 @@ fn what_the_cluster_cant_do_without_is_not_given_up() {
 }
 
 #[test]
-fn a_log_server_that_is_silent_for_long_loses_its_seat() {
+fn a_log_server_that_is_silent_for_long_loses_its_slot() {
     let mut world = without_the_rival(2);
     world.serve_with_spare();
     let view = sign_of_life(&mut world);
@@ -153,22 +153,23 @@ fn a_log_server_that_is_silent_for_long_loses_its_seat() {
     world.run(Some(of(SPARE, Role::Node, 0, view)));
     world.run(Some(Event::Timer(RETRY)));
     assert_eq!(world.leader.status().cause, "seat_given");
-    assert_eq!(world.state().membership.seats.heir(RIVAL), Some(SPARE));
+    assert_eq!(world.state().membership.seats.replacement(RIVAL), Some(SPARE));
     assert!(!world.state().membership.is_leaving(RIVAL), "it may play other roles");
 }
 
 #[test]
-fn the_heir_of_one_that_is_whole_waits_while_another_is_missing() {
+fn the_replacement_of_one_that_is_whole_waits_while_another_is_missing() {
     let mut world = without_the_rival(2);
     world.serve_with_spare();
     let mut state = world.state();
-    state.membership.give_seat(NODE, SPARE);
+    state.membership.reassign_slot(NODE, SPARE);
     world.leader.state = state;
     let placed = [NODE, RIVAL];
-    let (seated, ready) = world.leader.seat_heirs(&placed, 2, &[NODE], vec![SPARE]);
-    assert_eq!((seated, ready), (placed.to_vec(), vec![]), "I9: it would be one copy too few");
-    let (seated, ready) = world.leader.seat_heirs(&placed, 2, &[NODE, RIVAL], vec![SPARE]);
-    assert_eq!((seated, ready), (vec![SPARE, RIVAL], vec![SPARE]));
+    let (assigned, ready) = world.leader.promote_replacements(&placed, 2, &[NODE], vec![SPARE]);
+    assert_eq!((assigned, ready), (placed.to_vec(), vec![]), "I9: it would be one copy too few");
+    let (assigned, ready) =
+        world.leader.promote_replacements(&placed, 2, &[NODE, RIVAL], vec![SPARE]);
+    assert_eq!((assigned, ready), (vec![SPARE, RIVAL], vec![SPARE]));
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod conflicts;
 use anyhow::Result;
 use audit::{Batch, Conflict, Gap, GapReason, Mismatch, Report, Verifier};
 use clap::{Args, Subcommand};
-use client::face::Client;
+use client::async_client::Client;
 use client::{AuditItem, Error};
 use common::{Code, LIFE_VERSIONS_MAX, Version};
 use serde_json::json;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use cli_support::layout::{CLIENT_FILE, DEFINITION_FILE};
 use cli_support::{Secret, toml_file};
-use common::quic;
+use common::transport;
 use serde_json::json;
 
 use crate::cli::deployment::{
@@ -174,7 +174,7 @@ impl InitArgs {
 
 /// The host of an address, with one name for all loopback addresses.
 fn machine(address: &str) -> &str {
-    let host = quic::host(address);
+    let host = transport::host(address);
     if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) { "localhost" } else { host }
 }
 

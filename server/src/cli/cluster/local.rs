@@ -19,7 +19,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use cli_support::cluster_node::{Running, start_with, stop};
 use cli_support::layout::{DEFINITION_FILE, log_file, node_directory};
-use common::quic::tls::make_development_cluster;
+use common::transport::tls::make_development_cluster;
 use serde_json::json;
 use tokio::sync::mpsc;
 

@@ -35,7 +35,7 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
         warnings.iter().for_each(|warning| complain(&format!("millrace: warning: {warning}")));
         let mut seats = Vec::new();
         if args.wait > 0 && change != MemberChange::Restore {
-            seats = wait_for_seat(args, node).await?;
+            seats = wait_for_replacement(args, node).await?;
         }
         let line = json!({
             "node": node.to_string(),
@@ -51,7 +51,7 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
 }
 
 /// Until the node is no log server of the live epoch, present or absent: who is then.
-async fn wait_for_seat(args: &MemberArgs, node: NodeId) -> Result<Vec<Value>> {
+async fn wait_for_replacement(args: &MemberArgs, node: NodeId) -> Result<Vec<Value>> {
     let deadline = Instant::now() + Duration::from_secs(args.wait);
     let name = json!(node.to_string());
     loop {
@@ -59,8 +59,8 @@ async fn wait_for_seat(args: &MemberArgs, node: NodeId) -> Result<Vec<Value>> {
         let plan = seen.as_ref().map(|seen| seen["plan"].clone()).unwrap_or_default();
         let list = |role: &str| plan[role].as_array().cloned().unwrap_or_default();
         let (present, absent) = (list("log_servers"), list("absent"));
-        let is_seated = present.contains(&name) || absent.contains(&name);
-        if !present.is_empty() && !is_seated {
+        let has_slot = present.contains(&name) || absent.contains(&name);
+        if !present.is_empty() && !has_slot {
             return Ok(present);
         }
         if Instant::now() >= deadline {

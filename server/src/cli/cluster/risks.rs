@@ -18,13 +18,14 @@ pub(super) fn of_leaving(cluster: &Value, node: &str) -> Vec<String> {
 
     let mut warnings = Vec::new();
     if present.contains(&node) || absent.contains(&node) {
-        let heirs = || members["heirs"].as_array().into_iter().flatten();
+        let replacements = || members["heirs"].as_array().into_iter().flatten();
         let is_standby = |name: &&str| {
-            let is_used = heirs().any(|heir| heir["node"] == *name || heir["seat"] == *name);
+            let is_used = replacements()
+                .any(|replacement| replacement["node"] == *name || replacement["seat"] == *name);
             !present.contains(name) && !absent.contains(name) && !is_used
         };
-        let has_heir = heirs().any(|heir| heir["seat"] == node);
-        if !has_heir && !staying.iter().any(is_standby) {
+        let has_replacement = replacements().any(|replacement| replacement["seat"] == node);
+        if !has_replacement && !staying.iter().any(is_standby) {
             warnings.push(format!(
                 "no standby can take the streams of {node}, so its data is still needed; join a \
                  node, or run `millrace cluster configure --remove-log-server {node}`"

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::Args;
 use cli_support::layout::{DEFINITION_FILE, node_directory};
-use common::{NodeId, quic};
+use common::{NodeId, transport};
 use rcgen::KeyPair;
 use rustls::pki_types::ServerName;
 
@@ -45,7 +45,7 @@ impl std::str::FromStr for NodeSpec {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (address, label) = text.split_once('=').unwrap_or((text, ""));
-        let host = quic::host(address);
+        let host = transport::host(address);
         let is_bracketed = !host.contains(':') || address.starts_with('[');
         if port(address).is_none() || !is_bracketed || ServerName::try_from(host).is_err() {
             return Err("expected HOST:PORT or HOST:PORT=LABEL, with a port above 0".to_owned());
@@ -97,7 +97,7 @@ impl NodePlan {
     }
 
     pub(in crate::cli) fn subject(&self) -> Subject<'_> {
-        Subject::Node { tls_name: &self.tls_name, host: quic::host(&self.address) }
+        Subject::Node { tls_name: &self.tls_name, host: transport::host(&self.address) }
     }
 
     /// The contents of its directory. `shared` holds the originals of the files that all nodes have.
@@ -132,7 +132,7 @@ impl NodePlan {
     }
 
     fn config(&self, definition: &Definition, args: &NodeArgs) -> Result<String> {
-        let host = quic::host(&self.address);
+        let host = transport::host(&self.address);
         let port = port(&self.address).with_context(|| format!("{} has no port", self.address))?;
         let listen = |port| SocketAddr::new(listen_ip(host), port).to_string();
         let mut lines = vec![
@@ -173,7 +173,7 @@ impl NodePlan {
     fn kafka_port(&self, definition: &Definition, first: u16) -> Result<u16, Failure> {
         let mut on_host = addresses(definition);
         on_host.push(&self.address);
-        on_host.retain(|address| quic::host(address) == quic::host(&self.address));
+        on_host.retain(|address| transport::host(address) == transport::host(&self.address));
         let earlier = on_host.iter().take_while(|address| **address != self.address).count();
         let kafka = u16::try_from(usize::from(first) + earlier).ok();
         let mut taken = on_host.iter().flat_map(|address| [port(address), offset_port(address)]);
@@ -188,7 +188,7 @@ impl NodePlan {
 
 fn https_port(definition: &Definition, address: &str) -> Result<u16, Failure> {
     let overlaps = |other: &&str| {
-        quic::host(other) == quic::host(address)
+        transport::host(other) == transport::host(address)
             && (port(other) == offset_port(address) || offset_port(other) == port(address))
     };
     offset_port(address).filter(|_| !addresses(definition).iter().any(overlaps)).ok_or_else(|| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, ValueEnum, value_parser};
 use cli_support::Secret;
-use client::face::Client;
+use client::async_client::Client;
 use common::Refusal;
 use ingest::Source;
 use ingest::live::{Format, Metrics, MysqlSource, Options, PostgresSource, Progress, TableFilter};

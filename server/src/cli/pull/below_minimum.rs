@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::face::Client;
+use client::async_client::Client;
 use common::catalog::Catalog;
 use common::{Code, Offset, StreamId, Version};
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use client::face::{Client, LiveView};
+use client::async_client::{Client, LiveView};
 use client::{Error, View};
 use common::{Code, StreamId, Version};
 use serde_json::{Value, json};

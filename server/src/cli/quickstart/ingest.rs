@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use client::face::Client;
+use client::async_client::Client;
 use common::{StreamId, Version};
 use serde_json::{Map, Value, json};
 

@@ -9,7 +9,7 @@ use clap::parser::ValueSource;
 use cli_support::Secret;
 use cli_support::layout::development_tls;
 use common::Knobs;
-use common::quic::tls;
+use common::transport::tls;
 use rustls::client::verify_server_name;
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;

@@ -2,7 +2,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
-use common::quic::Transport;
+use common::transport::Transport;
 
 use crate::host::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
 

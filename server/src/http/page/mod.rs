@@ -21,7 +21,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use client::face::{Client, ConnectOptions};
+use client::async_client::{Client, ConnectOptions};
 use common::Code;
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, Semaphore, watch};

@@ -8,7 +8,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::HeaderMap;
 use cli_support::escape;
-use client::face::Client;
+use client::async_client::Client;
 use client::{PullFrom, RecordRun};
 use common::catalog::{Catalog, Kind, NAME_BYTES_MAX};
 use common::message::Place;

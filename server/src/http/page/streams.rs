@@ -8,7 +8,7 @@ use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use cli_support::escape;
 use client::PullFrom;
-use client::face::Client;
+use client::async_client::Client;
 use common::catalog::{Catalog, Kind};
 use common::message::StreamState;
 use common::retention::Cursor;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, Prng, StreamId};
 use futures_util::future::join_all;
 use serde_json::{Value, json};

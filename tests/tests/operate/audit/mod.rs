@@ -4,7 +4,7 @@ mod cluster;
 mod space;
 
 use audit::{Batch, Verdict, Verifier};
-use client::face::Client;
+use client::async_client::Client;
 use client::{AuditItem, Error, Transaction};
 use common::{Code, Position, StreamId, Version};
 use serde_json::{Value, json};

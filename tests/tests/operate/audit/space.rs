@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::face::Client;
+use client::async_client::Client;
 use client::{Error, Transaction};
 use common::catalog::Kind;
 use common::{Code, StreamId};

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use client::{CursorStart, NewCursor, Transaction};
-use common::quic::tls::make_development_cluster;
 use common::retention::Expiry;
+use common::transport::tls::make_development_cluster;
 use serde_json::{Value, json};
 use tests::{Node, SMALL_FILES, run, wait_until};
 

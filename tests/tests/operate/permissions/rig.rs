@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{Client, ConnectOptions};
-use common::quic::tls::{self, Identity};
+use common::transport::tls::{self, Identity};
 use kafka::message;
 use kafka::protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};

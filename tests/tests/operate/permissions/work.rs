@@ -3,7 +3,7 @@
 use client::Transaction;
 use common::catalog::{StreamDefinition, snapshot_name};
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
-use common::quic::Lane;
+use common::transport::Lane;
 use common::{Code, KeyRange, Message, Ranges, RequestId, Role, StreamId, wire};
 use millrace_client::{Database, Limits, Start};
 use tests::{Node, Peer, SMALL_FILES, run, wait_until};

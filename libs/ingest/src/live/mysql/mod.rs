@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, Refusal};
 use db_connect::url::{ServerUrl, UrlError};
 use db_connect::{Secret, libpq};

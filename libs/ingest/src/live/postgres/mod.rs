@@ -9,7 +9,7 @@ mod types;
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, Refusal};
 use db_connect::Secret;
 use db_connect::libpq::{self, Settings};

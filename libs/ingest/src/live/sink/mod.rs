@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Error, Result};
 use client::Transaction;
-use client::face::Client;
+use client::async_client::Client;
 use common::{Code, Knobs, StreamId};
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::Args;
 use common::configuration::{Configuration, PlacementChange};
-use common::membership::Seat;
+use common::membership::SlotId;
 use common::placement::Placement;
 use common::register::RegisterState;
 use common::{Epoch, NodeId};
@@ -108,7 +108,7 @@ fn first_register(
     }
     let mut state = verdict.register(&alone(node), verdict.generation, end);
     let placement = |nodes: &[NodeId], replication| {
-        Placement::new(nodes.iter().map(|node| (Seat(node.0), None::<()>)), replication)
+        Placement::new(nodes.iter().map(|node| (SlotId(node.0), None::<()>)), replication)
     };
     let current = placement(&[node], 1);
     let target = placement(&definition.topology.log_servers, definition.topology.replication);

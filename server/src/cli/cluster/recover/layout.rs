@@ -59,7 +59,7 @@ impl Layout {
         layout.standbys = defined.chain(joined).collect();
         // A replacement that the old register announces has happened if its log has been a member.
         for node in &mut layout.log_servers {
-            let next = layout.membership.seats.heir(*node);
+            let next = layout.membership.seats.replacement(*node);
             let log = logs.iter().find(|log| Some(log.id()) == next && log.member_of > 0);
             *node = log.map_or(*node, Summary::id);
         }
@@ -67,7 +67,7 @@ impl Layout {
         layout.standbys.retain(|node| {
             !layout.log_servers.contains(node)
                 && !layout.membership.removed.contains(node)
-                && layout.membership.seats.heir(*node).is_none()
+                && layout.membership.seats.replacement(*node).is_none()
         });
         let is_empty = |node| logs.iter().any(|log| log.id() == node && log.starts.is_empty());
         layout.doubtful = layout.standbys.iter().copied().filter(|of| !is_empty(*of)).collect();
@@ -94,7 +94,8 @@ impl Layout {
 
     /// A replacement node would resume its copy of the old history on top of a salvaged one.
     pub(super) fn check_no_copy_in_progress(&self, logs: &[Summary]) -> Result<(), Failure> {
-        let mut next = self.log_servers.iter().filter_map(|of| self.membership.seats.heir(*of));
+        let mut next =
+            self.log_servers.iter().filter_map(|of| self.membership.seats.replacement(*of));
         let is_empty = |node| logs.iter().any(|log| log.id() == node && log.streams.is_empty());
         next.find(|node| !is_empty(*node)).map_or(Ok(()), |node| {
             Err(Failure::refused(format!(
@@ -110,7 +111,7 @@ impl Layout {
             let defined = definition.node(node).map(|of| &of.label);
             defined.or(joined.of_node(node).map(|of| &of.card.label)).filter(|of| !of.is_empty())
         };
-        let slots = self.log_servers.iter().map(|node| (seats.seat_of(*node), label(*node)));
+        let slots = self.log_servers.iter().map(|node| (seats.slot_of(*node), label(*node)));
         let spread = Placement::new(slots, self.replication);
         if spread.is_valid() {
             let mut configuration = seats.configuration().clone();
@@ -135,7 +136,7 @@ impl Layout {
 
     fn replace(&mut self, old: NodeId, new: NodeId) -> Result<(), Failure> {
         let membership = &mut self.membership;
-        let is_announced = membership.seats.heir(old) == Some(new);
+        let is_announced = membership.seats.replacement(old) == Some(new);
         if !is_announced {
             let is_free = self.standbys.contains(&new)
                 && !self.log_servers.contains(&new)
@@ -147,7 +148,7 @@ impl Layout {
                     self.log_servers
                 )));
             }
-            membership.give_seat(old, new);
+            membership.reassign_slot(old, new);
         }
         self.log_servers.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
         Ok(())
@@ -169,7 +170,7 @@ impl Layout {
             let (seats, configuration) =
                 (&self.membership.seats, self.membership.seats.configuration());
             let is_former = seats.has_moved(node)
-                || log.epoch() < configuration.obsolete_before(node, seats.seat_of(node));
+                || log.epoch() < configuration.obsolete_before(node, seats.slot_of(node));
             if !self.log_servers.contains(&node) && is_former {
                 continue;
             }
@@ -183,7 +184,7 @@ impl Layout {
             for (id, first) in &log.streams {
                 let (stream, holders) = (StreamId(*id), self.holders(StreamId(*id)));
                 let is_extra =
-                    self.has_extra_streams || configuration.will_hold(seats.seat_of(node), stream);
+                    self.has_extra_streams || configuration.will_hold(seats.slot_of(node), stream);
                 if !(holders.contains(&node) || (is_extra && may_have_extra)) {
                     return refuse(format!("{node} holds {stream}"));
                 }

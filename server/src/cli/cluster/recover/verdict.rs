@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use common::membership::Seat;
+use common::membership::SlotId;
 use common::register::{Generation, RegisterState};
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version};
 
@@ -159,7 +159,7 @@ impl Verdict {
             configuration.changed_in = self.epoch;
         }
         for node in &layout.doubtful {
-            configuration.note_rebuilt(Seat(node.0), self.epoch);
+            configuration.note_rebuilt(SlotId(node.0), self.epoch);
         }
         membership.seats.configure(configuration);
         RegisterState {

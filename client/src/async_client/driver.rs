@@ -1,0 +1,330 @@
+//! The task that runs the session: commands and events in, frames and answers out.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use common::message::Message;
+use common::transport::{CloseCode, Event as QuicEvent, QuicEndpoint};
+use common::wire::FRAME_BYTES_MAX;
+use common::{
+    Cx, Endpoint, Event, Incarnation, Knobs, NodeId, Output, Prng, Role, Time, Timer, WallTime,
+};
+use futures_util::StreamExt;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
+
+use super::links::{Heard, Links};
+use super::{COMMANDS_MAX, Command, ConnectOptions, Ended, Lane, Pull, Reply};
+use crate::handle::{Job, Jobs, Responder};
+use crate::session::{CallId, Session};
+
+/// Commands and events that are taken in one go.
+const TAKEN_MAX: usize = 256;
+/// How long the end waits for frames that are on their way.
+const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
+
+pub(super) struct Inputs {
+    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) ends: mpsc::UnboundedReceiver<Ended>,
+    pub(super) jobs: Jobs,
+    pub(super) events: mpsc::Receiver<QuicEvent>,
+}
+
+struct Driver {
+    session: Session,
+    links: Links,
+    knobs: Knobs,
+    rng: Prng,
+    started: Instant,
+    out: Vec<Output>,
+    alarm: Option<(Timer, Instant)>,
+    calls: BTreeMap<CallId, Reply>,
+    /// Those of them that wait for news as long as it takes.
+    pulls: BTreeSet<CallId>,
+    /// Calls of session handles. They do not keep a closing client open.
+    responders: BTreeMap<CallId, Responder>,
+    last_call: u64,
+    first: Option<oneshot::Sender<Result<(), String>>>,
+    is_closing: bool,
+    /// Whether the addresses that nodes tell are dialed.
+    discovers: bool,
+}
+
+fn entropy() -> u64 {
+    // The hasher's keys come from the system's random source.
+    RandomState::new().build_hasher().finish()
+}
+
+pub(super) async fn run(
+    endpoint: QuicEndpoint,
+    mut inputs: Inputs,
+    addresses: Vec<String>,
+    options: ConnectOptions,
+    first: oneshot::Sender<Result<(), String>>,
+) {
+    let node = NodeId(entropy() | 1 << 63);
+    let me = Endpoint { node, incarnation: Incarnation::ZERO, role: Role::Client };
+    let started = Instant::now();
+    let takes_told_names = options.tls.server_name.is_none();
+    let mut links = Links::new(node, addresses, takes_told_names, started);
+    links.learn(&options.known, started);
+    let mut driver = Driver {
+        session: Session::new(me),
+        links,
+        knobs: options.knobs,
+        rng: Prng::new(entropy()),
+        started,
+        out: Vec::new(),
+        alarm: None,
+        calls: BTreeMap::new(),
+        pulls: BTreeSet::new(),
+        responders: BTreeMap::new(),
+        last_call: 0,
+        first: Some(first),
+        is_closing: false,
+        discovers: options.discover,
+    };
+    driver.serve(&endpoint, &mut inputs, options.connect_timeout).await;
+    inputs.commands.close();
+    for connection in driver.links.connections() {
+        let _ =
+            connection.drain(CloseCode::SHUTDOWN, "the client is closing", DRAIN_DEADLINE).await;
+    }
+    endpoint.close(CloseCode::SHUTDOWN, "the client is closing");
+    endpoint.wait_idle(DRAIN_DEADLINE).await;
+}
+
+/// Bytes that may wait in each lane of a connection: all commits that may be under way, with their headers,
+/// and a frame of anything else. What finds no room is lost, and found missing only after a timeout.
+fn queue_bytes_max(knobs: &Knobs) -> usize {
+    let bytes = usize::try_from(knobs.proxy_bytes_max.saturating_mul(5) / 4).unwrap_or(usize::MAX);
+    bytes.saturating_add(FRAME_BYTES_MAX)
+}
+
+impl Driver {
+    async fn serve(&mut self, endpoint: &QuicEndpoint, inputs: &mut Inputs, patience: Duration) {
+        let mut commands = Vec::with_capacity(TAKEN_MAX);
+        let mut events = Vec::with_capacity(TAKEN_MAX);
+        let given_up = sleep(patience);
+        let sleeping = sleep(patience);
+        tokio::pin!(given_up, sleeping);
+        loop {
+            let now = Instant::now();
+            let dial_at = self.links.dial(endpoint, now);
+            let alarm_at = self.alarm.map(|(_, at)| at);
+            let wake = [dial_at, alarm_at].into_iter().flatten().min();
+            // Tokio's timers round up to a millisecond, and setting one can cost a system call.
+            let is_due = alarm_at.is_some_and(|at| at <= now);
+            if let Some(wake) = wake.filter(|wake| !is_due && sleeping.deadline() != (*wake).into())
+            {
+                sleeping.as_mut().reset(wake.into());
+            }
+            tokio::select! {
+                biased;
+                count = inputs.events.recv_many(&mut events, TAKEN_MAX) => {
+                    assert!(count > 0, "the endpoint outlives its events");
+                    events.drain(..).for_each(|event| self.handle_quic(event));
+                }
+                Some(ended) = inputs.ends.recv() => {
+                    // What was submitted to a lane before it was dropped is there already, and counts.
+                    if !self.is_closing {
+                        let taken = core::iter::from_fn(|| inputs.commands.try_recv().ok());
+                        taken.take(COMMANDS_MAX).for_each(|command| self.handle_command(command));
+                    }
+                    self.handle_ended(ended);
+                }
+                count = inputs.commands.recv_many(&mut commands, TAKEN_MAX), if !self.is_closing => {
+                    commands.drain(..).for_each(|command| self.handle_command(command));
+                    self.is_closing |= count == 0;
+                }
+                Some(job) = inputs.jobs.next() => {
+                    let more = core::iter::from_fn(|| inputs.jobs.try_recv().ok());
+                    [job].into_iter().chain(more.take(TAKEN_MAX)).for_each(|job| self.handle_job(job));
+                }
+                () = &mut given_up, if self.first.is_some() => {
+                    let first = self.first.take().expect("the branch's condition");
+                    // Nobody waits any more when the caller has dropped its future.
+                    let _ = first.send(Err(self.links.failures()));
+                    return;
+                }
+                () = core::future::ready(()), if is_due => {}
+                () = &mut sleeping, if wake.is_some() => self.handle_wake(),
+            }
+            // Whichever branch was taken: a steady flow of calls must not hold back a read version.
+            if is_due {
+                self.handle_wake();
+            }
+            self.answer();
+            if self.is_closing && self.is_idle() {
+                return;
+            }
+        }
+    }
+
+    /// Whether nobody waits for an answer any more, but for news.
+    fn is_idle(&self) -> bool {
+        self.calls.iter().all(|(call, reply)| reply.is_closed() || self.pulls.contains(call))
+    }
+
+    fn drive<R>(&mut self, act: impl FnOnce(&mut Session, &mut Cx<'_>) -> R) -> R {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut cx = Cx {
+            now: self.now(),
+            wall: WallTime(wall.as_micros() as u64),
+            knobs: &self.knobs,
+            rng: &mut self.rng,
+            me: self.session.me_at(NodeId::ZERO),
+            out: &mut self.out,
+        };
+        let result = act(&mut self.session, &mut cx);
+        self.carry_out();
+        result
+    }
+
+    fn now(&self) -> Time {
+        Time(self.started.elapsed().as_nanos() as u64)
+    }
+
+    fn carry_out(&mut self) {
+        for output in self.out.drain(..) {
+            match output {
+                Output::Send { to, epoch, message } => self.links.send(to, epoch, message),
+                Output::Arm { timer, at } => {
+                    self.alarm = Some((timer, self.started + Duration::from_nanos(at.0)));
+                }
+                Output::Disarm(_) => self.alarm = None,
+                Output::Note(_) | Output::Mark(_) => {}
+                Output::Disk(_) | Output::Register(_) | Output::Halt(_) => {
+                    unreachable!("a client has no disk, no register and no part in the cluster")
+                }
+            }
+        }
+    }
+
+    fn answer(&mut self) {
+        for done in self.session.drain() {
+            self.pulls.remove(&done.call);
+            if let Some(reply) = self.calls.remove(&done.call) {
+                // Whoever has dropped its future does not want to know.
+                let _ = reply.send(done.result);
+            } else if let Some(responder) = self.responders.remove(&done.call) {
+                responder.respond(done.result);
+            }
+        }
+    }
+
+    fn handle_wake(&mut self) {
+        if let Some((timer, at)) = self.alarm
+            && at <= Instant::now()
+        {
+            self.alarm = None;
+            self.drive(|session, cx| session.step(cx, Event::Timer(timer)));
+        }
+    }
+
+    fn handle_quic(&mut self, event: QuicEvent) {
+        let now = Instant::now();
+        match event {
+            QuicEvent::Dialed { token, outcome } => {
+                if let Ok(connection) = &outcome {
+                    connection.limit_queues(queue_bytes_max(&self.knobs));
+                }
+                let outcome = outcome.map_err(|error| error.to_string());
+                self.links.handle_dialled(token, outcome, now, &mut self.rng);
+            }
+            QuicEvent::Closed { connection, reason } => {
+                let reason = reason.to_string();
+                let gone = self.links.handle_closed(connection, reason, now, &mut self.rng);
+                if let Some(peer) = gone {
+                    self.drive(|session, cx| session.step(cx, Event::PeerDown(peer)));
+                }
+            }
+            QuicEvent::Frames(inbound) => {
+                let id = inbound.connection;
+                for frame in inbound.into_frames() {
+                    match self.links.handle_frame(id, &frame) {
+                        Heard::Nothing => {}
+                        Heard::Linked(peer, me) => {
+                            self.drive(|session, cx| session.connected(cx, peer, me));
+                        }
+                        Heard::Message(envelope) => self.handle_message(envelope),
+                    }
+                }
+            }
+            QuicEvent::Opened(_) | QuicEvent::Refused { .. } => {}
+        }
+    }
+
+    fn handle_message(&mut self, envelope: common::wire::Envelope) {
+        let common::wire::Envelope { from, epoch, message, .. } = envelope;
+        let is_view = matches!(message, Message::ClusterView(_));
+        if let Message::ClusterView(view) = &message
+            && self.discovers
+        {
+            self.links.learn(&view.addresses, Instant::now());
+        }
+        self.drive(|session, cx| session.step(cx, Event::Message { from, epoch, message }));
+        if is_view && let Some(first) = self.first.take() {
+            // Nobody waits any more when the caller has dropped its future.
+            let _ = first.send(Ok(()));
+        }
+    }
+
+    fn handle_ended(&mut self, ended: Ended) {
+        match ended {
+            Ended::Lane(lane) => self.session.close_lane(lane),
+            Ended::Puller(puller) => self.drive(|session, cx| session.close_puller(cx, puller)),
+        }
+    }
+
+    fn handle_job(&mut self, job: Job) {
+        self.last_call += 1;
+        let call = CallId(self.last_call);
+        if let Some(responder) = self.drive(|session, cx| job.run(session, cx, call)) {
+            self.responders.insert(call, responder);
+        }
+    }
+
+    fn handle_command(&mut self, command: Command) {
+        self.last_call += 1;
+        let call = CallId(self.last_call);
+        match command {
+            Command::Commit(transaction, lane, reply) => {
+                self.calls.insert(call, reply);
+                self.drive(|session, cx| match lane {
+                    Some(lane) => session.commit_ordered(cx, call, lane, *transaction),
+                    None => session.commit(cx, call, *transaction),
+                });
+            }
+            Command::ReadVersion(reply) => {
+                self.calls.insert(call, reply);
+                self.drive(|session, cx| session.read_version_shared(cx, call));
+            }
+            Command::Call(start, reply) => {
+                self.calls.insert(call, reply);
+                self.drive(|session, cx| start(session, cx, call));
+            }
+            Command::Pull(puller, want, reply) => {
+                self.calls.insert(call, reply);
+                self.pulls.insert(call);
+                self.drive(|session, cx| session.pull(cx, call, puller, want));
+            }
+            Command::RaisePull(puller, want) => {
+                self.drive(|session, cx| session.raise_pull(cx, puller, want));
+            }
+            Command::OpenPuller(from, client, reply) => {
+                let opened = self.drive(|session, cx| session.open_puller(cx, *from));
+                // Nobody waits any more when the caller has dropped its future.
+                let _ = reply.send(opened.map(|puller| Pull::new(client, puller)));
+            }
+            Command::OpenLane(client, reply) => {
+                let opened = self.session.open_lane();
+                // As above.
+                let _ = reply.send(opened.map(|lane| Lane { client, lane }));
+            }
+            Command::Close => self.is_closing = true,
+        }
+    }
+}

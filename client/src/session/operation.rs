@@ -1,0 +1,306 @@
+//! Errands: calls that take several questions one after another.
+//!
+//! ```text
+//!  trim      for each log server that holds the stream: Trim           all must have it persisted (I13)
+//!            a floor that allows it is committed before: see `retention`
+//!  locate    one of the log servers that hold the stream: Locate
+//!  describe  for each log server that holds some of the streams: wait for a version, then Describe
+//!  catalog   ReadVersion, follow the catalog through it, then look, or define and commit
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use common::message::{Located, Message, Place, StreamState};
+use common::{Backoff, Code, Cx, Endpoint, NodeId, Refusal, StreamId, Time, Version};
+
+use super::request::{Ask, Reply, unexpected};
+use super::retention::Enforced;
+use super::{Answer, CallId, Item, Key, Owner, Session, Task, TrimState};
+use crate::Error;
+
+/// A call in several steps.
+#[derive(Clone, Debug)]
+pub(super) struct Operation {
+    pub(super) call: CallId,
+    pub(super) work: Work,
+    pub(super) deadline: Time,
+    pub(super) backoff: Backoff,
+    /// The question that is open, or the commit.
+    pub(super) is_asking: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Work {
+    Trim(TrimWork),
+    Locate { stream: StreamId, place: Place },
+    Retention(Box<super::retention::RetentionWork>),
+    Describe { streams: Vec<StreamId>, known: BTreeMap<StreamId, StreamState>, wait: VersionWait },
+    Catalog(super::catalog::CatalogWork),
+}
+
+/// A log server describes what it knows to be committed, which can lag an acknowledgement.
+#[derive(Clone, Debug)]
+pub(super) struct VersionWait {
+    version: Version,
+    asked: Option<Endpoint>,
+    /// The log server that has just reported `version`.
+    reached: Option<Endpoint>,
+}
+
+impl VersionWait {
+    /// A pull of no streams, unless `at` is ready to describe.
+    fn request(&mut self, cx: &Cx<'_>, at: Endpoint) -> Option<Ask> {
+        self.asked = Some(at);
+        (self.version > Version::ZERO && self.reached.take() != Some(at)).then(|| Ask::Pull {
+            at,
+            streams: Vec::new(),
+            // A read version may be uncommitted, and a pull that times out reports `after` as progress (I11).
+            after: Version::ZERO,
+            bytes_max: 1,
+            wait_ms: cx.knobs.retransmit_ms,
+            want: self.version,
+            filter: Arc::default(),
+        })
+    }
+}
+
+/// A trim on its way to the log servers that hold the stream.
+#[derive(Clone, Debug)]
+pub(super) struct TrimWork {
+    stream: StreamId,
+    /// At most a floor that is committed (I13); of the retention ledger, what no entry needs.
+    through: Version,
+    done: BTreeMap<NodeId, TrimState>,
+    at: NodeId,
+    /// What to answer, if not the trim.
+    enforced: Option<Enforced>,
+}
+
+impl TrimWork {
+    pub(super) const fn new(
+        stream: StreamId,
+        through: Version,
+        enforced: Option<Enforced>,
+    ) -> Self {
+        Self { stream, through, done: BTreeMap::new(), at: NodeId::ZERO, enforced }
+    }
+}
+
+impl Operation {
+    pub(super) fn new(call: CallId, work: Work) -> Self {
+        let backoff = Backoff::default();
+        Self { call, work, deadline: Time::ZERO, backoff, is_asking: false }
+    }
+
+    pub(super) fn describe(call: CallId, streams: Vec<StreamId>, version: Version) -> Self {
+        let wait = VersionWait { version, asked: None, reached: None };
+        Self::new(call, Work::Describe { streams, known: BTreeMap::new(), wait })
+    }
+}
+
+impl Session {
+    /// Trims the audit stream. It has no cursors and no floor, so this needs no commit.
+    pub fn trim_audit(&mut self, cx: &mut Cx<'_>, call: CallId, through: Version) {
+        let work = Work::Trim(TrimWork::new(StreamId::AUDIT, through, None));
+        self.submit(cx, call, Task::Operation(Operation::new(call, work)));
+    }
+
+    pub(super) fn start_operation(
+        &mut self,
+        cx: &mut Cx<'_>,
+        operation: Operation,
+        deadline: Time,
+    ) {
+        let key = self.key();
+        if let Work::Describe { streams, .. } = &operation.work
+            && streams.len() as u64 > cx.knobs.pull_streams_max
+        {
+            let detail = format!(
+                "the request names {} streams; pull_streams_max is {}",
+                streams.len(),
+                cx.knobs.pull_streams_max
+            );
+            return self.complete(operation.call, Err(Error::new(Code::LimitExceeded, detail)));
+        }
+        self.operations.insert(key, Operation { deadline, ..operation });
+        self.alarms.set(Item::Operation(key), deadline);
+        self.ready.insert(Item::Operation(key));
+    }
+
+    /// Takes the next step; `false` when nobody can be asked now.
+    pub(super) fn place_operation(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
+        let Some(operation) = self.operations.get(&key) else { return true };
+        if operation.is_asking {
+            return true;
+        }
+        match &operation.work {
+            Work::Trim(_) => self.place_trim(cx, key),
+            Work::Locate { .. } => self.place_locate(cx, key),
+            Work::Retention(_) => self.place_retention(cx, key),
+            Work::Describe { .. } => self.place_describe(cx, key),
+            Work::Catalog(_) => self.place_catalog(cx, key),
+        }
+    }
+
+    fn place_trim(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
+        let Some(Operation { work: Work::Trim(work), deadline, is_asking, .. }) =
+            self.operations.get_mut(&key)
+        else {
+            panic!("{key:?} is no trim");
+        };
+        let TrimWork { stream, through, done, at, enforced } = work;
+        let (holders, holder_count) =
+            (self.cluster.holders(*stream), self.cluster.holder_count(*stream));
+        let next = holders.iter().find(|holder| !done.contains_key(&holder.node)).copied();
+        if let Some(next) = next {
+            (*at, *is_asking) = (next.node, true);
+            let ask = Ask::Trim { at: next, stream: *stream, through: *through };
+            let deadline = Some(*deadline);
+            self.ask(cx, Owner::Operation(key), ask, deadline);
+            return true;
+        }
+        // All that can be asked have it; those that can't, must.
+        if holders.is_empty() || holders.len() < holder_count {
+            return false;
+        }
+        let persisted = done.values().map(|state| state.through).min();
+        let first_offset = done.values().map(|state| state.first_offset).min();
+        let state = TrimState {
+            through: persisted.expect("a holder has answered"),
+            first_offset: first_offset.expect("a holder has answered"),
+        };
+        let (stream, through) = (*stream, *through);
+        let answer = enforced.take().map_or(Answer::Trimmed(state), Answer::Enforced);
+        self.note_trimmed(stream, through.min(state.through));
+        self.finish_operation(key, Ok(answer));
+        true
+    }
+
+    fn place_locate(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
+        let Some(Operation { work: Work::Locate { stream, place }, deadline, is_asking, .. }) =
+            self.operations.get_mut(&key)
+        else {
+            panic!("{key:?} locates nothing");
+        };
+        let Some(at) = self.cluster.holders(*stream).first().copied() else { return false };
+        *is_asking = true;
+        let (ask, deadline) = (Ask::Locate { at, stream: *stream, place: *place }, *deadline);
+        self.ask(cx, Owner::Operation(key), ask, Some(deadline));
+        true
+    }
+
+    fn place_describe(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
+        let Some(Operation {
+            work: Work::Describe { streams, known, wait },
+            deadline,
+            is_asking,
+            ..
+        }) = self.operations.get_mut(&key)
+        else {
+            panic!("{key:?} is no description");
+        };
+        let missing: BTreeSet<StreamId> =
+            streams.iter().copied().filter(|stream| !known.contains_key(stream)).collect();
+        let Some(first) = missing.first() else {
+            let states = streams.iter().map(|stream| known[stream]).collect();
+            self.finish_operation(key, Ok(Answer::Described(states)));
+            return true;
+        };
+        let Some(at) = self.cluster.holders(*first).first().copied() else { return false };
+        let ask = wait.request(cx, at).unwrap_or_else(|| {
+            let is_held = |stream: &StreamId| self.cluster.holders(*stream).contains(&at);
+            Ask::Describe { at, streams: missing.into_iter().filter(is_held).collect() }
+        });
+        *is_asking = true;
+        let deadline = Some(*deadline);
+        self.ask(cx, Owner::Operation(key), ask, deadline);
+        true
+    }
+
+    pub(super) fn handle_operation_told(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
+        let Some(operation) = self.operations.get_mut(&key) else { return };
+        operation.is_asking = false;
+        match (&mut operation.work, reply) {
+            (_, Reply::Lost | Reply::Late) => return self.retry_operation(cx, key),
+            (Work::Trim(work), Reply::Message(Message::Trimmed(trimmed))) => {
+                let (through, first_offset) = (trimmed.through, trimmed.first_offset);
+                work.done.insert(work.at, TrimState { through, first_offset });
+            }
+            (Work::Locate { .. }, Reply::Message(Message::Located(located))) => {
+                let Located { through, next_offset, .. } = located;
+                return self.finish_operation(key, Ok(Answer::Located { through, next_offset }));
+            }
+            (Work::Retention(_), Reply::Message(Message::ReadVersionReply(reply))) => {
+                self.handle_ledger_read_version(key, reply.version);
+            }
+            (Work::Retention(work), Reply::Message(Message::Located(located))) => {
+                work.located.push(located.through);
+            }
+            (Work::Retention(_), Reply::Message(Message::Described(described))) => {
+                let [state] = described.streams[..] else {
+                    let detail = "expected a description of exactly the retention stream";
+                    return self.finish_operation(key, Err(Error::new(Code::Internal, detail)));
+                };
+                self.handle_ledger_described(&state);
+            }
+            (Work::Describe { wait, .. }, Reply::Message(Message::Pulled(pulled))) => {
+                if pulled.through < wait.version {
+                    return self.retry_operation(cx, key);
+                }
+                wait.reached = wait.asked;
+            }
+            (Work::Describe { known, .. }, Reply::Message(Message::Described(described))) => {
+                known.extend(described.streams.iter().map(|state| (state.stream, *state)));
+            }
+            (Work::Catalog(work), Reply::Message(Message::ReadVersionReply(reply))) => {
+                work.read_version = Some(reply.version);
+            }
+            (_, reply) => return self.finish_operation(key, Err(unexpected(reply))),
+        }
+        self.ready.insert(Item::Operation(key));
+    }
+
+    pub(super) fn retry_operation(&mut self, cx: &mut Cx<'_>, key: Key) {
+        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        let wait = operation.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
+        self.alarms.set(Item::Operation(key), cx.now.plus(wait).min(operation.deadline));
+    }
+
+    pub(super) fn handle_operation_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
+        let Some(operation) = self.operations.get(&key) else { return };
+        // A definition that is being committed is waited for: its outcome must be known.
+        let is_committing = match &operation.work {
+            Work::Catalog(work) => work.is_committing,
+            Work::Retention(work) => work.is_committing,
+            Work::Trim(_) | Work::Locate { .. } | Work::Describe { .. } => false,
+        };
+        if operation.deadline <= cx.now && !is_committing {
+            let ms = cx.knobs.client_timeout_ms;
+            let detail = format!("the operation did not finish within client_timeout_ms ({ms})");
+            let mut refusal = Refusal::new(Code::TimedOut, detail);
+            // A trim that timed out may have taken effect, which its code must keep saying.
+            if matches!(operation.work, Work::Catalog(_)) {
+                refusal = self.cluster.explain(refusal);
+            }
+            return self.finish_operation(key, Err(refusal.into()));
+        }
+        if operation.deadline > cx.now {
+            self.alarms.set(Item::Operation(key), operation.deadline);
+        }
+        self.ready.insert(Item::Operation(key));
+    }
+
+    pub(super) fn finish_operation(&mut self, key: Key, result: Result<Answer, Error>) {
+        let operation = self.operations.remove(&key).expect("an errand ends once");
+        self.alarms.clear(Item::Operation(key));
+        let open: Vec<Key> = self
+            .requests
+            .iter()
+            .filter(|(_, request)| request.owner() == Owner::Operation(key))
+            .map(|(request, _)| *request)
+            .collect();
+        open.into_iter().for_each(|request| drop(self.forget_request(request)));
+        self.complete(operation.call, result);
+    }
+}

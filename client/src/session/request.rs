@@ -1,0 +1,500 @@
+//! One request to one role, asked until it is answered.
+//!
+//! ```text
+//!  ask --> ready --place--> sent --answer--> owner
+//!            ^                |-- refused for a while: wait, another target
+//!            |                |-- no answer: send again, then another target
+//!            `-- woken -------'-- deadline: TimedOut to the owner
+//! ```
+//!
+//! Every question can be asked twice without harm. A question to *one* log server goes back to its owner when
+//! that server is gone ([`Reply::Lost`]) or takes too long ([`Reply::Late`]), since only the owner can choose
+//! another.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use common::configuration::Reconfiguration;
+use common::joined::NodeCard;
+use common::membership::MemberChange;
+use common::message::{
+    ChangeMember, Configure, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
+    ReadVersionRequest, Status, Trim,
+};
+use common::{
+    Backoff, Code, Cx, Endpoint, Epoch, Filter, IdempotencyId, NodeId, Refusal, RequestId, Role,
+    StreamId, Time, Version,
+};
+
+use super::{Answer, Item, Key, Owner, PATIENCE_DOUBLINGS_MAX, Session, patience_ms};
+
+/// The response limit of a pull that is sent again only to ask for a watermark.
+const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
+
+/// Between two candidates that are asked whether they lead.
+const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
+/// A lookup of an id gives up after so many replies of damaged replicas.
+const DAMAGED_REPLIES_MAX: u32 = 8;
+
+/// What to ask.
+#[derive(Clone, Debug)]
+pub(super) enum Ask {
+    ReadVersion,
+    Cluster,
+    Status,
+    /// Whoever leads.
+    Join(Box<NodeCard>),
+    /// Whoever leads.
+    ChangeMember {
+        node: NodeId,
+        change: MemberChange,
+    },
+    /// Whoever leads.
+    Configure(Box<Reconfiguration>),
+    /// Any log server that holds the ids.
+    FindId {
+        id: IdempotencyId,
+        at_least: Version,
+    },
+    Trim {
+        at: Endpoint,
+        stream: StreamId,
+        through: Version,
+    },
+    Describe {
+        at: Endpoint,
+        streams: Vec<StreamId>,
+    },
+    Locate {
+        at: Endpoint,
+        stream: StreamId,
+        place: Place,
+    },
+    Pull {
+        at: Endpoint,
+        streams: Vec<StreamId>,
+        after: Version,
+        bytes_max: u64,
+        wait_ms: u64,
+        want: Version,
+        filter: Arc<Filter>,
+    },
+}
+
+impl Ask {
+    const fn fixed_target(&self) -> Option<Endpoint> {
+        match self {
+            Self::Trim { at, .. }
+            | Self::Describe { at, .. }
+            | Self::Locate { at, .. }
+            | Self::Pull { at, .. } => Some(*at),
+            _ => None,
+        }
+    }
+
+    /// How long the receiver may wait by request.
+    const fn wait_ms(&self) -> u64 {
+        match self {
+            Self::Pull { wait_ms, .. } => *wait_ms,
+            _ => 0,
+        }
+    }
+
+    fn message(&self, request: RequestId) -> Message {
+        let clamp = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        match self {
+            Self::ReadVersion => ReadVersionRequest { request }.into(),
+            Self::Cluster => FindCluster { request }.into(),
+            Self::Status => Status { request }.into(),
+            Self::Join(card) => Join { request, card: (**card).clone() }.into(),
+            Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),
+            Self::ChangeMember { node, change } => {
+                ChangeMember { request, node: *node, change: *change }.into()
+            }
+            Self::FindId { id, at_least } => {
+                FindId { request, id: *id, at_least: *at_least }.into()
+            }
+            Self::Trim { stream, through, .. } => {
+                Trim { request, stream: *stream, through: *through }.into()
+            }
+            Self::Locate { stream, place, .. } => {
+                Locate { request, stream: *stream, place: *place }.into()
+            }
+            Self::Describe { streams, .. } => Describe { request, streams: streams.clone() }.into(),
+            Self::Pull { streams, after, bytes_max, wait_ms, want, filter, .. } => Pull {
+                request,
+                streams: streams.clone(),
+                after: *after,
+                bytes_max: clamp(*bytes_max),
+                wait_ms: clamp(*wait_ms),
+                want: *want,
+                filter: (**filter).clone(),
+            }
+            .into(),
+        }
+    }
+}
+
+/// What came of a question.
+#[derive(Clone, Debug)]
+pub(super) enum Reply {
+    Message(Message),
+    Refused(Refusal),
+    /// The log server that was asked is not there any more, or can't answer now.
+    Lost,
+    /// It has not answered in time.
+    Late,
+}
+
+/// A question on its way.
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    owner: Owner,
+    ask: Ask,
+    number: RequestId,
+    target: Option<Endpoint>,
+    first_sent: Time,
+    wait: Duration,
+    backoff: Backoff,
+    /// Which of the possible targets is next.
+    rotation: usize,
+    /// Replies of log servers that could not read some idempotency ids.
+    damage_count: u32,
+    /// How often a target did not answer in time.
+    timeouts: u32,
+    /// A large answer has been announced: it comes, is refused after all, or the connection ends. To ask for
+    /// another copy would only make a slow link slower.
+    is_announced: bool,
+    deadline: Option<Time>,
+}
+
+impl Request {
+    pub(super) const fn owner(&self) -> Owner {
+        self.owner
+    }
+
+    /// How long one target may take, with the time that it may wait by request.
+    fn patience(&self, cx: &Cx<'_>) -> Duration {
+        let timeouts = if self.is_announced { PATIENCE_DOUBLINGS_MAX } else { self.timeouts };
+        Duration::from_millis(patience_ms(cx, timeouts) + self.ask.wait_ms())
+    }
+
+    const fn renew_patience(&mut self, cx: &Cx<'_>) {
+        self.first_sent = cx.now;
+        self.wait = Duration::from_millis(cx.knobs.retransmit_ms);
+    }
+
+    /// When it is sent again, or given up, if no answer comes.
+    fn wake(&self, cx: &Cx<'_>) -> Time {
+        let wake = if self.is_announced {
+            self.first_sent.plus(self.patience(cx))
+        } else {
+            cx.now.plus(self.wait + Duration::from_millis(self.ask.wait_ms()))
+        };
+        self.deadline.map_or(wake, |deadline| wake.min(deadline))
+    }
+}
+
+impl Session {
+    pub(super) fn ask(
+        &mut self,
+        cx: &mut Cx<'_>,
+        owner: Owner,
+        ask: Ask,
+        deadline: Option<Time>,
+    ) -> Key {
+        let (key, number) = (self.key(), self.number_request());
+        self.asked.insert(number, key);
+        self.requests.insert(
+            key,
+            Request {
+                owner,
+                ask,
+                number,
+                target: None,
+                first_sent: cx.now,
+                wait: Duration::ZERO,
+                backoff: Backoff::default(),
+                rotation: 0,
+                damage_count: 0,
+                timeouts: 0,
+                is_announced: false,
+                deadline,
+            },
+        );
+        self.ready.insert(Item::Request(key));
+        if let Some(deadline) = deadline {
+            self.alarms.set(Item::Request(key), deadline);
+        }
+        key
+    }
+
+    /// A pull that waits will be content with a progress mark through `version`: it is asked again under its
+    /// number, so that it keeps its place.
+    pub(super) fn raise_want(&mut self, key: Key, version: Version) {
+        let request = self.requests.get_mut(&key).expect("it waits for an answer");
+        let Ask::Pull { want, bytes_max, .. } = &mut request.ask else {
+            panic!("{request:?} wants nothing")
+        };
+        if *want >= version {
+            return;
+        }
+        *want = version;
+        // If the server has records, its response is already on the way, and this request gets them again.
+        if request.target.take().is_some() {
+            *bytes_max = REPEATED_PULL_BYTES_MAX.min(*bytes_max);
+        }
+        self.ready.insert(Item::Request(key));
+    }
+
+    /// The answers before this one took too long so often, in a row: it gets more time.
+    pub(super) fn lengthen_patience(&mut self, key: Key, timeouts: u32) {
+        let request = self.requests.get_mut(&key).expect("the caller has just asked it");
+        request.timeouts = timeouts;
+    }
+
+    /// Its answer is on its way.
+    pub(super) fn await_announced(&mut self, cx: &Cx<'_>, key: Key) {
+        let request = self.requests.get_mut(&key).expect("the caller has looked it up");
+        request.is_announced = true;
+        request.renew_patience(cx);
+        self.alarms.set(Item::Request(key), request.wake(cx));
+    }
+
+    /// Forgets a question; an answer passes by.
+    pub(super) fn forget_request(&mut self, key: Key) -> Option<Request> {
+        let request = self.requests.remove(&key)?;
+        self.asked.remove(&request.number);
+        self.alarms.clear(Item::Request(key));
+        self.ready.remove(&Item::Request(key));
+        Some(request)
+    }
+
+    /// Forgets a pull, and lets the log server know that keeps it until there is news.
+    pub(super) fn withdraw_pull(&mut self, cx: &mut Cx<'_>, key: Key) {
+        let Some(Request { mut ask, number, target, .. }) = self.forget_request(key) else {
+            return;
+        };
+        let Ask::Pull { streams, bytes_max, .. } = &mut ask else { panic!("{ask:?} is no pull") };
+        (*streams, *bytes_max) = (Vec::new(), 0);
+        if let Some(target) = target.filter(|target| self.cluster.reaches(*target)) {
+            cx.send(target, Epoch::ZERO, ask.message(number));
+        }
+    }
+
+    pub(super) fn place_request(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
+        let Some(request) = self.requests.get(&key) else { return true };
+        let target = match &request.ask {
+            Ask::ReadVersion => self.cluster.pick_proxy(cx.rng),
+            Ask::Cluster | Ask::Status => self.cluster.any_node(cx.rng),
+            Ask::ChangeMember { .. } | Ask::Configure(_) | Ask::Join(_) => {
+                self.cluster.nth_node(request.rotation).map(|node| node.with_role(Role::Leader))
+            }
+            Ask::FindId { .. } => {
+                let holders = self.cluster.holders(StreamId::IDS);
+                let place = request.rotation % holders.len().max(1);
+                holders.get(place).copied()
+            }
+            fixed => fixed.fixed_target().filter(|at| self.cluster.reaches(*at)),
+        };
+        let Some(target) = target else {
+            if request.ask.fixed_target().is_some() {
+                self.deliver(cx, key, Reply::Lost);
+                return true;
+            }
+            if let Some(deadline) = request.deadline {
+                self.alarms.set(Item::Request(key), deadline);
+            }
+            return false;
+        };
+        self.send_request(cx, key, target);
+        true
+    }
+
+    fn send_request(&mut self, cx: &mut Cx<'_>, key: Key, target: Endpoint) {
+        let request = self.requests.get_mut(&key).expect("the caller has looked it up");
+        if request.target != Some(target) {
+            request.target = Some(target);
+            request.renew_patience(cx);
+        } else {
+            request.wait *= 2;
+        }
+        let wake = request.wake(cx);
+        // A trim must reach all that hold the stream in the epoch that serves: who knows an older one is
+        // told.
+        let epoch = match request.ask {
+            Ask::Trim { .. } => self.cluster.epoch(),
+            _ => Epoch::ZERO,
+        };
+        cx.send(target, epoch, request.ask.message(request.number));
+        self.alarms.set(Item::Request(key), wake);
+    }
+
+    /// From now on a question waits as if it had just been sent.
+    pub(super) fn renew_patience(&mut self, cx: &Cx<'_>, key: Key) {
+        let request = self.requests.get_mut(&key).expect("the caller has just asked it");
+        if request.target.is_some() {
+            request.renew_patience(cx);
+            self.alarms.set(Item::Request(key), request.wake(cx));
+        }
+    }
+
+    pub(super) fn handle_request_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
+        let Some(request) = self.requests.get_mut(&key) else { return };
+        if request.deadline.is_some_and(|deadline| deadline <= cx.now) {
+            let ms = cx.knobs.client_timeout_ms;
+            let detail = format!("no response within client_timeout_ms ({ms})");
+            let mut refusal = Refusal::new(Code::TimedOut, detail);
+            if matches!(request.ask, Ask::ReadVersion) {
+                refusal = self.cluster.explain(refusal);
+            }
+            return self.deliver(cx, key, Reply::Refused(refusal));
+        }
+        let given_up = request.patience(cx);
+        if request.target.is_some() && cx.now.since(request.first_sent) >= given_up {
+            request.timeouts += 1;
+            if request.ask.fixed_target().is_some() {
+                return self.deliver(cx, key, Reply::Late);
+            }
+            return self.retarget(cx, key, Duration::ZERO, true);
+        }
+        self.ready.insert(Item::Request(key));
+    }
+
+    /// The proxies of the last epoch have ended without a response, even where a new one has their address.
+    /// Requests that they refused need not wait out their backoff either.
+    pub(super) fn repeat_read_versions(&mut self, cx: &mut Cx<'_>) {
+        let is_lost = |of: &Request| matches!(of.ask, Ask::ReadVersion);
+        let lost = self.requests.iter().filter(|(_, request)| is_lost(request));
+        for key in lost.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.retarget(cx, key, Duration::ZERO, false);
+        }
+    }
+
+    /// The target is of no use: another one, after a while.
+    fn retarget(&mut self, cx: &mut Cx<'_>, key: Key, wait: Duration, is_suspect: bool) {
+        let request = self.requests.get_mut(&key).expect("the caller has looked it up");
+        if request.ask.fixed_target().is_some() {
+            return self.deliver(cx, key, Reply::Lost);
+        }
+        request.rotation = request.rotation.wrapping_add(1);
+        // A late answer to the old number would be as good, but a read version must not be older than
+        // its target's epoch: ask under a new one.
+        let (old, target) = (request.number, request.target.take());
+        self.asked.remove(&old);
+        let number = self.number_request();
+        self.asked.insert(number, key);
+        let request = self.requests.get_mut(&key).expect("still there");
+        request.number = number;
+        let mut wake = cx.now.plus(wait);
+        if let Some(deadline) = request.deadline {
+            wake = wake.min(deadline);
+        }
+        let is_for_proxy = matches!(request.ask, Ask::ReadVersion);
+        if let Some(proxy) = target.filter(|_| is_for_proxy && is_suspect) {
+            self.suspect(proxy);
+        }
+        self.alarms.set(Item::Request(key), wake);
+    }
+
+    /// Whether somebody waits for the answer of this number.
+    pub(super) fn asks(&self, number: RequestId) -> bool {
+        self.asked.contains_key(&number)
+    }
+
+    /// Who waits for the answer of this number, and under which key.
+    pub(super) fn asker(&self, number: RequestId) -> Option<(Key, Owner)> {
+        let key = self.asked.get(&number)?;
+        Some((*key, self.requests[key].owner))
+    }
+
+    pub(super) fn handle_answer(&mut self, cx: &mut Cx<'_>, number: RequestId, message: Message) {
+        let Some(key) = self.asked.get(&number).copied() else { return };
+        let Message::Refused(refused) = message else {
+            return self.deliver(cx, key, Reply::Message(message));
+        };
+        let refusal = refused.refusal;
+        let passes = self.cluster.note_refusal(&refusal) || refusal.code() == Code::Overloaded;
+        let request = self.requests.get_mut(&key).expect("numbers lead to questions");
+        // Another replica may have the ids that this one could not read.
+        let lacks_ids =
+            matches!(request.ask, Ask::FindId { .. }) && refusal.code() == Code::Corrupt;
+        request.damage_count += u32::from(lacks_ids);
+        if !(passes || (lacks_ids && request.damage_count < DAMAGED_REPLIES_MAX)) {
+            return self.deliver(cx, key, Reply::Refused(refusal));
+        }
+        if matches!(request.ask, Ask::ChangeMember { .. } | Ask::Configure(_) | Ask::Join(_)) {
+            if refusal.code() == Code::NotHere {
+                return self.retarget(cx, key, ELSEWHERE_WAIT, false);
+            }
+            // The leader recovers: it is asked again, and not the node after it.
+            request.rotation = request.rotation.wrapping_sub(1);
+        }
+        let wait = request.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
+        let wait = wait.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
+        self.retarget(cx, key, wait, refusal.code() != Code::Overloaded);
+    }
+
+    /// Ends a question and gives its owner what came of it.
+    fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
+        let Request { owner, .. } = self.forget_request(key).expect("a question is answered once");
+        if let Reply::Message(Message::ReadVersionReply(reply)) = &reply {
+            self.cluster.replica_shortage = None;
+            self.saw(reply.version, cx.now);
+        }
+        match owner {
+            Owner::Call(call) => {
+                let result = match reply {
+                    Reply::Message(Message::ReadVersionReply(reply)) => {
+                        Ok(Answer::ReadVersion(reply.version))
+                    }
+                    Reply::Message(Message::ClusterView(view)) => Ok(Answer::Cluster(*view)),
+                    Reply::Message(Message::Joined(joined)) => Ok(Answer::Joined(joined.node)),
+                    Reply::Message(Message::MemberChanged(_)) => Ok(Answer::MemberChanged),
+                    Reply::Message(Message::StatusReply(reply)) => Ok(Answer::Status(reply.json)),
+                    other => Err(unexpected(other)),
+                };
+                self.complete(call, result);
+            }
+            Owner::Commit(key) => self.handle_commit_told(cx, key, reply),
+            Owner::Operation(key) => self.handle_operation_told(cx, key, reply),
+            Owner::Puller(puller, group) => self.handle_pulled(cx, puller, group, key, reply),
+            Owner::Floor => self.handle_floor(cx, reply),
+        }
+    }
+
+    /// Questions whose target is gone are asked elsewhere.
+    pub(super) fn reroute(&mut self, cx: &mut Cx<'_>) {
+        let cut: Vec<Key> = self
+            .requests
+            .iter()
+            .filter(|(_, request)| match request.target {
+                Some(target) => {
+                    let is_proxy = matches!(request.ask, Ask::ReadVersion);
+                    !self.cluster.reaches(target) || (is_proxy && !self.cluster.serves(target))
+                }
+                None => false,
+            })
+            .map(|(key, _)| *key)
+            .collect();
+        for key in cut {
+            if self.requests.contains_key(&key) {
+                self.retarget(cx, key, Duration::ZERO, false);
+            }
+        }
+        self.reroute_pullers(cx);
+    }
+}
+
+/// The error for a reply that says no, or that does not fit the question.
+pub(super) fn unexpected(reply: Reply) -> crate::Error {
+    match reply {
+        Reply::Refused(refusal) => refusal.into(),
+        Reply::Lost => crate::Error::new(Code::TimedOut, "the connection to the server was lost"),
+        Reply::Late => crate::Error::new(Code::TimedOut, "the server did not respond in time"),
+        Reply::Message(message) => {
+            let detail = format!("unexpected response {}", message.name());
+            crate::Error::new(Code::Internal, detail)
+        }
+    }
+}

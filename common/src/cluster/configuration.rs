@@ -1,0 +1,279 @@
+//! The part of a cluster's configuration that can change while it serves. The register keeps it, and each
+//! epoch's plan repeats it.
+//!
+//! A log is written in version order, so a log server cannot add the history of a stream to the log that it
+//! has. A [`PlacementChange`] therefore *prepares* every slot that gains streams: its log is built from
+//! nothing, with the streams of both placements. Clients see only the old placement until an epoch switches.
+//!
+//! ```text
+//! new log server        copies its future streams ------------------------.
+//! existing, gains       absent: rebuilds its log, returns (one at a time) --+--> switch --> logs drop the
+//! existing, gains none  serves throughout --------------------------------'               streams they lost
+//! ```
+//!
+//! # Invariants
+//! - I18: a log server answers for a stream only if its log has held the stream without a gap. A log whose
+//!   last epoch is below [`Configuration::obsolete_before`] is discarded before it catches up.
+
+use bytes::Bytes;
+use rkyv::rancor::{Error, Source};
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::membership::SlotId;
+use crate::placement::{Placement, Slot};
+use crate::{Endpoint, Epoch, NodeId, StreamId};
+
+/// Proxies of an epoch, and resolvers.
+pub const ROLE_COUNT_MAX: u8 = 64;
+
+/// Begins the five bytes that add `min_replicas`. Without them the encoding ends in an `Option<u32>`, which
+/// has 0 or 1 in this place, so earlier releases refuse the trailer instead of ignoring it.
+const MIN_REPLICAS_TAG: u8 = 2;
+
+/// What was changed while the cluster ran. The default is a cluster as its file describes it.
+#[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Configuration {
+    /// The failure domain of every slot; empty if no two slots share one.
+    pub domains: Vec<Slot>,
+    /// Whether placements follow the labels of the nodes.
+    pub is_spread: bool,
+    /// The last epoch in which a log server may have lost streams; zero if there was none.
+    pub changed_in: Epoch,
+    /// Slots whose logs from before an epoch lack streams of the slot.
+    pub rebuilt: Vec<(SlotId, Epoch)>,
+    /// The change in progress.
+    pub change: Option<PlacementChange>,
+    /// Only in the plan of an epoch that switches.
+    pub previous: Option<Sources>,
+    /// Overrides the number in the cluster file.
+    pub proxy_count: Option<u8>,
+    /// Overrides the number in the cluster file.
+    pub resolver_count: Option<u8>,
+    /// Of the cluster file's values at the last change, to tell when the file was edited since.
+    pub file_checksum: Option<u32>,
+    /// No commit is acknowledged on fewer replicas (I20). It follows the frozen encoding as a trailer.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub min_replicas: Option<u8>,
+}
+
+/// A move to another placement.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
+pub struct PlacementChange {
+    /// The placement after the switch.
+    pub target: Placement,
+    /// [`Configuration::is_spread`] after the switch.
+    pub is_spread: bool,
+    /// Slots that also hold their streams of `target`, and from which epoch on.
+    pub prepared: Vec<(SlotId, Epoch)>,
+    /// Whether a rebuild may leave streams with a single replica.
+    pub allows_single_replica: bool,
+}
+
+/// Log servers to copy from, and their placement.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
+pub struct Sources {
+    /// Those that have everything through the recovery version.
+    pub whole: Vec<Endpoint>,
+    /// The other ones.
+    pub others: Vec<NodeId>,
+    /// Replicas of each stream.
+    pub replication: u8,
+    /// As [`Configuration::domains`].
+    pub domains: Vec<Slot>,
+}
+
+/// An operator's request. It modifies the change in progress, if there is one; repeating it has no effect.
+#[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Reconfiguration {
+    /// Nodes that become log servers.
+    pub add: Vec<NodeId>,
+    /// Log servers that become standbys.
+    pub remove: Vec<NodeId>,
+    /// Replicas of each stream.
+    pub replication: Option<u8>,
+    /// Whether the replicas of a stream must be in different failure domains.
+    pub spread: Option<bool>,
+    /// The number of proxies.
+    pub proxy_count: Option<u8>,
+    /// The number of resolvers.
+    pub resolver_count: Option<u8>,
+    /// See [`PlacementChange::allows_single_replica`].
+    pub allows_single_replica: bool,
+    /// Abandons the change in progress first.
+    pub cancels: bool,
+    /// See [`Configuration::min_replicas`]. It is the payload of its message.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub min_replicas: Option<u8>,
+}
+
+impl Configuration {
+    pub(crate) const DEFAULT: Self = Self {
+        domains: Vec::new(),
+        is_spread: false,
+        changed_in: Epoch::ZERO,
+        rebuilt: Vec::new(),
+        change: None,
+        previous: None,
+        proxy_count: None,
+        resolver_count: None,
+        file_checksum: None,
+        min_replicas: None,
+    };
+
+    /// The minimum in force at this replication: at most the replication, and 1 without the setting.
+    #[must_use]
+    pub fn replicas_needed(&self, replication: u8) -> u8 {
+        self.min_replicas.unwrap_or(1).min(replication)
+    }
+
+    /// Failure domains that may be without their log server while `change` rebuilds one, that one included.
+    #[must_use]
+    pub fn rebuild_missing_max(&self, change: &PlacementChange, replication: u8) -> usize {
+        let spare = replication - self.replicas_needed(replication);
+        change.missing_max(replication).min(usize::from(spare))
+    }
+
+    /// Whether the change in progress has prepared `slot_id`, or is preparing it.
+    #[must_use]
+    pub fn is_prepared(&self, slot_id: SlotId) -> bool {
+        self.change.as_ref().is_some_and(|change| epoch_of(&change.prepared, slot_id).is_some())
+    }
+
+    /// Whether `slot_id` is prepared, and will hold `stream` after the switch.
+    #[must_use]
+    pub fn will_hold(&self, slot_id: SlotId, stream: StreamId) -> bool {
+        self.is_prepared(slot_id)
+            && self.change.as_ref().is_some_and(|change| change.target.holds(slot_id, stream))
+    }
+
+    /// The epoch below which a log of `node` is of no use for `slot_id` (I18).
+    #[must_use]
+    pub fn obsolete_before(&self, node: NodeId, slot_id: SlotId) -> Epoch {
+        let prepared = self.change.as_ref().and_then(|change| epoch_of(&change.prepared, slot_id));
+        // A replacement node may have been a log server in a slot of its own.
+        let rebuilt = [slot_id, SlotId(node.0)].map(|slot_id| epoch_of(&self.rebuilt, slot_id));
+        rebuilt.into_iter().chain([prepared]).flatten().max().unwrap_or_default()
+    }
+
+    /// Begins a change from `current` to `target` in `epoch`. New slots are prepared from the start.
+    pub fn begin_change(&mut self, current: &Placement, mut change: PlacementChange, epoch: Epoch) {
+        self.cancel_change(current, epoch);
+        let new = change.target.slot_ids().filter(|slot_id| !current.contains(*slot_id));
+        change.prepared = new.map(|slot_id| (slot_id, epoch)).collect();
+        self.change = Some(change);
+    }
+
+    /// Abandons the change in progress, if there is one.
+    pub fn cancel_change(&mut self, current: &Placement, epoch: Epoch) {
+        let Some(change) = self.change.take() else { return };
+        self.changed_in = epoch;
+        for slot_id in change.target.slot_ids().filter(|slot_id| !current.contains(*slot_id)) {
+            self.note_rebuilt(slot_id, epoch);
+        }
+    }
+
+    /// Makes the target the placement of `epoch`.
+    ///
+    /// # Panics
+    /// Without a change in progress.
+    pub fn complete_change(&mut self, current: &Placement, epoch: Epoch) {
+        let change = self.change.take().expect("a change is in progress");
+        let left = current.slot_ids().filter(|slot_id| !change.target.contains(*slot_id));
+        for (slot_id, since) in left.map(|slot_id| (slot_id, epoch)).chain(change.prepared) {
+            self.note_rebuilt(slot_id, since);
+        }
+        (self.domains, self.is_spread) = (change.target.shared_domains(), change.is_spread);
+        self.changed_in = epoch;
+    }
+
+    /// Makes the logs of `slot_id` from before `epoch` obsolete.
+    pub fn note_rebuilt(&mut self, slot_id: SlotId, epoch: Epoch) {
+        self.rebuilt.retain(|(other, _)| *other != slot_id);
+        self.rebuilt.push((slot_id, epoch));
+    }
+
+    /// The bytes that follow a message body or a register value.
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut bytes = rkyv::to_bytes::<Error>(self).expect("plain data encodes");
+        if let Some(min_replicas) = self.min_replicas {
+            bytes.extend_from_slice(&[MIN_REPLICAS_TAG, min_replicas, 0, 0, 0]);
+        }
+        Bytes::copy_from_slice(&bytes)
+    }
+
+    /// No bytes are the default.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
+        if bytes.is_empty() {
+            return Ok(Self::DEFAULT);
+        }
+        let (bytes, min_replicas) = match bytes {
+            [rest @ .., MIN_REPLICAS_TAG, min_replicas, 0, 0, 0] => (rest, Some(*min_replicas)),
+            _ => (bytes, None),
+        };
+        let configuration = Self { min_replicas, ..rkyv::from_bytes::<Self, Error>(bytes)? };
+        let mut counts = [configuration.proxy_count, configuration.resolver_count].into_iter();
+        let is_valid = counts.all(|count| (1..=ROLE_COUNT_MAX).contains(&count.unwrap_or(1)))
+            && min_replicas != Some(0)
+            && configuration.change.as_ref().is_none_or(|change| change.target.is_valid());
+        if !is_valid {
+            return Err(Error::new(std::io::Error::other("a count is out of range")));
+        }
+        Ok(configuration)
+    }
+}
+
+impl PlacementChange {
+    /// Failure domains that may be without their log server while one is rebuilt, that one included.
+    #[must_use]
+    pub fn missing_max(&self, replication: u8) -> usize {
+        usize::from(replication).saturating_sub(if self.allows_single_replica { 1 } else { 2 })
+    }
+}
+
+impl Reconfiguration {
+    /// Whether it asks for another placement.
+    #[must_use]
+    pub const fn concerns_placement(&self) -> bool {
+        !self.add.is_empty()
+            || !self.remove.is_empty()
+            || self.replication.is_some()
+            || self.spread.is_some()
+            || self.allows_single_replica
+    }
+}
+
+fn epoch_of(list: &[(SlotId, Epoch)], slot_id: SlotId) -> Option<Epoch> {
+    list.iter().find(|(other, _)| *other == slot_id).map(|(_, epoch)| *epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn placement(seats: &[u64], replication: u8) -> Placement {
+        Placement::new(seats.iter().map(|slot_id| (SlotId(*slot_id), None::<()>)), replication)
+    }
+
+    fn change_to(target: Placement) -> PlacementChange {
+        let prepared = Vec::new();
+        PlacementChange { target, is_spread: false, prepared, allows_single_replica: false }
+    }
+
+    #[test]
+    fn logs_become_obsolete_when_their_slot_gains_streams_or_ends() {
+        let obsolete = |of: &Configuration| {
+            [1, 2, 3, 4].map(|node| of.obsolete_before(NodeId(node), SlotId(node)).0)
+        };
+        let (current, mut configuration) = (placement(&[1, 2], 2), Configuration::default());
+        configuration.begin_change(&current, change_to(placement(&[1, 2, 4], 2)), Epoch(5));
+        assert_eq!(obsolete(&configuration), [0, 0, 0, 5]);
+        configuration.begin_change(&current, change_to(placement(&[1, 3], 2)), Epoch(7));
+        assert_eq!(obsolete(&configuration), [0, 0, 7, 7], "n4 copied for nothing");
+        configuration.complete_change(&current, Epoch(9));
+        assert_eq!(obsolete(&configuration), [0, 9, 7, 7]);
+        assert_eq!(configuration.obsolete_before(NodeId(2), SlotId(3)), Epoch(9));
+        assert_eq!(Configuration::decode(&configuration.encode()).unwrap(), configuration);
+    }
+}

@@ -1,0 +1,17 @@
+//! Ids, records and transactions, and what the system itself keeps in streams.
+
+pub mod ages;
+pub mod catalog;
+pub(crate) mod cover;
+pub(crate) mod filter;
+pub(crate) mod id_scope;
+pub(crate) mod ids;
+pub mod packed;
+pub(crate) mod payload;
+pub(crate) mod range;
+pub mod record;
+pub mod retention;
+pub mod table;
+pub(crate) mod time;
+pub(crate) mod time_range;
+pub mod transaction;

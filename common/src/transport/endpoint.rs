@@ -1,0 +1,573 @@
+//! An endpoint accepts, dials, and owns the limits that its connections share. It has one UDP socket, and a
+//! server may also listen on TCP (see `tcp`). QUIC connections open like this:
+//!
+//! ```text
+//!  dialing side                                         accepting side
+//!  TLS 1.3 + ALPN  <----------------------------------> a slot of connections_max, or Refused
+//!  ALPN is the probe: wait for the close  <------------ close(PROTOCOL_MISMATCH, "what we speak")
+//!  open lanes, a byte each  --------------------------> take each lane once
+//!  all echoes are there: connected  <------------------ echo the bytes, report Opened
+//! ```
+//!
+//! A client's certificate is checked after the client's own handshake has ended: the echo is what
+//! proves to it that the server took the connection.
+
+use core::fmt;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quinn::crypto::rustls::HandshakeData;
+use quinn::{ClientConfig, Endpoint, Incoming, RecvStream, ServerConfig, TokioRuntime, VarInt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::timeout;
+
+use super::close::{CloseCode, CloseReason};
+use super::connection::{self, Connection};
+use super::dial::{Transport, establish};
+use super::frame::{self, Buffers};
+use super::quic::{Streams, Unstarted, socket, tuning};
+use super::tcp::{self, NetworkThreads};
+use super::tls::{self, ClientTls, CurrentClientTls, LoadedServerTls, ServerTls, TlsError};
+use super::{ConnectionId, Event, Inbound, LANES, Lane, Options, PROTOCOL_PROBE};
+
+/// A UDP socket with its connections. Cheap to clone. It lives until [`close`](Self::close) or
+/// until the receiver of its events is dropped.
+#[derive(Clone)]
+pub struct QuicEndpoint {
+    quinn: Endpoint,
+    accepting: Option<watch::Sender<Accepting>>,
+    dialing: Option<Arc<Dialing>>,
+    pub(super) context: Arc<Context>,
+}
+
+/// What all connections of an endpoint share.
+pub(super) struct Context {
+    pub(super) options: Options,
+    pub(super) events: mpsc::Sender<Event>,
+    /// Bytes that received frames may take until their owner has them.
+    inbound_budget: Arc<Semaphore>,
+    pub(super) buffers: Buffers,
+    pub(super) slots: Arc<Semaphore>,
+    pub(super) dials: Arc<Semaphore>,
+    pub(super) tcp: tcp::Connections,
+    next_id: AtomicU64,
+}
+
+pub(super) struct Dialing {
+    tls: CurrentClientTls,
+    pub(super) server_name: Option<String>,
+}
+
+pub(super) struct Accepting {
+    pub(super) tcp: Arc<rustls::ServerConfig>,
+    loopback: Arc<ServerConfig>,
+    routed: Arc<ServerConfig>,
+}
+
+/// Why an endpoint can't start.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    /// The options do not fit together.
+    #[error("transport options: {0}")]
+    Options(String),
+    /// A certificate is of no use.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The socket can't be bound.
+    #[error("UDP socket at {address}: {source}")]
+    Socket {
+        /// The address asked for.
+        address: SocketAddr,
+        /// What the system says.
+        source: io::Error,
+    },
+}
+
+/// No address answered as it should.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConnectError {
+    /// What happened at each address, in the order of trying.
+    pub attempts: Vec<(String, ConnectFailure)>,
+}
+
+/// Why one attempt failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ConnectFailure {
+    /// The name has no address.
+    #[error("name: {0}")]
+    Name(String),
+    /// No connection with open lanes within the time.
+    #[error("no response within {0:?}")]
+    Deadline(Duration),
+    /// The connection ended before its lanes were open.
+    #[error(transparent)]
+    Closed(CloseReason),
+    /// This endpoint has dialed `connections_max` connections.
+    #[error("connections_max ({0}) is reached")]
+    TooMany(usize),
+    /// This endpoint is closed, or it was bound without `ClientTls`, the server name is no name, or the
+    /// system could not make the TCP connection.
+    #[error("cannot connect: {0}")]
+    Local(String),
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("no connection")?;
+        if self.attempts.is_empty() {
+            return f.write_str(": no address given");
+        }
+        for (index, (address, failure)) in self.attempts.iter().enumerate() {
+            write!(f, "{} {address}: {failure}", if index == 0 { ":" } else { ";" })?;
+        }
+        Ok(())
+    }
+}
+
+impl core::error::Error for ConnectError {}
+
+impl QuicEndpoint {
+    /// Binds a server's socket (port 0: the system picks one) and accepts from now on. With
+    /// `dialing` it dials other servers from the same socket. Needs a running tokio runtime.
+    ///
+    /// # Errors
+    /// See [`BindError`].
+    pub fn server(
+        address: SocketAddr,
+        accepting: &ServerTls,
+        dialing: Option<&ClientTls>,
+        options: Options,
+    ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
+        options.check().map_err(BindError::Options)?;
+        let loaded = LoadedServerTls::load(accepting)?;
+        // The private key: it outlives the process and nobody else has it.
+        let secret = tls::key(&accepting.identity.key)?;
+        let (accepting, current) = watch::channel(Accepting::new(loaded, &options));
+        let dialing = dialing.map(Dialing::new).transpose()?;
+        let (endpoint, events) =
+            Self::bind(address, Some((accepting, secret.secret_der())), dialing, options)?;
+        tokio::spawn(accept(endpoint.quinn.clone(), current, Arc::clone(&endpoint.context)));
+        Ok((endpoint, events))
+    }
+
+    /// Binds a client's socket: it only dials. Needs a running tokio runtime.
+    ///
+    /// # Errors
+    /// See [`BindError`].
+    pub fn client(
+        dialing: &ClientTls,
+        options: Options,
+    ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
+        options.check().map_err(BindError::Options)?;
+        let dialing = || Dialing::new(dialing).map(Some);
+        let both_families = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
+        match Self::bind(both_families, None, dialing()?, options.clone()) {
+            // A host without IPv6.
+            Err(BindError::Socket { .. }) => {
+                let only_v4 = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+                Self::bind(only_v4, None, dialing()?, options)
+            }
+            other => other,
+        }
+    }
+
+    fn bind(
+        address: SocketAddr,
+        accepting: Option<(watch::Sender<Accepting>, &[u8])>,
+        dialing: Option<Dialing>,
+        options: Options,
+    ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
+        let at_address = |source| BindError::Socket { address, source };
+        let (accepting, secret) = accepting.unzip();
+        let quinn = Endpoint::new_with_abstract_socket(
+            tuning::endpoint_config(secret),
+            accepting.as_ref().map(|accepting| ServerConfig::clone(&accepting.borrow().routed)),
+            tuning::socket(address).and_then(socket::wrap).map_err(at_address)?,
+            Arc::new(TokioRuntime),
+        )
+        .map_err(at_address)?;
+        let (sender, events) = mpsc::channel(options.events_max);
+        let context = Context {
+            events: sender,
+            inbound_budget: Arc::new(Semaphore::new(options.inbound_bytes_max)),
+            buffers: frame::buffers(),
+            slots: Arc::new(Semaphore::new(options.connections_max)),
+            dials: Arc::new(Semaphore::new(options.connections_max)),
+            tcp: tcp::Connections::new(),
+            next_id: AtomicU64::new(1),
+            options,
+        };
+        let context = Arc::new(context);
+        // Who drops the receiver wants no more of this endpoint.
+        let (endpoint, owner) = (quinn.clone(), Arc::clone(&context));
+        tokio::spawn(async move {
+            owner.events.closed().await;
+            owner.tcp.close(CloseCode::SHUTDOWN, "the endpoint is closed");
+            endpoint.close(VarInt::from(CloseCode::SHUTDOWN), b"the endpoint is closed");
+        });
+        Ok((Self { quinn, accepting, dialing: dialing.map(Arc::new), context }, events))
+    }
+
+    /// Also accepts TCP connections, on the UDP socket's address and port: at most `sockets_max` of
+    /// [`Options::connections_max`], since each takes a file descriptor. A client's endpoint ignores it.
+    ///
+    /// # Errors
+    /// If the port cannot be bound.
+    pub fn listen_tcp(&self, sockets_max: usize) -> io::Result<()> {
+        if let Some(accepting) = &self.accepting {
+            let (listener, context) = (tcp::listen(self.local_addr()?)?, Arc::clone(&self.context));
+            tokio::spawn(tcp::accept(listener, sockets_max, accepting.subscribe(), context));
+        }
+        Ok(())
+    }
+
+    /// Runs later TCP connections on these threads. QUIC stays on the endpoint's own.
+    pub fn use_threads(&self, threads: &NetworkThreads) {
+        self.context.tcp.use_threads(threads);
+    }
+
+    /// Accepts further connections with these certificates; open ones stay. A client's endpoint ignores it.
+    /// For dialing, see [`tls::SharedClientTls`].
+    pub fn replace_tls(&self, tls: LoadedServerTls) {
+        if let Some(accepting) = &self.accepting {
+            accepting.send_replace(Accepting::new(tls, &self.context.options));
+        }
+    }
+
+    /// The bound address, with the port that the system picked.
+    ///
+    /// # Errors
+    /// When the system does not say.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.quinn.local_addr()
+    }
+
+    /// Tries the addresses (`host:port`) in turn over QUIC, each with a deadline of its own, until one opens
+    /// all lanes. The IP addresses of one host are tried concurrently. Frames may reach the events before
+    /// this returns: use [`dial`](Self::dial) where that matters.
+    ///
+    /// # Errors
+    /// What happened at each address.
+    pub async fn connect(&self, addresses: &[String]) -> Result<Connection, ConnectError> {
+        let unstarted = establish(self, Transport::Quic, addresses, None).await?;
+        let connection = unstarted.connection();
+        unstarted.start(&self.context);
+        Ok(connection)
+    }
+
+    /// Like [`connect`](Self::connect), on its own; the end comes as [`Event::Dialed`], before any
+    /// frame of the connection.
+    pub fn dial(&self, token: u64, addresses: Vec<String>) {
+        self.dial_as(token, addresses, None);
+    }
+
+    /// Like [`dial`](Self::dial); the peer's certificate must have this name.
+    pub fn dial_as(&self, token: u64, addresses: Vec<String>, server_name: Option<String>) {
+        self.dial_over(Transport::Quic, token, addresses, server_name);
+    }
+
+    /// Like [`dial_as`](Self::dial_as), over this transport.
+    pub fn dial_over(
+        &self,
+        transport: Transport,
+        token: u64,
+        addresses: Vec<String>,
+        server_name: Option<String>,
+    ) {
+        let endpoint = self.clone();
+        tokio::spawn(async move {
+            let established =
+                establish(&endpoint, transport, &addresses, server_name.as_deref()).await;
+            let outcome =
+                established.as_ref().map(connection::Unstarted::connection).map_err(Clone::clone);
+            let told = endpoint.context.events.send(Event::Dialed { token, outcome }).await;
+            if let (Ok(()), Ok(unstarted)) = (told, established) {
+                unstarted.start(&endpoint.context);
+            }
+        });
+    }
+
+    /// Closes every connection with this code and reason, and takes and makes no more.
+    pub fn close(&self, code: CloseCode, reason: &str) {
+        self.context.tcp.close(code, reason);
+        self.quinn.close(VarInt::from(code), reason.as_bytes());
+    }
+
+    /// Waits until every peer has been told, or the deadline. Call it after `close` and before the
+    /// runtime ends.
+    pub async fn wait_idle(&self, deadline: Duration) {
+        // Whoever was not told in time finds out by silence.
+        let idle = async { tokio::join!(self.quinn.wait_idle(), self.context.tcp.wait_idle()) };
+        let _ = timeout(deadline, idle).await;
+    }
+
+    pub(super) fn dialing(&self) -> Result<&Dialing, ConnectFailure> {
+        match &self.dialing {
+            None => Err(ConnectFailure::Local("the endpoint was bound without a CA".to_owned())),
+            Some(_) if self.context.tcp.is_closed() => {
+                Err(ConnectFailure::Local("the endpoint is closed".to_owned()))
+            }
+            Some(dialing) => Ok(dialing),
+        }
+    }
+
+    pub(super) async fn open_quic(
+        self,
+        remote: SocketAddr,
+        server_name: String,
+    ) -> Result<(quinn::Connection, Streams), ConnectFailure> {
+        let context = &*self.context;
+        let config = self.dialing()?.config(&context.options, remote);
+        let connecting = self
+            .quinn
+            .connect_with(config, remote, &server_name)
+            .map_err(|error| ConnectFailure::Local(error.to_string()))?;
+        let opening = async {
+            let quinn = connecting.await.map_err(|error| context.reason(&error))?;
+            if spoken(&quinn) == PROTOCOL_PROBE.as_bytes() {
+                return Err(context.reason(&quinn.closed().await));
+            }
+            match open_lanes(&quinn).await {
+                Ok(streams) => Ok((quinn, streams)),
+                Err(what) => Err(fail(&quinn, context, what)),
+            }
+        };
+        match timeout(context.options.attempt_deadline, opening).await {
+            Ok(opened) => opened.map_err(ConnectFailure::Closed),
+            Err(_) => Err(ConnectFailure::Deadline(context.options.attempt_deadline)),
+        }
+    }
+}
+
+impl Context {
+    pub(super) fn next_id(&self) -> ConnectionId {
+        ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(super) fn reason(&self, error: &quinn::ConnectionError) -> CloseReason {
+        CloseReason::from_quinn(error, &self.options.protocols)
+    }
+
+    /// Gives received frames to the owner, once there is budget and room among the events. False: the owner
+    /// is gone.
+    pub(super) async fn deliver(
+        &self,
+        connection: ConnectionId,
+        lane: Lane,
+        frames: Vec<Bytes>,
+    ) -> bool {
+        let budget = Arc::clone(&self.inbound_budget).acquire_many_owned(self.budget_for(&frames));
+        let Ok(budget) = budget.await else { return false };
+        let inbound = Inbound { connection, lane, frames, budget: Some(budget) };
+        self.events.send(Event::Frames(inbound)).await.is_ok()
+    }
+
+    /// Like [`Context::deliver`], but returns the frames instead of waiting.
+    pub(super) fn try_deliver(
+        &self,
+        connection: ConnectionId,
+        lane: Lane,
+        frames: Vec<Bytes>,
+    ) -> Result<(), Vec<Bytes>> {
+        let budget =
+            Arc::clone(&self.inbound_budget).try_acquire_many_owned(self.budget_for(&frames));
+        let (Ok(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
+            return Err(frames);
+        };
+        room.send(Event::Frames(Inbound { connection, lane, frames, budget: Some(budget) }));
+        Ok(())
+    }
+
+    /// A batch above the whole budget takes all of it.
+    fn budget_for(&self, frames: &[Bytes]) -> u32 {
+        let bytes =
+            frames.iter().map(Bytes::len).sum::<usize>().min(self.options.inbound_bytes_max);
+        u32::try_from(bytes).expect("Options::check keeps the budget within 32 bits")
+    }
+}
+
+impl Dialing {
+    fn new(tls: &ClientTls) -> Result<Self, TlsError> {
+        Ok(Self { tls: CurrentClientTls::open(tls)?, server_name: tls.server_name.clone() })
+    }
+
+    pub(super) fn tcp_config(&self, options: &Options) -> rustls::ClientConfig {
+        tls::with_client_alpn(self.tls.loaded(), &options.protocols)
+    }
+
+    fn config(&self, options: &Options, remote: SocketAddr) -> ClientConfig {
+        let crypto = tls::client_config(self.tls.loaded(), &options.protocols);
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(tuning::transport(options, tuning::is_loopback(remote)));
+        config
+    }
+}
+
+impl Accepting {
+    fn new(tls: LoadedServerTls, options: &Options) -> Self {
+        let tcp = Arc::new(tls::with_server_alpn(tls, &options.protocols));
+        let crypto = Arc::new(tls::server_config(Arc::clone(&tcp)));
+        let config = |loopback| {
+            let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);
+            config.transport_config(tuning::transport(options, loopback));
+            config.max_incoming(options.connections_max);
+            Arc::new(config)
+        };
+        Self { tcp, loopback: config(true), routed: config(false) }
+    }
+}
+
+/// Takes connections until the endpoint is closed.
+async fn accept(quinn: Endpoint, accepting: watch::Receiver<Accepting>, context: Arc<Context>) {
+    while let Some(incoming) = quinn.accept().await {
+        let Ok(slot) = Arc::clone(&context.slots).try_acquire_owned() else {
+            incoming.refuse();
+            continue;
+        };
+        let loopback = tuning::is_loopback(incoming.remote_address());
+        let accepting = accepting.borrow();
+        let config = if loopback { &accepting.loopback } else { &accepting.routed };
+        tokio::spawn(welcome(incoming, Arc::clone(config), Arc::clone(&context), slot));
+    }
+}
+
+/// Opens one connection of a peer, or reports why not.
+async fn welcome(
+    incoming: Incoming,
+    config: Arc<ServerConfig>,
+    context: Arc<Context>,
+    slot: OwnedSemaphorePermit,
+) {
+    let remote = incoming.remote_address();
+    let deadline = context.options.attempt_deadline;
+    let opening = async {
+        let connecting = incoming.accept_with(config).map_err(|error| context.reason(&error))?;
+        let Ok(shaken) = timeout(deadline, connecting).await else {
+            return Err(CloseReason::protocol("the handshake timed out"));
+        };
+        let quinn = shaken.map_err(|error| context.reason(&error))?;
+        if spoken(&quinn) == PROTOCOL_PROBE.as_bytes() {
+            let ours = context.options.protocols.join(",");
+            quinn.close(VarInt::from(CloseCode::PROTOCOL_MISMATCH), ours.as_bytes());
+            let theirs = "another version".to_owned();
+            return Err(CloseReason::ProtocolMismatch { ours, theirs });
+        }
+        match timeout(deadline, accept_lanes(&quinn)).await {
+            Ok(Ok(streams)) => Ok((quinn, streams)),
+            Ok(Err(what)) => Err(fail(&quinn, &context, what)),
+            Err(_) => Err(fail(&quinn, &context, "opening the QUIC streams timed out".to_owned())),
+        }
+    };
+    match opening.await {
+        Ok((quinn, streams)) => {
+            let unstarted = Unstarted::new(&context, quinn, streams, slot);
+            let opened = Event::Opened(unstarted.connection());
+            if context.events.send(opened).await.is_ok() {
+                unstarted.start(&context);
+            }
+        }
+        Err(reason) => {
+            // The owner is gone when this fails.
+            let _ = context.events.send(Event::Refused { remote, reason }).await;
+            // Only now: an owner that takes no events must not gather failed peers without bound.
+            drop(slot);
+        }
+    }
+}
+
+/// The negotiated protocol.
+fn spoken(quinn: &quinn::Connection) -> Vec<u8> {
+    let data = quinn.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    data.and_then(|data| data.protocol).expect("TLS for QUIC ends only with a protocol agreed")
+}
+
+/// Closes for what the peer did wrong, unless the connection has ended by itself.
+fn fail(quinn: &quinn::Connection, context: &Context, what: String) -> CloseReason {
+    if let Some(error) = quinn.close_reason() {
+        return context.reason(&error);
+    }
+    quinn.close(VarInt::from(CloseCode::PROTOCOL), what.as_bytes());
+    CloseReason::Protocol(what)
+}
+
+/// The dialing side: all lanes at once, then all echoes.
+async fn open_lanes(quinn: &quinn::Connection) -> Result<Streams, String> {
+    let mut streams = Vec::with_capacity(LANES);
+    for lane in Lane::ALL {
+        let (mut send, receive) = quinn.open_bi().await.map_err(|error| error.to_string())?;
+        announce(lane, &mut send).await?;
+        streams.push((lane, send, receive));
+    }
+    for (lane, _, receive) in &mut streams {
+        let echo = first_byte(receive).await?;
+        if echo != lane.byte() {
+            return Err(format!("QUIC stream {lane:?} was acknowledged with the wrong tag {echo}"));
+        }
+    }
+    Ok(all_lanes(streams))
+}
+
+/// The accepting side: each lane once, in any order.
+async fn accept_lanes(quinn: &quinn::Connection) -> Result<Streams, String> {
+    let mut streams: Vec<(Lane, quinn::SendStream, RecvStream)> = Vec::with_capacity(LANES);
+    while streams.len() < LANES {
+        let (send, mut receive) = quinn.accept_bi().await.map_err(|error| error.to_string())?;
+        let byte = first_byte(&mut receive).await?;
+        let lane =
+            Lane::from_byte(byte).ok_or_else(|| format!("unknown QUIC stream tag {byte}"))?;
+        if streams.iter().any(|(taken, ..)| *taken == lane) {
+            return Err(format!("QUIC stream {lane:?} was opened twice"));
+        }
+        streams.push((lane, send, receive));
+    }
+    for (lane, send, _) in &mut streams {
+        announce(*lane, send).await?;
+    }
+    streams.sort_by_key(|(lane, ..)| *lane);
+    Ok(all_lanes(streams))
+}
+
+async fn announce(lane: Lane, send: &mut quinn::SendStream) -> Result<(), String> {
+    send.set_priority(lane.priority()).map_err(|error| error.to_string())?;
+    send.write_all(&[lane.byte()]).await.map_err(|error| error.to_string())
+}
+
+async fn first_byte(receive: &mut RecvStream) -> Result<u8, String> {
+    let mut byte = [0];
+    receive.read_exact(&mut byte).await.map_err(|error| error.to_string())?;
+    Ok(byte[0])
+}
+
+fn all_lanes(streams: Vec<(Lane, quinn::SendStream, RecvStream)>) -> Streams {
+    let count = streams.len();
+    let Ok(streams) = Streams::try_from(streams) else {
+        panic!("{count} streams for {LANES} lanes");
+    };
+    streams
+}
+
+/// The host of `host:port`, without a transport prefix or the brackets of an IPv6 address.
+#[must_use]
+pub fn host(address: &str) -> &str {
+    let (_, address) = Transport::split(address);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::host;
+
+    #[test]
+    fn the_host_of_an_address() {
+        assert_eq!(host("db-1.example:7400"), "db-1.example");
+        assert_eq!(host("10.0.0.1:7400"), "10.0.0.1");
+        assert_eq!(host("[::1]:7400"), "::1");
+        assert_eq!(host("tcp://[::1]:7400"), "::1");
+        assert_eq!(host("bare"), "bare");
+    }
+}

@@ -1,0 +1,278 @@
+//! Leaves of filed segments: read when a question needs them, and kept for the next ones.
+//!
+//! ```text
+//! Missing -> look_up -> runs, a few at a time -> all good ------------------> cache -> LogEvent::LookedUp
+//!                                             `-> damaged -> `refile`: made anew from the frames -^
+//! ```
+//!
+//! # Invariants
+//! - nothing is in the cache that was not checked: node, segment, number, checksum
+//! - what has just been read stays until the next reading ends, however small the cache is: so who asked for
+//!   it finds it
+//! - a segment is not recycled while its leaves are being read
+
+use core::ops::Range;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES};
+use common::{Cx, Mark, SegmentId};
+
+use super::disk_index::{Found, Missing};
+use super::index::BlockRef;
+use super::segments::Shelf;
+use super::{Log, LogEvent, Purpose};
+use crate::format::contents::{PAGE_ENTRIES, PageEntry, PageOwner, check_index_page, page_entry};
+
+/// Runs of one reading that are in flight at once.
+const RUNS_IN_FLIGHT_MAX: usize = 2;
+/// Leaves that are read although nobody has asked, where that saves a run.
+const GAP_PAGES_MAX: u32 = 4;
+
+/// A reading of leaves.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct LookupId(u64);
+
+/// Leaves that were read, the longest known first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct IndexPages {
+    /// Each with the reading that it came by.
+    cached: BTreeMap<(SegmentId, u32), (LookupId, Bytes)>,
+    order: VecDeque<(LookupId, (SegmentId, u32))>,
+    next: u64,
+    running: BTreeMap<LookupId, Running>,
+}
+
+#[derive(Clone, Debug)]
+struct Running {
+    segment: SegmentId,
+    /// Not asked for yet.
+    runs: VecDeque<Range<u32>>,
+    in_flight: usize,
+    pages: Vec<(u32, Bytes)>,
+    /// What is wrong, once something is.
+    damage: Option<String>,
+}
+
+impl IndexPages {
+    fn page(&self, segment: SegmentId, index_page: u32) -> Option<&Bytes> {
+        self.cached.get(&(segment, index_page)).map(|(_, page)| page)
+    }
+
+    /// Keeps what a reading has brought; what was there before makes room.
+    pub(super) fn keep(
+        &mut self,
+        id: LookupId,
+        segment: SegmentId,
+        pages: Vec<(u32, Bytes)>,
+        bytes_max: u64,
+    ) {
+        let room = (bytes_max / PAGE_BYTES) as usize;
+        while !self.order.is_empty() && self.cached.len() + pages.len() > room {
+            let (by, index_page) = self.order.pop_front().expect("it is not empty");
+            if self.cached.get(&index_page).is_some_and(|(last, _)| *last == by) {
+                self.cached.remove(&index_page);
+            }
+        }
+        for (number, page) in pages {
+            assert_eq!(page.len() as u64, PAGE_BYTES, "leaf {number} of {segment} is a page");
+            self.cached.insert((segment, number), (id, page));
+            self.order.push_back((id, (segment, number)));
+        }
+    }
+
+    /// The leaves of a segment have others in their place.
+    pub(super) fn forget(&mut self, segment: SegmentId) {
+        self.cached.retain(|(of, _), _| *of != segment);
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.cached.len() as u64 * PAGE_BYTES
+    }
+
+    pub(super) fn check(&self) {
+        assert!(self.cached.len() <= self.order.len(), "a leaf is never let go");
+        for (id, running) in &self.running {
+            assert!(
+                running.in_flight <= RUNS_IN_FLIGHT_MAX,
+                "{id:?} has {} runs",
+                running.in_flight
+            );
+            let is_waiting = running.in_flight > 0 || running.damage.is_some();
+            assert!(is_waiting, "{id:?} waits for nothing: {running:?}");
+        }
+    }
+}
+
+impl Log {
+    /// Whether these leaves of a filed segment are in memory.
+    pub(super) fn need(
+        &self,
+        segment: SegmentId,
+        index_pages: impl Iterator<Item = Range<u32>>,
+    ) -> Found<()> {
+        let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
+        if shelf.index_pages.is_some() {
+            return Ok(());
+        }
+        let mut missing = Missing { segment, index_pages: Vec::new(), present: Vec::new() };
+        for index_page in index_pages.flatten().collect::<BTreeSet<u32>>() {
+            match (self.index_pages.page(segment, index_page), missing.index_pages.last_mut()) {
+                (Some(page), _) => missing.present.push((index_page, page.clone())),
+                (None, Some(last)) if last.end == index_page => last.end += 1,
+                (None, _) => missing.index_pages.push(index_page..index_page + 1),
+            }
+        }
+        if missing.index_pages.is_empty() { Ok(()) } else { Err(missing) }
+    }
+
+    /// An entry of a filed segment, whose leaf is in memory.
+    pub(super) fn entry(&self, segment: SegmentId, place: u32) -> PageEntry {
+        self.entries(segment, place..place + 1).next().expect("one was asked for")
+    }
+
+    /// Entries of a filed segment, whose leaves are in memory.
+    pub(super) fn entries(
+        &self,
+        segment: SegmentId,
+        places: Range<u32>,
+    ) -> impl Iterator<Item = PageEntry> + '_ {
+        let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
+        let size = PAGE_ENTRIES as u32;
+        (places.start / size..places.end.div_ceil(size)).flat_map(move |index_page| {
+            let page = self.index_page(segment, shelf, index_page);
+            let places =
+                places.start.max(index_page * size)..places.end.min((index_page + 1) * size);
+            places.map(move |place| page_entry(page, place))
+        })
+    }
+
+    /// A leaf that is in memory.
+    pub(super) fn index_page<'a>(
+        &'a self,
+        segment: SegmentId,
+        shelf: &'a Shelf,
+        index_page: u32,
+    ) -> &'a [u8] {
+        match &shelf.index_pages {
+            Some(pages) => &pages[index_page as usize * PAGE_BYTES as usize..],
+            None => self.index_pages.page(segment, index_page).expect("its leaf was needed before"),
+        }
+    }
+
+    /// Reads what is missing for a question; the answer is [`LogEvent::LookedUp`].
+    pub(crate) fn look_up(&mut self, cx: &mut Cx<'_>, missing: Missing) -> LookupId {
+        let Missing { segment, index_pages, present } = missing;
+        let id = LookupId(self.index_pages.next);
+        self.index_pages.next += 1;
+        cx.mark(Mark::IndexRead);
+        let mut near: Vec<Range<u32>> = Vec::new();
+        for of in index_pages {
+            match near.last_mut() {
+                Some(last) if of.start <= last.end + GAP_PAGES_MAX => last.end = of.end,
+                _ => near.push(of),
+            }
+        }
+        let run = u32::try_from(cx.knobs.read_bytes / PAGE_BYTES).unwrap_or(u32::MAX).max(1);
+        let runs = near.into_iter().flat_map(|of| {
+            let Range { start, end } = of;
+            (start..end).step_by(run as usize).map(move |first| first..end.min(first + run))
+        });
+        let runs: VecDeque<Range<u32>> = runs.collect();
+        assert!(!runs.is_empty(), "nothing is missing of {segment}");
+        self.hold(segment);
+        let running = Running { segment, runs, in_flight: 0, pages: present, damage: None };
+        self.index_pages.running.insert(id, running);
+        self.read_index_pages(cx, id);
+        id
+    }
+
+    fn read_index_pages(&mut self, cx: &mut Cx<'_>, id: LookupId) {
+        loop {
+            let running = self.index_pages.running.get_mut(&id).expect("the reading is running");
+            if running.in_flight >= RUNS_IN_FLIGHT_MAX {
+                return;
+            }
+            let Some(Range { start, end }) = running.runs.pop_front() else { return };
+            running.in_flight += 1;
+            let segment = running.segment;
+            let holder = &self.segments[&segment];
+            let index_pages_at =
+                holder.shelf.as_ref().expect("a filed segment is sealed").index_pages_at;
+            let file = holder.file(segment);
+            let op = DiskOp::Read {
+                file,
+                offset: index_pages_at + u64::from(start) * PAGE_BYTES,
+                bytes: u64::from(end - start) * PAGE_BYTES,
+            };
+            self.request(
+                cx,
+                Lane::Background,
+                Purpose::IndexPages { id, index_pages: start..end },
+                op,
+            );
+        }
+    }
+
+    pub(super) fn handle_index_pages(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: LookupId,
+        index_pages: Range<u32>,
+        result: Result<Bytes, DiskError>,
+    ) {
+        let owner = self.page_owner(self.index_pages.running[&id].segment);
+        let running = self.index_pages.running.get_mut(&id).expect("the reading is running");
+        let segment = running.segment;
+        running.in_flight -= 1;
+        let read = result.map_err(|error| error.to_string()).and_then(|bytes| {
+            for (place, index_page) in index_pages.clone().enumerate() {
+                let at = place * PAGE_BYTES as usize;
+                let page =
+                    bytes.get(at..at + PAGE_BYTES as usize).ok_or("the file is too short")?;
+                check_index_page(page, owner, index_page)
+                    .map_err(|error| format!("leaf {index_page}: {error}"))?;
+                running.pages.push((index_page, bytes.slice(at..at + PAGE_BYTES as usize)));
+            }
+            Ok(())
+        });
+        if let Err(what) = read {
+            running.damage.get_or_insert(what);
+        }
+        if running.in_flight > 0 || !running.runs.is_empty() {
+            return self.read_index_pages(cx, id);
+        }
+        self.let_go(segment);
+        match &self.index_pages.running[&id].damage {
+            Some(_) => self.reindex(cx, segment, id),
+            None => self.end_lookup(cx, id, Ok(())),
+        }
+    }
+
+    /// Whose the leaves of a segment are.
+    pub(super) fn page_owner(&self, segment: SegmentId) -> PageOwner {
+        let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
+        shelf.contents.page_owner(self.node, segment)
+    }
+
+    /// Whoever asked may ask again, or hears why that is in vain.
+    pub(super) fn end_lookup(&mut self, cx: &Cx<'_>, id: LookupId, result: Result<(), String>) {
+        let running = self.index_pages.running.remove(&id).expect("the reading is running");
+        assert_eq!(running.in_flight, 0, "{id:?} still reads");
+        if result.is_ok() && running.damage.is_none() {
+            let bytes_max = cx.knobs.index_bytes_max;
+            self.index_pages.keep(id, running.segment, running.pages, bytes_max);
+        }
+        let segment = running.segment;
+        self.events.push(LogEvent::LookedUp { id, segment, result });
+    }
+
+    /// What it takes in memory to know where blocks lie, about, bytes.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        let shelves = self.segments.values().filter_map(|segment| segment.shelf.as_ref());
+        let listed: usize = shelves.map(|shelf| shelf.contents.memory_bytes()).sum();
+        let resident = self.index.resident_count() * size_of::<BlockRef>() as u64;
+        let times: usize = self.segments.values().map(|segment| segment.times.memory_bytes()).sum();
+        (listed + times) as u64 + resident + self.index_pages.bytes()
+    }
+}

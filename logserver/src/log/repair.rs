@@ -1,0 +1,353 @@
+//! Writing a damaged block again, in the very place where it lies.
+//!
+//! ```text
+//! look --> read the block's pages --> sound: the disk has it after all
+//!                                `--> damaged ... mend(body) --> read them again: the same around it?
+//!                                                                    | one durable write of whole pages
+//!                                                                    v
+//!                                                               read them again --> mended
+//!
+//! pages    | frame head, other blocks | the block ..  | ...  .. the block | other blocks, padding |
+//!            written as they were read, twice the same                      likewise
+//! ```
+//!
+//! # Why a crash harms nothing
+//! A page holds frames of one flush group only, and that group is durable: nobody else writes these pages,
+//! for a segment has one mend at a time. The block is damaged, so there is nothing in it to lose. What lies
+//! around it is overwritten with what it holds, and a device writes a sector whole or not at all (as
+//! `open::doubt` relies on, too). An interrupted mend leaves the block damaged, and somebody finds it again.
+//!
+//! # What can't be read
+//! A page that is an error may hold more than the block: frame heads, and other blocks. They are lost
+//! already and become zeros, so that the page can be written at all; other blocks are mended for themselves.
+//! Heads are not brought back. A *sealed* segment needs none, since its footer says what they said. The
+//! active segment is closed first ([`RepairOutcome::Unsealed`]).
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES};
+use common::{Cx, InjectedBug, Mark, Payload, SegmentId, StreamId};
+
+use super::index::BlockRef;
+use super::segments::Seal;
+use super::{Log, LogEvent, Phase, Purpose};
+
+/// A block that is being looked at or written.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RepairId(u64);
+
+/// What came of a look, or of a mend.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub(crate) enum RepairOutcome {
+    /// Looked at: it reads well. The mend is over.
+    Sound,
+    /// Looked at: it is damaged. [`Log::repair`] or [`Log::drop_repair`] is expected.
+    Damaged,
+    /// Something around it can't be read, and the segment has no footer yet: it gets one soon. The mend is
+    /// over for now.
+    Unsealed,
+    /// Written, and read back. The mend is over.
+    Repaired,
+    /// What lies around it read differently each time, or it still does not read well. The mend is over for
+    /// now.
+    Failed,
+}
+
+/// A request to the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RepairOp {
+    Read { offset: u64, bytes: u64 },
+    Write,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct RepairsOnDisk {
+    next: u64,
+    running: BTreeMap<RepairId, Running>,
+}
+
+/// What a pass over the block's pages is for.
+#[derive(Clone, Debug)]
+enum Pass {
+    Look,
+    /// Waits for a body.
+    Idle,
+    Again(Bytes),
+    Writing,
+    Verify,
+}
+
+#[derive(Clone, Debug)]
+struct Running {
+    stream: StreamId,
+    block: BlockRef,
+    pass: Pass,
+    /// The block's pages as far as they were read in this pass; zeros where that was not possible.
+    content: BytesMut,
+    /// Reads of this pass in flight.
+    in_flight: u64,
+    /// Where the next read of this pass begins.
+    next: u64,
+    /// Whether an edge of it, with something else in it, can't be read.
+    is_edge_lost: bool,
+    /// What lies before and behind the block in its pages, as the first look found it.
+    around: Option<(Bytes, Bytes)>,
+}
+
+impl RepairsOnDisk {
+    pub(super) fn check(&self) {
+        for (id, repair) in &self.running {
+            let is_idle = matches!(repair.pass, Pass::Idle);
+            assert!(is_idle != (repair.in_flight > 0), "{id:?} has {} requests", repair.in_flight);
+            assert!(
+                repair.next <= repair.end(),
+                "{id:?} reads {} of {}",
+                repair.next,
+                repair.end()
+            );
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.running.len()
+    }
+}
+
+impl Running {
+    const fn start(&self) -> u64 {
+        self.block.pages().start
+    }
+
+    const fn block_end(&self) -> u64 {
+        self.block.at + self.block.bytes as u64
+    }
+
+    const fn end(&self) -> u64 {
+        self.block.pages().end
+    }
+
+    /// Whether something else than the block lies in the page at `offset`.
+    const fn is_shared(&self, offset: u64) -> bool {
+        offset < self.block.at || offset + PAGE_BYTES > self.block_end()
+    }
+
+    const fn body_range(&self) -> core::ops::Range<usize> {
+        let from = (self.block.at - self.start()) as usize;
+        from..from + self.block.bytes as usize
+    }
+
+    fn is_sound(&self) -> bool {
+        crc32c::crc32c(&self.content[self.body_range()]) == self.block.checksum
+    }
+
+    fn around(&self) -> (Bytes, Bytes) {
+        let range = self.body_range();
+        let (before, behind) = (&self.content[..range.start], &self.content[range.end..]);
+        (Bytes::copy_from_slice(before), Bytes::copy_from_slice(behind))
+    }
+}
+
+impl Log {
+    /// Looks at a block that could not be read. The answers are [`LogEvent::Repair`]; the segment stays until
+    /// the mend is over.
+    pub(crate) fn look(&mut self, cx: &mut Cx<'_>, stream: StreamId, block: BlockRef) -> RepairId {
+        assert!(block.version <= self.durable, "I7: {} is being written", block.version);
+        self.hold(block.segment);
+        let id = RepairId(self.repairs.next);
+        self.repairs.next += 1;
+        let running = Running {
+            stream,
+            block,
+            pass: Pass::Look,
+            content: BytesMut::new(),
+            in_flight: 0,
+            next: 0,
+            is_edge_lost: false,
+            around: None,
+        };
+        self.repairs.running.insert(id, running);
+        self.begin_pass(cx, id, Pass::Look);
+        id
+    }
+
+    /// Writes the block, whose body this is.
+    pub(crate) fn repair(&mut self, cx: &mut Cx<'_>, id: RepairId, body: Bytes) {
+        let repair = &self.repairs.running[&id];
+        assert!(matches!(repair.pass, Pass::Idle), "{id:?} is mended once");
+        let is_compared = crc32c::crc32c(&body) == repair.block.checksum;
+        assert!(
+            body.len() == repair.block.bytes as usize
+                && (is_compared || cx.has_bug(InjectedBug::MendUncompared)),
+            "{} at {} is mended with another block",
+            repair.stream,
+            repair.block.version
+        );
+        self.begin_pass(cx, id, Pass::Again(body));
+    }
+
+    /// Nobody has its body: the mend is over for now.
+    pub(crate) fn drop_repair(&mut self, id: RepairId) {
+        let repair = self.repairs.running.remove(&id).expect("a mend is dropped once");
+        assert_eq!(repair.in_flight, 0, "{id:?} is under way");
+        self.let_go(repair.block.segment);
+    }
+
+    /// Mends that hold a segment.
+    pub(crate) fn repair_count(&self) -> usize {
+        self.repairs.count()
+    }
+
+    fn begin_pass(&mut self, cx: &mut Cx<'_>, id: RepairId, pass: Pass) {
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        repair.pass = pass;
+        repair.next = repair.start();
+        repair.content = BytesMut::zeroed((repair.end() - repair.start()) as usize);
+        repair.is_edge_lost = false;
+        self.read_on(cx, id);
+    }
+
+    /// One read at a time; a run that can't be read, page by page.
+    fn read_on(&mut self, cx: &mut Cx<'_>, id: RepairId) {
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        assert!(
+            repair.in_flight == 0 && repair.next < repair.end(),
+            "{id:?} reads at {}",
+            repair.next
+        );
+        let (offset, bytes) = (repair.next, cx.knobs.read_bytes.min(repair.end() - repair.next));
+        repair.next += bytes;
+        self.read_part(cx, id, offset, bytes);
+    }
+
+    fn read_part(&mut self, cx: &mut Cx<'_>, id: RepairId, offset: u64, bytes: u64) {
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        repair.in_flight += 1;
+        let op = DiskOp::Read { file: repair.block.file(), offset, bytes };
+        let purpose = Purpose::Repair { id, op: RepairOp::Read { offset, bytes } };
+        self.request(cx, Lane::Background, purpose, op);
+    }
+
+    pub(super) fn handle_look(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: RepairId,
+        offset: u64,
+        bytes: u64,
+        result: Result<Bytes, DiskError>,
+    ) {
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        repair.in_flight -= 1;
+        match result {
+            Ok(data) => {
+                let from = (offset - repair.start()) as usize;
+                let count = data.len().min(bytes as usize);
+                repair.content[from..from + count].copy_from_slice(&data[..count]);
+            }
+            Err(_) if bytes > PAGE_BYTES => {
+                for at in (offset..offset + bytes).step_by(PAGE_BYTES as usize) {
+                    self.read_part(cx, id, at, PAGE_BYTES);
+                }
+                return;
+            }
+            Err(_) => repair.is_edge_lost |= repair.is_shared(offset),
+        }
+        if repair.in_flight > 0 {
+            return;
+        }
+        if repair.next < repair.end() {
+            return self.read_on(cx, id);
+        }
+        self.end_pass(cx, id);
+    }
+
+    fn end_pass(&mut self, cx: &mut Cx<'_>, id: RepairId) {
+        let is_open = matches!(self.phase, Phase::Open);
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let is_sound = repair.is_sound();
+        match core::mem::replace(&mut repair.pass, Pass::Idle) {
+            Pass::Look | Pass::Again(_) if !is_open => self.end_repair(id, RepairOutcome::Failed),
+            Pass::Look | Pass::Again(_) if is_sound => self.end_repair(id, RepairOutcome::Sound),
+            Pass::Look if repair.is_edge_lost && !self.is_sealed(id) => {
+                self.close_early(cx, id);
+                self.end_repair(id, RepairOutcome::Unsealed);
+            }
+            Pass::Look => {
+                let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+                repair.around = Some(repair.around());
+                repair.content = BytesMut::new();
+                self.events.push(LogEvent::Repair { id, outcome: RepairOutcome::Damaged });
+            }
+            Pass::Again(body) => self.rewrite(cx, id, &body),
+            Pass::Verify if is_sound || cx.has_bug(InjectedBug::MendUncompared) => {
+                self.end_repair(id, RepairOutcome::Repaired);
+            }
+            Pass::Verify => self.end_repair(id, RepairOutcome::Failed),
+            pass @ (Pass::Idle | Pass::Writing) => panic!("{id:?} reads nothing in {pass:?}"),
+        }
+    }
+
+    fn rewrite(&mut self, cx: &mut Cx<'_>, id: RepairId, body: &Bytes) {
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let around = repair.around();
+        if repair.around.as_ref() != Some(&around) {
+            return self.end_repair(id, RepairOutcome::Failed);
+        }
+        let mut content = core::mem::take(&mut repair.content);
+        assert_eq!(content.len() as u64, repair.end() - repair.start(), "whole pages are written");
+        if cx.has_bug(InjectedBug::MendAlone) {
+            content.fill(0);
+        }
+        content[repair.body_range()].copy_from_slice(body);
+        repair.pass = Pass::Writing;
+        repair.in_flight += 1;
+        let op = DiskOp::Write {
+            file: repair.block.file(),
+            offset: repair.start(),
+            data: Payload::from(content.freeze()),
+            durable: true,
+        };
+        self.request(cx, Lane::Background, Purpose::Repair { id, op: RepairOp::Write }, op);
+    }
+
+    pub(super) fn handle_rewritten(&mut self, cx: &mut Cx<'_>, id: RepairId) {
+        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        assert!(matches!(repair.pass, Pass::Writing), "{id:?} was not written");
+        repair.in_flight -= 1;
+        self.begin_pass(cx, id, Pass::Verify);
+    }
+
+    fn end_repair(&mut self, id: RepairId, outcome: RepairOutcome) {
+        self.drop_repair(id);
+        self.events.push(LogEvent::Repair { id, outcome });
+    }
+
+    /// A segment with a reader stays.
+    pub(super) fn hold(&mut self, segment: SegmentId) {
+        self.segments.get_mut(&segment).expect("a segment that is read is there").readers += 1;
+    }
+
+    /// A reader of a segment is done with it.
+    pub(super) fn let_go(&mut self, segment: SegmentId) {
+        let holder = self.segments.get_mut(&segment).expect("a segment with readers stays");
+        assert!(holder.readers > 0, "{segment} has no reader");
+        holder.readers -= 1;
+        self.may_recycle |= holder.readers == 0 && holder.live_streams == 0;
+    }
+
+    fn is_sealed(&self, id: RepairId) -> bool {
+        self.segments[&self.repairs.running[&id].block.segment].seal == Seal::Sealed
+    }
+
+    /// The log goes on in the next segment with its next flush.
+    fn close_early(&mut self, cx: &mut Cx<'_>, id: RepairId) {
+        let segment = self.repairs.running[&id].block.segment;
+        if self.active == Some(segment) {
+            let active = self.segments.get_mut(&segment).expect("the active segment is one");
+            if !core::mem::replace(&mut active.is_closing, true) {
+                cx.mark(Mark::MendRolled);
+            }
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Pace: what consumers that are behind get while others commit.
+//!
+//! ```text
+//!  pushes with records --> busy, for BUSY after each
+//!  an answer off the disk, n bytes, while busy --> the next one not before n / rate has passed
+//!                                                  and nothing is being written, or GAP_WAIT has passed
+//!
+//!  rate = the knob, or twice what is being pushed, or twice what is being pushed of what a consumer reads
+//!         for each that is behind, whichever is the most: so that all who are behind get on
+//! ```
+//!
+//! An answer is at most [`BUSY_ANSWER_BYTES`] then, or what is pushed in a [`ROUND_TRIP`], so that who is far
+//! away gets on, too. A step serves one of those that wait: whoever commits does not wait for many. Small
+//! records of many streams lie far apart, and each is a read of its own: [`SEEK_BYTES`] counts for that.
+//!
+//! Reading, checking, encoding and sending large answers takes the loop that commits go through. Without a
+//! bound one consumer that is far behind takes all that is left of it, and every commit waits for a whole
+//! answer. An idle server gives all it has.
+
+use std::time::Duration;
+
+use common::message::Pull;
+use common::{Cx, Endpoint, Mark, Time};
+
+use super::gather::Room;
+use crate::role::pull::is_urgent;
+use crate::role::{LogServer, PACE};
+
+/// A server counts as busy for so long after a push with records.
+const BUSY: Duration = Duration::from_millis(20);
+/// Bytes of one answer of a busy server, at most: some 0.2 ms of its loop.
+const BUSY_ANSWER_BYTES: u64 = 128 << 10;
+/// A consumer gets one answer a round trip. Up to this long a one it keeps up with all that is pushed.
+const ROUND_TRIP: Duration = Duration::from_millis(125);
+/// Answers that a busy server reads ahead in one go. To find out where the next blocks of fifty streams lie
+/// takes as long as to answer with them.
+const BUSY_READ_ANSWERS: u64 = 4;
+/// To read a place on the disk costs the loop as much as so many bytes do: a request, a wake-up, an answer.
+const SEEK_BYTES: u64 = 16 << 10;
+/// What lies between the blocks is read with them, and nobody looks at it: so much of it counts as one byte
+/// of an answer. It takes the disk's time alone.
+const UNSEEN_SHARE: u64 = 8;
+/// Who is behind waits so long for a moment in which nothing is being written.
+const GAP_WAIT: Duration = Duration::from_millis(5);
+/// An answer may come so late, and the next one does not wait for longer: the rate stays.
+const CREDIT: Duration = Duration::from_millis(20);
+const _: () =
+    assert!(CREDIT.as_millis() >= 2 * GAP_WAIT.as_millis(), "or to wait for a gap lowers the rate");
+/// The rate of pushes is taken over this long.
+const WINDOW: Duration = Duration::from_secs(1);
+
+/// When the next answer off the disk may be given.
+#[derive(Clone, Debug, Default)]
+pub(in crate::role) struct Pace {
+    last_push: Option<Time>,
+    window_began: Time,
+    /// What was pushed since: bytes, and users' blocks, each of which may be a place to read.
+    window: Room,
+    /// The same a second, in the last window.
+    push_rate: Room,
+    next_at: Time,
+    /// From then on it is given though something is being written.
+    gap_until: Time,
+    is_armed: bool,
+}
+
+impl Pace {
+    /// A push with records was taken.
+    pub(in crate::role) fn pushed(&mut self, now: Time, bytes: u64, block_count: u64) {
+        let passed = now.since(self.window_began);
+        if passed >= WINDOW {
+            let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
+            let a_second = |count: u64| count.saturating_mul(1000) / passed_ms.max(1);
+            let Room { bytes, places, .. } = self.window;
+            self.push_rate =
+                Room { bytes: a_second(bytes), places: a_second(places), ..Room::default() };
+            (self.window_began, self.window) = (now, Room::default());
+        }
+        self.window.bytes = self.window.bytes.saturating_add(bytes);
+        self.window.places = self.window.places.saturating_add(block_count);
+        self.last_push = Some(now);
+    }
+
+    pub(in crate::role) fn is_busy(&self, now: Time) -> bool {
+        self.last_push.is_some_and(|last| last.plus(BUSY) > now)
+    }
+
+    fn holds_back(&self, cx: &Cx<'_>) -> bool {
+        cx.knobs.pull_disk_bytes_per_second > 0 && self.is_busy(cx.now)
+    }
+
+    /// How much one answer off the disk may take, unless one version has more.
+    pub(in crate::role) fn answer_room(&self, cx: &Cx<'_>) -> Room {
+        if !self.holds_back(cx) {
+            return Room::of_answer(cx.knobs.pull_bytes_max);
+        }
+        let share = cx.knobs.pull_bytes_max / BUSY_READ_ANSWERS;
+        let places = BUSY_ANSWER_BYTES / SEEK_BYTES;
+        let pushed = self.push_rate.bytes / (WINDOW.as_millis() / ROUND_TRIP.as_millis()) as u64;
+        let bytes = BUSY_ANSWER_BYTES.max(pushed).min(share);
+        Room { bytes, places, ..Room::of_answer(share) }
+    }
+
+    /// How much may be read ahead of a pull at once, with the same exception.
+    pub(in crate::role) fn read_room(&self, cx: &Cx<'_>) -> Room {
+        let answer_count = if self.holds_back(cx) { BUSY_READ_ANSWERS } else { 1 };
+        self.answer_room(cx).times(answer_count)
+    }
+
+    /// An answer that covers so many versions came off the disk, and has taken this. So many consumers are
+    /// behind, with the one that gets it.
+    pub(in crate::role) fn charge(&mut self, cx: &Cx<'_>, taken: Room, covered: u64, behind: u64) {
+        let at_least = cx.knobs.pull_disk_bytes_per_second;
+        if !self.holds_back(cx) {
+            (self.next_at, self.gap_until) = (cx.now, cx.now);
+            return;
+        }
+        // At the pace at which it was committed this is what the consumer reads a second. Of what is pushed
+        // now it will want no more than all.
+        let a_second =
+            |count: u64| count.saturating_mul(cx.knobs.versions_per_second) / covered.max(1);
+        let each = Room {
+            bytes: a_second(taken.bytes).min(self.push_rate.bytes),
+            places: a_second(taken.places).min(self.push_rate.places),
+            ..Room::default()
+        };
+        let (all, each) = (self.push_rate.times(2), each.times(2 * behind));
+        let (bytes_rate, places_rate) = (all.bytes.max(each.bytes), all.places.max(each.places));
+        let took_us = |count: u64, rate: u64| count.saturating_mul(1_000_000) / rate.max(1);
+        let bytes = taken.bytes.max(taken.read_bytes / UNSEEN_SHARE);
+        let took_us = took_us(bytes, at_least.max(bytes_rate))
+            .max(took_us(taken.places, (at_least / SEEK_BYTES).max(places_rate)));
+        let credit = u64::try_from(CREDIT.as_nanos()).expect("it is short");
+        let from = self.next_at.max(Time(cx.now.0.saturating_sub(credit)));
+        self.next_at = from.plus(Duration::from_micros(took_us));
+        self.gap_until = self.next_at.plus(GAP_WAIT);
+    }
+}
+
+impl LogServer {
+    /// Until when an answer off the disk has to wait, if it has to.
+    pub(in crate::role) fn held_until(&self, now: Time) -> Option<Time> {
+        let pace = &self.pulls.pace;
+        let until = if self.is_writing() { pace.gap_until } else { pace.next_at };
+        (until > now).then_some(until)
+    }
+
+    fn is_writing(&self) -> bool {
+        self.log.durable() < self.log.last()
+    }
+
+    /// Lets a pull wait that would need the disk before its time; gives back all others.
+    pub(in crate::role) fn pace(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        pull: Pull,
+    ) -> Option<Pull> {
+        if self.held_until(cx.now).is_none() || is_urgent(from) || !self.is_behind(&pull) {
+            return Some(pull);
+        }
+        cx.mark(Mark::PullPaced);
+        self.pulls.enqueue(from, pull);
+        self.arm_pace(cx);
+        None
+    }
+
+    /// Whether the next block of a stream has left the tail.
+    fn is_behind(&self, pull: &Pull) -> bool {
+        let (index, tail, limit) = (self.log.index(), self.log.tail(), self.served_limit());
+        let is_on_disk = self.log.has_on_disk_after(&pull.streams, pull.after);
+        is_on_disk
+            || pull.streams.iter().any(|stream| {
+                let next = index.stream(*stream).and_then(|entry| entry.after(pull.after).next());
+                let next = next.filter(|block| block.version <= limit);
+                next.is_some_and(|block| tail.body(*stream, block.version).is_none())
+            })
+    }
+
+    pub(in crate::role) fn arm_pace(&mut self, cx: &mut Cx<'_>) {
+        if !core::mem::replace(&mut self.pulls.pace.is_armed, true) {
+            cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
+        }
+    }
+
+    /// Nothing is being written any more: those who are behind need not wait for that.
+    pub(in crate::role) fn use_gap(&mut self, cx: &mut Cx<'_>) {
+        if self.pulls.pace.is_armed && !self.is_writing() {
+            cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
+        }
+    }
+
+    pub(in crate::role) fn handle_pace_timer(&mut self, cx: &mut Cx<'_>) {
+        self.pulls.pace.is_armed = false;
+        self.serve_queued(cx);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use common::{Knobs, NodeId, Prng, Role, WallTime};
+
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    /// When the next answer is due after one of 1 MiB at that time, which is what came in 125 ms.
+    fn next_after_a_mebibyte(pace: &mut Pace, knobs: &Knobs, now_ms: u64) -> u64 {
+        next_for(1, pace, knobs, now_ms)
+    }
+
+    /// The same when so many are behind.
+    fn next_for(behind: u64, pace: &mut Pace, knobs: &Knobs, now_ms: u64) -> u64 {
+        let mut rng = Prng::new(1);
+        let me = common::Peer { node: NodeId(1), incarnation: common::Incarnation(1) };
+        let cx = Cx {
+            now: Time(now_ms * MS),
+            wall: WallTime(0),
+            knobs,
+            rng: &mut rng,
+            me: me.endpoint(Role::LogServer),
+            out: &mut Vec::new(),
+        };
+        let taken = Room { bytes: 1 << 20, places: 1, read_bytes: 1 << 20 };
+        pace.charge(&cx, taken, 125_000, behind);
+        pace.next_at.0 / MS - now_ms
+    }
+
+    #[test]
+    fn only_a_busy_server_holds_back_and_who_is_behind_gets_more_than_is_pushed() {
+        let knobs = Knobs { pull_disk_bytes_per_second: 1 << 20, ..Knobs::small() };
+        let mut pace = Pace::default();
+        assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 5), 0, "nobody commits");
+        pace.pushed(Time(110 * MS), 100, 1);
+        assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 115), 980, "it came late");
+        assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 115), 1980, "two together");
+        assert_eq!(pace.gap_until.since(pace.next_at), GAP_WAIT);
+        assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 200), 0, "nobody commits any more");
+
+        // 8 MiB a second are pushed: who is behind gets 16.
+        for at_ms in (2000..=3010).step_by(10) {
+            pace.pushed(Time(at_ms * MS), (8 << 20) / 100, 1);
+        }
+        let took_ms = next_after_a_mebibyte(&mut pace, &knobs, 3015);
+        assert!((40..=45).contains(&took_ms), "{took_ms} ms");
+        // Three that read all of it get 48.
+        let before_ms = next_after_a_mebibyte(&mut pace, &knobs, 3015);
+        let took_ms = next_for(3, &mut pace, &knobs, 3015) - before_ms;
+        assert!((20..=22).contains(&took_ms), "{took_ms} ms");
+        let off = Knobs { pull_disk_bytes_per_second: 0, ..knobs };
+        assert_eq!(next_after_a_mebibyte(&mut pace, &off, 3015), 0);
+    }
+}

@@ -1,0 +1,352 @@
+//! Enforces retention: a client of the node itself, on a thread of its own.
+//!
+//! ```text
+//!  each PASS   list the ledger --> for each stream with a cursor or a policy: enforce, IN_FLIGHT at a time
+//!              node of the first proxy: does it       others: only look, for the alarm of the overdue
+//!              at the end: purge deleted streams, tidy the ledger
+//!
+//!  report <--- what was found: streams, cursors, who is overdue, the last error ---> status, metrics
+//! ```
+//!
+//! Two that enforce at once do no harm: floors are raised by transactions (I13).
+//!
+//! While nobody serves, no consumer can renew its lease. So leases run from the last pass that could not even
+//! read the ledger, at the earliest, and from the start of the node.
+//!
+//! Ages and leases are measured on the monotonic clock: see `common::ages`. Every node measures, because any
+//! of them may enforce next. Only the alarm for overdue cursors reads the wall clock.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use client::Enforced;
+use client::async_client::{Client, ConnectOptions, Tidied};
+use common::message::NodeAddress;
+use common::retention::{Expiry, Retention};
+use common::transport::tls::ClientTls;
+use common::{NodeId, StreamId, Version};
+use serde_json::{Value, json};
+use tokio::sync::{oneshot, watch};
+
+use super::ages::AgesFile;
+use super::audit::AuditRetention;
+use super::groups::Groups;
+use super::purge::Purge;
+use super::tables;
+
+/// Streams that are enforced at once.
+pub(super) const IN_FLIGHT: usize = 16;
+/// Overdue cursors that the report names.
+const OVERDUE_NAMED_MAX: usize = 100;
+/// Steps of tidying the ledger in one pass, at most.
+const TIDY_STEPS_MAX: usize = 64;
+/// How long one try to connect takes; then it is reported, and tried again.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
+/// After a pass that failed.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Whom to ask, and as whom.
+#[derive(Clone, Debug)]
+pub(super) struct EnforcerOptions {
+    pub(super) node: NodeId,
+    pub(super) cluster: (Vec<String>, ConnectOptions),
+    /// Between two passes.
+    pub(super) pass: Duration,
+    pub(super) pull_streams_max: u64,
+    pub(super) ages: AgesFile,
+    pub(super) audit: AuditRetention,
+}
+
+/// The thread. Dropping it ends it, whatever it does.
+pub(super) struct EnforcerThread {
+    report: Arc<Mutex<Report>>,
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// What the last pass found.
+#[derive(Debug, Default)]
+struct Report {
+    passes: u64,
+    /// Whether this node is the one that enforces.
+    enforces: bool,
+    streams: u64,
+    cursors: u64,
+    overdue_count: u64,
+    overdue: Vec<Value>,
+    dropped: u64,
+    audit_differs: bool,
+    last_pass: Option<Instant>,
+    last_error: Option<String>,
+}
+
+impl EnforcerThread {
+    /// Starts it.
+    pub(super) fn start(options: EnforcerOptions) -> Result<Self> {
+        let report = Arc::new(Mutex::new(Report::default()));
+        let (stop, stopped) = oneshot::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let shared = Arc::clone(&report);
+        let thread = std::thread::Builder::new()
+            .name("retention".to_owned())
+            .spawn(move || {
+                tokio::task::LocalSet::new().block_on(&runtime, async {
+                    tokio::select! {
+                        biased;
+                        _ = stopped => {}
+                        () = keep(&options, &shared) => {}
+                    }
+                });
+                runtime.shutdown_background();
+            })
+            .context("starting the retention thread")?;
+        Ok(Self { report, stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// For the status.
+    pub(super) fn report(&self) -> Value {
+        let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        let since_ms = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        json!({
+            "enforces": report.enforces,
+            "passes": report.passes,
+            "last_pass_ms": report.last_pass.map(since_ms),
+            "streams": report.streams,
+            "cursors": report.cursors,
+            "cursors_dropped": report.dropped,
+            "overdue_cursors": report.overdue_count,
+            "overdue": report.overdue,
+            "audit_differs": report.audit_differs,
+            "last_error": report.last_error,
+        })
+    }
+}
+
+impl Drop for EnforcerThread {
+    fn drop(&mut self) {
+        // The thread ends when it hears that the sender is gone.
+        self.stop.take();
+        if let Some(thread) = self.thread.take() {
+            // A panic has been printed by then.
+            let _ended = thread.join();
+        }
+    }
+}
+
+/// What the passes before have left.
+struct Done {
+    /// The ledger could be read since.
+    served_since: Instant,
+    ages: AgesFile,
+    /// The floors that were enforced, by stream.
+    carried_out: BTreeMap<StreamId, Version>,
+    groups: Rc<Groups>,
+    purge: Purge,
+    audit: AuditRetention,
+    duty: watch::Sender<tables::Duty>,
+}
+
+async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
+    // Once connected, it finds its way back by itself. Files of certificates are read once, as by the node.
+    let mut client = None;
+    let mut done = Done {
+        served_since: Instant::now(),
+        ages: options.ages.clone(),
+        carried_out: BTreeMap::new(),
+        groups: Rc::default(),
+        purge: Purge::new(options.pull_streams_max),
+        audit: options.audit.clone(),
+        duty: watch::Sender::new(None),
+    };
+    loop {
+        let passed = match &client {
+            Some(client) => pass(client, options.node, report, &mut done).await,
+            None => match connect(options).await {
+                Ok(connected) => {
+                    let (groups, duty) = (Rc::clone(&done.groups), done.duty.subscribe());
+                    tokio::task::spawn_local(tables::compact(connected.clone(), groups, duty));
+                    client = Some(connected);
+                    continue;
+                }
+                Err(error) => {
+                    done.served_since = Instant::now();
+                    Err(error)
+                }
+            },
+        };
+        let wait = if passed.is_ok() { options.pass } else { RETRY };
+        let error = passed.err().map(|error| format!("{error:#}"));
+        if let Some(error) = &error {
+            tracing::debug!("retention is not enforced: {error}");
+        }
+        with(report, |report| report.last_error = error);
+        tokio::time::sleep(wait).await;
+    }
+}
+
+async fn connect(options: &EnforcerOptions) -> Result<Client> {
+    let (addresses, connect) = options.cluster.clone();
+    Ok(Client::connect(addresses, connect).await?)
+}
+
+/// How a node connects to its own cluster. `listen` is used only if no nodes are `known`.
+pub(super) fn own_client(
+    tls: ClientTls,
+    listen: SocketAddr,
+    known: Vec<NodeAddress>,
+) -> (Vec<String>, ConnectOptions) {
+    let addresses = if known.is_empty() { vec![reachable(listen).to_string()] } else { Vec::new() };
+    let defaults = ConnectOptions::new(tls.ca.clone());
+    (addresses, ConnectOptions { tls, known, connect_timeout: CONNECT_PATIENCE, ..defaults })
+}
+
+/// Where one that listens everywhere is reached on its own machine.
+fn reachable(listen: SocketAddr) -> SocketAddr {
+    let loopback = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(loopback, listen.port())
+}
+
+async fn pass(
+    client: &Client,
+    node: NodeId,
+    report: &Mutex<Report>,
+    done: &mut Done,
+) -> Result<()> {
+    let looked = async {
+        Ok((client.cluster().await?, client.list_retention().await?, client.read_version().await?))
+    }
+    .await;
+    let (view, all, committed) =
+        looked.inspect_err(|_: &anyhow::Error| done.served_since = Instant::now())?;
+    done.ages.observe(committed);
+    let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == node);
+    done.duty.send_replace(enforces.then(|| done.ages.ages()));
+    let (cursors, overdue) = overdue(&all);
+    with(report, |report| {
+        report.enforces = enforces;
+        report.streams = all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
+        let count = overdue.len() as u64;
+        if count > report.overdue_count {
+            tracing::warn!(
+                code = "cursors_overdue",
+                "{count} cursors with expired leases are retaining data"
+            );
+        }
+        (report.cursors, report.overdue_count) = (cursors, count);
+        report.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
+    });
+    let mut failed = None;
+    if enforces {
+        // A floor that somebody has left behind is carried out once.
+        let is_due = |(stream, retention): &&(StreamId, Retention)| {
+            let carried_out = done.carried_out.get(stream);
+            is_held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
+        };
+        let due: Vec<StreamId> = all.iter().filter(is_due).map(|(stream, _)| *stream).collect();
+        let passed = done.groups.passed(client, &all).await;
+        // Policies are enforced even if the groups' offsets are unknown.
+        let known = passed.as_ref().ok();
+        let read_through =
+            |stream| known.and_then(|passed| passed.get(&stream)).copied().unwrap_or(Version::ZERO);
+        for some in due.chunks(IN_FLIGHT) {
+            failed = enforce(client, some, read_through, report, done).await.err().or(failed);
+        }
+        failed = passed.err().or(failed);
+        // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
+        failed = done.purge.pass(client, &all).await.err().or(failed);
+        failed = tidy(client).await.err().or(failed);
+    }
+    failed =
+        failed.or(done.audit.pass(client, (&view, committed), &all, &done.ages.ages()).await.err());
+    with(report, |report| report.audit_differs = done.audit.differs());
+    if let Some(error) = failed {
+        return Err(error);
+    }
+    with(report, |report| {
+        report.passes += 1;
+        report.last_pass = Some(Instant::now());
+    });
+    Ok(())
+}
+
+/// Whether a stream has a cursor or a policy.
+pub(super) fn is_held(retention: &Retention) -> bool {
+    !retention.cursors.is_empty() || !retention.policy.is_none()
+}
+
+/// Enforces some streams at once; all of them, whatever becomes of one.
+async fn enforce(
+    client: &Client,
+    streams: &[StreamId],
+    read_through: impl Fn(StreamId) -> Version,
+    report: &Mutex<Report>,
+    done: &mut Done,
+) -> Result<()> {
+    let served_for = done.served_since.elapsed();
+    let mut enforcing = tokio::task::JoinSet::new();
+    for stream in streams.iter().copied() {
+        let (client, clock, limit) =
+            (client.clone(), (done.ages.ages(), served_for), read_through(stream));
+        enforcing.spawn(async move {
+            (stream, client.enforce_retention_within(stream, clock, limit).await)
+        });
+    }
+    let mut result = Ok(());
+    while let Some(enforced) = enforcing.join_next().await {
+        let (stream, enforced) = enforced?;
+        match enforced {
+            Ok(Enforced { floor, dropped }) => {
+                for name in &dropped {
+                    tracing::warn!(%stream, cursor = name, "cursor dropped: its lease expired");
+                }
+                with(report, |report| report.dropped += dropped.len() as u64);
+                done.carried_out.insert(stream, floor);
+            }
+            Err(error) => result = Err(error).with_context(|| format!("{stream}")),
+        }
+    }
+    result
+}
+
+async fn tidy(client: &Client) -> Result<()> {
+    for _ in 0..TIDY_STEPS_MAX {
+        if client.tidy_retention().await? == Tidied::Done {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// How many cursors there are, and those that hold their data although their lease is over.
+fn overdue(all: &[(StreamId, Retention)]) -> (u64, Vec<Value>) {
+    let now = super::wall();
+    let (mut count, mut overdue) = (0, Vec::new());
+    for (stream, retention) in all {
+        count += retention.cursors.len() as u64;
+        for (name, cursor) in &retention.cursors {
+            let Some(overdue_ms) = cursor.overdue_ms(now) else { continue };
+            if cursor.expiry == Expiry::Hold {
+                overdue.push(json!({
+                    "stream": stream.0,
+                    "cursor": name,
+                    "through": cursor.through.0,
+                    "overdue_ms": overdue_ms,
+                }));
+            }
+        }
+    }
+    (count, overdue)
+}
+
+fn with<R>(report: &Mutex<Report>, change: impl FnOnce(&mut Report) -> R) -> R {
+    change(&mut report.lock().unwrap_or_else(PoisonError::into_inner))
+}
