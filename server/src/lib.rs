@@ -1,20 +1,10 @@
-//! The server around a node, and the command line around both.
+//! The command line, and the libraries for embedding a node or an ingester.
 //!
-//! ```text
-//! cli ----> serve: host::Host = node::Node + sockets + disk + register + clocks
-//!     `---> every other verb: client::Client over TCP or QUIC, or the log directory offline (inspect)
-//! ```
+//! `serve` runs a [`host::Host`]. `inspect` and `cluster recover` work on a data directory. The other commands
+//! are clients of a cluster.
 #![forbid(unsafe_code)]
 
-mod access;
 pub mod cli;
-pub mod definition;
-mod health;
-pub mod host;
-mod http;
-mod member;
-pub mod register;
-mod small_file;
-mod stderr;
 
 pub use ingest;
+pub use millrace_host::{definition, host, register};

@@ -42,6 +42,21 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("millrace-examples", &["millrace-client"]),
     ("bench", &["common", "client", "cli-support", "resolver", "millrace-client"]),
     (
+        "millrace-host",
+        &[
+            "common",
+            "node",
+            "client",
+            "sequencer",
+            "logserver",
+            "cli-support",
+            "audit",
+            "db-connect",
+            "kafka",
+            "kafka-listener",
+        ],
+    ),
+    (
         "millrace",
         &[
             "common",
@@ -58,6 +73,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kafka",
             "kafka-listener",
             "millrace-client",
+            "millrace-host",
         ],
     ),
 ];

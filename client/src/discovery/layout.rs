@@ -8,6 +8,8 @@ pub const ADDRESS_FILE: &str = "address";
 pub const DEFINITION_FILE: &str = "cluster.toml";
 /// A client's addresses and certificates, as `millrace cluster init` writes them.
 pub const CLIENT_FILE: &str = "millrace-client.toml";
+/// A file in a data directory that keeps a node from starting until the restore is complete.
+pub const RESTORE_MARKER: &str = "restore.incomplete";
 
 /// The development certificate's directory of a node.
 #[must_use]

@@ -51,6 +51,18 @@ pub enum Op {
     Delete,
 }
 
+impl Op {
+    /// The name in JSON and on the command line.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Append => "append",
+            Self::Put => "put",
+            Self::Delete => "delete",
+        }
+    }
+}
+
 /// One record of a stream.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Record {

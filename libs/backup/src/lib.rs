@@ -22,11 +22,12 @@ mod upload;
 
 pub use capture::back_up;
 pub use chain::Chain;
+pub use client::discovery::layout::RESTORE_MARKER;
 pub use error::{Error, ErrorKind};
 pub use manifest::{Gap, Manifest};
 pub use object::Batch;
 pub use replay::verify;
-pub use restore::{CutStream, RESTORE_MARKER, Restore, RestorePoint, Trim};
+pub use restore::{CutStream, Restore, RestorePoint, Trim};
 pub use store::{S3Options, Store};
 
 type Result<T, E = Error> = std::result::Result<T, E>;

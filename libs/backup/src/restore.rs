@@ -17,9 +17,6 @@ use common::{
 use crate::replay::Replay;
 use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
 
-/// A file in a data directory that keeps a node from starting until the restore is complete.
-pub const RESTORE_MARKER: &str = "restore.incomplete";
-
 /// A restore creates and deletes a stream with this prefix, so that the catalog shows the fork forever.
 const FORK_PREFIX: &str = "__restored/";
 /// Skipped in addition to the versions for the downtime. It covers a clock error of nine hours.

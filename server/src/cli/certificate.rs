@@ -18,7 +18,7 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::definition::Definition;
 use crate::host::not_after;
-use crate::small_file;
+use millrace_host::small_file;
 
 /// The limit of a common name in RFC 5280.
 const NAME_BYTES_MAX: usize = 64;

@@ -324,7 +324,7 @@ fn records(args: &RecordsArgs, output: Output) -> Result<Exit> {
             return ControlFlow::Continue(());
         }
         left -= 1;
-        let op = record_json::op_name(line.record.op);
+        let op = line.record.op.name();
         let headers = line.record.headers.iter();
         let headers: Vec<Value> =
             headers.map(|(name, value)| json!([decode(name), decode(value)])).collect();

@@ -23,7 +23,7 @@ use super::connect::is_development;
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::host::Place;
-use crate::member::{Card, Member, MemberLock, Standing};
+use millrace_host::member::{Card, Member, MemberLock, Standing};
 
 /// How long a node that has joined before waits for news of the cluster, when it starts.
 const REFRESH_PATIENCE: Duration = Duration::from_secs(2);

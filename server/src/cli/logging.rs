@@ -7,12 +7,23 @@ use cli_support::escape;
 use cli_support::output::{Severity, log_stderr_with};
 use tracing_subscriber::EnvFilter;
 
-use crate::stderr::{self, Stderr};
+use millrace_host::stderr::{self, Stderr};
 
 const FILTER: &str = "warn";
 const SERVE_FILTER: &str = "warn,millrace::events=info";
 /// The target of a command's own messages in a JSON log. As in text, no filter hides them.
 const MESSAGES: &str = "millrace::messages";
+
+/// Modules that have moved since a release, whose filters keep working.
+const MOVED_TARGETS: [(&str, &str); 7] = [
+    ("millrace::access", "millrace_host::access"),
+    ("millrace::health", "millrace_host::health"),
+    ("millrace::host", "millrace_host::host"),
+    ("millrace::http", "millrace_host::http"),
+    ("millrace::register", "millrace_host::register"),
+    ("client::face", "client::async_client"),
+    ("common::quic", "common::transport"),
+];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LogFormat {
@@ -36,6 +47,7 @@ pub(super) struct LogArgs {
 impl LogArgs {
     pub(super) fn init(&self, is_serve: bool) {
         let filter = self.log.as_deref().unwrap_or(if is_serve { SERVE_FILTER } else { FILTER });
+        let filter = with_current_targets(filter);
         if is_serve {
             stderr::start_queue();
         }
@@ -59,5 +71,21 @@ impl LogArgs {
                 });
             }
         }
+    }
+}
+
+fn with_current_targets(filter: &str) -> String {
+    MOVED_TARGETS.iter().fold(filter.to_owned(), |filter, (old, new)| filter.replace(old, new))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_may_name_a_module_by_its_released_path() {
+        let filter =
+            with_current_targets("warn,millrace::host::report=debug,millrace::events=info");
+        assert_eq!(filter, "warn,millrace_host::host::report=debug,millrace::events=info");
     }
 }

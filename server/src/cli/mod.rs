@@ -16,7 +16,7 @@ mod lines;
 mod logging;
 mod pull;
 mod quickstart;
-pub(crate) mod record_json;
+mod record_json;
 mod register;
 mod retention;
 mod serve;
@@ -38,9 +38,11 @@ use self::output::{Form, Output, complain};
 use crate::host::Hangups;
 use crate::register::{RegisterError, RegisterSetupError};
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("MILLRACE_SOURCE"), ")");
+
 /// A distributed, transactional write-ahead log.
 #[derive(Parser, Debug)]
-#[command(name = "millrace", version, about, after_help = exit::HELP)]
+#[command(name = "millrace", version = VERSION, about, after_help = exit::HELP)]
 struct Cli {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Form::Text)]
@@ -141,7 +143,7 @@ pub fn run() -> ExitCode {
             exit_of(&error).into()
         }
     };
-    crate::stderr::flush();
+    millrace_host::stderr::flush();
     exit
 }
 

@@ -286,7 +286,7 @@ impl Printer<'_> {
         json["offset"] = offset.0.into();
         self.printed += 1;
         self.output.print(&json, || {
-            let op = record_json::op_name(record.op);
+            let op = record.op.name();
             let (key, value) = (escape::bytes(&record.key), escape::bytes(&record.value));
             let key = if key.is_empty() { key } else { format!(" {key}") };
             format!("{position} {name} {} {op}{key} {value}", offset.0)

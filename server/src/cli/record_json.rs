@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub(super) fn encode(record: &Record) -> Value {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut json = json!({
-        "op": op_name(record.op),
+        "op": record.op.name(),
         "event_time_us": record.event_time_us,
         "key": text(&record.key),
         "value": text(&record.value),
@@ -70,14 +70,6 @@ pub(super) fn decode(line: &[u8]) -> Result<Option<Record>> {
     };
     let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
     Ok(Some(Record { op, event_time_us, key, value, headers }))
-}
-
-pub(crate) const fn op_name(op: Op) -> &'static str {
-    match op {
-        Op::Append => "append",
-        Op::Put => "put",
-        Op::Delete => "delete",
-    }
 }
 
 /// Unknown fields are refused, because ignoring them would drop data.

@@ -25,12 +25,12 @@ use super::join::JoinArgs;
 use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
-use crate::access::{Access, warn_if_open};
 use crate::definition::{Definition, DefinitionError};
 use crate::host::{
     Hangups, Host, HostOptions, Loader, Place, Rejoin, ReloadOptions, ServeOptions, belong_to,
 };
-use crate::small_file;
+use millrace_host::access::{Access, warn_if_open};
+use millrace_host::small_file;
 
 /// The address file of a node that has stopped.
 const OLD_ADDRESS_FILE: &str = "address.old";
@@ -407,7 +407,7 @@ fn announce(address: String, http: Option<SocketAddr>, kafka: Option<String>, ou
         json["kafka"] = json!(kafka);
     }
     std::thread::spawn(move || {
-        crate::stderr::flush();
+        millrace_host::stderr::flush();
         if let Err(error) = output.print(&json, || format!("serving on {address}")) {
             complain(&format!("millrace: {error:#}"));
         }

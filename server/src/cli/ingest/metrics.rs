@@ -14,7 +14,10 @@ pub(super) fn serve(address: SocketAddr, source: String, metrics: Metrics) -> Re
     listener.set_nonblocking(true)?;
     let address = listener.local_addr()?;
     let scrape = move || std::future::ready(render(&source, &metrics.progress()));
-    tokio::spawn(crate::http::accept(listener, Router::new().route("/metrics", get(scrape))));
+    tokio::spawn(millrace_host::http::accept(
+        listener,
+        Router::new().route("/metrics", get(scrape)),
+    ));
     Ok(address)
 }
 

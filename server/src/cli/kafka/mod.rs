@@ -18,7 +18,7 @@ pub(crate) use self::options::KafkaArgs;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use crate::access::{bad_users, read_users};
+use millrace_host::access::{bad_users, read_users};
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 

@@ -15,7 +15,7 @@ use crate::cli::cluster::node_id;
 use crate::cli::exit::Failure;
 use crate::definition::Definition;
 use crate::host::{id_in_log, identity_of};
-use crate::member::Member;
+use millrace_host::member::Member;
 
 const SUMMARY_FORMAT: u32 = 1;
 const SUMMARY_BYTES_MAX: u64 = 256 << 20;

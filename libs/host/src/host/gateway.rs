@@ -13,22 +13,22 @@ use super::{Host, HostOptions};
 
 /// What `millrace serve` was told about the gateway.
 #[derive(Clone)]
-pub(crate) struct GatewayOptions {
-    pub(crate) listen: SocketAddr,
+pub struct GatewayOptions {
+    /// The address of the Kafka listener.
+    pub listen: SocketAddr,
     /// Port 0 stands for the bound one. The host fills in the broker id, cluster id and knobs.
-    pub(crate) config: kafka::Config,
-    pub(crate) uses_tls: bool,
-    pub(crate) users: Option<Users>,
-    pub(crate) allows_insecure: bool,
+    pub config: kafka::Config,
+    /// Whether it requires TLS.
+    pub uses_tls: bool,
+    /// The SASL users, if it requires authentication.
+    pub users: Option<Users>,
+    /// Whether it may serve beyond loopback without TLS and authentication.
+    pub allows_insecure: bool,
 }
 
 impl Host {
     /// Returns the advertised address.
-    pub(crate) fn bind_gateway(
-        &mut self,
-        gateway: GatewayOptions,
-        host: &HostOptions,
-    ) -> Result<String> {
+    pub fn bind_gateway(&mut self, gateway: GatewayOptions, host: &HostOptions) -> Result<String> {
         let GatewayOptions { listen, mut config, uses_tls, users, allows_insecure } = gateway;
         let is_secure = uses_tls && (users.is_some() || self.tls.client_ca.is_some());
         if !is_secure && !allows_insecure && !listen.ip().is_loopback() {

@@ -42,7 +42,7 @@ use self::policy::Policy;
 
 /// The policy in force. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Access(Arc<Shared>);
+pub struct Access(Arc<Shared>);
 
 struct Shared {
     policy_file: PathBuf,
@@ -63,10 +63,7 @@ impl Access {
     ///
     /// # Errors
     /// If a file is unreadable or wrong.
-    pub(crate) fn open(
-        policy_file: Option<&Path>,
-        users_file: Option<&Path>,
-    ) -> Result<Option<Self>> {
+    pub fn open(policy_file: Option<&Path>, users_file: Option<&Path>) -> Result<Option<Self>> {
         let Some(policy_file) = policy_file else { return Ok(None) };
         let policy = read_policy(policy_file)?;
         let users = users_file.map(read_users).transpose()?.map(Arc::new);
@@ -103,14 +100,14 @@ impl Access {
     }
 
     /// Reads the SASL users again. After an error the previous ones stay in force.
-    pub(crate) fn reload_users(&self) -> Result<()> {
+    pub fn reload_users(&self) -> Result<()> {
         let users = self.0.users_file.as_deref().map(read_users).transpose()?;
         self.write().users = users.map(Arc::new);
         Ok(())
     }
 
     /// Reads the policy again. After an error the previous one stays in force.
-    pub(crate) fn reload_policy(&self) -> Result<()> {
+    pub fn reload_policy(&self) -> Result<()> {
         let (policy, trust) = (read_policy(&self.0.policy_file)?, self.read().trust.clone());
         trust.map_or(Ok(()), |trust| self.check_reachable(&policy, &trust))?;
         self.write().policy = policy;
@@ -174,11 +171,7 @@ impl Access {
 }
 
 /// For a node without a policy: warns of each listener that other hosts can reach.
-pub(crate) fn warn_if_open(
-    native: SocketAddr,
-    kafka: Option<SocketAddr>,
-    http: Option<SocketAddr>,
-) {
+pub fn warn_if_open(native: SocketAddr, kafka: Option<SocketAddr>, http: Option<SocketAddr>) {
     let listeners = [
         (Some(native), "--listen", "read, write, trim and delete every stream, and remove nodes"),
         (kafka, "--kafka", "read, write and delete every topic"),
@@ -195,13 +188,13 @@ pub(crate) fn warn_if_open(
     }
 }
 
-pub(crate) fn read_users(path: &Path) -> Result<Users> {
+pub fn read_users(path: &Path) -> Result<Users> {
     let text = toml_file::read(path).map_err(|error| error.to_string());
     text.and_then(|text| Users::parse(text.trim_start_matches('\u{feff}')))
         .map_err(|why| bad_users(path, &why))
 }
 
-pub(crate) fn bad_users(path: &Path, why: &str) -> anyhow::Error {
+pub fn bad_users(path: &Path, why: &str) -> anyhow::Error {
     Failure::usage(format!("kafka_users: {}: {why}", path.display())).into()
 }
 

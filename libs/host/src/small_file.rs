@@ -37,14 +37,14 @@ pub(crate) fn read<T>(
 }
 
 /// Refuses a format number above the one that this build writes.
-pub(crate) fn check_format(found: Option<u64>, supported: u64) -> Result<()> {
+pub fn check_format(found: Option<u64>, supported: u64) -> Result<()> {
     let Some(found) = found.filter(|found| *found > supported) else { return Ok(()) };
     let detail = format!("format {found}; this build reads format {supported}");
     Err(Refusal::new(Code::Unsupported, detail).into())
 }
 
 /// Replaces a file in one step, or in place if the disk is full. It is durable when this returns.
-pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let (temporary, path) = (directory.join(format!("{name}.new")), directory.join(name));
     let write = || -> io::Result<()> {
         let mut file = File::create(&temporary)?;
@@ -62,7 +62,7 @@ pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> 
 }
 
 /// Replaces the contents of an existing file without allocating space. A disk writes one sector whole.
-pub(crate) fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if bytes.len() > SECTOR_BYTES {
         return Err(ErrorKind::FileTooLarge.into());
     }

@@ -99,7 +99,7 @@ pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
 }
 
 /// Gives a restored directory a new node id.
-pub(crate) fn create_identity(directory: &Path) -> Result<NodeId> {
+pub fn create_identity(directory: &Path) -> Result<NodeId> {
     Ok(begin_life(directory, Claim::Fresh(super::seed()))?.node)
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn create_identity(directory: &Path) -> Result<NodeId> {
 ///
 /// # Errors
 /// When the file can't be read or written.
-pub(crate) fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
+pub fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
     match Identity::read(directory)? {
         Stored::Intact(Identity { peer, cluster: None }) => {
             Identity { peer, cluster: Some(cluster.to_owned()) }.write(directory)
@@ -120,7 +120,7 @@ pub(crate) fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
 ///
 /// # Errors
 /// When the file can't be read, or has a newer format.
-pub(crate) fn identity_of(directory: &Path) -> Result<Option<(NodeId, Option<String>)>> {
+pub fn identity_of(directory: &Path) -> Result<Option<(NodeId, Option<String>)>> {
     Ok(match Identity::read(directory)? {
         Stored::Intact(identity) => Some((identity.peer.node, identity.cluster)),
         _ => log_owner(directory).map(|node| (node, None)),
@@ -128,7 +128,7 @@ pub(crate) fn identity_of(directory: &Path) -> Result<Option<(NodeId, Option<Str
 }
 
 /// Refuses a directory whose identity has a newer format. Changes nothing.
-pub(crate) fn check_format(directory: &Path) -> Result<()> {
+pub fn check_format(directory: &Path) -> Result<()> {
     Adopted::read(directory)?;
     Identity::read(directory).map(drop)
 }
@@ -137,7 +137,7 @@ pub(crate) fn check_format(directory: &Path) -> Result<()> {
 ///
 /// # Errors
 /// When a file can't be read or written.
-pub(crate) fn adopt_log(directory: &Path, node: NodeId) -> Result<()> {
+pub fn adopt_log(directory: &Path, node: NodeId) -> Result<()> {
     let log = id_in_meta(directory).context("corrupt_log: no meta file names the node")?;
     Adopted { node, log }.write(directory)?;
     let incarnation = match Identity::read(directory)? {
@@ -151,7 +151,7 @@ pub(crate) fn adopt_log(directory: &Path, node: NodeId) -> Result<()> {
 ///
 /// # Errors
 /// When a file can't be read, or has a newer format.
-pub(crate) fn id_in_log(directory: &Path, node: NodeId) -> Result<NodeId> {
+pub fn id_in_log(directory: &Path, node: NodeId) -> Result<NodeId> {
     // A salvage writes the log anew, under the node's own id.
     let is_in_force = |of: &Adopted| of.node == node && id_in_meta(directory) != Some(node);
     Ok(Adopted::read(directory)?.filter(is_in_force).map_or(node, |adopted| adopted.log))

@@ -155,7 +155,8 @@ impl Register {
 }
 
 /// What is corrupt, if that is why the register is unavailable.
-pub(crate) fn corruption(outcome: &RegisterOutcome) -> Option<&str> {
+#[doc(hidden)]
+pub fn corruption(outcome: &RegisterOutcome) -> Option<&str> {
     match outcome {
         RegisterOutcome::Unavailable(what) => what.strip_prefix("corrupt_register: "),
         _ => None,

@@ -16,10 +16,10 @@ static UNWRITTEN: AtomicU64 = AtomicU64::new(0);
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
 /// Writes to stderr: through the queue once it is started, and directly otherwise. One write is one line.
-pub(crate) struct Stderr;
+pub struct Stderr;
 
 /// Starts the queue. If the thread cannot start, lines are still written directly.
-pub(crate) fn start_queue() {
+pub fn start_queue() {
     let (sender, lines) = sync_channel(LINES_MAX);
     let thread = std::thread::Builder::new().name("stderr".to_owned());
     if thread.spawn(move || write_lines(&lines)).is_ok() {
@@ -28,7 +28,7 @@ pub(crate) fn start_queue() {
 }
 
 /// Waits until the queued lines are written, or the reader has been too slow.
-pub(crate) fn flush() {
+pub fn flush() {
     let began = Instant::now();
     while UNWRITTEN.load(Ordering::Acquire) > 0 && began.elapsed() < FLUSH_DEADLINE {
         std::thread::sleep(Duration::from_millis(1));

@@ -28,7 +28,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// What to do after an `identity_clash`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub(crate) enum Rejoin {
+pub enum Rejoin {
     /// Open the node again.
     Restart,
     /// Another process is this node.
@@ -44,7 +44,7 @@ struct Seen {
 impl Host {
     /// Asks the peers, and raises the stored incarnation unless this process is a duplicate. The node must
     /// have halted; it still holds the directory's lock.
-    pub(crate) async fn prepare_rejoin(&self, options: &HostOptions) -> Result<Rejoin> {
+    pub async fn prepare_rejoin(&self, options: &HostOptions) -> Result<Rejoin> {
         let (Some(mesh), Some(place)) = (&self.mesh, &options.place) else {
             return Ok(Rejoin::Duplicate);
         };

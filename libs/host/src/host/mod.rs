@@ -58,23 +58,29 @@ use tokio::sync::{Notify, mpsc};
 use self::ages::AgesFile;
 use self::enforcer::{EnforcerOptions, EnforcerThread};
 use self::expiry::Expiries;
-pub(crate) use self::expiry::not_after;
-pub(crate) use self::gateway::GatewayOptions;
+#[doc(hidden)]
+pub use self::expiry::not_after;
+#[doc(hidden)]
+pub use self::gateway::GatewayOptions;
 use self::guard::Guard;
 use self::identity::Claim;
-pub(crate) use self::identity::{
+#[doc(hidden)]
+pub use self::identity::{
     adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of,
 };
 use self::idle::IdlePoll;
 use self::mesh::Mesh;
 use self::monitor::Monitor;
-pub(crate) use self::network::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
+#[doc(hidden)]
+pub use self::network::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
 use self::peers::Peers;
 pub use self::place::Place;
 use self::register::RegisterThread;
-pub(crate) use self::rejoin::Rejoin;
+#[doc(hidden)]
+pub use self::rejoin::Rejoin;
 use self::reload::Reloader;
-pub(crate) use self::reload::{Hangups, Loader, ReloadOptions};
+#[doc(hidden)]
+pub use self::reload::{Hangups, Loader, ReloadOptions};
 use self::report::Meters;
 use self::timers::Timers;
 use crate::access::Access;
@@ -126,15 +132,16 @@ pub struct HostOptions {
 
 /// What `millrace serve` sets besides [`HostOptions`], whose fields are fixed.
 #[derive(Clone, Default)]
-pub(crate) struct ServeOptions {
+#[doc(hidden)]
+pub struct ServeOptions {
     /// Serves HTTP over TLS, with the node's certificate.
-    pub(crate) http_tls: bool,
+    pub http_tls: bool,
     /// Shows records to everyone who reaches the HTTP listener.
-    pub(crate) http_records: bool,
-    pub(crate) reload: ReloadOptions,
+    pub http_records: bool,
+    pub reload: ReloadOptions,
     /// Without it, every client may do everything.
-    pub(crate) access: Option<Access>,
-    pub(crate) network: NetworkOptions,
+    pub access: Option<Access>,
+    pub network: NetworkOptions,
 }
 
 /// A node with its hardware, open but not running yet.
@@ -192,7 +199,8 @@ impl Host {
         Self::open_with(options, &ServeOptions::default())
     }
 
-    pub(crate) fn open_with(options: &HostOptions, serve: &ServeOptions) -> Result<Self> {
+    #[doc(hidden)]
+    pub fn open_with(options: &HostOptions, serve: &ServeOptions) -> Result<Self> {
         // A newer format is refused before anything is changed.
         check_format(&options.directory)?;
         let ages = AgesFile::open(&options.directory)?;
@@ -346,7 +354,8 @@ impl Host {
         self.http.as_ref().map(HttpThread::address)
     }
 
-    pub(crate) fn has_http_tls(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_http_tls(&self) -> bool {
         self.http.as_ref().is_some_and(HttpThread::has_tls)
     }
 
@@ -363,7 +372,8 @@ impl Host {
     }
 
     /// Like [`Host::run`], but the directory stays locked afterwards.
-    pub(crate) async fn run_until_halt(
+    #[doc(hidden)]
+    pub async fn run_until_halt(
         &mut self,
         stop: impl Future<Output = ()>,
         serving: impl FnOnce(&str),
@@ -644,7 +654,8 @@ fn enforcer_tls(options: &HostOptions, dialing: Option<&ClientTls>) -> Result<Cl
     })
 }
 
-pub(crate) fn wall() -> WallTime {
+#[doc(hidden)]
+pub fn wall() -> WallTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_micros()).expect("less than 584,542 years"))
 }
@@ -665,7 +676,8 @@ async fn sleep_until(at: Option<Instant>) {
 }
 
 /// Randomness from the system, once: everything else is drawn from it.
-pub(crate) fn seed() -> u64 {
+#[doc(hidden)]
+pub fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     let hasher = std::hash::RandomState::new().build_hasher();
     hasher.finish() ^ wall().0.rotate_left(32) ^ u64::from(std::process::id())

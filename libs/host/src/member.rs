@@ -34,7 +34,7 @@ const FORMAT: u32 = 1;
 
 /// The file's content.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub struct Member {
     format: u32,
     /// 16 hex digits.
     disk: String,
@@ -44,21 +44,21 @@ pub(crate) struct Member {
 
 /// What the node says of itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Card {
-    pub(crate) address: String,
-    pub(crate) label: String,
-    pub(crate) tls_name: String,
+pub struct Card {
+    pub address: String,
+    pub label: String,
+    pub tls_name: String,
 }
 
 /// What the cluster has told it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub struct Standing {
     /// Its number.
-    pub(crate) node: u64,
-    pub(crate) cluster: String,
-    pub(crate) proxies: usize,
+    pub node: u64,
+    pub cluster: String,
+    pub proxies: usize,
     /// All nodes, itself included.
-    pub(crate) nodes: Vec<(u64, Card)>,
+    pub nodes: Vec<(u64, Card)>,
 }
 
 /// Keeps other processes from asking the cluster in this directory's name.
@@ -70,7 +70,7 @@ impl MemberLock {
     ///
     /// # Errors
     /// When another process has it, or the directory can't be written.
-    pub(crate) fn take(directory: &Path) -> Result<Self> {
+    pub fn take(directory: &Path) -> Result<Self> {
         crate::host::check_format(directory)?;
         common::durable::create_dir_all(directory)
             .with_context(|| directory.display().to_string())?;
@@ -90,7 +90,7 @@ impl Member {
     ///
     /// # Errors
     /// When it can't be read or written, or the directory is that of a node that did not join.
-    pub(crate) fn open(directory: &Path, card: Card, fresh: DiskId) -> Result<Self> {
+    pub fn open(directory: &Path, card: Card, fresh: DiskId) -> Result<Self> {
         let path = directory.join(FILE);
         let copy = small_file::read(&directory.join(COPY), parse)?;
         let first = small_file::read(&path, parse)?;
@@ -136,7 +136,7 @@ impl Member {
     ///
     /// # Errors
     /// When it can't be read, or is damaged.
-    pub(crate) fn read(directory: &Path) -> Result<Option<Self>> {
+    pub fn read(directory: &Path) -> Result<Option<Self>> {
         let path = directory.join(FILE);
         match (small_file::read(&path, parse)?, small_file::read(&directory.join(COPY), parse)?) {
             (Stored::Intact(Self { joined: None, .. }), Stored::Intact(member))
@@ -151,7 +151,7 @@ impl Member {
     ///
     /// # Errors
     /// What is wrong with the card.
-    pub(crate) fn card(&self) -> Result<NodeCard> {
+    pub fn card(&self) -> Result<NodeCard> {
         let disk = DiskId(u64::from_str_radix(&self.disk, 16).context("disk")?);
         let Card { address, label, tls_name } = self.card.clone();
         let card = NodeCard { disk, address, label, tls_name };
@@ -160,7 +160,7 @@ impl Member {
     }
 
     /// What the node says of itself.
-    pub(crate) fn own_card(&self) -> Card {
+    pub fn own_card(&self) -> Card {
         self.card.clone()
     }
 
@@ -168,13 +168,13 @@ impl Member {
     ///
     /// # Errors
     /// When the file can't be written.
-    pub(crate) fn take(&mut self, directory: &Path, standing: Standing) -> Result<()> {
+    pub fn take(&mut self, directory: &Path, standing: Standing) -> Result<()> {
         self.joined = Some(standing);
         self.write(directory)
     }
 
     /// Its place, once it has joined.
-    pub(crate) fn place(&self, ca: PathBuf, lock: &MemberLock) -> Option<Place> {
+    pub fn place(&self, ca: PathBuf, lock: &MemberLock) -> Option<Place> {
         let standing = self.joined.as_ref()?;
         let known = |(id, card): &(u64, Card)| DefinedNode {
             id: NodeId(*id),

@@ -206,7 +206,7 @@ async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }
 
-pub(crate) async fn accept(listener: TcpListener, router: Router) {
+pub async fn accept(listener: TcpListener, router: Router) {
     accept_with(listener, router, watch::channel(None).1).await;
 }
 

@@ -9,22 +9,26 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::Host;
 
 /// The default of `serve --connections-max`.
-pub(crate) const CONNECTIONS_MAX: u32 = 8192;
-pub(crate) const CONNECTIONS_MIN: u32 = 128;
+pub const CONNECTIONS_MAX: u32 = 8192;
+/// The lowest connection limit that can be set.
+pub const CONNECTIONS_MIN: u32 = 128;
 /// Cores left to the node's loop and the log's thread.
 const RESERVED_CORES: usize = 2;
 /// More threads than this would wait for the loop.
 const DEFAULT_THREADS_MAX: usize = 4;
 const PORT_ATTEMPTS_MAX: usize = 16;
 
+/// A node's transports and network threads.
 #[derive(Clone, Copy)]
-pub(crate) struct NetworkOptions {
-    pub(crate) listens_on_tcp: bool,
+pub struct NetworkOptions {
+    /// Whether clients can use TCP besides QUIC.
+    pub listens_on_tcp: bool,
     /// How this node dials other nodes.
-    pub(crate) node_transport: Transport,
+    pub node_transport: Transport,
     /// Without it, the number follows from the cores.
-    pub(crate) threads: Option<usize>,
-    pub(crate) connections_max: usize,
+    pub threads: Option<usize>,
+    /// The limit on connections of clients and nodes.
+    pub connections_max: usize,
 }
 
 impl Default for NetworkOptions {

@@ -18,7 +18,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Failure, Page};
-use crate::cli::record_json::op_name;
 
 const RECORDS_MAX: u64 = 20;
 /// Of a key, a value, or a header's name or value; the rest is cut off.
@@ -91,7 +90,7 @@ fn render(run: &RecordRun, offset: Offset, record: &RecordRef<'_>) -> Value {
         "offset": offset.0,
         "version": run.position.version.0,
         "commit_time_us": run.commit_time.0,
-        "op": op_name(record.op),
+        "op": record.op.name(),
         "key": text(record.key),
         "key_bytes": record.key.len(),
         "value": text(record.value),

@@ -24,25 +24,26 @@ use super::{Host, Place, ServeOptions};
 use crate::access::Access;
 
 /// Reads a file again. It runs on its own thread and may block.
-pub(crate) type Loader<T> = Arc<dyn Fn() -> Result<T> + Send + Sync>;
+pub type Loader<T> = Arc<dyn Fn() -> Result<T> + Send + Sync>;
 
 /// When a node reloads, and what besides its TLS files.
 #[derive(Clone, Default)]
-pub(crate) struct ReloadOptions {
+pub struct ReloadOptions {
     /// Without it the node never reloads.
-    pub(crate) hangups: Option<Hangups>,
-    pub(crate) kafka_users: Option<Loader<Users>>,
+    pub hangups: Option<Hangups>,
+    /// Reads the SASL users again.
+    pub kafka_users: Option<Loader<Users>>,
     /// Named parts that apply their own result, and keep their state on an error.
-    pub(crate) others: Vec<(&'static str, Loader<()>)>,
+    pub others: Vec<(&'static str, Loader<()>)>,
 }
 
 /// The SIGHUPs of this process. One that arrives before the node runs is kept for it.
 #[derive(Clone)]
-pub(crate) struct Hangups(watch::Receiver<()>);
+pub struct Hangups(watch::Receiver<()>);
 
 impl Hangups {
     /// From now on SIGHUP does not end the process.
-    pub(crate) fn catch() -> Result<Self> {
+    pub fn catch() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let mut hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let (sender, receiver) = watch::channel(());

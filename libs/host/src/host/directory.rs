@@ -17,7 +17,7 @@ const BTRFS: u32 = 0x9123_683e;
 /// Creates the directory durably, and warns about a file system that does not suit a log.
 pub(super) fn prepare(directory: &Path) -> io::Result<()> {
     common::durable::create_dir_all(directory)?;
-    if directory.join(backup::RESTORE_MARKER).try_exists()? {
+    if directory.join(cli_support::layout::RESTORE_MARKER).try_exists()? {
         let what = "restore_incomplete: a restore into this directory has not finished; repeat it";
         return Err(io::Error::other(what));
     }

@@ -118,7 +118,7 @@ pub(super) fn check_valid_now(certificate: &[u8]) -> Result<()> {
 }
 
 /// The earliest expiry among these certificates.
-pub(crate) fn not_after(certificates: &[CertificateDer<'_>]) -> Result<DateTime> {
+pub fn not_after(certificates: &[CertificateDer<'_>]) -> Result<DateTime> {
     let mut earliest = DateTime::INFINITY;
     for certificate in certificates {
         earliest = earliest.min(validity(certificate)?.not_after.to_date_time());
