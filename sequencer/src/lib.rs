@@ -1,12 +1,12 @@
-//! The sequencer's folder: who hands out versions, and who leads.
+//! The sequencer, which issues versions, and the leader, which runs recoveries.
 //!
 //! ```text
 //!                 versions::Sequencer                      leader::Leader
 //! proxies --VersionRequest--> (previous, version)   register, log servers, nodes --> epochs
 //! ```
 //!
-//! Two machines, since they live differently: the sequencer of an epoch is recruited by the leader like every
-//! other role and ends with its epoch; the leader outlives epochs and makes them.
+//! They are separate state machines because their lifetimes differ. The sequencer is recruited like every
+//! other role and ends with its epoch. The leader creates the epochs and outlives them.
 #![forbid(unsafe_code)]
 
 pub mod leader;

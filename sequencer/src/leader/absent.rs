@@ -1,11 +1,12 @@
-//! While an epoch serves: log servers that it is written without are told to catch up, and taken back.
+//! Makes absent log servers catch up, and takes them back into a new epoch.
 //!
 //! ```text
-//!  Serving: tick --CatchUp--> absent log server --CaughtUp, near--> a new epoch that has it return
+//!  Serving: tick --CatchUp--> absent log server --CaughtUp, near--> a new epoch in which it returns
 //! ```
 //!
-//! Returning costs an epoch, so one whose return failed waits longer each time. A server that returns copies
-//! the rest, up to the new RV, while it is being recruited. If it can't, the recovery starts over without it.
+//! A log server *returns* when a plan includes it again. While it is being recruited, it copies the remaining
+//! versions through the new RV. If it cannot, the recovery restarts without it. Each return costs an epoch,
+//! so the delay before the next return doubles with each failure.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +17,17 @@ use common::{Cx, Endpoint, Mark, NodeId, Peer, Role, Time};
 use super::lock::whoever;
 use super::{Leader, Phase, doubled};
 
-/// After a failed return the next one waits so many times as long as Finding, at first.
+/// The delay after the first failed return, in multiples of `finding_ms`.
 const RETURN_FINDINGS: u64 = 4;
 
-/// Log servers on their way back.
+/// The state of absent log servers that are about to return.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Returns {
-    /// Those that the next plan takes back, with the life that has caught up.
+    /// The log servers that the next plan takes back, each with the incarnation that has caught up.
     pub(super) ready: BTreeMap<NodeId, Peer>,
-    /// Returns in a row that failed.
+    /// The number of consecutive failed returns.
     failed: u32,
-    /// None before.
+    /// No return starts before this time.
     not_before: Time,
 }
 
@@ -36,18 +37,18 @@ impl Returns {
         self.ready.contains_key(&node)
     }
 
-    /// What was ready is planned, or too old.
+    /// Empties `ready`, because its log servers are now being planned or their reports are outdated.
     pub(super) fn take_ready(&mut self) -> BTreeMap<NodeId, Peer> {
         core::mem::take(&mut self.ready)
     }
 }
 
 impl Leader {
-    /// Tells the absent log servers, and replacement nodes, to catch up.
+    /// Sends `CatchUp` to the absent log servers and to replacement nodes.
     pub(super) fn ask_to_catch_up(&self, cx: &mut Cx<'_>) {
         let Some(plan) = self.catch_up_plan() else { return };
         for node in &plan.absent {
-            // Without an entry that has it, nothing is known of what it has.
+            // If no generation in the register includes the node, it is unknown how much of its log is valid.
             let Some((present, absent)) = boundary(&self.state.generations, *node) else {
                 continue;
             };
@@ -82,7 +83,7 @@ impl Leader {
         if cx.now < self.returns.not_before || !is_usable || self.is_excluded(cx, from.node) {
             return;
         }
-        // A recovery that waits for its minimum may need several.
+        // A recovery that waits for `min_replicas` may need several log servers to return together.
         let mut ready = BTreeMap::from([(from.node, from.peer())]);
         if !is_serving {
             self.replicas.caught_up.append(&mut ready);
@@ -95,18 +96,18 @@ impl Leader {
         self.returns.ready = ready;
     }
 
-    /// Whether the plan has a log server that the last generation was written without.
+    /// Whether the plan takes back a log server that was not present in the last generation.
     pub(super) fn takes_back_absent(&self, plan: &EpochPlan) -> bool {
         plan.returning.iter().any(|node| !self.replicas.lagging.contains(node))
     }
 
-    /// Whether a log server of the plan is on its way back.
+    /// Whether `from` is being recruited as a returning log server.
     pub(super) fn is_returning(&self, from: Endpoint) -> bool {
         matches!(self.phase, Phase::Recruiting { .. })
             && self.plan.as_ref().is_some_and(|plan| plan.returning.contains(&from.node))
     }
 
-    /// A recovery begins anew: if the plan had somebody return and is not in the register, that failed.
+    /// Called when a recovery starts or restarts. A return has failed if its plan was not published.
     pub(super) fn note_failed_return_if_unwritten(&mut self, cx: &mut Cx<'_>) {
         let is_written = matches!(self.phase, Phase::Announcing { .. } | Phase::Serving);
         if is_written || self.plan.as_ref().is_none_or(|plan| !self.takes_back_absent(plan)) {
@@ -115,7 +116,7 @@ impl Leader {
         self.note_failed_return(cx);
     }
 
-    /// The next return waits longer, so that one that never succeeds does not end epoch after epoch.
+    /// Delays the next return, so that a log server that can never return does not keep ending epochs.
     pub(super) fn note_failed_return(&mut self, cx: &mut Cx<'_>) {
         cx.mark(Mark::ReturnFailed);
         let rest = doubled(RETURN_FINDINGS * cx.knobs.finding_ms, self.returns.failed);
@@ -123,7 +124,7 @@ impl Leader {
         self.returns.not_before = cx.now.plus(rest);
     }
 
-    /// The generation is in the register.
+    /// Called when the generation is published. Resets the delay if a log server has returned in it.
     pub(super) fn note_returned(&mut self, cx: &mut Cx<'_>) {
         if self.plan.as_ref().is_some_and(|plan| self.takes_back_absent(plan)) {
             cx.mark(Mark::LogServerReturned);
@@ -139,13 +140,13 @@ impl Leader {
     }
 }
 
-/// The last generation that has `node`, and the first one after it.
+/// The last generation in which `node` was present, and the generation after it.
 fn boundary(generations: &[Generation], node: NodeId) -> Option<(&Generation, &Generation)> {
     let place = last_with(generations, node)?;
     Some((&generations[place], generations.get(place + 1)?))
 }
 
-/// The place of the last generation that has `node`.
+/// The index of the last generation in which `node` was present.
 pub(super) fn last_with(generations: &[Generation], node: NodeId) -> Option<usize> {
     generations.iter().rposition(|generation| generation.log_servers.contains(&node))
 }

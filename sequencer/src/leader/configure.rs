@@ -1,10 +1,11 @@
-//! An operator's request to change log servers, replication or the number of roles: judging and recording it.
+//! Validates and records an operator's request to change the log servers, the replication, `min_replicas` or
+//! the number of proxies and resolvers.
 //!
 //! ```text
 //! operator --Configure--> Serving --changes--> recover: the claim's CAS holds the new configuration
 //! ```
 //!
-//! Numbers of roles apply from that epoch on. `rebalance` carries out a change of placement.
+//! New role counts apply from the claimed epoch on. `rebalance` carries out a change of placement.
 
 use common::configuration::{Configuration, PlacementChange, ROLE_COUNT_MAX, Reconfiguration};
 use common::membership::{Membership, SlotId};
@@ -25,7 +26,7 @@ impl Leader {
     ) {
         let Configure { request, wanted } = asked;
         let membership = &self.state.membership;
-        // A cluster below its minimum has no epoch, and lowering the minimum is the way out.
+        // A cluster below `min_replicas` has no serving epoch, but must accept a request to lower it.
         let is_short = matches!(self.phase, Phase::Waiting) || self.catch_up_plan().is_some();
         let minimum = membership.seats.configuration().min_replicas;
         let lowers = is_short && wanted.min_replicas.is_some() && wanted.min_replicas < minimum;
@@ -34,7 +35,7 @@ impl Leader {
                 Refusal::new(code, detail)
             } else {
                 match self.reconfigured(cx, membership, &wanted) {
-                    // Persisted: `state` is what the register holds.
+                    // `state` comes from the register, so this configuration is already durable.
                     Ok(new) if new == *membership.seats.configuration() => {
                         return cx.send(from, epoch, MemberChanged { request });
                     }
@@ -89,7 +90,7 @@ impl Leader {
         Ok(new)
     }
 
-    /// A new minimum must fit the replication, and a higher one must not stop the cluster.
+    /// Checks that a new `min_replicas` fits the replication, and that raising it does not stop writes.
     fn judge_minimum(
         &self,
         membership: &Membership,
@@ -217,7 +218,7 @@ impl Leader {
         Ok(nodes)
     }
 
-    /// A rebuild takes a replica away for its duration.
+    /// Checks that the change's log rebuilds leave enough replicas. Each takes one away while it runs.
     fn judge_rebuilds(
         &self,
         configuration: &Configuration,

@@ -1,13 +1,14 @@
-//! A log server that is slow, hung or full is left out like a failed one, and is kept out for a while.
+//! Leaves a slow, hung or full log server out of the epoch, like a failed one, and delays its return.
 //!
-//! | evidence | from | acted on after |
+//! | evidence | source | acted on after |
 //! |---|---|---|
-//! | its disk completes nothing, and most others do | heartbeats | 10 ticks, doubled each time |
+//! | its disk completes nothing, while most other disks do | heartbeats | 10 ticks, doubled each time |
 //! | its flushes take `slow_flush_ms` and 5 times the others' median | heartbeats | 30 ticks |
-//! | it often waits for a CPU, unlike the others | heartbeats | at once; it takes seconds to show |
+//! | it often waits for a CPU, unlike the others | heartbeats | at once; the measurement takes seconds |
 //! | it alone delays most batches, or it alone is full | a proxy | `degraded_after_ms` |
 //!
-//! Nothing is left out below `min_replicas`, and nothing for slowness below two replicas.
+//! A log server stays if a stream would otherwise have fewer than `min_replicas` replicas. Unless it is full,
+//! it also stays if a stream would have fewer than two.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -24,10 +25,10 @@ const PAUSE_DOUBLINGS_MAX: u32 = 4;
 const EXCLUSION_MEMORY: Duration = Duration::from_secs(600);
 const SLOW_TICKS: u64 = 30;
 const SLOW_RATIO: u64 = 5;
-/// Slowness alone leaves a stream with at least so many replicas.
+/// A log server is left out for slowness only if every stream keeps this many replicas.
 const REPLICAS_MIN: u8 = 2;
 
-/// What this leader knows of degraded log servers.
+/// This leader's records of degraded log servers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exclusions {
     excluded: BTreeMap<NodeId, Exclusion>,
@@ -73,7 +74,8 @@ impl Leader {
         cx.note(Note::Warning { code: defect.cause(), detail });
     }
 
-    /// Compares the disks, also during a recovery: one that has slowed it down is left out when it ends.
+    /// Compares the disks. This also runs during a recovery, so that a disk that has slowed the recovery is
+    /// left out when it ends.
     pub(super) fn measure_log_servers(&mut self, cx: &Cx<'_>) {
         let Some(plan) = self.plan.as_ref().filter(|_| cx.knobs.degraded_after_ms > 0) else {
             return;
@@ -83,7 +85,8 @@ impl Leader {
         self.exclusions.slow_since = slow.map(since).collect();
     }
 
-    /// Acts on the comparisons while the epoch serves.
+    /// Leaves out a hung, starved or slow log server, or moves roles off a starved node, while the epoch
+    /// serves.
     pub(super) fn observe_log_servers(&mut self, cx: &mut Cx<'_>) {
         let Some(plan) = self.plan.as_ref().filter(|_| cx.knobs.degraded_after_ms > 0) else {
             return;
@@ -118,11 +121,11 @@ impl Leader {
         self.exclusions.slow_since.keys().copied().filter(move |_| is_serving)
     }
 
-    /// Whether `node` stays out for now. A slow replica is better than too few.
+    /// Whether `node` may not return yet. It may return despite being slow if replicas are too few.
     pub(super) fn is_excluded(&self, cx: &Cx<'_>, node: NodeId) -> bool {
         let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return false };
         let is_paused = self.exclusions.is_paused(cx.now, node);
-        // Against the fastest disk, so that one slow flush of a peer does not let it return.
+        // `is_slow` compares with the fastest disk, so one slow flush of a peer does not let `node` return.
         let stays_slow = self.exclusions.excluded.contains_key(&node) && self.is_slow(cx, node);
         let is_slow = stays_slow
             || self.exclusions.slow_since.contains_key(&node)
@@ -152,8 +155,8 @@ impl Leader {
             && seats.replica_count(last.replication, nodes.iter().copied()) >= REPLICAS_MIN
     }
 
-    /// The new epoch leaves out nodes that fell silent. If they are back soon they may do so again. Each
-    /// return costs two epochs, so it waits a little longer each time.
+    /// Delays the return of log servers that the new epoch leaves out for silence. A node that comes back
+    /// soon may fall silent again, and each such cycle costs two epochs, so the delay grows each time.
     pub(super) fn pause_silent_log_servers(&mut self, cx: &Cx<'_>) {
         for node in self.old_log_servers() {
             let is_paused = self.exclusions.is_paused(cx.now, node);
@@ -164,8 +167,7 @@ impl Leader {
     }
 
     fn leave_out(&mut self, cx: &mut Cx<'_>, node: NodeId, defect: Defect) {
-        // Disks and stalls are still measured during catch-up, so the node need not stay out for long on
-        // suspicion.
+        // Disks and stalls are still measured during catch-up, so a short pause is enough for those defects.
         let pause_ms = match defect {
             Defect::DelaysCommits | Defect::Full => cx.knobs.degraded_after_ms,
             Defect::SlowDisk | Defect::HungDisk | Defect::Starved => {

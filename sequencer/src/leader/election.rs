@@ -1,14 +1,15 @@
-//! Whether a candidate claims the next epoch. It decides after it has read the register.
+//! Decides whether a candidate claims the next epoch, after the candidate has read the register.
 //!
-//! | the candidate | it |
+//! | the candidate | decision |
 //! |---|---|
-//! | hears a leader, or is linked to a node that does | follows |
-//! | is linked to a better one: by [`Fitness`], more log servers, or a lower id | lets that one try first |
-//! | reaches too few log servers for a recovery (I9) or for `min_replicas` (I20) | waits |
-//! | is cut off from a larger side, which could go on | gives it time to |
-//! | otherwise | claims |
+//! | hears a leader, or is linked to a node that does | follow |
+//! | is linked to a better candidate: by [`Fitness`], more log servers, or a lower id | let that one try first |
+//! | reaches too few log servers for a recovery (I9) or for `min_replicas` (I20) | wait |
+//! | is cut off from a larger side, which could continue | give that side time to claim |
+//! | otherwise | claim |
 //!
-//! A claim fences the other side's register writes and a lock ends its epoch, so neither is made in vain.
+//! A claim fences the register writes of any other leader, and the locks that follow end that leader's epoch.
+//! A candidate therefore avoids a claim if it could not complete the recovery.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -22,28 +23,29 @@ use super::{BEAT, Leader, Phase, list};
 
 /// How many times `leader_silence_ms` a better candidate has for its claim.
 const DEFER_SILENCES: u32 = 2;
-/// The same for the larger side of a partition, which may be busy for a while.
+/// The same for the larger side of a partition, which may need longer.
 const MINORITY_SILENCES: u32 = 10;
-/// The register is out of reach after so many times `finding_ms`, or its last response time.
+/// The register counts as unreachable after this many times `finding_ms`, or after `REGISTER_RESPONSES` times
+/// its last response time if that is longer.
 const REGISTER_FINDINGS: u32 = 2;
 const REGISTER_RESPONSES: u32 = 4;
 
-/// The state of this candidate between two leaders.
+/// This candidate's state while no leader is established.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Election {
-    /// When the need for an epoch was noticed.
+    /// When the current attempt at a recovery began.
     pub(super) since: Time,
     /// A leader that has asked this candidate to take over, and its epoch.
     pub(super) handed_over: Option<(NodeId, Epoch)>,
     /// Why the last decision was to wait.
     pub(super) wait: Option<Wait>,
-    /// The first register request that has not succeeded. It outlasts the election, because a leader that
-    /// comes and goes may end each one before the register is missed.
+    /// When the oldest register request without a response was sent. This is kept across elections, because a
+    /// leader that is heard intermittently may end each election before the register times out.
     register_asked_at: Option<Time>,
     register_took: Duration,
 }
 
-/// What a candidate does.
+/// The outcome of an election for this candidate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub(super) enum Decision {
@@ -52,7 +54,7 @@ pub(super) enum Decision {
     Wait(Wait),
 }
 
-/// What a candidate waits for.
+/// The reason why a candidate does not claim yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Wait {
     Candidate(NodeId),
@@ -60,14 +62,14 @@ pub(super) enum Wait {
     LargerSide,
 }
 
-/// How well a set of nodes could go on; the greater the better.
+/// How well the reachable log servers suffice for an epoch. Greater is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Coverage {
     pub(super) is_enough: bool,
     missing_count: Reverse<usize>,
 }
 
-/// How fast the epochs of a candidate could commit; the greater the better.
+/// How fast a candidate's epochs could commit. Greater is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Fitness {
     has_enough_replicas: bool,
@@ -77,7 +79,7 @@ pub(super) struct Fitness {
 
 impl Leader {
     pub(super) fn decide(&self, cx: &Cx<'_>) -> Decision {
-        // An operator's change is written with a claim, whatever comes of the recovery.
+        // An operator's change is written by a claim, so claim even if the recovery cannot complete.
         if !self.connectivity.is_known() || !self.changes.is_empty() {
             return Decision::Claim;
         }
@@ -86,7 +88,7 @@ impl Leader {
         }
         let (me, waited) = (cx.me.node, cx.now.since(self.election.since));
         let silence = self.scaled(cx.knobs.leader_silence_ms);
-        // A candidate that was asked to take over passes that on only to one that is better connected.
+        // A candidate that was asked to take over defers only to a third, better connected candidate.
         let may_defer = |to: &NodeId| {
             let passes_on =
                 |(from, _)| from != *to && self.coverage_of(cx, *to) > self.coverage_of(cx, me);
@@ -147,7 +149,7 @@ impl Leader {
         current.map(|(_, epoch)| epoch).max().filter(|_| !is_deaf)
     }
 
-    /// A linked candidate that should lead rather than this one. A leader yields only to a better one.
+    /// A linked candidate that should lead instead of this node. On a tie, the current leader stays.
     pub(super) fn best_candidate(
         &self,
         cx: &Cx<'_>,
@@ -171,8 +173,8 @@ impl Leader {
         (is_better && !cx.has_bug(InjectedBug::LinksIgnored)).then_some(best)
     }
 
-    /// This candidate was asked to take over and does not. A faster one that `leader` cannot reach is asked
-    /// instead.
+    /// Called when this candidate declines a `HandOver`. Forwards it to a candidate that is faster than
+    /// `leader` and that `leader` cannot reach.
     pub(super) fn forward_hand_over(&self, cx: &mut Cx<'_>, leader: NodeId) {
         let is_hidden = |node: &NodeId| !self.connectivity.are_linked(leader, *node);
         let rivals = self.linked_rivals(cx.me.node).filter(|node| self.can_lead(*node));
@@ -183,7 +185,7 @@ impl Leader {
         }
     }
 
-    /// Compares candidates without the register, of which a follower has at most an old value.
+    /// Ranks a candidate by speed without needing the register, of which a follower has at most an old value.
     pub(super) fn speed_of(&self, cx: &Cx<'_>, candidate: NodeId) -> impl Ord + use<> {
         (!self.is_starved(cx, candidate), Reverse(self.slow_or_uncovered(cx, candidate).len()))
     }
@@ -227,7 +229,7 @@ impl Leader {
         Coverage { is_enough, missing_count: Reverse(missing.len()) }
     }
 
-    /// The log servers for which neither they nor their replacement is usable.
+    /// The log servers that are unusable and have no usable replacement node.
     pub(super) fn uncovered(&self, is_usable: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut nodes = self.placed();
         if nodes.is_empty() {
@@ -238,8 +240,9 @@ impl Leader {
         nodes
     }
 
-    /// 0 unless the nodes that are cut off may be a larger side: with more log servers, or as many and more
-    /// nodes. They may also be split among themselves, so the rank grows as this side shrinks.
+    /// Scales the time that this candidate leaves to the other side of a partition. It is 0 unless the
+    /// unreachable nodes may be a larger side: with more log servers, or as many and more nodes. Those nodes
+    /// may also be partitioned among themselves, so the rank grows as this side shrinks.
     fn minority_rank(&self, cx: &Cx<'_>) -> u32 {
         let is_cut_off = |node: NodeId| self.connectivity.link(node) == LinkState::Broken;
         let mut nodes = self.nodes();
@@ -294,12 +297,12 @@ impl Election {
         (self.register_asked_at, self.register_took) = (None, now.since(asked_at));
     }
 
-    /// The register has responded to a request of an election that is over.
+    /// Records a register response that arrived after its election had ended.
     pub(super) const fn note_late_register_response(&mut self) {
         self.register_asked_at = None;
     }
 
-    /// Another candidate leads.
+    /// Resets the election when this candidate becomes a follower. Keeps the register's timing.
     pub(super) fn end(&mut self) {
         let Self { register_asked_at, register_took, .. } = *self;
         *self = Self { register_asked_at, register_took, ..Self::default() };

@@ -1,15 +1,16 @@
-//! Following: who hears a leader leaves the register alone; who hears none for a time takes it over.
+//! The follower state. A candidate that hears a leader does not use the register. After a period without a
+//! leader, it starts a recovery.
 //!
 //! ```text
-//!  Following --no linked node hears a leader, or HandOver--> Reading -> Claiming -> ...  leads from here,
-//!     ^  ^                                                     |          |             Beat every beat_ms
-//!     |  `--- the register shows an epoch never heard of ------'          |
+//!  Following --no linked node hears a leader, or HandOver--> Reading -> Claiming -> ...  leads, sends Beat
+//!     ^  ^                                                     |          |             every leader_beat_ms
+//!     |  `--- the register shows an unknown, newer epoch ------'          |
 //!     `------ a claim or a publication is lost, a newer leader's Beat ----'
 //! ```
 //!
-//! Nothing here is needed for safety: two that lead at once are kept apart by the register's compare-and-set
-//! and the locks (I8, I10). It keeps them from fencing each other for ever. A leader whose recovery does not
-//! come to an end falls silent after a time, so that one who can reach what it can't gets its turn.
+//! Safety does not depend on this module: the register's compare-and-set and the locks protect against two
+//! concurrent leaders (I8, I10). Following only keeps candidates from fencing each other forever. A leader
+//! whose recovery takes too long stops sending beats, so that a better connected candidate can try.
 
 use std::time::Duration;
 
@@ -21,9 +22,10 @@ use super::lock::whoever;
 use super::replicas::Replicas;
 use super::{BEAT, Leader, Phase};
 
-/// So often the patience doubles, at most.
+/// The follower's timeout doubles at most this many times.
 const DEAF_DOUBLINGS_MAX: u32 = 5;
-/// A candidate that has just started may not be linked to the leader yet: it listens twice as long.
+/// The initial `deaf_takeovers`. It doubles the timeout of a candidate that has just started, which may not
+/// be linked to the leader yet.
 pub(super) const DEAF_AT_START: u32 = 2;
 
 impl Leader {
@@ -36,7 +38,8 @@ impl Leader {
         self.topology.candidates.iter().copied().filter(move |node| *node != me)
     }
 
-    /// Somebody else has the register: lets it lead. Alone, tries again.
+    /// Called when another leader has written the register. Follows it, or starts over if this node is the
+    /// only candidate.
     pub(super) fn give_way(&mut self, cx: &mut Cx<'_>, cause: &'static str) {
         if self.has_rivals() { self.follow(cx, cause) } else { self.recover(cx, cause) }
     }
@@ -48,7 +51,7 @@ impl Leader {
         }
         self.last_cause = cause;
         (self.is_leading, self.plan) = (false, None);
-        // An answer that is still on its way comes to nobody: it must not shorten the patience.
+        // Invalidates the pending register request, whose response could otherwise shorten the timeout.
         self.register_request += 1;
         self.lives.clear();
         self.changes.clear();
@@ -65,16 +68,17 @@ impl Leader {
         self.enter(cx, Phase::Following);
     }
 
-    /// How long a candidate listens before it takes over. Jitter keeps two from trying at once. One that has
-    /// taken over again and again without ever hearing a leader may be cut off from one that lives: then the
-    /// two would depose each other, and listens longer each time.
+    /// How long a follower waits for a beat before it takes over. Jitter keeps two followers from trying at
+    /// once. A candidate that takes over repeatedly without hearing a leader may be cut off from a live
+    /// leader. The two would keep deposing each other, so the timeout doubles each time.
     pub(super) fn patience(&self, cx: &mut Cx<'_>) -> Duration {
         let doublings = self.deaf_takeovers.saturating_sub(1).min(DEAF_DOUBLINGS_MAX);
         let silence_us = (cx.knobs.leader_silence_ms * 1000) << doublings;
         Duration::from_micros(silence_us + cx.rng.below(silence_us / 2 + 1))
     }
 
-    /// The epoch that this leader knows to be somebody's: what is newer in the register is news.
+    /// The newest epoch that this node knows to be claimed. A higher one in the register reveals another
+    /// leader.
     pub(super) fn known_epoch(&self) -> Epoch {
         self.epoch.max(self.heard)
     }
@@ -83,7 +87,7 @@ impl Leader {
         if epoch < self.known_epoch() || (self.is_leading && epoch == self.epoch) {
             return;
         }
-        // A leader that has asked for a takeover leads on until the claim is made.
+        // A leader that has sent `HandOver` keeps leading until the claim, so its beats are expected.
         let is_taken_over = self.election.handed_over == Some((from.node, epoch));
         if is_taken_over && self.has_register(cx.now, cx.knobs) {
             return;
@@ -97,14 +101,14 @@ impl Leader {
         self.deaf_takeovers = 0;
         self.heard_from = Some(from.peer());
         match self.phase {
-            // The answer of a claim that is on its way comes to nobody: its epoch is skipped.
+            // `follow` abandons a claim that is in flight. That claim's epoch is skipped.
             Phase::Idle => {}
             Phase::Following => self.arm_retry(cx),
             _ => self.follow(cx, "newer_leader"),
         }
     }
 
-    /// The leader has been silent for too long.
+    /// Starts a recovery because the leader is silent, unless a linked node still hears a leader.
     pub(super) fn take_over(&mut self, cx: &mut Cx<'_>) {
         if self.other_leader(cx).is_some() {
             cx.mark(Mark::LeaderHeardByOthers);
@@ -131,7 +135,8 @@ impl Leader {
         }
     }
 
-    /// The leader stops, or it or another candidate finds that this one should lead.
+    /// Handles a request to take over. Either the leader is stopping, or the leader or another candidate has
+    /// found that this node should lead.
     pub(super) fn handle_hand_over(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
         if !matches!(self.phase, Phase::Following) || epoch < self.known_epoch() {
             return;
@@ -140,7 +145,7 @@ impl Leader {
         // A sender that hears the leader of this epoch asks on that leader's behalf.
         let heard = self.connectivity.heartbeat(from.node).and_then(|heartbeat| heartbeat.leader);
         let serving = heard.filter(|(_, led)| *led == epoch).map(|(leader, _)| leader);
-        // The leader takes the disks that it does not hear of for fast. This candidate may know better.
+        // The leader assumes that disks without measurements are fast. This candidate may know better.
         if let Some(leader) = serving.filter(|leader| self.is_slower_than(cx, *leader)) {
             return self.forward_hand_over(cx, leader);
         }
@@ -161,7 +166,8 @@ impl Leader {
             && self.speed_of(cx, cx.me.node) < self.speed_of(cx, leader)
     }
 
-    /// Lets another candidate lead, if one is known to live. Called before a stop in good order.
+    /// Asks another live candidate to lead, if this node leads a serving epoch. Called before a graceful
+    /// shutdown.
     pub fn hand_over(&mut self, cx: &mut Cx<'_>) {
         let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
         let can_lead = |node: &NodeId| stays(node) && self.lives.contains_key(node);

@@ -1,4 +1,4 @@
-//! Why epochs ended: the last recoveries of this leader, with cause, phases and how long each took.
+//! Records this leader's last recoveries for `status`: their causes, and the time spent in each phase.
 //!
 //! ```text
 //! recover(cause) --begin--> enter(phase) --.. note --> Serving: served
@@ -11,23 +11,23 @@ use std::collections::VecDeque;
 
 use common::{Epoch, Time};
 
-/// Recoveries that are remembered, at most.
+/// The most recoveries that are kept.
 const RECOVERIES_MAX: usize = 16;
 
 /// One recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovery {
-    /// The epoch that it made; the one before, as long as none is claimed.
+    /// The epoch that it claimed; the previous epoch until then.
     pub epoch: Epoch,
-    /// Why the one before ended: a stable name.
+    /// Why the previous epoch ended, as a stable name.
     pub cause: &'static str,
     /// When it began.
     pub began: Time,
-    /// How long it took until the epoch served; `None` while it goes on, or when it was given up.
+    /// How long it took until the epoch served; `None` while it is running, or if it was abandoned.
     pub took: Option<Duration>,
     /// How long each phase took, in the order in which they were first entered.
     pub phases: Vec<(&'static str, Duration)>,
-    /// How often it started over.
+    /// The number of attempts, including the first.
     pub attempts: u32,
 }
 
@@ -35,12 +35,12 @@ pub struct Recovery {
 #[derive(Clone, Default, Debug)]
 pub(super) struct History {
     recoveries: VecDeque<Recovery>,
-    /// The phase that goes on and when it was entered.
+    /// The current phase, and when it was entered.
     phase: Option<(&'static str, Time)>,
 }
 
 impl History {
-    /// A recovery begins, from an epoch that served or from none.
+    /// Records the start of a recovery. A restart of a running recovery uses `start_over` instead.
     pub(super) fn begin(&mut self, now: Time, cause: &'static str) {
         if self.recoveries.len() == RECOVERIES_MAX {
             self.recoveries.pop_front();
@@ -57,14 +57,14 @@ impl History {
         self.phase = None;
     }
 
-    /// It starts over: the first cause is the one that counts.
+    /// Counts another attempt. The recovery keeps its first cause.
     pub(super) fn start_over(&mut self) {
         if let Some(recovery) = self.recoveries.back_mut() {
             recovery.attempts = recovery.attempts.saturating_add(1);
         }
     }
 
-    /// A phase is entered. `serves`: the recovery is done.
+    /// Records the start of a phase. `serves` means that the recovery is complete.
     pub(super) fn enter(&mut self, now: Time, epoch: Epoch, phase: &'static str, serves: bool) {
         let Some(recovery) = self.recoveries.back_mut().filter(|of| of.took.is_none()) else {
             return;
@@ -75,7 +75,7 @@ impl History {
             let lasted = now.since(since);
             match recovery.phases.iter_mut().find(|(name, _)| *name == ended) {
                 Some((_, took)) => *took += lasted,
-                // There are as many as the leader has phases.
+                // The list is bounded by the number of phases.
                 None => recovery.phases.push((ended, lasted)),
             }
         }
@@ -112,7 +112,7 @@ mod tests {
         history.enter(at(7), Epoch(1), "reading_register", false);
         history.enter(at(10), Epoch(2), "finding_nodes", false);
         history.enter(at(14), Epoch(2), "serving", true);
-        // What the epoch does from here on is no recovery.
+        // Phases after `serving` are not part of the recovery.
         history.enter(at(99), Epoch(2), "following", false);
         let phases = [("reading_register", 8), ("finding_nodes", 6)];
         let phases = phases.map(|(name, ms)| (name, Duration::from_millis(ms)));

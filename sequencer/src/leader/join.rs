@@ -1,14 +1,15 @@
-//! Nodes that join: they get a number by the register, and everybody learns where they are.
+//! Admits new nodes: assigns their ids in the register, and sends their addresses to all nodes.
 //!
 //! ```text
-//!  newcomer --Join--> Serving --changes--> recover: the claim's CAS holds its card and its number
-//!           --Join--> Serving: in the register --Joined--> newcomer
+//!  new node --Join--> Serving --changes--> recover: the claim's CAS holds its card and its id
+//!           --Join--> Serving: in the register --Joined--> new node
 //!
-//!  node --ClusterView: knows fewer changes--> leader --Members--> node: dials it
+//!  node --ClusterView: has an older list--> leader --Members--> node: connects to the new node
 //! ```
 //!
-//! One that has joined is a spare: it stands in for roles whose home is not there, and may inherit a seat.
-//! It never leads, since it is in nobody's definition.
+//! A *card* describes a node: its disk, address and failure domain. A joined node is a standby. It runs roles
+//! whose configured node is unavailable, and may take over a placement slot. It never leads, because the
+//! candidates come from the cluster configuration.
 
 use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};
 use common::membership::{MEMBERS_PAST_MAX, Membership};
@@ -19,7 +20,7 @@ use super::members::{Change, Judgement};
 use super::{Leader, Phase};
 
 impl Leader {
-    /// Every node of the cluster, once, in order: of the topology, and those that have joined.
+    /// All configured and joined nodes, sorted and without duplicates.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
         let joined = self.state.membership.joined.nodes().iter().map(|joined| joined.node);
         let mut nodes = self.topology.nodes();
@@ -29,7 +30,7 @@ impl Leader {
         nodes
     }
 
-    /// What fails together with a node has the same one.
+    /// The failure domain of a node, if it has one.
     pub(super) fn domain(&self, node: NodeId) -> Option<&str> {
         let defined = self.topology.domains.get(&node).map(String::as_str);
         let joined = || {
@@ -49,7 +50,7 @@ impl Leader {
         let Join { request, card } = asked;
         let refusal = match self.judge_card(cx, &card) {
             Judgement::Decided => {
-                // The register holds it: that is where `state` comes from.
+                // `state` comes from the register, so the join is already durable.
                 let joined = self.state.membership.joined.of_disk(card.disk);
                 let node = joined.expect("what is decided is in the register").node;
                 return cx.send(from, epoch, Joined { request, node });
@@ -67,7 +68,8 @@ impl Leader {
 
     fn judge_card(&self, cx: &Cx<'_>, card: &NodeCard) -> Judgement {
         let membership = &self.state.membership;
-        // One that has moved may be the very one that Finding waits for: it is heard also then.
+        // A known node may have a new address, and the recovery may be waiting for that very node. Its
+        // request is therefore also accepted while the leader waits for nodes.
         let is_known = membership.joined.of_disk(card.disk).is_some();
         let is_missed = match self.phase {
             Phase::Finding { .. } => self.is_late(cx),
@@ -104,7 +106,7 @@ impl Leader {
         self.nodes().last().map_or(0, |node| node.0)
     }
 
-    /// Puts a card into what is to be claimed, if it still can be.
+    /// Adds or updates a card in the membership for the next claim, unless there is no room for it.
     pub(super) fn take_in(&self, membership: &mut Membership, card: &NodeCard) {
         let known = membership.joined.of_disk(card.disk);
         let has_room = known.is_some() || !membership.joined.is_full();
@@ -115,7 +117,8 @@ impl Leader {
         }
     }
 
-    /// The register holds who joins. The recovery does not wait for one that nobody could dial yet.
+    /// Called after the claim. The recovery does not wait for new nodes, because no node is connected to them
+    /// yet.
     pub(super) fn expect_joined(&mut self, cx: &mut Cx<'_>, changes: &[Change]) {
         for change in changes {
             let Change::Join(card) = change else { continue };
@@ -128,7 +131,7 @@ impl Leader {
         }
     }
 
-    /// Tells a node who has joined, if its answer shows that it does not know.
+    /// Sends the list of joined nodes to a node whose response shows that its list is outdated.
     pub(super) fn tell_members(&self, cx: &mut Cx<'_>, to: Endpoint, view: &ClusterView) {
         let joined = &self.state.membership.joined;
         if view.joined_changes < joined.changes {

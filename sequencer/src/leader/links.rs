@@ -1,8 +1,8 @@
 //! Acts on the failure detector's view: dead nodes, broken links, and a candidate that is better connected.
 //!
 //! An epoch needs a link from the leader to every role, and from every proxy to every resolver and log
-//! server. Log servers need none to each other. So a leader can use all log servers that it reaches, if
-//! necessary with the proxies and resolvers on its own node.
+//! server. Log servers need no links to each other. A leader can therefore use all log servers that it
+//! reaches, if necessary by running the proxies and resolvers on its own node.
 
 use core::time::Duration;
 
@@ -13,12 +13,12 @@ use common::{Cx, InjectedBug, Mark, NodeId, Time};
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
-/// Links that break together are noticed up to so many times `watch_ms` apart.
+/// Links that break together are detected up to this many times `watch_ms` apart.
 const SETTLE_TICKS: u64 = 2;
-/// A serving leader hands over after a candidate has been better for so many times `leader_silence_ms`.
+/// A serving leader hands over after a candidate has been better for this many times `leader_silence_ms`.
 const BETTER_SILENCES: u64 = 4;
 
-/// Observations that must last before the leader acts.
+/// Observations that must persist for a while before the leader acts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Links {
     /// Since when a link that the plan needs has been down.
@@ -40,7 +40,8 @@ impl Leader {
                 self.follow(cx, "newer_leader")
             }
             Phase::Waiting => self.reconsider(cx),
-            // Its own timeouts have grown, so the others would wait long for it to miss the register.
+            // A starved leader's timeouts have grown. If it cannot reach the register, the other candidates
+            // would wait long for it to notice.
             Phase::Reading { .. } if self.is_leading && self.is_starved(cx, cx.me.node) => {
                 self.offer_to_better_candidate(cx);
             }
@@ -60,7 +61,7 @@ impl Leader {
         Duration::from_millis(ms).saturating_mul(self.connectivity.timeout_factor())
     }
 
-    /// Whether the failure detector judges this node, so that the leader's polls need not.
+    /// Whether the failure detector monitors `node`. If not, the leader relies on its own polls.
     pub(super) fn is_monitored(&self, node: NodeId) -> bool {
         self.connectivity.link(node) != LinkState::Unmonitored
     }
@@ -78,7 +79,8 @@ impl Leader {
     }
 
     fn observe_before_plan(&mut self, cx: &mut Cx<'_>) {
-        // A disk that seems hung may only be slow, and each new attempt would give it another lock to write.
+        // Only links count here. A disk that seems hung may only be slow, and each new attempt would give it
+        // another lock to write.
         if !self.coverage(cx, |node| self.connectivity.are_linked(cx.me.node, node)).is_enough {
             return self.recover(cx, "node_silent");
         }
@@ -107,7 +109,7 @@ impl Leader {
         };
         let since = *self.links.broken_since.get_or_insert(cx.now);
         let settle_ms = SETTLE_TICKS * cx.knobs.watch_ms;
-        // A stalled node needs time to say that it hears the others again.
+        // A stalled node needs time to report that it hears its peers again.
         let settle = match self.connectivity.is_overloaded() {
             true => self.scaled(2 * settle_ms),
             false => Duration::from_millis(settle_ms),
@@ -142,15 +144,16 @@ impl Leader {
         }
     }
 
-    /// The epoch serves on meanwhile, so a candidate that cannot reach the register costs nothing.
+    /// Asks a better candidate to take over. This leader continues until that candidate claims, so asking a
+    /// candidate that cannot reach the register costs nothing.
     fn offer_to_better_candidate(&mut self, cx: &mut Cx<'_>) {
-        // One that lacked the register may have it again, and finds out only by trying.
+        // A candidate that could not reach the register finds out only by trying whether it now can.
         let able = self.best_candidate(cx, |node| self.can_lead(node));
         let Some(best) = able.or_else(|| self.best_candidate(cx, |_| true)) else {
             self.links.better = None;
             return;
         };
-        // Starvation and slow disks are reported only after they have lasted.
+        // Better fitness needs no delay: starvation and slow disks are reported only after they have lasted.
         let is_urgent = self.fitness_of(cx, best) > self.fitness_of(cx, cx.me.node);
         let now = cx.now;
         let due = |count| now.plus(doubled(BETTER_SILENCES * cx.knobs.leader_silence_ms, count));

@@ -1,4 +1,8 @@
-//! Finding and Locking: who lives, and how far the old log reaches.
+//! The Finding and Locking phases. Finding learns the current incarnation of each live node. Locking locks
+//! the log servers of the last generation (the *old* log servers), which report where their logs end.
+//!
+//! Both phases may end without some responses, but only if every stream has a replica on an old log server
+//! that has responded (I9). `replicas` then evaluates the responses to the lock.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -11,24 +15,25 @@ use super::recovery_version::Start;
 use super::watch::LATE_FINDINGS;
 use super::{Leader, Phase};
 
-/// An answer that takes so many times `finding_ms` is no matter of distance: its node was away.
+/// A response that takes longer than this many times `finding_ms` indicates an outage, not network latency.
 const FAR_FINDINGS: u32 = 4;
 
-/// How far away nodes are, by their first answers in a recovery; those that come after Finding count as well.
-/// Where an answer takes longer than `finding_ms`, each recovery would leave somebody behind who is well, and
-/// each return would be the cause of the next.
+/// Measures the latency to the nodes by their first responses in a recovery, including those that arrive
+/// after Finding. With a fixed timeout and a latency above `finding_ms`, each recovery would leave out a
+/// healthy log server, and its return would cause the next recovery.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Distance {
     /// When Finding began.
     began: Time,
     heard: BTreeSet<NodeId>,
     slowest: Duration,
-    /// Finding and Locking wait so long, by the recovery before; or `finding_ms` if that is longer.
+    /// Twice the slowest response in the previous recovery. Finding and Locking wait this long, or
+    /// `finding_ms` if that is longer.
     patience: Duration,
 }
 
 impl Distance {
-    /// That of the next recovery.
+    /// Starts the measurement for the next recovery.
     fn begin(&self, now: Time) -> Self {
         Self { began: now, patience: 2 * self.slowest, ..Self::default() }
     }
@@ -43,14 +48,14 @@ impl Distance {
 }
 
 impl Leader {
-    /// Asks every node, also those of the old generation, for its present life.
+    /// Requests the current incarnation of every node, including the old log servers.
     pub(super) fn find_nodes(&mut self, cx: &mut Cx<'_>) {
         self.lives.clear();
         self.doubted.clear();
         self.pause_silent_log_servers(cx);
         let old = self.old_log_servers();
-        // Removed ones are asked, and nobody waits for them. But one that wrote the last generation keeps its
-        // seat, and its copies, until its heir is ready.
+        // Removed nodes are polled, but not waited for. The exception is a log server of the last generation,
+        // which keeps its placement slot and its replicas until its replacement is ready.
         let removed = self.state.membership.removed.iter().copied();
         let is_left_out = |node: &NodeId| !self.returns.is_ready(*node) && !old.contains(node);
         self.gone.extend(removed.filter(is_left_out));
@@ -67,10 +72,10 @@ impl Leader {
         self.state.generations.last().map(|last| last.log_servers.clone()).unwrap_or_default()
     }
 
-    /// What the silent ones of the old log servers may do to the recovery (I9).
+    /// Whether the recovery may continue without the old log servers among `silent` (I9).
     fn judge_silence(&self, cx: &Cx<'_>, silent: impl Iterator<Item = NodeId>) -> Silence {
         let Some(last) = self.state.generations.last() else {
-            // The very first epoch needs all that there will be.
+            // The first epoch needs all configured log servers.
             let mut silent = silent.filter(|node| self.topology.log_servers.contains(node));
             return if silent.next().is_none() { Silence::Bearable } else { Silence::Fatal };
         };
@@ -93,7 +98,7 @@ impl Leader {
         self.replicas_left(missing.iter().copied()) >= 1
     }
 
-    /// From when on the phase may do without those that are silent.
+    /// The time from which the phase may continue without the silent nodes.
     pub(super) fn late_at(&self, cx: &Cx<'_>) -> Time {
         self.since.plus(self.distance.patience.max(self.scaled(cx.knobs.finding_ms)))
     }
@@ -102,7 +107,7 @@ impl Leader {
         cx.now >= self.late_at(cx)
     }
 
-    /// Whether those that are not waited for, because they are gone, are all that is missing.
+    /// Whether all silent nodes are known to be gone or down, and the recovery can do without them.
     fn lacks_only_gone(&self, cx: &Cx<'_>, lives: &Gather<NodeId, Endpoint>) -> bool {
         lives.answered_count() > 0
             && lives
@@ -134,7 +139,7 @@ impl Leader {
         self.end_finding_early(cx);
     }
 
-    /// Goes on if only nodes that are known to be gone have not answered.
+    /// Ends Finding if only nodes that are known to be gone have not responded.
     pub(super) fn end_finding_early(&mut self, cx: &mut Cx<'_>) {
         let Phase::Finding { lives } = &self.phase else { return };
         if self.lacks_only_gone(cx, lives) {
@@ -143,8 +148,8 @@ impl Leader {
         }
     }
 
-    /// After a while a recovery goes on without those that only lead, resolve or commit: others can do that.
-    /// Of the old log servers it can do without as many as can't hold all copies of anything.
+    /// Ends Finding after its timeout. Candidates, resolvers and proxies may be missing, because other nodes
+    /// can take their roles. Old log servers may be missing as long as every stream keeps a replica.
     pub(super) fn find_no_longer(&mut self, cx: &mut Cx<'_>) {
         let Phase::Finding { lives } = &self.phase else { return };
         let is_heard = lives.answered_count() > 0;
@@ -162,7 +167,7 @@ impl Leader {
         }
     }
 
-    /// The same for those that were found and don't answer the lock.
+    /// Ends Locking after its timeout, if every stream has a replica on a log server that has responded.
     pub(super) fn lock_no_longer(&mut self, cx: &mut Cx<'_>) {
         let Phase::Locking { locks } = &self.phase else { return };
         let is_heard = locks.answered_count() > 0;
@@ -172,7 +177,8 @@ impl Leader {
         }
     }
 
-    /// Goes on if only log servers that will be left out anyway have not answered the lock.
+    /// Ends Locking if the silent log servers will be left out anyway, and every stream has two locked
+    /// replicas.
     pub(super) fn end_locking_early(&mut self, cx: &mut Cx<'_>) {
         let Phase::Locking { locks } = &self.phase else { return };
         let is_left_out = |node: NodeId| {
@@ -195,7 +201,7 @@ impl Leader {
         })
     }
 
-    /// Those of the old log servers that have not answered the lock, found or not.
+    /// The old log servers that have not responded to the lock, including those that Finding did not find.
     pub(super) fn not_locked(
         &self,
         locks: &Gather<NodeId, Locked>,
@@ -205,8 +211,8 @@ impl Leader {
         silent.into_iter()
     }
 
-    /// Whether it waits for an old log server that was not there when nodes were found: those that were have
-    /// all answered, and it was not enough.
+    /// Whether Locking needs `node`, an old log server that Finding did not find. This is the case if all
+    /// found log servers have responded and were not enough, or if the recovery waits for `min_replicas`.
     pub(super) fn misses_log(&self, node: NodeId) -> bool {
         let Phase::Locking { locks } = &self.phase else { return false };
         let is_waiting = locks.silent().next().is_none() || self.catch_up_plan().is_some();
@@ -225,7 +231,7 @@ impl Leader {
         self.replicas.begin_attempt();
         let old = self.old_log_servers();
         if old.is_empty() {
-            // The very first epoch: there is nothing to survive, and everybody is whole.
+            // The first epoch has no data to recover, so every log is complete.
             let whole = self.topology.log_servers.clone();
             return self.recruit(cx, Start::first(whole));
         }
@@ -259,23 +265,24 @@ impl Leader {
         self.end_locking_early(cx);
     }
 
-    /// A role on the present life of a node.
+    /// The endpoint of a role on the node's known incarnation, or on any incarnation if none is known.
     pub(super) fn life(&self, node: NodeId, role: Role) -> Endpoint {
         self.lives.get(&node).map_or_else(|| whoever(node, role), |peer| peer.endpoint(role))
     }
 }
 
-/// Whether a recovery can do without those that don't answer.
+/// Whether a recovery can do without the log servers that have not responded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 enum Silence {
-    /// What answered holds a copy of everything, and no acknowledgement was possible without it.
+    /// Every stream has a replica on a log server that has responded, and every acknowledged version was
+    /// durable there.
     Bearable,
-    /// The silent may hold all copies of something.
+    /// The silent log servers may hold all replicas of some stream.
     Fatal,
 }
 
-/// A role on whichever life of a node is there.
+/// The endpoint of a role on any incarnation of a node.
 pub(super) const fn whoever(node: NodeId, role: Role) -> Endpoint {
     Endpoint { node, incarnation: common::Incarnation::ZERO, role }
 }

@@ -1,21 +1,21 @@
-//! Members: nodes that are drained or removed, and seats of the log that pass to an heir.
+//! Drains, restores and removes nodes, and passes a log server's placement slot to a replacement node.
 //!
 //! ```text
-//!  operator --ChangeMember--> Serving --changes--> recover: the claim's CAS holds what was decided
+//!  operator --ChangeMember--> Serving --changes--> recover: the claim's CAS holds the decision
 //!  absent for replace_after_ms ---'                   |
 //!                                                     v
-//!  Serving: tick --CatchUp, planned as if the heir were the absent one--> heir
-//!                <--CaughtUp, near-- recover: the heir returns, in the seat of the one before
+//!  Serving: tick --CatchUp, with a plan in which the replacement is absent--> replacement
+//!                <--CaughtUp, near-- recover: the replacement returns, in its predecessor's slot
 //! ```
 //!
-//! The one before keeps its seat, and if it lives its part in the log, until its heir has everything: copies
-//! are never fewer than without the change. One that was absent may even return before that. A seat whose log
-//! server holds the only copies can't pass on.
+//! The predecessor keeps its slot until the replacement has caught up, and stays a replica if it is alive. A
+//! replacement therefore never lowers the number of replicas. An absent predecessor may even return in the
+//! meantime. With replication 1, a slot cannot be passed on.
 //!
 //! # Invariants
-//! - I9: an heir counts as a copy only from the epoch on that it was recruited for as one that returns.
-//! - What is decided is in the register before it is answered, and before an heir copies anything: so two
-//!   leaders never name different heirs, and a node copies for one seat only.
+//! - I9: a replacement counts as a replica only from the epoch that recruits it as a returning log server.
+//! - A decision is in the register before it is acknowledged, and before a replacement copies anything. Two
+//!   leaders therefore never name different replacements, and a node copies for only one slot.
 
 use core::time::Duration;
 
@@ -28,12 +28,12 @@ use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal, Role, Time, Versi
 use super::lock::whoever;
 use super::{Leader, Phase};
 
-/// Decisions that one recovery writes, at most.
+/// The most decisions that one recovery writes.
 const CHANGES_MAX: usize = 16;
-/// A candidate that is drained lets others lead so many silences long, and then leads for want of a better.
+/// A drained candidate lets this many follower timeouts pass. Then it leads, because no other candidate has.
 const YIELDS_MAX: u32 = 4;
 
-/// What the next claim writes.
+/// A decision that the next claim writes to the register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Change {
     Member(NodeId, MemberChange),
@@ -43,11 +43,11 @@ pub(super) enum Change {
     },
     Join(Box<NodeCard>),
     Configure(Box<Reconfiguration>),
-    /// Calls off the rebuild of a slot.
+    /// Cancels the rebuild of a slot.
     Unprepare(SlotId),
 }
 
-/// What is to be done about a request.
+/// The verdict on a request: already in the register, to be written, or refused.
 pub(super) enum Judgement {
     Decided,
     New,
@@ -65,7 +65,7 @@ impl Leader {
         let ChangeMember { request, node, change } = asked;
         let refusal = match self.judge(node, change) {
             Judgement::Decided => {
-                // The register holds it: that is where `state` comes from.
+                // `state` comes from the register, so the change is already durable.
                 return cx.send(from, epoch, MemberChanged { request });
             }
             Judgement::No(code, detail) => Refusal::new(code, detail),
@@ -105,7 +105,7 @@ impl Leader {
         self.judge_leaving(node)
     }
 
-    /// Why nothing is decided here and now.
+    /// The refusal for a request if this node is not the leader, or its epoch is not serving.
     pub(super) fn judge_standing(&self) -> Option<Judgement> {
         if !self.is_leading && self.has_rivals() {
             let leader = self.heard_from.map(|leader| leader.node.to_string());
@@ -153,13 +153,13 @@ impl Leader {
         Judgement::New
     }
 
-    /// Those that sit in a seat, present or absent.
+    /// The log servers that have a placement slot, present or absent.
     pub(super) fn placed(&self) -> Vec<NodeId> {
         let last = self.state.generations.last();
         last.map_or_else(Vec::new, |last| [&last.log_servers[..], &last.absent].concat())
     }
 
-    /// What the claim writes: what was decided, as far as it still can be.
+    /// The membership that the claim writes: the register's, with those pending changes that are still valid.
     pub(super) fn membership_to_claim(&self, cx: &Cx<'_>) -> Membership {
         let mut membership = self.state.membership.clone();
         let placed = self.placed();
@@ -172,7 +172,7 @@ impl Leader {
                 }
                 Change::Unprepare(slot) => {
                     let mut configuration = membership.seats.configuration().clone();
-                    // Another leader may have taken it back meanwhile: then its log is complete.
+                    // Another leader may have taken the log server back meanwhile. Its log is then complete.
                     let is_absent = !self.old_log_servers().contains(&self.node_in(*slot));
                     if let Some(change) = &mut configuration.change
                         && is_absent
@@ -203,8 +203,8 @@ impl Leader {
         membership
     }
 
-    /// Whether this node leaves the register to others, being on its way out. A removed one never leads. One
-    /// that leads already, for want of a better, goes on: else it would never write what it decides.
+    /// Whether this node should let other candidates lead because it is leaving. A removed node never leads.
+    /// A drained node that already leads continues, since it could otherwise never write its decisions.
     pub(super) fn should_yield(&mut self, me: NodeId) -> bool {
         let membership = &self.state.membership;
         if !self.has_rivals() || !membership.is_leaving(me) {
@@ -215,7 +215,7 @@ impl Leader {
         membership.removed.contains(&me) || may_wait
     }
 
-    /// While the epoch serves: names heirs, has them copy, and makes another one lead if this node leaves.
+    /// Runs while the epoch serves. Names replacement nodes, and hands over if this node is leaving.
     pub(super) fn tend_members(&mut self, cx: &mut Cx<'_>) {
         assert!(matches!(self.phase, Phase::Serving), "members wait in {}", self.phase.name());
         let absent = self.plan.iter().flat_map(|plan| &plan.absent).copied();
@@ -234,7 +234,7 @@ impl Leader {
         }
     }
 
-    /// When a node was last heard of.
+    /// The time since `node` last responded, or since the phase began if it never has.
     pub(super) fn silence(&self, now: Time, node: NodeId) -> Duration {
         now.since(self.heard_at.get(&node).copied().unwrap_or(self.since))
     }
@@ -244,7 +244,8 @@ impl Leader {
         limit_ms > 0 && self.silence(cx.now, node) > Duration::from_millis(limit_ms)
     }
 
-    /// Seats that pass on: their log server is leaving, or was silent for too long, or has an heir already.
+    /// The log servers that are to be replaced: they are leaving, were silent for too long, or already have a
+    /// replacement.
     fn slots_to_reassign(&self) -> Vec<NodeId> {
         let replication = self.state.generations.last().map_or(1, |last| last.replication);
         let membership = &self.state.membership;
@@ -253,7 +254,7 @@ impl Leader {
                 || membership.seats.replacement(*node).is_some()
                 || self.overdue.contains(node)
         };
-        // With one copy there is nobody to copy from.
+        // With replication 1, there is no other replica to copy from.
         self.placed().into_iter().filter(|node| replication > 1 && passes(node)).collect()
     }
 
@@ -278,7 +279,8 @@ impl Leader {
         }
     }
 
-    /// A live node that never sat, to replace `of`; if possible one that keeps replicas in their domains.
+    /// Chooses a live node that never had a slot to replace `of`. Prefers a failure domain without log
+    /// servers, and then the domain of `of`.
     fn spare(&self, of: NodeId) -> Option<NodeId> {
         let membership = &self.state.membership;
         let placed = self.placed();
@@ -323,11 +325,12 @@ impl Leader {
         }
     }
 
-    /// The plan as if the heir of `of` sat there and were absent; `None` while too many copies are missing.
+    /// The plan under which the replacement of `of` catches up: it has the slot of `of` and is absent. `None`
+    /// while too many replicas are missing.
     fn plan_with_replacement(&self, of: NodeId) -> Option<EpochPlan> {
         let seats = &self.state.membership.seats;
         let mut plan = self.catch_up_plan()?.clone();
-        // The epoch serves, so they are whole.
+        // The epoch serves, so its returning log servers are complete.
         plan.returning.clear();
         for absent in &mut plan.absent {
             *absent = seats.replacement(*absent).unwrap_or(*absent);
@@ -343,15 +346,15 @@ impl Leader {
         can_copy.then_some(plan)
     }
 
-    /// Who gives its seat to `node`.
+    /// The log server that `node` replaces.
     pub(super) fn inherits_from(&self, node: NodeId) -> Option<NodeId> {
         self.placed()
             .into_iter()
             .find(|of| self.state.membership.seats.replacement(*of) == Some(node))
     }
 
-    /// Those that sit in the seats of the next generation, in the order of placement: heirs that are ready
-    /// sit down. Those that are ready and may return with it.
+    /// Gives the replacements among `ready` their slots. Returns the log servers of the next generation in
+    /// placement order, and those of `ready` that may return in it. `whole` are the logs that reach RV.
     pub(super) fn promote_replacements(
         &self,
         placed: &[NodeId],
@@ -367,21 +370,22 @@ impl Leader {
             placed.iter().map(|node| sits(*node)).collect()
         };
         let assigned = slot(&ready);
-        // One that is back just as its heir is ready has lost its seat.
+        // A predecessor that is ready at the same time as its replacement has lost its slot.
         let has_slot = |node: &NodeId| assigned.contains(node);
         let ready: Vec<NodeId> = ready.into_iter().filter(has_slot).collect();
         let incomplete = assigned.iter().copied().filter(|node| !whole.contains(node));
         if self.state.membership.seats.domain_count(incomplete) < usize::from(replication) {
             return (assigned, ready);
         }
-        // Somebody else is missing: an heir of one that is whole would be one copy too few (I9).
+        // Too many logs would be incomplete (I9). So a predecessor with a complete log keeps its slot for
+        // now, because its replacement has yet to copy through RV.
         let is_needed =
             |node: &NodeId| self.inherits_from(*node).is_none_or(|before| !whole.contains(&before));
         let ready: Vec<NodeId> = ready.into_iter().filter(is_needed).collect();
         (slot(&ready), ready)
     }
 
-    /// Why seats that should pass on don't, for `status`.
+    /// The state of each pending replacement, for `status`.
     pub(super) fn seats_waiting(&self) -> Vec<String> {
         let membership = &self.state.membership;
         let waits = |of: NodeId| match membership.seats.replacement(of) {

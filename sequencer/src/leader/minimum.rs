@@ -1,15 +1,15 @@
-//! `min_replicas` in a recovery (I20).
+//! Enforces `min_replicas` in a recovery (I20).
 //!
-//! A published generation is the only one that later recoveries accept. If it had one log server, the loss of
-//! that host would leave intact replicas unusable. So a recovery that locks too few log servers publishes
-//! nothing, and has absent ones catch up from the locked ones:
+//! Later recoveries accept only the last published generation. If that generation had a single log server,
+//! the loss of its host would leave intact replicas elsewhere unusable. A recovery that locks too few log
+//! servers therefore publishes nothing, and makes absent log servers catch up from the locked ones:
 //!
 //! ```text
-//! Locking, too few --CatchUp--> absent log server --CaughtUp, near--> a new epoch that has it return
+//! Locking, too few --CatchUp--> absent log server --CaughtUp, near--> a new epoch in which it returns
 //! ```
 //!
-//! A log server that answers the lock but is damaged counts, because it can be rebuilt only while an epoch
-//! serves. That epoch's proxies refuse commits until it is back.
+//! A damaged log server that responds to the lock counts, because it can be rebuilt only while an epoch
+//! serves. That epoch's proxies refuse commits until the log server has returned.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ impl Leader {
             || cx.has_bug(InjectedBug::MinimumIgnored)
     }
 
-    /// Whether the log servers that have answered the lock are enough, with those that are `ready` to return.
+    /// Whether the locked log servers, together with those that are `ready` to return, satisfy
+    /// `min_replicas`.
     pub(super) fn has_minimum_with(&self, cx: &Cx<'_>, ready: &BTreeMap<NodeId, Peer>) -> bool {
         let Phase::Locking { locks } = &self.phase else { return false };
         let is_usable = |node: NodeId| {
@@ -39,7 +40,7 @@ impl Leader {
         self.keeps_minimum(cx, &self.uncovered(is_usable))
     }
 
-    /// Has the absent log servers copy what `sources` know to be committed.
+    /// Makes the absent log servers copy the versions that `sources` know to be committed.
     pub(super) fn wait_for_replicas(&mut self, cx: &mut Cx<'_>, sources: Vec<NodeId>) {
         // A log server that catches up under an epoch cannot return in it.
         self.returns.take_ready();
@@ -49,7 +50,7 @@ impl Leader {
         if last.absent.is_empty() && !last.log_servers.iter().any(has_replacement) {
             return;
         }
-        // The epoch and the versions of the last generation: this plan only says whom to copy from.
+        // This plan only names the sources to copy from, so it uses the last generation's epoch and versions.
         let start = Start {
             recovery_version: last.begin,
             first_version: last.begin.plus(FENCE_JUMP_VERSIONS),
@@ -72,10 +73,10 @@ impl Leader {
         }
     }
 
-    /// Records the cluster file's value if the cluster has none. Earlier releases could not read that
-    /// register.
+    /// Records the cluster file's `min_replicas` if the register has none. Earlier releases could not read
+    /// the register afterwards, so this waits until no node can be running one.
     pub(super) fn adopt_minimum(&self, cx: &Cx<'_>, membership: &mut Membership) {
-        // A node that is out of reach may run one, unless the cluster is new.
+        // An unreachable node may run an earlier release, unless the cluster is new.
         let is_new = self.state.generations.is_empty();
         let may_be_old = |(node, link)| match link {
             LinkState::Up => false,

@@ -1,4 +1,8 @@
-//! The leader: takes the register to a new epoch, locks the old log, fixes RV, recruits, proves, publishes.
+//! The leader, which runs recoveries and monitors the serving epoch.
+//!
+//! A recovery claims a new epoch in the register, locks the old log servers and chooses the recovery version
+//! (RV). It then recruits the roles of the new epoch's *plan*, commits one transaction through them, and
+//! publishes the new generation in the register. RTV is the first version of the new epoch.
 //!
 //! ```text
 //!  Following: hears a leader, or waits for one; see `follow`
@@ -6,33 +10,33 @@
 //!     |  .--> Waiting: too few nodes are linked, or another candidate should lead; see `election`
 //!     v  v
 //!  Reading -> Claiming -> Finding -> Locking -> Recruiting -> Proving -> Publishing -> Announcing -> Serving
-//!  register   CAS e+1     nodes'     log         roles of     recovery   CAS: commit   Serve to      watch
-//!                         lives      servers     the plan     transaction point (I10)  nodes
+//!  register   CAS e+1     live       log        roles of      recovery   CAS: commit   Serve to      watch
+//!                         nodes      servers    the plan      commit     point (I10)   nodes
 //!     ^______________________________________________________________________________________________|
-//!                     a newer epoch, a peer of the plan gone, a phase that can't go on
+//!                     a newer epoch, a failed node of the plan, a phase that cannot complete
 //! ```
 //!
-//! | message in | from | message out | to |
+//! | message in | from | message out | to, or meaning |
 //! |---|---|---|---|
 //! | Beat, HandOver | leader | Beat, HandOver | the other candidates |
-//! | ClusterView | node | FindCluster | every configured node: it answers from its present life |
+//! | ClusterView | node | FindCluster | every node; the response shows its current incarnation |
 //! | Locked, LockSource, LogDamaged | log server | Lock | the log servers of the last generation (I8) |
 //! | Recruited | node | Recruit | the nodes of the plan |
 //! | CommitReply | proxy | CommitRequest | the first proxy, through the normal path |
-//! | CaughtUp | log server | CatchUp | log servers that the epoch is written without, and heirs |
+//! | CaughtUp | log server | CatchUp | absent log servers, replacement nodes and log servers being added |
 //! | Join | a new node | Joined, Members | the new node once the register holds it; every node |
 //! | ChangeMember, Configure | operator | MemberChanged | the operator, once the register holds it |
-//! | Stalled | proxy | | a role of the epoch lives and does not do its part |
+//! | Stalled | proxy | | a role of the epoch is alive but makes no progress |
 //! | Degraded | proxy | | a log server stays slow or full |
 //! | Serving | node | Serve | every live node, only after the register holds the generation (I10) |
-//! | Refused | any | | a newer epoch exists: follow its leader, or start over where nobody else can lead |
+//! | Refused | any | | usually a newer epoch exists: follow its leader, or start over if no other node can lead |
 //!
 //! # Invariants
 //! - I9: RV covers every acknowledged version while fewer than `replication` log servers are absent, silent
-//!   or damaged: see `recovery_version` and `replicas`. A silent or damaged one is *absent* from the next
-//!   generation: it keeps its share, with a copy less, until it has caught up.
-//! - I20: no generation is published while too few log servers answer for `min_replicas`: see `minimum`.
-//! - I5: RTV - RV >= FENCE_JUMP.
+//!   or damaged: see `recovery_version` and `replicas`. A silent or damaged log server is *absent* from the
+//!   next generation. Its streams stay assigned to it, and have one replica fewer until it has caught up.
+//! - I20: no generation is published while too few log servers respond for `min_replicas`: see `minimum`.
+//! - I5: RTV - RV >= `FENCE_JUMP_VERSIONS`.
 //! - I10: `Serve` is sent only after the compare-and-set of Publishing is known to have succeeded.
 
 mod absent;
@@ -75,28 +79,29 @@ use register::Published;
 use replicas::Replicas;
 pub use settings::ChangeStatus;
 
-/// What the leader must know before it starts.
+/// The configured nodes and their roles.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Topology {
-    /// Who may lead. The sequencer lives with the leader.
+    /// The nodes that may lead. The sequencer runs on the leader's node.
     pub candidates: Vec<NodeId>,
-    /// Where the proxies live; one proxy for each entry.
+    /// The preferred node of each proxy.
     pub proxies: Vec<NodeId>,
-    /// Where the resolvers live and where their shares begin; the first begins with the empty key.
+    /// The preferred node of each resolver, and the first key of its key shard. The first shard begins with
+    /// the empty key.
     pub resolvers: Vec<(NodeId, Vec<u8>)>,
-    /// Where the log servers live, in the order of placement; a node at most once.
+    /// The nodes with a log server, in placement order and without duplicates.
     pub log_servers: Vec<NodeId>,
     /// How many log servers hold each stream.
     pub replication: u8,
-    /// Nodes that have no role of their own: they serve by naming those that have one, and stand in for one
-    /// that is not there.
+    /// Standby nodes. They have no role of their own, direct clients to the roles, and take over the roles of
+    /// unavailable nodes.
     pub spares: Vec<NodeId>,
-    /// What fails together has one name: a rack, a zone. Nodes without an entry share with nobody.
+    /// The failure domain of each node, such as a rack or zone. A node without an entry is its own domain.
     pub domains: BTreeMap<NodeId, String>,
 }
 
 impl Topology {
-    /// One of each on one node.
+    /// A topology with all roles on one node.
     #[must_use]
     pub fn single(node: NodeId) -> Self {
         Self {
@@ -110,7 +115,7 @@ impl Topology {
         }
     }
 
-    /// Every node of the cluster, once, in order.
+    /// All nodes of the topology, sorted and without duplicates.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
         let resolvers = self.resolvers.iter().map(|(node, _)| *node);
@@ -123,20 +128,20 @@ impl Topology {
     }
 }
 
-/// Where a recovery stands. Names are stable: they appear in `status`, notes and metrics.
+/// The phase of a recovery. Names are stable: they appear in `status`, notes and metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// Not started.
     Idle,
-    /// Somebody else leads, or nobody does yet.
+    /// Another candidate leads, or this one waits for a leader to appear.
     Following,
-    /// Nobody leads, and this candidate may not claim an epoch yet.
+    /// No leader is known, and this candidate may not claim an epoch yet.
     Waiting,
-    /// Waiting for the register's value. With `checking`, to learn what became of an indeterminate write.
+    /// Waiting for the register's value. With `checking`, to learn the outcome of an indeterminate write.
     Reading { checking: Option<Checking> },
-    /// Waiting for the compare-and-set that takes the register to the new epoch.
+    /// Waiting for the compare-and-set that claims the new epoch.
     Claiming { wanted: RegisterState },
-    /// Waiting for a sign of life from every node of the topology.
+    /// Waiting for each node to report its incarnation.
     Finding { lives: Gather<NodeId, Endpoint> },
     /// Waiting for the old log servers to lock.
     Locking { locks: Gather<NodeId, Locked> },
@@ -148,11 +153,11 @@ enum Phase {
     Publishing { wanted: RegisterState },
     /// Waiting for the nodes to serve.
     Announcing { nodes: Gather<NodeId, ()> },
-    /// The epoch serves; watching.
+    /// The epoch serves, and the leader monitors its nodes.
     Serving,
 }
 
-/// What an indeterminate register write wanted.
+/// The value of a register write whose outcome is indeterminate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Checking {
     Claim(RegisterState),
@@ -178,14 +183,14 @@ impl Phase {
     }
 }
 
-/// Tries the phase again, or looks after the peers.
+/// Retries the current phase, or polls the nodes while the epoch serves.
 const RETRY: Timer = Timer(0);
-/// Says to the other candidates that this leader lives.
+/// Sends `Beat` to the other candidates.
 const BEAT: Timer = Timer(1);
-/// A time that grows with each failure is doubled this often at most.
+/// A delay that grows with each failure doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// The leader machine.
+/// The leader's state machine. Every candidate runs one.
 #[derive(Clone, Debug)]
 pub struct Leader {
     topology: Topology,
@@ -195,36 +200,38 @@ pub struct Leader {
     recovering_since: Time,
     /// The epoch that this leader has claimed; ZERO before the first claim.
     epoch: Epoch,
-    /// Whether the newest epoch that this node knows of is its own.
+    /// Whether this node has claimed the newest epoch that it knows of, and has not stepped down. Always
+    /// false if it is the only candidate.
     is_leading: bool,
-    /// The newest epoch that somebody else is known to have claimed.
+    /// The newest epoch that another leader is known to have claimed.
     heard: Epoch,
-    /// Whose beat came last.
+    /// The sender of the last beat.
     heard_from: Option<Peer>,
-    /// Who has been silent for long or is about to stop: the next recovery does not wait for them.
+    /// Nodes that the next recovery does not wait for, for example because they were silent or are stopping.
     gone: BTreeSet<NodeId>,
     /// The register as last read or written.
     state: RegisterState,
     revision: Revision,
     register_request: u64,
     backoff: Backoff,
-    /// Questions in a row that the register has not answered in time.
+    /// The number of consecutive register requests that have timed out.
     register_patience: u32,
     /// How often in a row an indeterminate write was written again.
     rewrite_count: u32,
     published: Published,
     replicas: Replicas,
-    /// How soon the present phase asks again: at first quickly, for a peer may just be opening its log.
+    /// The backoff for resending the phase's requests. It starts short, as a peer may only be opening its
+    /// log.
     pacing: Backoff,
-    /// The present life of every node, from Finding on.
+    /// The current incarnation of each live node, from Finding on.
     lives: BTreeMap<NodeId, Peer>,
     distance: Distance,
     plan: Option<EpochPlan>,
-    /// The leader's own number for requests to proxies and nodes.
+    /// The id of the leader's requests to proxies and nodes.
     request: RequestId,
-    /// Watching: who has answered since the last tick.
+    /// For each node, the ticks since its last response to a poll.
     silent_ticks: BTreeMap<NodeId, u32>,
-    /// Attempts in a row that a phase was too late for.
+    /// The number of consecutive attempts in which a phase timed out.
     late_count: u32,
     returns: Returns,
     rebalance: rebalance::Rebalance,
@@ -232,19 +239,19 @@ pub struct Leader {
     /// Settings that were not in force when the last epoch began to serve.
     warnings: Vec<String>,
     has_warned_of_minimum: bool,
-    /// Decided, and to be written by the next claim.
+    /// Decisions that the next claim writes.
     changes: Vec<Change>,
-    /// Since this leader began to lead: when each node was last heard of.
+    /// When each node last responded, since this node began to lead.
     heard_at: BTreeMap<NodeId, Time>,
-    /// Nodes whose proxies have waited in vain for another role of their epoch: proxies go elsewhere.
+    /// Nodes whose proxy has reported `Stalled`. Proxies are placed elsewhere if possible.
     shunned: BTreeSet<NodeId>,
-    /// Absent log servers that have been silent for so long that their seats pass on, as of the last tick.
+    /// Absent log servers that had been silent for more than `replace_after_ms` at the last tick.
     overdue: BTreeSet<NodeId>,
-    /// How often in a row this node, which is on its way out, has let others lead.
+    /// How often in a row this node has let other candidates lead because it is leaving.
     yields: u32,
-    /// How often it has taken over since it heard a leader; more at the start ([`follow::DEAF_AT_START`]).
+    /// Takeovers since this node last heard a leader. Starts at [`follow::DEAF_AT_START`].
     deaf_takeovers: u32,
-    /// Whose connection broke and who has not been heard since.
+    /// Nodes without heartbeats whose connection broke, and that have not responded since.
     doubted: BTreeSet<NodeId>,
     last_cause: &'static str,
     history: History,
@@ -256,16 +263,16 @@ pub struct Leader {
     beat_at: Time,
 }
 
-/// What `status` shows of a leader.
+/// The leader's part of `status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderStatus {
     /// The phase's stable name.
     pub phase: &'static str,
     /// When it was entered.
     pub since: Time,
-    /// The epoch that is being made or serves.
+    /// The epoch that is being recovered or is serving.
     pub epoch: Epoch,
-    /// What the phase waits for, for people; empty when for nothing.
+    /// A description of what the phase waits for; empty if it waits for nothing.
     pub waiting_for: String,
     /// Why the recovery began.
     pub cause: &'static str,
@@ -273,14 +280,14 @@ pub struct LeaderStatus {
     pub generations: usize,
     /// The last recoveries that this node led, oldest first.
     pub recoveries: Vec<Recovery>,
-    /// Who sits where, and who is on its way out.
+    /// The placement slots, and the drained, removed and joined nodes.
     pub membership: Membership,
-    /// What seats that pass on wait for.
+    /// The state of each pending replacement of a log server.
     pub seats_waiting: Vec<String>,
 }
 
 impl Leader {
-    /// A leader that makes epochs of this topology.
+    /// Creates an idle leader for this topology.
     #[must_use]
     pub fn new(topology: Topology) -> Self {
         assert!(!topology.log_servers.is_empty(), "a log needs a log server");
@@ -335,7 +342,7 @@ impl Leader {
         self.recover(cx, "start");
     }
 
-    /// Takes one event.
+    /// Handles one event.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Register(answer) => self.handle_register(cx, answer),
@@ -365,8 +372,8 @@ impl Leader {
             Message::Join(asked) => self.handle_join(cx, from, epoch, *asked),
             Message::ChangeMember(asked) => self.handle_change_member(cx, from, epoch, asked),
             Message::Configure(asked) => self.handle_configure(cx, from, epoch, *asked),
-            // Answers to an older epoch's questions say nothing about this one; nor do its refusals, which
-            // would make each recovery the cause of the next.
+            // Responses and refusals of another epoch say nothing about this one. If old refusals counted,
+            // each recovery would cause the next.
             _ if epoch != self.epoch => {}
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Locked(locked) => self.handle_locked(cx, from, locked),
@@ -382,7 +389,8 @@ impl Leader {
         }
     }
 
-    /// Somebody refuses this epoch: a newer leader exists, or the receiver has lost its role.
+    /// Handles a refusal. A log server may be unable to return or rebuild, or know a newer generation.
+    /// Otherwise `wrong_epoch` and `locked` show that a newer leader exists.
     fn handle_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint, code: Code) {
         if code == Code::NotHere && self.is_returning(from) {
             self.replicas.failed_to_copy.insert(from.node);
@@ -402,7 +410,7 @@ impl Leader {
         }
     }
 
-    /// Starts over, because of `cause`.
+    /// Starts a recovery because of `cause`, or restarts the running one.
     fn recover(&mut self, cx: &mut Cx<'_>, cause: &'static str) {
         if matches!(self.phase, Phase::Idle | Phase::Following | Phase::Serving) {
             self.recovering_since = cx.now;
@@ -431,8 +439,9 @@ impl Leader {
         self.arm_retry(cx);
     }
 
-    /// Nodes are asked again soon. A register is given more and more time: a new question makes the answer to
-    /// the one before worthless, so a slow register asked in haste would never be heard.
+    /// Arms the phase's timer. Requests to nodes are resent soon. The register's timeout doubles each time: a
+    /// new request invalidates the response to the previous one, so with a fixed timeout a slow register
+    /// would never succeed.
     fn arm_retry(&mut self, cx: &mut Cx<'_>) {
         let longest_ms = cx.knobs.recovery_retry_ms;
         let wait = match self.phase {
@@ -446,12 +455,12 @@ impl Leader {
             Phase::Serving => self.pacing.next(cx.knobs.watch_ms, cx.rng),
             Phase::Waiting => Duration::from_millis(longest_ms),
             _ if self.catch_up_plan().is_some() => Duration::from_millis(cx.knobs.watch_ms),
-            // Not past the moment from which the phase may do without those that are silent.
+            // Wakes no later than the time from which the phase may continue without the silent nodes.
             Phase::Finding { .. } | Phase::Locking { .. } if !self.is_late(cx) => {
                 let rest = self.late_at(cx).since(cx.now);
                 self.pacing.next(longest_ms, cx.rng).min(rest)
             }
-            // Those that play no part here, and only live, are asked as often as when the epoch serves.
+            // Nodes that the phase does not wait for are still polled as often as while the epoch serves.
             _ if self.waits_for_plan() => {
                 self.pacing.next(longest_ms.min(cx.knobs.watch_ms), cx.rng)
             }
@@ -460,7 +469,7 @@ impl Leader {
         cx.arm_after(RETRY, wait);
     }
 
-    /// A phase has taken too long: its questions are asked again.
+    /// Handles the phase's timer, usually by resending its requests.
     fn handle_retry(&mut self, cx: &mut Cx<'_>) {
         match &self.phase {
             Phase::Idle => {}
@@ -468,7 +477,7 @@ impl Leader {
             Phase::Following => return self.take_over(cx),
             // Another leader may have changed the log servers or `min_replicas` meanwhile.
             Phase::Waiting => self.read_register(cx, None),
-            // An answer of the register is lost with its connection: ask what it holds.
+            // The register's response may have been lost with its connection, so read the current value.
             Phase::Reading { checking } => {
                 let checking = checking.clone();
                 self.read_register(cx, checking);
@@ -510,7 +519,7 @@ impl Leader {
         self.phase.name()
     }
 
-    /// What `status` shows.
+    /// The leader's part of `status`.
     #[must_use]
     pub fn status(&self) -> LeaderStatus {
         let waiting_for = match &self.phase {
@@ -547,7 +556,7 @@ impl Leader {
         }
     }
 
-    /// The order that every state keeps.
+    /// Asserts the leader's invariants.
     pub fn check(&self) {
         self.history.check();
         assert!(
@@ -580,7 +589,7 @@ impl Leader {
     }
 }
 
-/// A time after so many failures in a row.
+/// `first_ms`, doubled for each consecutive failure up to `DOUBLINGS_MAX` times.
 fn doubled(first_ms: u64, failures: u32) -> Duration {
     Duration::from_millis(first_ms << failures.min(DOUBLINGS_MAX))
 }

@@ -1,4 +1,5 @@
-//! Proving and Announcing: the recovery transaction through the normal path, then the nodes may serve.
+//! The Proving and Announcing phases. Proving commits the recovery transaction through the normal commit
+//! path. Announcing follows the publication of the generation, and sends `Serve` to the nodes.
 
 use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest, Serve};
 use common::{Cx, Endpoint, Gather, Gathered, InjectedBug, Note, Role};
@@ -46,7 +47,7 @@ impl Leader {
         }
     }
 
-    /// The generation is in the register: from here on clients may know of it (I10).
+    /// Called once the generation is in the register. Only now may clients learn of it (I10).
     pub(super) fn announce(&mut self, cx: &mut Cx<'_>) {
         let nodes: Vec<_> = self.lives.keys().copied().collect();
         let count = nodes.len();

@@ -1,4 +1,4 @@
-//! Carries out a change of placement (see `common::configuration`), one epoch for each step.
+//! Carries out a change of placement (see `common::configuration`), with one epoch for each step.
 //!
 //! ```text
 //! Serving --CatchUp--> new log servers --CaughtUp--> Serving
@@ -6,8 +6,9 @@
 //! Serving --Switch------> an epoch of the target, whose prepared log servers copy through RV
 //! ```
 //!
-//! A step is only an intention until the logs are locked. It is judged again then, and takes effect with the
-//! register write that publishes its epoch (I10). Until then, the old placement is complete.
+//! A slot is *prepared* if its log gets the streams of both the old and the target placement. A step is only
+//! an intention until the logs are locked. It is then checked again, and takes effect with the register write
+//! that publishes its epoch (I10). Until the switch is published, the old placement is complete.
 
 use std::collections::BTreeMap;
 
@@ -19,29 +20,29 @@ use super::lock::whoever;
 use super::members::Change;
 use super::{Leader, Phase, doubled, list};
 
-/// A step that came to nothing is tried again after so many times `finding_ms`, doubled each time.
+/// A step that had no effect is retried after this many times `finding_ms`, doubled each time.
 const RETRY_FINDINGS: u64 = 4;
 
-/// What an epoch can do for a change.
+/// The part of a change that one epoch carries out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Rebuild(NodeId),
     Switch,
 }
 
-/// What this leader knows of the change beyond the register.
+/// The state of the change that is not in the register.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rebalance {
     /// New log servers that have caught up in this epoch.
     near: BTreeMap<NodeId, Peer>,
-    /// For the recovery in progress.
+    /// The step that the running recovery should carry out.
     intended: Option<Step>,
     /// The last step, how often it was tried, and when it may be tried again.
     tried: Option<(Step, u32, Time)>,
 }
 
 impl Rebalance {
-    /// A recovery begins, or starts over.
+    /// Called when a recovery starts or restarts.
     pub(super) fn forget_epoch(&mut self) {
         (self.near, self.intended) = (BTreeMap::new(), None);
     }
@@ -63,7 +64,7 @@ impl Rebalance {
 }
 
 impl Leader {
-    /// While the epoch serves: has new log servers copy, and begins the next step when it is due.
+    /// Runs while the epoch serves. Makes new log servers catch up, and begins the next step when it is due.
     pub(super) fn tend_placement(&mut self, cx: &mut Cx<'_>) {
         let (Phase::Serving, Some(change)) = (&self.phase, self.change()) else { return };
         for node in self.being_added(change) {
@@ -102,7 +103,8 @@ impl Leader {
         }
     }
 
-    /// A log server will not discard its log, because it may be needed: it returns with that log for now.
+    /// Handles a log server's refusal to discard a log that may be needed. Withdraws the rebuild, so that the
+    /// log server returns with its existing log.
     pub(super) fn handle_rebuild_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint) {
         let Some(plan) = self.catch_up_plan() else { return };
         let slot = plan.seats.slot_of(from.node);
@@ -129,7 +131,7 @@ impl Leader {
         self.change().is_some_and(|change| self.being_added(change).contains(&node))
     }
 
-    /// What the change is doing, for people.
+    /// A description of the change's progress, for `status`.
     pub(super) fn progress(&self, change: &PlacementChange) -> String {
         match self.next_step(change, &self.old_log_servers()) {
             Ok(Step::Rebuild(node)) => format!("{node} is about to rebuild its log"),
@@ -138,7 +140,7 @@ impl Leader {
         }
     }
 
-    /// The next step if `whole` are the complete logs, or what it waits for.
+    /// The next step if `whole` are the complete logs, or else the reason to wait.
     fn next_step(&self, change: &PlacementChange, whole: &[NodeId]) -> Result<Step, String> {
         let current = self.placement().ok_or("waiting for the first epoch")?;
         let (seats, placed) = (&self.state.membership.seats, self.placed());
@@ -177,8 +179,9 @@ impl Leader {
         Err(format!("waiting for {} to copy their streams", list("nodes", copying.into_iter())))
     }
 
-    /// Prepared log servers *return*: new ones copy their last versions, and all of them learn the trims that
-    /// clients sent only to the old holders (I13).
+    /// Switches `plan` to the target placement. All prepared log servers are recruited as *returning*, so
+    /// that new ones copy their last versions, and all learn the trims that clients sent only to the old
+    /// replicas (I13).
     fn plan_switch(&self, plan: &mut EpochPlan, change: &PlacementChange) {
         let (current, mut configuration) = (plan.placement(), plan.seats.configuration().clone());
         let nodes: Vec<NodeId> = change.target.slot_ids().map(|slot| self.node_in(slot)).collect();

@@ -1,19 +1,23 @@
-//! Choosing the recovery version from the answers to the lock (I9).
+//! Chooses the recovery version (RV) from the log servers' responses to the lock (I9).
 //!
-//! An acknowledged version was durable on every log server, so only a damaged one can lack it. A version is
-//! therefore discarded only if
+//! A log server responds *from memory* if its process ran through the whole generation, and *from disk* if it
+//! has restarted, in which case its log may have lost its tail.
 //!
-//! - at least `replication` log servers lack it, are silent or are absent, or
-//! - a log server that answers from memory lacks it, which proves that it was never acknowledged.
+//! An acknowledged version was durable on every log server of the epoch, so only a damaged log can lack it. A
+//! version is therefore discarded only if
+//!
+//! - at least `replication` log servers lack it, are silent or are absent, which is more faults than I9
+//!   allows for an acknowledged version, or
+//! - a log server that responds from memory lacks it, which proves that it was never acknowledged.
 //!
 //! ```text
 //! replication 3    n1 disk 90    n2 disk 70      n3 silent     RV = 90; n2 copies (70, 90]
 //!                  n1 disk 90    n2 memory 70    n3 silent     RV = 70
 //! ```
 //!
-//! Fewer than `replication` log servers lack RV, so every stream has a replica to copy from. A recovery that
-//! is interrupted has truncated logs to its RV at most, and its copies do not count in the next answer, so
-//! the next attempt covers every acknowledged version as well.
+//! Fewer than `replication` log servers lack RV, so every stream has a replica to copy from. An interrupted
+//! recovery has truncated no log below its RV, and the versions that it copied do not count in the next
+//! response to a lock. The next attempt therefore covers every acknowledged version too.
 
 use common::message::LockSource;
 use common::{
@@ -23,16 +27,17 @@ use common::{
 
 /// A log that ends further below RV catches up in the background, so that it does not delay the recovery.
 const LAG_VERSIONS_MAX: u64 = 2 * LIFE_VERSIONS_MAX;
-// Log servers tell the copies of an unpublished epoch from the commits of a published one by this distance.
+// Log servers use this distance to distinguish versions copied in an unpublished epoch from the commits of a
+// published one.
 const _: () = assert!(LAG_VERSIONS_MAX < FENCE_JUMP_VERSIONS);
 
-/// The answer of a log server that is not known to be damaged.
+/// The lock response of a log server that is not known to be damaged.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogEnd {
     pub(super) node: NodeId,
     /// Inclusive.
     pub(super) end: Version,
-    /// `None` if that message was lost.
+    /// `None` if the `LockSource` message was lost.
     pub(super) source: Option<LockSource>,
 }
 
@@ -47,13 +52,13 @@ pub(super) struct Start {
     pub(super) lagging: Vec<NodeId>,
 }
 
-/// RV, if up to `spare_count` of the logs may have lost their tail.
+/// Returns RV, assuming that up to `spare_count` of the logs may have lost their tail.
 pub(super) fn choose(logs: &[LogEnd], spare_count: usize) -> Version {
     assert!(spare_count < logs.len(), "I9: {spare_count} of {} logs are spare", logs.len());
     let mut ends: Vec<Version> = logs.iter().map(|log| log.end).collect();
     ends.sort_unstable();
-    // An old release is trusted as it trusts itself. Otherwise each recovery of a rolling upgrade would leave
-    // out the healthy replicas that are one push behind.
+    // A log server of an old release is trusted, as it was by that release. Otherwise each recovery of a
+    // rolling upgrade would leave out the healthy replicas that lag by one push.
     let trusted = logs
         .iter()
         .filter(|log| matches!(log.source, Some(LockSource::Memory | LockSource::OldRelease)));

@@ -1,4 +1,4 @@
-//! Recruiting: the plan of the new epoch, and its roles.
+//! The Recruiting phase: builds the plan of the new epoch, and requests its roles from the nodes.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::recovery_version::Start;
 use super::{Leader, Phase, Topology};
 
 impl Leader {
-    /// Plans the epoch and asks for its roles.
+    /// Plans the epoch and sends `Recruit` for each role.
     pub(super) fn recruit(&mut self, cx: &mut Cx<'_>, start: Start) {
         let recovery_version = start.recovery_version;
         let last_begin = self.state.generations.last().map_or(Version::ZERO, |last| last.begin);
@@ -59,7 +59,7 @@ impl Leader {
         let (leader, whole) = (cx.me, &start.whole);
         let topology = &self.topology;
         let index = |place: usize| u8::try_from(place).expect("at most 256 of a role");
-        // Shares stay where they were: what the register says of log servers is older than any configuration.
+        // Streams stay on their log servers, so the register's last generation overrides the topology.
         let (placed, replication) = match self.state.generations.last() {
             Some(last) => ([&last.log_servers[..], &last.absent].concat(), last.replication),
             None => (topology.log_servers.clone(), topology.replication),
@@ -128,12 +128,12 @@ impl Leader {
         plan.seats.configure(configuration);
     }
 
-    /// Where the roles of one kind live: at home; or, where that is away, leaves, is shunned or lacks a link
-    /// to one of `needed`, with somebody else: first with one that has few of the kind, then with one whose
-    /// failure domain has few.
+    /// Chooses the nodes for the roles of one kind. Each role runs on its *home*, the configured node, unless
+    /// that node is down, leaving, starved, shunned, or lacks a link to one of `needed`. The substitute is
+    /// the node with the fewest roles of this kind, and then with the fewest in its failure domain.
     ///
-    /// What came to no end is not tried in the same way again, since nothing may get through between two that
-    /// both live: each time all move by one.
+    /// Each attempt that timed out shifts all roles by one node, because two live nodes may be unable to
+    /// reach each other, and the same placement would then fail again.
     fn place_roles(
         &self,
         cx: &Cx<'_>,
@@ -211,7 +211,7 @@ fn first_key(topology: &Topology, index: usize, count: usize) -> Vec<u8> {
     vec![u8::try_from(index * 256 / count).expect("the index is below the count")]
 }
 
-/// Everybody who plays a role, one for each role.
+/// The endpoints of the plan's sequencer, resolvers, proxies and log servers.
 pub(super) fn all_roles(plan: &EpochPlan) -> Vec<Endpoint> {
     let resolvers = plan.resolvers.iter().map(|share| share.resolver);
     let rest = plan.proxies.iter().chain(&plan.log_servers).copied();

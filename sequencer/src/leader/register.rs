@@ -1,4 +1,10 @@
-//! Reading, Claiming and Publishing: the leader's three uses of the register.
+//! The phases that use the register: Reading, Claiming and Publishing.
+//!
+//! Both writes are a compare-and-set on the last known revision. The claim raises the epoch, which makes
+//! every later write of an earlier leader fail. The publication is the commit point of a recovery (I10).
+//!
+//! After an indeterminate write, the leader reads the register and recognises its own value by a random
+//! stamp. It then writes the value again, because a read does not prove that the value is replicated.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +24,11 @@ use super::{Checking, Leader, Phase, RETRY};
 
 const REMEDY: &str = "stop all nodes and run `millrace cluster recover`";
 
-/// A lower bound of the newest published generation. A register without it was lost or rolled back.
+/// A lower bound of the newest published generation. A register below it was lost or rolled back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Published {
     known: Epoch,
-    /// A read must show only what was published before it began.
+    /// `known` when the current read began. The read may miss generations that were published later.
     known_before_read: Epoch,
 }
 
@@ -45,7 +51,8 @@ impl Leader {
     }
 
     fn ask_register(&mut self, cx: &mut Cx<'_>, op: RegisterOp) {
-        // Only the answer to the newest question counts: an older write is settled by reading.
+        // Only the response to the newest request counts. The outcome of an older write is learned by
+        // reading.
         self.register_request += 1;
         self.election.note_register_request(cx.now);
         cx.register(RegisterRequest { id: self.register_request, op });
@@ -100,7 +107,7 @@ impl Leader {
         }
     }
 
-    /// Nothing was written; the phase's timer asks again after a longer and longer wait.
+    /// Called when nothing was written. The phase's timer retries with a growing backoff.
     fn wait_for_register(&mut self, cx: &mut Cx<'_>) {
         let wait = self.backoff.next(cx.knobs.register_backoff_ms_max, cx.rng);
         cx.arm_after(RETRY, wait);
@@ -140,21 +147,22 @@ impl Leader {
                 }
                 self.write_again(cx, Phase::Publishing { wanted });
             }
-            // Somebody has taken it since: its turn. With a new epoch of this leader's own that it never
-            // heard of, a claim of an earlier life, it is the same.
+            // Another candidate has claimed a newer epoch, so let it lead. An unknown claim by an earlier
+            // incarnation of this node is treated the same way.
             _ if self.has_rivals() && self.state.epoch > self.known_epoch() => {
                 self.heard = self.state.epoch;
                 self.follow(cx, "newer_leader");
             }
             _ if self.should_yield(cx.me.node) => self.follow(cx, "leaving"),
-            // Not written, though it may still be on its way: the next write expects this revision, so that
-            // at most one of the two succeeds.
+            // An indeterminate write may still be in flight. The next write expects the same revision, so at
+            // most one of the two succeeds.
             _ => match self.decide(cx) {
                 Decision::Claim => self.claim(cx),
                 Decision::Follow => self.follow(cx, "newer_leader"),
                 Decision::Wait(wait) => {
                     self.wait(cx, wait);
-                    // Their responses tell the nodes who has joined, and so whom to connect to.
+                    // The polls' responses show which nodes need the list of joined nodes in order to
+                    // connect.
                     self.ask_after_lives(cx);
                 }
             },
@@ -189,7 +197,7 @@ impl Leader {
         }
     }
 
-    /// Takes the register to the next epoch: fences every earlier leader from writing.
+    /// Writes the next epoch to the register, which fences the writes of all earlier leaders.
     fn claim(&mut self, cx: &mut Cx<'_>) {
         self.plan = None;
         if self.election.wait.take().is_some() {
@@ -213,7 +221,7 @@ impl Leader {
         self.epoch = self.state.epoch;
         self.yields = 0;
         self.election.handed_over = None;
-        // Persisted: they are in the register.
+        // The claim has written these changes to the register.
         let changes = core::mem::take(&mut self.changes);
         self.expect_joined(cx, &changes);
         if changes.iter().any(|change| matches!(change, Change::Configure(_))) {
@@ -264,8 +272,8 @@ impl Leader {
     }
 }
 
-/// Closes the last generation at the new one's begin. Closed neighbours on the same log servers become one,
-/// so that restarts don't make the register grow.
+/// Ends the last generation where `new` begins, and appends `new`. Adjacent closed generations with the same
+/// log servers are merged, so that restarts do not make the register grow.
 fn close_and_open(old: &[Generation], new: Generation) -> Vec<Generation> {
     let mut generations: Vec<Generation> = Vec::with_capacity(old.len() + 1);
     for generation in old {
@@ -287,9 +295,9 @@ fn close_and_open(old: &[Generation], new: Generation) -> Vec<Generation> {
     retire(generations)
 }
 
-/// Lets go of the generations that nobody needs. Where one ended is asked for by its successor, and by the
-/// absent log servers that it was the last to have: what they have above is void. So however often log
-/// servers come and go, the register holds two generations, and two more for each absent one.
+/// Drops the generations that are no longer needed. The end of a generation is needed by its successor, and
+/// by each absent log server that was last present in it, whose versions above that end are invalid. The
+/// register therefore holds at most two generations, plus two for each absent log server.
 fn retire(generations: Vec<Generation>) -> Vec<Generation> {
     let newest = generations.last().expect("one was just opened");
     let count = generations.len();

@@ -1,4 +1,4 @@
-//! Which log servers count as replicas in a recovery.
+//! Decides from the responses to the lock which log servers count as replicas in a recovery.
 //!
 //! | log server | in the next generation |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | ends a little below RV | present, after it has copied the rest; absent if that failed once |
 //! | silent, does not open, or ends below a committed version | absent |
 //! | open, and reports damage | absent, if the others hold a replica of every stream |
-//! | slow or full | the same, but its answer counts for RV |
+//! | slow or full | the same, but its response counts for RV |
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,29 +20,29 @@ use common::{
 use super::recovery_version::{LogEnd, Start, choose};
 use super::{Leader, Phase};
 
-/// How many times `finding_ms` a recovery waits for a silent log before it trusts a restarted one alone.
+/// How many times `finding_ms` a recovery waits for a silent log before a restarted log alone decides RV.
 const RESTART_FINDINGS: u64 = 10;
 
-/// What this leader has learned about the log servers since the last generation was published.
+/// The state of the log servers, as learned since the last generation was published.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replicas {
-    /// Of the current attempt.
+    /// The source of each lock response in the current attempt.
     sources: BTreeMap<NodeId, LockSource>,
-    /// Of the current attempt: logs that do not open, and what they know to be committed.
+    /// Logs that do not open in the current attempt, with their known committed versions.
     closed: BTreeMap<NodeId, Version>,
-    /// When enough logs had answered for the first time.
+    /// When enough logs had first responded.
     enough_since: Option<Time>,
-    /// Of the current attempt: members of the last generation that copy through RV.
+    /// Log servers of the last generation that copy through RV in the current attempt.
     pub(super) lagging: Vec<NodeId>,
     /// Open logs that have reported damage.
     damaged: BTreeSet<NodeId>,
     /// Slow or full logs that are to be left out.
     pub(super) degraded: BTreeSet<NodeId>,
-    /// Lagging logs that did not finish copying: a full or slow disk.
+    /// Lagging logs that did not finish copying, for example because of a full or slow disk.
     pub(super) failed_to_copy: BTreeSet<NodeId>,
-    /// Of the current attempt: set while it waits for absent log servers (see `minimum`).
+    /// Set while the current attempt waits for absent log servers (see `minimum`).
     pub(super) catch_up_plan: Option<EpochPlan>,
-    /// Those that have caught up under that plan.
+    /// The log servers that have caught up under `catch_up_plan`.
     pub(super) caught_up: BTreeMap<NodeId, Peer>,
 }
 
@@ -57,14 +57,15 @@ impl Replicas {
 }
 
 impl Leader {
-    /// Fixes RV and recruits, unless the answers to the lock are not enough.
+    /// Chooses RV and recruits, unless the responses to the lock are not enough.
     pub(super) fn end_lock(&mut self, cx: &mut Cx<'_>) {
         let Phase::Locking { locks } = &self.phase else {
             panic!("RV follows the locks, not {}", self.phase.name())
         };
         let last = self.state.generations.last().expect("a generation is locked");
         let known: Vec<Version> = locks.answered().map(|(_, of)| of.known_committed).collect();
-        // The recovery transaction was durable on all of them, or the generation would not be published.
+        // Every intact log reaches `committed`. That includes the recovery transaction, which was durable on
+        // all log servers before the generation was published.
         let committed = known
             .iter()
             .chain(self.replicas.closed.values())
@@ -97,7 +98,7 @@ impl Leader {
         logs.retain(|log| {
             !self.replicas.damaged.contains(&log.node) || !self.add_missing(&mut missing, log.node)
         });
-        // As many of the shortest logs as may have lost their tail.
+        // Counts how many of the shortest logs could have lost their tail while every stream keeps a replica.
         let mut shortest = logs.clone();
         shortest.sort_by_key(|log| log.end);
         let spare = shortest.iter().take_while(|log| self.add_missing(&mut missing, log.node));
@@ -141,7 +142,7 @@ impl Leader {
         let can_leave_out = match self.phase {
             // The damaged version may be unacknowledged and on no other log: RV must not depend on it.
             Phase::Recruiting { .. } => !self.replicas.lagging.is_empty(),
-            // If `min_replicas` needs every log server, writes pause so that it can be rebuilt.
+            // If `min_replicas` needs every log server, writes pause so that the damaged log can be rebuilt.
             Phase::Announcing { .. } | Phase::Serving => {
                 plan.keeps_minimum([from.node])
                     || (plan.absent.is_empty() && plan.can_do_without(from.node))
@@ -155,7 +156,8 @@ impl Leader {
         }
     }
 
-    /// Recruiting has timed out: lagging logs that have not answered catch up in the background next time.
+    /// Called when Recruiting times out. Lagging logs that have not responded become absent in the next
+    /// attempt, and catch up in the background.
     pub(super) fn give_up_lagging(&mut self) {
         let Phase::Recruiting { roles } = &self.phase else { return };
         let silent = roles.silent().filter(|role| role.role == Role::LogServer);
@@ -186,7 +188,7 @@ impl Leader {
         }
     }
 
-    /// Adds `node` to `missing` if every stream keeps a replica: whether it did.
+    /// Adds `node` to `missing` if every stream still keeps a replica. Returns whether it was added.
     fn add_missing(&self, missing: &mut Vec<NodeId>, node: NodeId) -> bool {
         missing.push(node);
         let is_bearable = self.leaves_a_replica(missing);
@@ -194,8 +196,9 @@ impl Leader {
         is_bearable
     }
 
-    /// After a power cut nodes start at different times. Without this wait the fastest disk would decide RV
-    /// alone, even if it is the damaged one.
+    /// Whether to wait for silent logs because all logs that end at `version` have restarted. After a power
+    /// failure, nodes start at different times. Without this wait, the first disk would decide RV alone, even
+    /// if it is the damaged one.
     fn waits_after_restart(&self, cx: &Cx<'_>, logs: &[LogEnd], version: Version) -> bool {
         let wait_ms =
             (RESTART_FINDINGS * cx.knobs.finding_ms).min(cx.knobs.recovery_patience_ms / 4);
@@ -205,8 +208,9 @@ impl Leader {
                 < Duration::from_millis(wait_ms)
     }
 
-    /// Some stream may have no intact replica. Short logs halt, so that no later recovery trusts them while
-    /// the log that exposed them is silent. If there are none, the logs that do not open halt instead.
+    /// Called when some stream may have no intact replica. Halts the log servers whose logs end too early, so
+    /// that no later recovery trusts them while the log that exposed the loss is silent. If there are none,
+    /// halts the log servers whose logs do not open.
     fn halt_on_loss(&self, cx: &mut Cx<'_>, lost: &[NodeId], loss: &str) {
         let detail = format!(
             "{loss}, and too few replicas are left; restore them, or see `millrace cluster recover`"

@@ -1,4 +1,4 @@
-//! The configuration in force, and warnings about settings that are not.
+//! Reports the configuration in force, and warns about settings that are not in force.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use super::{Leader, Phase, list};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeStatus {
-    /// After the change.
+    /// The log servers after the change.
     pub log_servers: Vec<NodeId>,
-    /// After the change.
+    /// The replication after the change.
     pub replication: u8,
-    /// What it is doing or waiting for, for people.
+    /// A description of the current step, or of the reason to wait.
     pub progress: String,
 }
 
@@ -32,13 +32,13 @@ impl Leader {
         })
     }
 
-    /// Whether its plans carry a configuration, which nodes of earlier releases cannot take.
+    /// Whether this leader's plans carry a configuration, which nodes of earlier releases cannot decode.
     #[must_use]
     pub const fn is_configured(&self) -> bool {
         self.state.membership.seats.is_configured()
     }
 
-    /// The lowest protocol version that carries its plans.
+    /// The lowest protocol version that can carry this leader's plans.
     #[must_use]
     pub const fn protocol_needed(&self) -> u16 {
         self.state.membership.seats.protocol()
@@ -56,7 +56,7 @@ impl Leader {
         if matches!(self.phase, Phase::Following) { &[] } else { &self.warnings }
     }
 
-    /// An epoch begins to serve: logs the warnings that are new.
+    /// Updates the warnings when an epoch begins to serve, and logs the new ones.
     pub(super) fn warn_of_settings(&mut self, cx: &mut Cx<'_>) {
         let Some(current) = self.placement() else { return };
         let wanted = self.change().map_or(&current, |change| &change.target);
@@ -80,7 +80,7 @@ impl Leader {
         }
     }
 
-    /// Of the values in the cluster file that `cluster configure` overrides.
+    /// A checksum of the values in the cluster file that `cluster configure` overrides.
     pub(super) fn file_checksum(&self, cx: &Cx<'_>) -> u32 {
         let topology = &self.topology;
         let counts = [topology.proxies.len(), topology.resolvers.len()].map(|count| count as u64);
@@ -93,7 +93,7 @@ impl Leader {
     fn file_warnings(&self, cx: &Cx<'_>, wanted: &Placement) -> Vec<String> {
         let (topology, seats) = (&self.topology, &self.state.membership.seats);
         let configuration = seats.configuration();
-        // A command that came after the file's last edit is what the operator means.
+        // The file has not changed since the last `cluster configure`, so the differences are intended.
         if configuration.file_checksum == Some(self.file_checksum(cx)) {
             return Vec::new();
         }
@@ -136,7 +136,7 @@ impl Leader {
         warnings
     }
 
-    /// Whether two replicas of a stream can be on nodes with one label.
+    /// A warning if two replicas of a stream can be in one failure domain.
     fn label_warning(&self, cx: &Cx<'_>, wanted: &Placement) -> Option<String> {
         let nodes: Vec<NodeId> = wanted.slot_ids().map(|slot| self.node_in(slot)).collect();
         let (replication, configuration) =

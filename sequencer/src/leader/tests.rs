@@ -1,4 +1,4 @@
-//! The leader against a scripted cluster of one node: every phase, every lost answer.
+//! Tests the leader against a scripted cluster of one node: every phase, and every lost response.
 
 use std::collections::VecDeque;
 
@@ -19,14 +19,14 @@ mod members;
 
 const NODE: NodeId = NodeId(7);
 
-/// What the scripted cluster does with the next answer of a kind.
+/// What the scripted cluster does with the next response of a kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fate {
     Answer,
     Lose,
-    /// The register writes, but the answer says that it doesn't know.
+    /// The register writes, but responds that the outcome is indeterminate.
     Unsure,
-    /// The register doesn't write, and the answer says that it doesn't know.
+    /// The register does not write, and responds that the outcome is indeterminate.
     UnsureAndLost,
 }
 
@@ -42,7 +42,7 @@ struct World {
     halts: Vec<&'static str>,
     serves_before_publish: usize,
     fates: Vec<(&'static str, Fate)>,
-    /// What was sent to other nodes, which never answer.
+    /// Messages sent to other nodes, which never respond.
     elsewhere: Vec<(NodeId, &'static str)>,
 }
 
@@ -127,7 +127,7 @@ impl World {
                 self.elsewhere.push((to.node, message.name()));
                 None
             }
-            // A node drops what is meant for another life of it.
+            // A node drops messages for another incarnation.
             Output::Send { to, .. } if ![0, self.incarnation].contains(&to.incarnation.raw()) => {
                 None
             }
@@ -431,7 +431,7 @@ fn beat(epoch: u64) -> Event {
     from_rival(Role::Leader, epoch, common::message::Beat {})
 }
 
-/// What a node answers that knows of no epoch.
+/// The response of a node that knows of no epoch.
 fn sign_of_life(world: &mut World) -> Message {
     let find = common::message::FindCluster { request: RequestId(0) };
     world.reply(&find.into()).expect("a node answers")
@@ -687,7 +687,7 @@ fn with_one_late(is_found: bool) -> World {
     world
 }
 
-/// Two log servers with so many copies of everything, of which one has lost its last version.
+/// Two log servers with this replication, of which one has lost its last version.
 fn with_a_log_lost(replication: u8) -> World {
     let mut world = World::new(&[]);
     let topology = Topology { log_servers: vec![NODE, RIVAL], ..Topology::single(NODE) };

@@ -1,15 +1,16 @@
-//! From Locking on: a peer of the plan that is gone, or lives anew, ends the epoch. Silence counts here only
-//! for nodes that send no heartbeats; `links` judges the others.
+//! Polls the nodes from Locking on, and ends the epoch if a node of the plan has failed or restarted. Silence
+//! counts here only for nodes that send no heartbeats; `links` handles the others.
 //!
 //! ```text
-//!  Serving: tick ----- tick ----- tick       answer of the same life -> silent ticks = 0
-//!                  ^ PeerDown: doubted                 of another life -> recover
-//!                    tick - tick -- tick ---- tick     SILENT_TICKS_MAX without one -> recover
+//!  Serving: tick ----- tick ----- tick       response of the same incarnation -> silent ticks = 0
+//!                  ^ PeerDown: doubted       response of another incarnation -> recover
+//!                    tick - tick -- tick ---- tick     no response for SILENT_TICKS_MAX -> recover
 //! ```
 //!
-//! A connection can break between two that live on, and what was lost with it is sent again anyway. So it is
-//! no reason to end an epoch, or to interrupt a recovery: where connections break faster than a recovery
-//! takes, none would ever end. It is a reason to ask at once, and soon again.
+//! A broken connection alone neither ends an epoch nor interrupts a recovery. Both nodes may be alive, and
+//! lost messages are retransmitted. If connections broke more often than a recovery takes, no recovery would
+//! complete. Instead, the leader polls at once. It marks a peer without heartbeats as *doubted*, and polls at
+//! shorter intervals until that peer responds.
 
 use std::collections::BTreeSet;
 
@@ -21,22 +22,22 @@ use super::lock::whoever;
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
-/// A phase that needs answers of roles takes so many times as long as Finding, at first.
+/// The initial timeout of a phase that waits for roles, in multiples of `finding_ms`.
 pub(super) const LATE_FINDINGS: u64 = 10;
 
 impl Leader {
-    /// Asks every node for a sign of life, and gives up those that have been silent too long.
+    /// One tick of the serving epoch. Polls every node, and gives up on nodes that have been silent too long.
     pub(super) fn watch(&mut self, cx: &mut Cx<'_>) {
         self.lives.retain(|node, _| {
-            // Without a role it can be gone for as long as it likes.
+            // A silent node without a role is only forgotten. It does not end the epoch.
             self.silent_ticks.get(node).is_none_or(|ticks| *ticks <= SILENT_TICKS_MAX)
                 || has_role(self.plan.as_ref(), *node)
         });
-        // Who was given up is in doubt no more, and the ticks of the others count again.
+        // A forgotten node is no longer doubted, so the other nodes' ticks count again.
         self.doubted.retain(|node| self.lives.contains_key(node));
         let only_doubted = !self.doubted.is_empty();
         for node in self.lives.keys() {
-            // While somebody is in doubt ticks are short: too short for the others.
+            // While a node is doubted, ticks are too short to count against the other nodes.
             let counts = !only_doubted || self.doubted.contains(node);
             *self.silent_ticks.entry(*node).or_insert(0) += u32::from(counts);
         }
@@ -59,13 +60,14 @@ impl Leader {
         }
     }
 
-    /// Somebody who was found does not play its part: the next attempt may find that it can do without. Each
-    /// attempt gets more time, since a slow one that is needed must get through.
+    /// Restarts the recovery if a node that was found does not respond, since the next attempt may do without
+    /// it. Each attempt gets more time, so that a slow node that is needed eventually succeeds.
     pub(super) fn start_over_when_late(&mut self, cx: &mut Cx<'_>) {
         if self.is_silent_in_recovery(cx) {
             self.late_count += 1;
             cx.mark(Mark::SilentInRecovery);
-            // Finding looks for them once more: a guess must not cost the epoch their copies.
+            // The silent nodes are not added to `gone`. Finding waits for them once more, so that a wrong
+            // suspicion does not cost the epoch their replicas.
             return self.recover(cx, "node_silent");
         }
         let patience = doubled(LATE_FINDINGS * cx.knobs.finding_ms, self.late_count)
@@ -74,24 +76,25 @@ impl Leader {
             return;
         }
         match self.phase {
-            // Of the logs that don't lock, one may have died since it was found, and its node lives anew.
+            // A log server that does not respond to the lock may have restarted since it was found.
             Phase::Locking { .. } | Phase::Recruiting { .. } | Phase::Proving => {
                 self.late_count += 1;
                 cx.mark(Mark::RecoveryLate);
                 self.give_up_lagging();
                 self.recover(cx, "phase_late");
             }
-            // The generation is in the register; whoever hears of it later is told when it answers.
+            // The generation is published. A remaining node gets `Serve` when it responds to a poll.
             Phase::Announcing { .. } => self.begin_to_watch(cx),
             _ => {}
         }
     }
 
-    /// Whether a node of the plan died since it was found: without its answer the phase would take as long as
-    /// one that is merely slow. They are asked every `watch_ms`, so that whoever lives has answered.
+    /// Whether a node of the plan that sends no heartbeats has died since it was found. Without this check,
+    /// the phase would wait as long as for a slow node. Nodes are polled every `watch_ms`, so live ones have
+    /// responded.
     fn is_silent_in_recovery(&self, cx: &Cx<'_>) -> bool {
         let Some(plan) = self.plan.as_ref().filter(|_| self.waits_for_plan()) else { return false };
-        // Longer from attempt to attempt: all of a slow machine's nodes are silent for a while.
+        // The timeout grows with each attempt, because all nodes on a slow host are silent for a while.
         let ticks_ms = u64::from(SILENT_TICKS_MAX) * cx.knobs.watch_ms;
         let patience = doubled(ticks_ms.max(cx.knobs.finding_ms), self.late_count);
         let is_silent = |node: &NodeId| {
@@ -103,13 +106,13 @@ impl Leader {
         all_roles(plan).into_iter().any(|role| is_silent(&role.node))
     }
 
-    /// Whether the phase waits for those that the plan names.
+    /// Whether the phase waits for the nodes of the plan.
     pub(super) const fn waits_for_plan(&self) -> bool {
         matches!(self.phase, Phase::Recruiting { .. } | Phase::Proving | Phase::Announcing { .. })
     }
 
-    /// Asks every node for a sign of life. A node that ended between its answer to Finding and the end of
-    /// that phase hears nothing that is meant for the life that is gone: only its new life's answer tells.
+    /// Polls the nodes for their incarnations. A node that has restarted since its response in Finding drops
+    /// all messages for its old incarnation, so only a poll reveals the restart.
     pub(super) fn ask_after_lives(&self, cx: &mut Cx<'_>) {
         let mut nodes: BTreeSet<NodeId> = self.lives.keys().copied().collect();
         match self.phase {
@@ -123,7 +126,8 @@ impl Leader {
         }
     }
 
-    /// An answer to a watch question, or to a question of Finding, by a node that names `epoch` to clients.
+    /// Handles a node's response to a poll or to Finding. `epoch` is the epoch that the node reports to
+    /// clients.
     pub(super) fn note_alive(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
         self.published.learn(epoch);
         if self.is_overtaken(epoch) {
@@ -153,8 +157,8 @@ impl Leader {
         if is_ignored {
             return;
         }
-        // One that came late, or anew and had no role, serves by naming those that have one. One that was
-        // given up and serves this epoch is back.
+        // A node that missed the announcement, or restarted without a role, needs the plan to direct clients.
+        // A forgotten node that already serves this epoch only counts as live again.
         if epoch < self.epoch {
             cx.send(from, self.epoch, Serve { plan: plan.clone() });
         }
@@ -163,8 +167,8 @@ impl Leader {
         }
     }
 
-    /// A node that names a newer epoch than this leader's has it from a leader that published it: this one
-    /// is fenced, and nobody else may ever tell it.
+    /// Whether a node's `epoch` shows that this leader is fenced. Nodes report only published epochs, so a
+    /// newer one proves that another leader has published. This leader may get no other sign of that.
     fn is_overtaken(&self, epoch: Epoch) -> bool {
         let has_claimed = self.is_past_finding() || matches!(self.phase, Phase::Finding { .. });
         has_claimed && epoch > self.epoch
@@ -186,8 +190,9 @@ impl Leader {
         }
     }
 
-    /// A role lives and does not do its part: its disk hangs, or nothing gets through between it and the
-    /// proxy. The next epoch's locks find a disk that hangs; and the proxy moves, if there is somewhere else.
+    /// Handles a proxy's report that a live role makes no progress, because its disk hangs or its link to the
+    /// proxy is broken. The next recovery's locks detect a hung disk, and the proxy moves to another node if
+    /// possible.
     pub(super) fn handle_stalled(&mut self, cx: &mut Cx<'_>, from: Endpoint) {
         let is_proxy = self.plan.as_ref().is_some_and(|plan| plan.proxies.contains(&from));
         if is_proxy && matches!(self.phase, Phase::Serving) {
@@ -214,7 +219,7 @@ impl Leader {
     }
 }
 
-/// Whether the epoch can't do without the node. Before there is a plan, it may be any.
+/// Whether the epoch needs `node`. Before there is a plan, any node may be needed.
 fn has_role(plan: Option<&EpochPlan>, node: NodeId) -> bool {
     plan.is_none_or(|plan| {
         plan.leader.node == node || all_roles(plan).iter().any(|role| role.node == node)

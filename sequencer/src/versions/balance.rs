@@ -1,26 +1,29 @@
-//! Balancing: which resolver owns which keys follows from what they have to do.
+//! Balances the resolvers' load by moving the borders between their key shards.
 //!
 //! ```text
 //!  every balance_ms   FindLoad --> all resolvers --Load--> since the last round: 900 | 100 | 120
 //!                     neighbours that differ most, by more than the knobs allow: 900 | 100
 //!                     FindCut {444 of 1000, High} --> resolver 0 --Cut k--> border 1 moves to k
-//!  the next pairs     VersionReply {.., moved} to each proxy, once: its batches from here on are cut by it
+//!  the next pairs     VersionReply {.., moved} to each proxy, once: it splits its batches at k from then on
 //! ```
 //!
-//! A move counts from the version behind the chain's end. Every pair that is handed out later is at or above
-//! it, and each proxy hears of it with the first of those, before it has cut that batch: so all batches of
-//! all proxies are cut by the shares of their versions (I6), and nobody waits for anybody. The next move is
-//! made once all proxies have been told of this one.
+//! A move takes effect at the version after the chain's end, so every pair issued later is at or above it.
+//! Each proxy learns of the move with its first such pair, before it splits that batch's ranges among the
+//! resolvers. Every batch is therefore split by the key shards of its own version (I6), and no role has to
+//! wait. The next move is made only after every proxy has been sent this one.
 //!
-//! # What keeps it calm
-//! A border moves only when two neighbours differ by `balance_percent` of both, and by `balance_ranges_min`;
-//! it moves half of the difference, as far as the resolver's sample can tell; a cut that would leave them as
-//! uneven as they are, because one key has it all, is not made, and the next border has its turn; after a
-//! move loads are counted anew, and each resolver counts what lies in its share alone, since reads of before
-//! the move come to both. Work reaches a resolver that is no neighbour in several moves.
+//! # Stability
+//! - A border moves only if two neighbours differ by more than `balance_percent` of their combined load, and
+//!   by more than `balance_ranges_min`.
+//! - It moves half of the difference, as estimated from the resolver's sample. Load reaches a resolver that
+//!   is not a neighbour in several moves.
+//! - If a split would leave the two as uneven as before, because one key has all the load, the next border is
+//!   tried instead.
+//! - After a move, loads are counted afresh. Each resolver counts only ranges in its own key shard, because
+//!   reads from before the move go to both resolvers.
 //!
-//! All this is a matter of speed alone. What gets lost on the way is made up for by the next round, and an
-//! epoch begins with the shares of its plan.
+//! Balancing affects only performance. The next round makes up for lost messages, and each epoch starts with
+//! the key shards of its plan.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -33,7 +36,7 @@ use common::{
 
 use super::Sequencer;
 
-/// Compares loads.
+/// Starts a round that compares the loads.
 pub(super) const BALANCE: Timer = Timer(0);
 
 /// Why no border moves now.
@@ -43,17 +46,17 @@ pub enum Rest {
     Off,
     /// The loads are still being gathered.
     Gathering,
-    /// They are even enough.
+    /// The loads are even enough.
     Even,
-    /// A resolver was asked where to cut.
+    /// A resolver was asked for a split key.
     Cutting,
-    /// No cut would make them more even.
+    /// No split key would make the loads more even.
     NoCut,
-    /// A resolver has not told its load in time.
+    /// A resolver has not reported its load in time.
     Silent,
-    /// A proxy has not been told of the last move.
+    /// A proxy has not been sent the last move yet.
     Untold,
-    /// Too many moves within LIFE.
+    /// There were too many moves within the longest conflict window.
     Full,
     /// A border has just moved.
     Moved,
@@ -77,13 +80,13 @@ impl Rest {
     }
 }
 
-/// A move that is wanted: the border in front of share `share` goes into `giver`.
+/// An intended move: the border at the start of key shard `share` moves into the shard of `giver`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Wanted {
     share: usize,
     giver: usize,
     load: u64,
-    /// By how much the giver has more.
+    /// The giver's load minus its neighbour's.
     difference: u64,
 }
 
@@ -92,14 +95,14 @@ impl Wanted {
         if self.giver == self.share { CutSide::Low } else { CutSide::High }
     }
 
-    /// The part of the giver's load that makes both even, of a thousand.
+    /// The part of the giver's load, in thousandths, that must move to make both loads equal.
     fn permille(self) -> u16 {
         let half = u128::from(self.difference) * 500 / u128::from(self.load.max(1));
         u16::try_from(half.min(500)).expect("at most 500")
     }
 }
 
-/// What the sequencer knows of the resolvers' shares and loads.
+/// The resolvers' key shards and loads, and the state of the current round.
 #[derive(Clone, Debug)]
 pub(super) struct Balance {
     resolvers: Vec<Endpoint>,
@@ -107,16 +110,16 @@ pub(super) struct Balance {
     round: u64,
     /// The counts of this round, by resolver.
     answers: Gather<usize, u64>,
-    /// Those of the round before; `None` when counting begins anew.
+    /// The counts of the last complete round; `None` at the start and after a move.
     before: Option<Vec<u64>>,
-    /// Ranges between the last two rounds, for people.
+    /// Each resolver's number of ranges between the last two rounds.
     loads: Vec<u64>,
     wanted: Option<Wanted>,
-    /// Borders of which it is known, in this round, that no cut helps.
+    /// Borders for which no split key helped in this round.
     tried: BTreeSet<usize>,
-    /// Who did not answer in the round before.
+    /// Resolvers that did not respond in the previous round.
     silent: Vec<Endpoint>,
-    /// The last move, and who has not been told.
+    /// The last move, and the proxies that have not been sent it yet.
     untold: Option<(ShareMove, BTreeSet<Endpoint>)>,
     move_count: u64,
     rest: Rest,
@@ -140,7 +143,7 @@ impl Balance {
         }
     }
 
-    /// The move that a proxy has to hear of with its next pair.
+    /// The move to send to `proxy` with its next pair, if any.
     pub(super) fn tell(&mut self, proxy: Endpoint, version: Version) -> Option<ShareMove> {
         let (moved, untold) = self.untold.as_mut()?;
         assert!(moved.at <= version, "I6: a move at {} comes with {version}", moved.at);
@@ -149,7 +152,7 @@ impl Balance {
         told
     }
 
-    /// The neighbours that differ most, if by enough, of those that have not been tried.
+    /// Of the untried borders, the one whose neighbours differ most, if they differ by enough.
     fn choose(&self, loads: &[u64], percent: u64, ranges_min: u64) -> Option<Wanted> {
         let pairs = loads.windows(2).enumerate().map(|(low, pair)| {
             let giver = if pair[0] > pair[1] { low } else { low + 1 };
@@ -179,10 +182,10 @@ impl Balance {
     }
 }
 
-/// A share, for people.
+/// One key shard, for `status`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShareStatus {
-    /// Who resolves it.
+    /// The resolver that owns it.
     pub resolver: Endpoint,
     /// Its first key.
     pub begin: Vec<u8>,
@@ -190,20 +193,20 @@ pub struct ShareStatus {
     pub load: u64,
 }
 
-/// How balancing stands, for people.
+/// The state of balancing, for `status`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BalanceStatus {
-    /// The shares from the last move on.
+    /// The key shards since the last move.
     pub shares: Vec<ShareStatus>,
     /// Moves in this epoch.
     pub move_count: u64,
-    /// The version of the last one; zero before the first.
+    /// The version of the last move; zero before the first.
     pub moved_at: Version,
     /// Why nothing moves now.
     pub rest: Rest,
-    /// Proxies that have not been told of the last move.
+    /// Proxies that have not been sent the last move yet.
     pub untold: Vec<Endpoint>,
-    /// Resolvers that have not told their load in time.
+    /// Resolvers that have not reported their load in time.
     pub silent: Vec<Endpoint>,
 }
 
@@ -234,7 +237,7 @@ impl Sequencer {
         }
     }
 
-    /// The next round; what the last one did not hear is let go.
+    /// Starts the next round, and abandons the previous round's pending requests.
     pub(super) fn handle_balance(&mut self, cx: &mut Cx<'_>) {
         let balance = &mut self.balance;
         assert!(balance.resolvers.len() > 1, "a single share can't be balanced");
@@ -314,7 +317,8 @@ impl Sequencer {
         };
         let Some(wanted) = balance.wanted.take_if(is_asked) else { return };
         let part = u128::from(wanted.load) * u128::from(cut.permille) / 1000;
-        // What goes over counts twice; nine tenths, so that it is worth it.
+        // Moving `part` changes the difference by twice as much, so it helps only if it is below the
+        // difference. The limit of nine tenths skips moves that overshoot and gain little.
         let helps = part > 0 && part * 10 < u128::from(wanted.difference) * 9;
         let key = cut.key.filter(|key| helps && balance.shares.can_move(wanted.share, key));
         let Some(begin) = key else {
@@ -325,7 +329,7 @@ impl Sequencer {
         self.move_share(cx, wanted.share, begin);
     }
 
-    /// The move counts from the version behind the chain's end: no pair at or above it has been handed out.
+    /// Moves a border, from the version after the chain's end on. No pair at or above that has been issued.
     fn move_share(&mut self, cx: &mut Cx<'_>, share: usize, begin: Vec<u8>) {
         let at = self.last.plus(1);
         let share = u8::try_from(share).expect("at most 256 resolvers");

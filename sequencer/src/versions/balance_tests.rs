@@ -1,4 +1,4 @@
-//! When a border moves, who hears of it, and what is left alone.
+//! Tests when a border between key shards moves, when it stays, and how the proxies learn of a move.
 
 use common::machine::Output;
 use common::message::{
@@ -186,7 +186,7 @@ fn what_is_even_enough_or_little_is_left_alone() {
 fn where_no_cut_helps_the_next_border_has_its_turn() {
     let mut bench = Bench::new();
     let _ = bench.round([0; 3]);
-    // One key has all of the first share: that would only change sides.
+    // One key has all the load of the first key shard, so a move would only shift the imbalance.
     let (giver, find) = Bench::asked_cut(&bench.round([1000, 400, 20]));
     assert_eq!(giver, resolver(0));
     let (giver, find) = Bench::asked_cut(&bench.cut(giver, find.round, Some("c"), 990));

@@ -1,9 +1,14 @@
-//! Handing out versions: one unbroken chain of (previous, version) pairs for all proxies of an epoch.
+//! Issues versions: one unbroken chain of (previous, version) pairs for all proxies of an epoch.
+//!
+//! The chain starts at the recovery version (RV), and its first version is RTV. Each proxy numbers its
+//! requests:
 //!
 //! ```text
-//!  proxy 0 --3--> |      | RV -> RTV      to proxy 0, number 1
-//!  proxy 1 --1--> | last | RTV -> v1      to proxy 1, number 1
-//!  proxy 0 --2--> |      | v1 -> v2       to proxy 0, number 2; its 3 waited for this
+//!  request              pair
+//!  proxy 0, number 1    RV -> RTV
+//!  proxy 0, number 3    waits for number 2
+//!  proxy 1, number 1    RTV -> v1
+//!  proxy 0, number 2    v1 -> v2, and then v2 -> v3 for number 3
 //! ```
 //!
 //! | in | out |
@@ -12,15 +17,15 @@
 //! | `Load`, `Cut` | `FindLoad`, `FindCut` to resolvers: see `balance` |
 //!
 //! # Invariants
-//! - I1: each pair begins where the one before it ended; the first is (RV, RTV).
-//! - I2: to look at the chain's end and to move it is one step.
-//! - I6: the shares of the resolvers move at one version, and a proxy hears of it with its first pair above.
-//! - I15: a reply is kept until its proxy says that it has it; the same number gets the same pair.
-//! - Requests of one proxy are served in the order of their numbers. Where a proxy's numbers have a gap, the
-//!   later ones wait, at most [`REQUESTS_EARLY_MAX`] of them; the rest is dropped and comes again.
+//! - I1: each pair begins where the previous one ended; the first is (RV, RTV).
+//! - I2: reading and advancing the chain's end is one step.
+//! - I6: a border between key shards moves at one version. Each proxy learns of the move with its first pair
+//!   at or above that version.
+//! - I15: a reply is kept until its proxy confirms it, so a retransmitted request gets the same pair.
+//! - A proxy's requests are served in the order of their numbers. After a gap, at most [`REQUESTS_EARLY_MAX`]
+//!   requests wait. Further ones are dropped, and the proxy retransmits them.
 //!
-//! A pair that was handed out and never pushed is a hole that nobody can fill: the epoch of a proxy that died
-//! ends.
+//! A pair that was issued and never pushed blocks the chain, so the loss of a proxy ends the epoch.
 
 mod balance;
 #[cfg(test)]
@@ -37,16 +42,16 @@ use common::{Cx, Endpoint, Epoch, Event, InjectedBug, Mark, Message, Note, Role,
 use balance::{BALANCE, Balance};
 pub use balance::{BalanceStatus, Rest, ShareStatus};
 
-/// Requests of one proxy that wait for an earlier one, at most.
+/// The most requests of one proxy that may wait for an earlier request.
 pub const REQUESTS_EARLY_MAX: usize = 1024;
-/// Replies that are kept for one proxy, at most; more are not handed out until it has said what it has.
+/// The most replies that are kept for one proxy. It gets no more pairs until it confirms some.
 pub const REPLIES_KEPT_MAX: usize = 4096;
 
-/// The version that follows `current` when `elapsed` has passed since it was handed out.
+/// The version that follows `current`, if `elapsed` has passed since `current` was issued.
 ///
-/// It advances with the clock, so that a number of versions means a time; by one at least, so that versions
-/// are unique; and by `step_max` at most, so that the end of a pause does not push every reader out of the
-/// window.
+/// Versions follow the clock, so that a number of versions corresponds to a duration. The step is at least
+/// one, so that versions are unique. It is at most `step_max`, so that a pause does not push every reader out
+/// of the conflict window.
 #[must_use]
 pub fn figure_version(
     current: Version,
@@ -59,13 +64,13 @@ pub fn figure_version(
     current.plus(step)
 }
 
-/// The longest step between two versions of an epoch: half of LIFE, in versions.
+/// The largest step between two versions of an epoch: half of the conflict window, in versions.
 #[must_use]
 pub const fn step_max(life_versions: u64) -> u64 {
     life_versions / 2
 }
 
-/// What the sequencer knows of one proxy.
+/// The state of one proxy's requests.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Asker {
     /// The last number that was served.
@@ -76,7 +81,7 @@ struct Asker {
     replies: BTreeMap<u64, VersionReply>,
 }
 
-/// The machine that hands out versions.
+/// The state machine that issues versions.
 #[derive(Clone, Debug)]
 pub struct Sequencer {
     epoch: Epoch,
@@ -89,18 +94,18 @@ pub struct Sequencer {
     balance: Balance,
 }
 
-/// How the sequencer stands, for people.
+/// The sequencer's part of `status`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SequencerStatus {
     /// The epoch.
     pub epoch: Epoch,
-    /// The last version that was handed out; RV when none was.
+    /// The last version that was issued; RV before the first.
     pub last_version: Version,
-    /// When that was.
+    /// When it was issued.
     pub last_at: Time,
     /// For each proxy: the last number served, numbers that wait, replies kept.
     pub proxies: Vec<(Endpoint, u64, usize, usize)>,
-    /// The resolvers' shares.
+    /// The resolvers' key shards.
     pub balance: BalanceStatus,
 }
 
@@ -120,14 +125,14 @@ impl Sequencer {
         }
     }
 
-    /// Begins; the loads of several resolvers are compared from now on.
+    /// Starts the sequencer, and the balancing if there are several resolvers.
     pub fn start(&mut self, cx: &mut Cx<'_>) {
         assert_eq!(cx.me.role, Role::Sequencer, "{:?} begins another's role", cx.me);
         self.last_at = cx.now;
         self.start_balance(cx);
     }
 
-    /// Takes one event. Messages of other epochs are ignored.
+    /// Handles one event. Messages of other epochs are ignored.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Message { from, epoch, message } if epoch == self.epoch => match message {
@@ -143,7 +148,7 @@ impl Sequencer {
 
     fn handle_version_request(&mut self, cx: &mut Cx<'_>, from: Endpoint, request: VersionRequest) {
         let VersionRequest { number, answered } = request;
-        // A proxy of another incarnation has no place in this chain.
+        // Only the proxy incarnations in the plan get versions.
         let Some(asker) = self.askers.get_mut(&from) else { return };
         assert!(answered < number, "{from:?} asks for {number} and has replies up to {answered}");
         assert!(
@@ -154,7 +159,7 @@ impl Sequencer {
         asker.replies = asker.replies.split_off(&(answered + 1));
 
         if number <= asker.served {
-            // A reply that is gone has been received, so that this is a late copy of the question.
+            // A duplicate. If its reply is no longer kept, the proxy has confirmed it and needs no response.
             if cx.has_bug(InjectedBug::FreshPairAgain) {
                 let reply = self.assign(cx, number);
                 return cx.send(from, self.epoch, reply);
@@ -174,7 +179,7 @@ impl Sequencer {
         self.serve(cx, from);
     }
 
-    /// Serves what waits of one proxy, up to the first number that is missing.
+    /// Serves the waiting requests of one proxy, up to the first missing number.
     fn serve(&mut self, cx: &mut Cx<'_>, proxy: Endpoint) {
         loop {
             let asker = self.askers.get_mut(&proxy).expect("the caller has found it");
@@ -227,8 +232,8 @@ impl Sequencer {
         VersionReply { number, previous_version, version, commit_time: cx.wall, moved: None }
     }
 
-    /// RV < RTV <= last, or RV = last before the first pair; replies lie in the served part, and early
-    /// numbers behind it.
+    /// Asserts that RV < RTV <= last, or RV = last before the first pair. For each proxy, kept replies have
+    /// numbers through `served`, and waiting requests have higher ones.
     pub fn check(&self) {
         assert!(self.recovery_version < self.first_version);
         assert!(
@@ -254,7 +259,7 @@ impl Sequencer {
         }
     }
 
-    /// How it stands.
+    /// The sequencer's part of `status`.
     #[must_use]
     pub fn status(&self) -> SequencerStatus {
         let proxies = self.askers.iter();

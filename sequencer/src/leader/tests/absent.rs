@@ -1,4 +1,4 @@
-//! Going on without a log server, and taking it back.
+//! Tests recoveries without a log server, and its return.
 
 use common::message::{CaughtUp, LockSource, LogDamaged};
 use common::register::Generation;
@@ -57,7 +57,7 @@ fn a_recovery_goes_on_without_one_whose_copies_others_have() {
     let last = last_generation(&world);
     assert_eq!((last.log_servers, last.absent, last.replication), (vec![NODE], vec![RIVAL], 2));
     assert_eq!(last.begin, Version(OLD_END));
-    // It has no spare copy any more: without the other one nothing goes.
+    // No further replica may be missing: the remaining log server is needed.
     assert_eq!(last_generation(&world).spare_copies(), 0);
 }
 

@@ -1,4 +1,4 @@
-//! Nodes that no definition names.
+//! Tests the joining of nodes that are not in the cluster configuration.
 
 use common::joined::{DiskId, NodeCard};
 use common::membership::MemberChange;
@@ -16,7 +16,7 @@ fn card(disk: u64, address: &str) -> NodeCard {
 }
 
 impl World {
-    /// What one that asks hears.
+    /// Sends `Join` and returns the response.
     fn join(&mut self, card: NodeCard) -> Result<NodeId, Code> {
         let asked = Join { request: RequestId(1), card };
         let from = Peer { node: ASKER, incarnation: Incarnation(1) }.endpoint(Role::Client);
@@ -130,7 +130,7 @@ fn nodes_hear_who_has_joined_until_they_know_and_the_leader_waits_for_nobody_new
     let joined = told(&mut world, 0).expect("it does not know");
     assert_eq!(joined.nodes()[0].node, NEW);
     assert_eq!(told(&mut world, joined.changes), None, "it knows");
-    // The new node is there: it serves by naming those that have roles.
+    // The new node responds, and gets the plan so that it can direct clients.
     world.elsewhere.clear();
     let view = sign_of_life(&mut world);
     let from = Peer { node: NEW, incarnation: Incarnation(1) }.endpoint(Role::Node);

@@ -1,4 +1,4 @@
-//! Nodes that are drained or removed, and seats that pass to an heir.
+//! Tests drained and removed nodes, and placement slots that pass to a replacement node.
 
 use common::membership::{MemberChange, SlotAssignment, SlotId};
 use common::message::{CaughtUp, ChangeMember};
@@ -9,7 +9,7 @@ use super::*;
 const SPARE: NodeId = NodeId(12);
 const CLIENT: NodeId = NodeId(99);
 
-/// Two log servers, and a spare node that lives; the rival does not answer.
+/// Two log servers and a live standby node. The rival does not respond.
 fn without_the_rival(replication: u8) -> World {
     let mut world = World::new(&[]);
     let log_servers = vec![NODE, RIVAL];
@@ -44,7 +44,7 @@ fn of(node: NodeId, role: Role, epoch: u64, message: impl Into<Message>) -> Even
 }
 
 impl World {
-    /// Goes on until an epoch serves; the spare answers what it is asked.
+    /// Runs until an epoch serves. The standby responds to its requests.
     fn serve_with_spare(&mut self) {
         for _ in 0..20 {
             let view = sign_of_life(self);
@@ -59,7 +59,7 @@ impl World {
         panic!("stuck: {:?}", self.leader.status());
     }
 
-    /// What an operator hears, and whether a recovery began.
+    /// Sends an operator's request, and returns the code of its refusal, if any.
     fn decide(&mut self, node: NodeId, change: MemberChange) -> Option<Code> {
         let asked = ChangeMember { request: RequestId(1), node, change };
         let out = self.step(Some(of(CLIENT, Role::Client, 0, asked)));
