@@ -1,9 +1,10 @@
-//! The failure detector: heartbeats between all nodes, and a timeout for each peer that learns.
+//! The failure detector: all nodes exchange heartbeats, and each peer has an adaptive timeout.
 //!
-//! - Silence is counted in this node's own ticks, so a pause of this process does not make its peers suspect.
+//! - Silence is counted in this node's own ticks, so a pause of this process does not make its peers look
+//!   failed.
 //! - A heartbeat that was late, rather than lost, shows that its sender was only slow. The peer's timeout
 //!   then grows to twice that delay, by at most a doubling at a time, and decays over minutes.
-//! - A peer whose process is known to have ended is dead at once.
+//! - A peer whose process is known to have ended counts as dead at once.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -13,16 +14,18 @@ use common::connectivity::{Connectivity, HUNG_TICKS, LinkState, SILENT_TICKS_MAX
 use common::message::NodeHeartbeat;
 use common::{Cx, Endpoint, Epoch, Incarnation, InjectedBug, Mark, NodeId, Peer, Role, Time};
 
-/// A learned timeout stays below this, unless the configured one is longer.
+/// The limit of a learned timeout. The configured timeout applies if it is longer.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time constant of the decay: a learned timeout halves in about a minute.
 const DECAY: Duration = Duration::from_secs(90);
-/// The sign of a process's end has its own connection, and can overtake heartbeats by up to so many ticks.
+/// The evidence that a process has ended arrives on another connection, and can overtake the process's last
+/// heartbeats by up to this many ticks.
 const OVERTAKEN_TICKS: u32 = 2;
-/// A dead peer counts as merely unreachable after so many ticks: it may have restarted behind a partition.
+/// After this many ticks a dead peer counts only as unreachable, because it may have restarted on the other
+/// side of a partition.
 const DEAD_TICKS_MAX: u32 = 100;
 
-/// The other nodes, as this one hears them.
+/// This node's view of its peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Detector {
     peers: BTreeMap<NodeId, PeerState>,
@@ -30,39 +33,39 @@ pub(crate) struct Detector {
     ticked_at: Option<Time>,
     /// Learned from the delays of this node's own ticks.
     own_timeout: Timeout,
-    /// The heartbeat that went out last.
+    /// The last heartbeat that was sent.
     sent: Arc<NodeHeartbeat>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct PeerState {
     incarnation: Incarnation,
-    /// Of that incarnation.
+    /// The last heartbeat from `incarnation`.
     heartbeat: Option<Arc<NodeHeartbeat>>,
     silent_ticks: u32,
     timeout: Timeout,
-    /// Connected, with a release that sends no heartbeats.
+    /// The peer is connected, but runs a release that sends no heartbeats.
     is_unmonitored: bool,
     is_dead: bool,
-    /// What the last heartbeat to it said of its own.
+    /// The value of `hears_receiver` in the last heartbeat sent to the peer.
     was_heard: bool,
 }
 
-/// A timeout that has grown from the configured one.
+/// A timeout that can grow above the configured value.
 #[derive(Clone, Copy, Debug, Default)]
 struct Timeout {
     learned: Duration,
 }
 
 impl Detector {
-    /// Begins to watch nodes that are new.
+    /// Starts to monitor those of `nodes` that are new.
     pub(crate) fn add(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         for node in nodes {
             self.peers.entry(node).or_default();
         }
     }
 
-    /// One interval has passed.
+    /// Advances the detector by one interval.
     pub(crate) fn tick(&mut self, cx: &Cx<'_>) {
         let took = cx.now.since(self.ticked_at.replace(cx.now).unwrap_or(cx.now));
         self.tick += 1;
@@ -79,7 +82,7 @@ impl Detector {
         }
     }
 
-    /// Takes a heartbeat. Returns whether it changes anything that roles act on at once.
+    /// Records a heartbeat. Returns whether it changes anything that the roles must act on at once.
     pub(crate) fn hear(&mut self, cx: &mut Cx<'_>, from: Peer, heartbeat: NodeHeartbeat) -> bool {
         let peer = self.peers.entry(from.node).or_default();
         let last = peer.heartbeat.clone().filter(|_| peer.incarnation == from.incarnation);
@@ -106,7 +109,7 @@ impl Detector {
         is_news || peer.link(cx) != link
     }
 
-    /// The process of `dead` has ended.
+    /// Records that the process of `dead` has ended.
     pub(crate) fn note_dead(&mut self, dead: Peer) {
         let peer = self.peers.get_mut(&dead.node);
         if let Some(peer) = peer.filter(|peer| peer.incarnation <= dead.incarnation) {
@@ -115,13 +118,13 @@ impl Detector {
         }
     }
 
-    /// `old` has connected with a release that sends no heartbeats.
+    /// Records that `old` has connected with a release that sends no heartbeats.
     pub(crate) fn note_unmonitored(&mut self, old: Peer) {
         let state = PeerState { incarnation: old.incarnation, ..PeerState::default() };
         self.peers.insert(old.node, PeerState { is_unmonitored: true, ..state });
     }
 
-    /// A connection has closed. For a peer without heartbeats that is the only sign of a failure.
+    /// Records a closed connection. For a peer without heartbeats, that is the only sign of a failure.
     pub(crate) fn note_closed(&mut self, closed: Peer) {
         let peer = self.peers.get_mut(&closed.node);
         if let Some(peer) = peer.filter(|peer| peer.incarnation == closed.incarnation) {
@@ -133,7 +136,8 @@ impl Detector {
         self.peers.get(&node).is_some_and(|peer| peer.is_unmonitored)
     }
 
-    /// The view, given what `own` says of this node alone.
+    /// Builds the connectivity view. `own` has this node's local state, and is completed with the peers'
+    /// state.
     pub(crate) fn connectivity(&self, cx: &Cx<'_>, mut own: NodeHeartbeat) -> Connectivity {
         let is_hung = |of: &NodeHeartbeat| of.disk_wait_ms >= HUNG_TICKS * cx.knobs.watch_ms.max(1);
         if is_hung(&own) {
@@ -151,7 +155,8 @@ impl Detector {
             if heartbeat.as_deref().is_some_and(is_hung) {
                 own.hung.push(*node);
             }
-            // Only a leader's own word is passed on, so that no rumour outlives it.
+            // Only a leader's own heartbeat counts. Otherwise nodes could keep relaying a dead leader to each
+            // other.
             let leader = heartbeat.as_ref().and_then(|of| of.leader).filter(|of| of.0 == *node);
             if !leads && leader.map(|of| of.1) > own.leader.map(|of| of.1) {
                 own.leader = leader;
@@ -181,7 +186,8 @@ impl Detector {
         self.sent = Arc::new(own.clone());
     }
 
-    /// A starved peer does not count: the others should go on without it, at their own pace.
+    /// The factor by which the longest learned timeout exceeds the configured one. Starved peers do not
+    /// count, because the other nodes should continue without them at normal speed.
     fn timeout_factor(&self, cx: &Cx<'_>, view: &Connectivity) -> u32 {
         let counts = |node: NodeId| view.link(node) == LinkState::Up && !view.is_starved(node);
         let up = self.peers.iter().filter(|(node, _)| counts(**node)).map(|(_, peer)| peer);
@@ -216,7 +222,7 @@ impl Timeout {
         self.learned.max(interval(cx) * SILENT_TICKS_MAX)
     }
 
-    /// Returns whether `delay` has made it longer.
+    /// Adapts the timeout to `delay`. Returns whether it grew.
     fn learn(&mut self, cx: &Cx<'_>, delay: Duration) -> bool {
         let length = self.length(cx);
         let wanted = (2 * delay.min(length)).min(TIMEOUT_MAX);

@@ -1,6 +1,7 @@
-//! Measures the disk under the log, so that the leader can compare it with its peers' disks.
+//! Measures the latency of the log's disk, so that the leader can compare it with the other nodes' disks.
 //!
-//! Both figures leave out the time that the bytes alone may take: a busy disk is not a slow one.
+//! There are two measurements: the time of a flush, and how long pending writes have made no progress. Both
+//! exclude an allowance for the bytes being written, so that a busy disk does not count as slow.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -8,20 +9,21 @@ use std::collections::VecDeque;
 use common::Time;
 use common::disk::{DiskOp, DiskOpId, DiskRequest, Lane};
 
-/// The rate that any disk is allowed to write at.
+/// The write rate from which the allowance is computed.
 const BYTES_PER_US_MIN: u64 = 20;
-/// A disk is as slow as the fastest of so many flushes, so single pauses do not count.
+/// The flush time is the minimum of this many samples, so single pauses do not count.
 const SAMPLE_COUNT: usize = 3;
 /// Older samples say nothing about the disk now.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskLatency {
-    /// Requests of the log lane, oldest first; the log limits their number.
+    /// Requests of the log's I/O queue, oldest first. The log limits their number.
     pending: VecDeque<Pending>,
-    /// When the disk began to work on the oldest one.
+    /// When the last flush completed, or the queue last became non-empty.
     busy_since: Time,
-    /// The same in ticks, which a pause of the process does not advance.
+    /// Ticks since the last completion, or since the queue became non-empty. A pause of the process does not
+    /// advance them.
     busy_ticks: u32,
     samples: VecDeque<(Time, Duration)>,
 }

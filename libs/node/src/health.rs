@@ -1,4 +1,4 @@
-//! Connects the failure detector to the roles, and answers for the node on its links.
+//! Passes the failure detector's view to the roles, and adapts messages for peers of older protocols.
 
 use core::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::{Node, Surroundings};
 pub(crate) const TICK: Timer = Timer(1);
 
 impl Node {
-    /// The same node, exchanging heartbeats with `nodes` and with all that join. Without this, failures are
-    /// noticed only by the leader's polls.
+    /// Makes the node exchange heartbeats with `nodes`, and with all nodes that join later. Without this,
+    /// only the leader's polls detect failures.
     #[must_use]
     pub fn with_peers(mut self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let me = self.peer.node;
@@ -23,7 +23,7 @@ impl Node {
         self
     }
 
-    /// The shell has evidence that the process of `peer` has ended.
+    /// Records the shell's evidence that the process of `peer` has ended.
     pub fn note_dead_peer(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
         if !s.knobs.plants.is_active(InjectedBug::DeathUnnoticed) {
             self.with_detector(s, |detector, _| detector.note_dead(peer));
@@ -32,19 +32,19 @@ impl Node {
         }
     }
 
-    /// `peer` has connected with a protocol below 4, which has no heartbeats and no probes.
+    /// Records that `peer` has connected with a protocol below 4, which has no heartbeats and no probes.
     pub fn note_old_peer(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
         self.with_detector(s, |detector, _| detector.note_unmonitored(peer));
         self.update_health(s);
         self.drain_local(s);
     }
 
-    /// Tells the CPU time of the process, before a timer of [`Role::Node`] fires.
+    /// Sets the CPU time of the process. The shell calls this before a timer of [`Role::Node`] fires.
     pub const fn set_cpu_time(&mut self, cpu_time: Duration) {
         self.stalls.cpu_time = cpu_time;
     }
 
-    /// Tells whether the disk driver is waiting for space, so that writers get `disk_full`.
+    /// Sets whether the disk driver is waiting for space. While it is, writers get `disk_full`.
     pub fn set_waiting_for_space(&mut self, s: &mut Surroundings<'_>, is_waiting: bool) {
         self.with_log_server(s, |log_server, cx| log_server.set_waiting_for_space(cx, is_waiting));
         self.drain_local(s);
@@ -71,7 +71,7 @@ impl Node {
         }
     }
 
-    /// Tells the peers and the roles what the detector knows now.
+    /// Sends the heartbeats that are due, and passes the detector's current view to the roles.
     pub(crate) fn update_health(&mut self, s: &mut Surroundings<'_>) {
         let mut own = NodeHeartbeat::default();
         if let Some(leader) = &self.leader {
@@ -111,8 +111,8 @@ impl Node {
             let is_short = !plan.seats.keeps_minimum(plan.replication, missing.iter().copied());
             is_short.then_some((minimum, missing))
         };
-        // An epoch with roles here may well commit although this node reaches few of its log servers, unless
-        // the node has a proxy.
+        // A serving epoch may commit although this node reaches few of its log servers. This node's links
+        // therefore count only if it hosts a proxy or knows of no leader on another node.
         let has_proxy = self.hosted.as_ref().is_some_and(|hosted| !hosted.proxies.is_empty());
         let is_led = self.connectivity.leaders().next().is_some();
         let of_leader = self.leader.as_ref().and_then(|leader| leader.replica_shortage());
@@ -124,8 +124,8 @@ impl Node {
         Some(Refusal::new(Code::NotEnoughReplicas, detail))
     }
 
-    /// Adapts a message for a peer without protocol 4. A probe is answered here, so its sender falls back to
-    /// resending with backoff.
+    /// Adapts a message for a peer below protocol 4. This node responds to a probe in place of the peer, so
+    /// the sender falls back to resending with backoff.
     pub(crate) fn for_old_peer(&self, envelope: Envelope) -> Envelope {
         let Envelope { from, to, epoch, message } = envelope;
         let is_old = || self.detector.as_ref().is_some_and(|of| of.is_unmonitored(to.node));

@@ -1,4 +1,5 @@
-//! Hosting: roles begin when the leader recruits them, and end with their epoch.
+//! Starts the roles that the leader recruits on this node, and ends them with their epoch. Also handles the
+//! other messages to the node itself, such as the requests by which clients find the proxies.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ impl Node {
         epoch: Epoch,
         find: FindCluster,
     ) {
-        // An epoch that it were found for would end with it.
+        // A stopping node hides from remote leaders, because an epoch that recruited it would soon end.
         if self.is_stopping && from.role == Role::Leader && from.node != self.peer.node {
             return;
         }
@@ -72,14 +73,14 @@ impl Node {
             self.watchers.insert(from);
         }
         let mut view = self.view(find.request);
-        // Nodes know where they are.
+        // Only clients need the addresses. Nodes already have them.
         if from.role == Role::Client {
             (view.addresses, view.cluster) = (self.known_addresses(), self.cluster.clone());
         }
         self.send_as_node(s, from, epoch, view.into());
     }
 
-    /// The leader says who has joined.
+    /// Takes the leader's list of joined nodes, if it is newer.
     fn handle_members(&mut self, s: &mut Surroundings<'_>, joined: JoinedNodes) {
         if joined.changes <= self.joined.changes {
             return;
@@ -92,8 +93,8 @@ impl Node {
         self.joined = joined;
     }
 
-    /// Where all nodes are that this one knows of. What the register says of one that has joined is newer
-    /// than what it was started with.
+    /// The addresses of all known nodes. A joined node's entry in the register is newer than the addresses
+    /// that this node was started with, so it takes precedence.
     fn known_addresses(&self) -> Vec<NodeAddress> {
         let joined = self.joined.nodes();
         let has_joined = |node| joined.iter().any(|joined| joined.node == node);
@@ -107,7 +108,7 @@ impl Node {
         defined.cloned().chain(joined.iter().map(address)).collect()
     }
 
-    /// What clients may know: nothing before the generation is in the register (I10).
+    /// The view for clients. It names no epoch and no roles until the generation is in the register (I10).
     fn view(&self, request: RequestId) -> ClusterView {
         let phase = match self.replica_shortage() {
             Some(refusal) => refusal.code().name(),
@@ -141,7 +142,7 @@ impl Node {
 
     fn tell_watchers(&mut self, s: &mut Surroundings<'_>) {
         let mut view = self.view(RequestId::ZERO);
-        // One that has joined since may play a role.
+        // A node that joined after the client connected may have a role.
         if !self.joined.nodes().is_empty() {
             view.addresses = self.known_addresses();
         }
@@ -172,7 +173,8 @@ impl Node {
             self.begin_epoch(s, recruit.plan.clone());
         }
         if self.hosted.as_ref().is_some_and(|hosted| hosted.plan != recruit.plan) {
-            // Only a register that went back gives out an epoch twice. The leader claims the next one.
+            // An epoch is claimed twice only if the register was rolled back. After this refusal, the next
+            // epoch is claimed.
             let why = (epoch, Code::WrongEpoch);
             return self.refuse(
                 s,
@@ -185,7 +187,7 @@ impl Node {
         }
         let Recruit { role, plan } = recruit;
         match role {
-            // The log server persists what it must before it answers by itself.
+            // The log server responds by itself, after it has persisted its state for the epoch.
             Role::LogServer => {
                 let message = Message::from(Recruit { role, plan });
                 let event = Event::Message { from, epoch, message };
@@ -198,7 +200,7 @@ impl Node {
         }
     }
 
-    /// Ends the roles of the epoch before; clients hear that nobody serves now.
+    /// Ends the roles of the previous epoch, and notifies watching clients that no epoch is serving.
     fn begin_epoch(&mut self, s: &mut Surroundings<'_>, plan: EpochPlan) {
         let epoch = self.epoch();
         for role in self.epoch_roles() {
@@ -217,7 +219,7 @@ impl Node {
         }
     }
 
-    /// Begins a role; asked again, the one that is there goes on.
+    /// Starts a role. A repeated request leaves the running role unchanged.
     fn begin_role(&mut self, s: &mut Surroundings<'_>, role: Role, plan: &EpochPlan) {
         let hosted = self.hosted.as_mut().expect("the epoch has begun");
         assert_eq!(hosted.plan, *plan, "an epoch has one plan");
@@ -257,13 +259,13 @@ impl Node {
             return self.refuse(s, Role::Node, from, &message, why, &detail);
         }
         if serve.plan.epoch > here {
-            // A node without a role in the epoch serves by naming those that have one.
+            // A node without a role in the epoch still needs the plan, to direct clients to the roles.
             self.begin_epoch(s, serve.plan.clone());
         }
         let hosted = self.hosted.as_mut().expect("the epoch has begun");
         if !hosted.is_serving {
             hosted.is_serving = true;
-            // What the log server holds of this epoch may reach consumers only from here on (I10, I11).
+            // The log server may serve this epoch's versions to consumers only from now on (I10, I11).
             let event = Event::Message { from, epoch, message: serve.clone().into() };
             self.with_log_server(s, |log_server, cx| log_server.step(cx, event));
             for role in self.epoch_roles() {

@@ -1,4 +1,4 @@
-//! One process' set of roles in one event loop.
+//! Runs all roles of one process in one event loop.
 //!
 //! ```text
 //!  shell or simulator                       Node
@@ -7,14 +7,15 @@
 //!                        `--- a message for a role of this node is moved, never encoded
 //! ```
 //!
-//! A node is a machine like its roles: no clock, no I/O, no threads. The server and the simulator run the
-//! very same one.
+//! Like its roles, a node is a state machine without a clock, I/O or threads. The *shell* is the code that
+//! does its I/O. The server and the simulator run the same node.
 //!
-//! # Rules of routing
+//! # Routing rules
 //! - A message for another incarnation of this node is dropped.
-//! - Sequencer, proxies and resolvers hear only messages of their own epoch. An older epoch is refused with
-//!   `wrong_epoch`; a newer one is dropped, for its sender asks again.
-//! - The log server outlives epochs and sees all messages; it refuses by itself.
+//! - The sequencer, proxies and resolvers receive only messages of their own epoch. A message of an older
+//!   epoch is refused with `wrong_epoch`. A message of a newer epoch is dropped, because its sender
+//!   retransmits it; only a client's is refused too.
+//! - The log server outlives epochs. It receives the messages of all epochs and checks them itself.
 //! - Clients learn of an epoch's proxies only after its generation is in the register (I10).
 #![forbid(unsafe_code)]
 
@@ -52,58 +53,59 @@ pub use routing::request_of;
 /// A timer of one role of one epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct TimerKey {
-    /// Whose.
+    /// The role that owns the timer.
     pub role: Role,
-    /// In which epoch; ZERO for roles that outlive epochs.
+    /// The role's epoch; ZERO for roles that outlive epochs.
     pub epoch: Epoch,
-    /// Which.
+    /// The timer within the role.
     pub timer: Timer,
 }
 
-/// What can happen to a node.
+/// An input of a node.
 #[derive(Clone, Debug)]
 pub enum NodeEvent {
     /// A message came from another process.
     Message(Envelope),
-    /// A timer has run out.
+    /// A timer has expired.
     Timer(TimerKey),
-    /// The log disk has answered.
+    /// A request to the log's disk has completed.
     Disk(DiskCompletion),
-    /// The register has answered.
+    /// The register has responded.
     Register(RegisterAnswer),
     /// The connection to a peer is gone.
     PeerDown(Peer),
 }
 
-/// What a node can ask for.
+/// An action that the node needs from its shell.
 #[derive(Clone, Debug)]
 pub enum NodeOutput {
     /// Deliver a message to another process.
     Send(Envelope),
-    /// Fire a timer.
+    /// Set a timer.
     Arm {
-        /// The key; arming it again moves it.
+        /// The timer. Arming it again replaces its deadline.
         key: TimerKey,
-        /// When.
+        /// The deadline.
         at: Time,
     },
-    /// Forget a timer.
+    /// Cancel a timer.
     Disarm(TimerKey),
-    /// Ask the log disk.
+    /// Submit a request to the log's disk.
     Disk(DiskRequest),
-    /// Ask the register.
+    /// Send a request to the register.
     Register(RegisterRequest),
     /// End the process.
     Halt(Halt),
-    /// Something happened in a role.
+    /// Record an event of a role.
     Note(Endpoint, Note),
     /// A rare branch was taken.
     Mark(Mark),
-    /// Nodes that are to be connected with, besides those of the definition: all of them each time.
+    /// Connect to these joined nodes, besides those of the cluster configuration. The list is always
+    /// complete.
     Members(JoinedNodes),
 }
 
-/// What a node may look at, and where its outputs go.
+/// The clocks, knobs and randomness of one step, and the buffer for its outputs.
 #[derive(Debug)]
 pub struct Surroundings<'a> {
     /// The process' monotonic clock.
@@ -118,13 +120,13 @@ pub struct Surroundings<'a> {
     pub out: &'a mut Vec<NodeOutput>,
 }
 
-/// Messages between the node's own roles that one step handles at most; the rest goes on in a step of its
-/// own, so that inputs and timers get their turn.
+/// The most messages between this node's roles that one step handles. The rest wait for another step, so that
+/// they cannot starve inputs and timers.
 const LOCAL_MESSAGES_MAX: usize = 1024;
-/// The node's own timer: go on with the local messages.
+/// The node's timer for handling the remaining local messages.
 const CONTINUE: Timer = Timer(0);
 
-/// The roles of an epoch that live here.
+/// The roles of one epoch that run on this node.
 #[derive(Clone, Debug)]
 struct Hosted {
     plan: EpochPlan,
@@ -135,7 +137,7 @@ struct Hosted {
     is_serving: bool,
 }
 
-/// One process' part in the cluster.
+/// The state machine of one process, with all its roles.
 #[derive(Clone, Debug)]
 pub struct Node {
     peer: Peer,
@@ -143,19 +145,19 @@ pub struct Node {
     leader: Option<Leader>,
     hosted: Option<Hosted>,
     local: VecDeque<Envelope>,
-    /// Empty between steps: the space that roles write their outputs to.
+    /// The reused buffer for the roles' outputs. It is empty between steps.
     outputs: Vec<Output>,
-    /// Clients that asked who serves, and are told when that changes.
+    /// Clients that have sent `FindCluster`. They are notified when the serving epoch changes.
     watchers: BTreeSet<Endpoint>,
-    /// Of the connected clients that have chosen idempotency ids.
+    /// The id scopes of the connected clients that have chosen idempotency ids.
     id_scopes: BTreeMap<Peer, IdScope>,
     /// The cluster's name.
     cluster: String,
-    /// Where the nodes of the definition are.
+    /// The addresses of the nodes in the cluster configuration.
     addresses: Vec<NodeAddress>,
-    /// Those that have joined, as far as this node has heard.
+    /// The joined nodes, as far as this node knows.
     joined: JoinedNodes,
-    /// No leader shall count on this node any more.
+    /// The node is shutting down, so no leader should rely on it.
     is_stopping: bool,
     started: Time,
     /// `None` on a node without peers.
@@ -167,7 +169,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node; one that is given a topology may lead.
+    /// Creates a node. With a topology, it is a leader candidate.
     #[must_use]
     pub fn new(peer: Peer, topology: Option<Topology>) -> Self {
         let is_only_copy = topology.as_ref().is_some_and(|topology| topology.replication == 1);
@@ -193,26 +195,26 @@ impl Node {
         }
     }
 
-    /// The same for a node of a cluster, whose replication can grow whatever its topology says. The files of
-    /// its log name `owner`, which is another id if the log was once a standalone node's.
+    /// Prepares the log for a cluster, whose replication can grow beyond the topology's. `owner` is the node
+    /// id in the log's files. It differs from this node's id if the log once belonged to a standalone node.
     #[must_use]
     pub fn with_cluster_log(self, owner: NodeId) -> Self {
         Self { log_server: LogServer::replicated(owner), ..self }
     }
 
-    /// The same, that tells clients where the nodes of this cluster's definition are.
+    /// Sets the cluster's name and the addresses of its configured nodes, which the node passes to clients.
     #[must_use]
     pub fn of_cluster(self, cluster: String, addresses: Vec<NodeAddress>) -> Self {
         Self { cluster, addresses, ..self }
     }
 
-    /// Who this is.
+    /// This node's id and incarnation.
     #[must_use]
     pub const fn peer(&self) -> Peer {
         self.peer
     }
 
-    /// Opens the log and begins to lead. Called once, first.
+    /// Opens the log, and starts the heartbeats and the leader role. Call it once, before any step.
     pub fn start(&mut self, s: &mut Surroundings<'_>) {
         self.started = s.now;
         self.with_log_server(s, |log_server, cx| log_server.open(cx));
@@ -221,7 +223,7 @@ impl Node {
         self.drain_local(s);
     }
 
-    /// Takes one event, and the messages between roles that follow from it.
+    /// Handles one event, and the messages between local roles that follow from it.
     pub fn step(&mut self, s: &mut Surroundings<'_>, event: NodeEvent) {
         match event {
             NodeEvent::Message(envelope) => self.route(s, envelope),
@@ -240,8 +242,8 @@ impl Node {
         self.drain_local(s);
     }
 
-    /// Ends in good order: what was accepted becomes durable and the log is marked as cleanly closed. The end
-    /// shows as a halt for the reason `stopped`.
+    /// Shuts down gracefully: accepted writes become durable and the log is marked as cleanly closed. The
+    /// node then halts with the reason `stopped`.
     pub fn shut_down(&mut self, s: &mut Surroundings<'_>) {
         self.is_stopping = true;
         self.with_leader(s, |leader, cx| leader.hand_over(cx));
@@ -256,18 +258,18 @@ impl Node {
         &self.log_server
     }
 
-    /// The epoch whose roles live here, or that this node names to clients; ZERO before the first.
+    /// The epoch of the newest plan that this node has, with or without a role in it; ZERO before the first.
     fn epoch(&self) -> Epoch {
         self.hosted.as_ref().map_or(Epoch::ZERO, |hosted| hosted.plan.epoch)
     }
 
-    /// The epoch that serves here, as clients may know it.
+    /// The epoch that this node reports to clients. `None` until that epoch is published.
     #[must_use]
     pub fn serving_epoch(&self) -> Option<Epoch> {
         self.hosted.as_ref().filter(|hosted| hosted.is_serving).map(|hosted| hosted.plan.epoch)
     }
 
-    /// Whether this node's leader has no use for nodes below protocol 3.
+    /// Whether this node's leader role needs all nodes to speak at least protocol 3.
     #[must_use]
     pub fn leads_configured_cluster(&self) -> bool {
         self.leader.as_ref().is_some_and(Leader::is_configured)
@@ -279,7 +281,7 @@ impl Node {
         self.leader.as_ref().map_or(common::wire::PROTOCOL_MIN, Leader::protocol_needed)
     }
 
-    /// The invariants of every role.
+    /// Asserts the invariants of every role.
     pub fn check(&self) {
         self.log_server.check();
         if let Some(leader) = &self.leader {

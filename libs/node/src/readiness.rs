@@ -1,7 +1,7 @@
-//! Readiness: whether the epoch that this node names to clients still commits.
+//! Decides whether a node is ready, which means that the epoch that it reports to clients still commits.
 //!
-//! A node keeps its last epoch until it hears of the next, so having one proves nothing. The evidence used
-//! here is the known committed version. It advances only when the whole pipeline works, and idle proxies
+//! A node keeps its last epoch until it learns of the next, so having an epoch proves nothing. The evidence
+//! used here is the known committed version. It advances only when the whole pipeline works, and idle proxies
 //! advance it with empty batches. The register and the leader's phase play no part.
 //!
 //! A log server of the epoch reads that version locally. Every other node polls a log server's status.
@@ -91,8 +91,8 @@ impl Readiness {
         }
     }
 
-    /// Like [`Readiness::verdict`], but a node whose log server should be a replica is ready only while it
-    /// is one. A rolling restart that waits for this never takes a second replica away.
+    /// Like [`Readiness::verdict`], but a node with a placement slot is ready only while its log server is
+    /// present in the epoch. A rolling restart that waits for this never takes a second replica away.
     ///
     /// # Errors
     /// Why it is not ready.

@@ -1,4 +1,4 @@
-//! Routing: from envelopes and timers to roles, and from their outputs outward.
+//! Routes messages and timers to the roles, and the roles' outputs to other local roles or to the shell.
 
 use common::message::{Message, Refused};
 use common::wire::Envelope;
@@ -12,7 +12,7 @@ use sequencer::leader::Leader;
 use crate::{CONTINUE, LOCAL_MESSAGES_MAX, Node, NodeOutput, Surroundings, TimerKey};
 
 impl Node {
-    /// Tells whose idempotency ids a client sends, until it disconnects.
+    /// Sets the scope of a client's idempotency ids, until the client disconnects.
     pub fn set_id_scope(&mut self, client: Peer, scope: IdScope) {
         self.id_scopes.insert(client, scope);
     }
@@ -35,7 +35,7 @@ impl Node {
             return;
         }
         let Envelope { from, epoch, message, .. } = envelope;
-        // The roles trust each other; a client's mistake must not lock a log or end an epoch.
+        // Roles trust each other's messages, so a faulty client could otherwise lock a log or end an epoch.
         if from.role == Role::Client && !is_for_clients(&message) {
             let why = (epoch, Code::Malformed);
             return self.refuse(s, to.role, from, &message, why, "no message of a client");
@@ -65,7 +65,7 @@ impl Node {
         }
     }
 
-    /// A role of an epoch hears only its own epoch.
+    /// Delivers a message to the sequencer, a proxy or a resolver, if the message belongs to their epoch.
     fn route_to_epoch(
         &mut self,
         s: &mut Surroundings<'_>,
@@ -76,7 +76,7 @@ impl Node {
     ) {
         let here = self.epoch();
         let is_from_client = from.role == Role::Client;
-        // A client that names no epoch has no request there that an older epoch could have decided.
+        // A client may omit the epoch. It does so only for requests that no older epoch could have decided.
         if epoch != here && !(is_from_client && epoch == Epoch::ZERO) {
             if epoch < here || is_from_client {
                 let detail = format!("this is {here}, not {epoch}");
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Whether a role of the present epoch lives here.
+    /// Whether this node runs `role` in the current epoch.
     fn hosts(&self, role: Role) -> bool {
         self.hosted.as_ref().is_some_and(|hosted| match role {
             Role::Sequencer => hosted.sequencer.is_some(),
@@ -101,7 +101,8 @@ impl Node {
         })
     }
 
-    /// Refuses a message of `epoch`, and speaks for that epoch: to a sender that has gone on it says nothing.
+    /// Refuses a message of `epoch`. The refusal carries that epoch, so a sender that has moved to a newer
+    /// epoch ignores it.
     pub(crate) fn refuse(
         &mut self,
         s: &mut Surroundings<'_>,
@@ -111,7 +112,7 @@ impl Node {
         (epoch, code): (Epoch, Code),
         detail: &str,
     ) {
-        // A refusal of a refusal would go on for ever.
+        // Two nodes would otherwise refuse each other's refusals forever.
         if matches!(message, Message::Refused(_)) {
             return;
         }
@@ -140,12 +141,12 @@ impl Node {
         let event = Event::Timer(key.timer);
         match key.role {
             Role::Node if key.timer == crate::health::TICK => self.handle_tick(s),
-            // The local messages go on behind every event.
+            // `CONTINUE` needs no handler, because `step` drains the local messages after every event.
             Role::Node | Role::Client => {}
             Role::LogServer => self.with_log_server(s, |log_server, cx| log_server.step(cx, event)),
             Role::Leader => self.with_leader(s, |leader, cx| leader.step(cx, event)),
             role => {
-                // A timer of an epoch that has ended here means nothing any more.
+                // Timers of an earlier epoch are ignored.
                 if self.hosted.as_ref().is_some_and(|hosted| hosted.plan.epoch == key.epoch) {
                     self.with_epoch_role(s, role, event);
                 }
@@ -196,7 +197,7 @@ impl Node {
         self.carry_out(s, Role::Leader, Epoch::ZERO, out);
     }
 
-    /// Steps a role of the present epoch, if it lives here.
+    /// Steps a role of the current epoch, if this node runs it.
     pub(crate) fn with_epoch_role(&mut self, s: &mut Surroundings<'_>, role: Role, event: Event) {
         let Some(hosted) = &mut self.hosted else { return };
         let mut out = core::mem::take(&mut self.outputs);
@@ -266,7 +267,7 @@ pub(crate) const fn role_cx<'a>(
     Cx { now: s.now, wall: s.wall, knobs: s.knobs, rng: s.rng, me: peer.endpoint(role), out }
 }
 
-/// Whether a client may say it.
+/// Whether a client may send this message.
 const fn is_for_clients(message: &Message) -> bool {
     matches!(
         message,
@@ -286,7 +287,7 @@ const fn is_for_clients(message: &Message) -> bool {
     )
 }
 
-/// The request that a refusal of this message answers; 0 when it is no request of a client.
+/// The request id for a refusal of this message; zero unless the message is a client's request.
 #[must_use]
 pub const fn request_of(message: &Message) -> RequestId {
     match message {

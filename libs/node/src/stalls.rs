@@ -1,7 +1,7 @@
 //! Measures how much time this process loses because its host gives it no CPU.
 //!
-//! A late tick counts only as far as the process did not run meanwhile. A node that is late because it has
-//! much to do is not starved: moving its roles would only move the load.
+//! The CPU time that the process used between two ticks is subtracted from the delay of the second. A node
+//! that is late because it is busy is not starved: moving its roles would only move the load.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -12,16 +12,16 @@ use common::Time;
 const STALL_MIN: Duration = Duration::from_millis(80);
 /// Stalls are remembered for this long, which also limits their number.
 const WINDOW: Duration = Duration::from_secs(4);
-/// Fewer stalls are single events, which are over by the time that they are reported.
+/// Fewer stalls than this are isolated pauses, which are over by the time they are reported.
 const STALL_COUNT_MIN: usize = 3;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stalls {
-    /// The CPU time of the process, as the shell last told it.
+    /// The CPU time of the process, as last set by the shell.
     pub(crate) cpu_time: Duration,
     /// The time and the CPU time of the last tick.
     last: Option<(Time, Duration)>,
-    /// When each ended, and its length.
+    /// The end and the length of each stall within `WINDOW`.
     recent: VecDeque<(Time, Duration)>,
 }
 

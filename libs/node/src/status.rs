@@ -1,4 +1,4 @@
-//! What `status` shows: one JSON object, with a reason for everything that waits.
+//! Builds the output of `status`: one JSON object, with a reason for everything that waits.
 
 use core::time::Duration;
 
@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 
 use crate::Node;
 
-/// The version of the object's shape.
+/// The version of the object's schema.
 const SCHEMA: u64 = 1;
 
 impl Node {
-    /// The report for people and scripts. `serving` only says that an epoch was published: a shell narrows
-    /// it with [`Readiness`](crate::Readiness).
+    /// The node's status, for people and scripts. `serving` only means that an epoch was published. The shell
+    /// combines it with [`Readiness`](crate::Readiness).
     #[must_use]
     pub fn status_json(&self, now: Time) -> Value {
         json!({
@@ -57,7 +57,7 @@ impl Node {
         })
     }
 
-    /// The roles of the present epoch that live here.
+    /// The roles that this node runs in the current epoch.
     fn roles(&self) -> Vec<String> {
         let Some(hosted) = &self.hosted else { return Vec::new() };
         let me = |endpoint: &Endpoint| endpoint.peer() == self.peer;
@@ -72,7 +72,7 @@ impl Node {
         leader.into_iter().chain(others).chain(log_server).collect()
     }
 
-    /// Who plays which role in the present epoch.
+    /// The nodes that run each role in the current epoch.
     fn plan(&self) -> Value {
         let Some(hosted) = &self.hosted else { return Value::Null };
         let names = |of: &[Endpoint]| -> Vec<String> {
@@ -248,7 +248,7 @@ impl Node {
     }
 }
 
-/// Who sits where, and who is on its way out.
+/// The replacement nodes with their placement slots, and the drained, removed and joined nodes.
 fn members(status: &LeaderStatus) -> Value {
     let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let sittings = status.membership.seats.sittings().iter();
@@ -328,7 +328,7 @@ fn recovery_value(now: Time, recovery: &Recovery) -> Value {
     })
 }
 
-/// Who resolves which keys. Keys are given with what is no ASCII escaped.
+/// The key shard and load of each resolver. Bytes of keys that are not printable ASCII are escaped.
 fn balance(status: &BalanceStatus) -> Value {
     let shares = status.shares.iter().map(|share| {
         json!({
