@@ -1,36 +1,38 @@
-//! The door: what is let in, what a repeated request gets, and the order of lanes.
+//! Admission control: enforces limits on commit requests, detects duplicates, and orders each lane's commits.
 //!
 //! ```text
-//!  request --> known? --pending: nothing, settled: the same answer again (I15)
+//!  request --> duplicate? --yes--> pending: ignored; answered: the same response again (I15)
 //!     | new
 //!     v
-//!  serving? limits? disk? well-formed? --no--> Refused, remembered like every outcome
+//!  serving? limits? disk? well-formed? --no--> Refused, stored like every outcome
 //!     | yes
 //!     v
-//!  lane:  0 1 2 . 4     early ones wait for their place; one at a time goes to the gate
+//!  lane:  0 1 2 . 4     early requests wait for their turn; one at a time enters the catalog check
 //!               ^ next
 //! ```
 //!
-//! Every outcome is kept until the client's `answered_below` says that it has it: a late copy of a refused
-//! request must not commit after all. So a client's table bounds what it can have open: up to
-//! `client_requests_max` requests are served, as many again are refused, what comes on top is not answered,
-//! but for the oldest one. `outcomes` bounds all tables together in bytes.
+//! Every outcome is stored until the client's `answered_below` passes it, because a late duplicate of a
+//! refused request must not commit. The open requests of a client, pending or stored, are therefore limited.
+//! Up to `client_requests_max` are served, and as many again are refused. Further requests are ignored,
+//! except for the client's oldest. `outcomes` limits the bytes stored for all clients together.
 //!
 //! # Lanes
-//! The commits of a lane are decided in the order of their sequence. One that fails breaks the lane:
-//! everything behind it is refused, wherever it is by then. What has its version already is left out when its
-//! batch is judged. Several resolvers are told of that; a single one, which is told of nothing, remembers the
-//! writes: the one false conflict that is left.
+//! The commits of an ordered lane are decided in the order of their sequence numbers. A failed commit
+//! *breaks* the lane: all later ones are refused, whichever stage they have reached. Those that are already
+//! in a batch are aborted when the batch is decided. With several resolvers, the settlement reports that
+//! abort. A single resolver gets no settlements, so the aborted write ranges stay in its conflict set. This
+//! is the only case in which an aborted transaction can cause a conflict.
 //!
-//! A lane that broke is forgotten once nothing of it can come any more: when the client first says that it
-//! has the answer of the one that failed, in a request numbered N, all of the lane was sent below N. So it
-//! goes when all below N are answered, and none of them is on its way: a client may have given up on one that
-//! still would commit.
+//! A broken lane is forgotten once none of its requests can still commit. Let N be the first request in which
+//! the client confirms the response to the failed commit. The client then knows that the lane is broken, so
+//! all of the lane's requests have numbers below N. The proxy forgets the lane when all requests below N are
+//! confirmed and none of them is pending. The second condition is needed because a client may have given up
+//! on a request that is still in the pipeline.
 //!
-//! A client may drop a lane that is whole without a word. So when there are too many, a new one takes the
-//! place of the one that has been quiet for longest, with nothing of it on its way. If that one was not
-//! dropped after all, what comes of it waits for a first place that is never taken, and the client gives the
-//! lane up: late, but in order.
+//! A client may abandon an unbroken lane without notice. So when a client has too many lanes, a new lane
+//! evicts the least recently used unbroken one whose requests are all confirmed and not pending. If the
+//! client does use the evicted lane again, its requests wait for sequence number 0, which never arrives,
+//! until the client gives up on the lane. That costs time, but commits nothing out of order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,7 +50,7 @@ use crate::{Proxy, RETRY_AFTER_MS};
 /// A recovery usually takes no longer. Clients back off further by themselves.
 const RECOVERING_RETRY_AFTER_MS: u32 = 10;
 
-/// Bytes of the proxy that a request has taken. It can only be got at the door and given back there.
+/// A request's part of `proxy_bytes_max`. Only admission control creates and releases a charge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(test, derive(Default))]
 #[must_use]
@@ -60,7 +62,7 @@ impl Charge {
     }
 }
 
-/// All clients, and what their requests have taken.
+/// The state of all clients, and the memory that their requests use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AdmissionControl {
     clients: BTreeMap<Endpoint, Client>,
@@ -69,15 +71,15 @@ pub(crate) struct AdmissionControl {
     outcome_bytes: u64,
 }
 
-/// What the proxy knows of a client.
+/// The proxy's state for one client.
 #[derive(Clone, Debug, Default)]
 struct Client {
-    /// The connection is lost: it stays only while something of it is in flight.
+    /// The connection is lost. The entry stays only while the client has pending requests.
     is_gone: bool,
     answered_below: RequestId,
     /// Stored outcomes, and the reservations of pending requests.
     outcome_bytes: u64,
-    /// With the bytes reserved for each outcome.
+    /// Requests without an outcome, and the bytes reserved for each one's outcome.
     pending: BTreeMap<RequestId, u64>,
     settled: BTreeMap<RequestId, CommitOutcome>,
     lanes: BTreeMap<u64, Lane>,
@@ -87,12 +89,12 @@ struct Client {
 
 #[derive(Clone, Debug, Default)]
 struct Lane {
-    /// The sequence that goes to the gate next, or is there.
+    /// The sequence number that is in the catalog check, or enters it next.
     next: u64,
     is_at_gate: bool,
     waiting: BTreeMap<u64, Transaction>,
     broken: Option<Broken>,
-    /// The highest request of it so far.
+    /// The lane's highest request id so far.
     last_request: RequestId,
 }
 
@@ -101,7 +103,7 @@ struct Broken {
     /// The lowest sequence that failed.
     sequence: u64,
     request: RequestId,
-    /// The first request that the client sent in the knowledge of it.
+    /// The first request that confirmed the response to the failed commit.
     closed_by: Option<RequestId>,
 }
 
@@ -127,13 +129,13 @@ impl Client {
         freed
     }
 
-    /// Every request below has been answered, and none of them is on its way.
+    /// Every request below this id is confirmed by the client, and none of them is pending.
     fn over_below(&self) -> RequestId {
         let first = self.pending.keys().next().copied().unwrap_or(self.answered_below);
         self.answered_below.min(first)
     }
 
-    /// The lane that has been quiet for longest, if its client may have dropped it.
+    /// The least recently used of the lanes that the client may have abandoned.
     fn quiet_lane(&self) -> Option<u64> {
         let over_below = self.over_below();
         let is_quiet = |lane: &Lane| lane.broken.is_none() && lane.last_request < over_below;
@@ -147,8 +149,8 @@ impl Client {
         Some(*number)
     }
 
-    /// Forgets the broken lanes of which nothing can come any more. What `request` itself says counts: a late
-    /// copy of an old one, behind news that came with a newer one, closes nothing.
+    /// Forgets the broken lanes that can get no more commits. `answered_below` must be the value in `request`
+    /// itself, not the highest seen: otherwise a late duplicate of an old request could become `closed_by`.
     fn forget_lanes(&mut self, request: RequestId, answered_below: RequestId) {
         let over_below = self.over_below();
         let before = self.lanes.len();
@@ -157,7 +159,7 @@ impl Client {
             if answered_below > broken.request {
                 broken.closed_by.get_or_insert(request);
             }
-            // Numbers say what a client should have done: what is here of the lane counts more.
+            // Request ids are only the client's claim, so keep a lane that still has transactions here.
             let is_in_use = lane.is_at_gate || !lane.waiting.is_empty();
             is_in_use || broken.closed_by.is_none_or(|closed_by| over_below < closed_by)
         });
@@ -189,7 +191,7 @@ impl AdmissionControl {
         self.bytes -= bytes;
     }
 
-    /// Keeps the outcome for a repeated request; `false` when there is nobody to tell.
+    /// Stores the outcome for duplicates of the request. Returns `false` if the client has disconnected.
     pub(crate) fn settle(
         &mut self,
         client: Endpoint,
@@ -245,7 +247,7 @@ impl Proxy {
         }
         let clients = &mut self.admission.clients;
         if !clients.contains_key(&from) && clients.len() as u64 >= cx.knobs.proxy_clients_max {
-            // Nothing of this client can be remembered, so this is no outcome of its request.
+            // There is no room to store an outcome, so send `Refused` instead of a `CommitReply`.
             let detail = format!("{} clients", clients.len());
             let refusal = Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS);
             cx.note(common::Note::Refused { code: Code::Overloaded });
@@ -266,7 +268,7 @@ impl Proxy {
             return cx.mark(Mark::CommitAgain);
         }
         let open = (client.pending.len() + client.settled.len()) as u64;
-        // The oldest one is never left without an answer: all that is kept for the client waits for it.
+        // Never ignore the oldest request: the client can confirm no stored outcome until it is answered.
         let is_oldest = request.request == client.answered_below;
         let is_full = open >= 2 * cx.knobs.client_requests_max && !is_oldest;
         if request.request < client.answered_below || is_full {
@@ -322,7 +324,7 @@ impl Proxy {
         }
     }
 
-    /// Why a request is not even tried, the cheapest reasons first.
+    /// The reason to refuse a request at once, if any. The cheapest checks come first.
     fn refuse_admission(
         &self,
         cx: &Cx<'_>,
@@ -419,8 +421,8 @@ impl Proxy {
         self.drain_lane(cx, client, order.lane);
     }
 
-    /// What waits in a lane for a place that was never taken, and that its client has given up, would wait
-    /// for ever.
+    /// Refuses the requests that wait in a lane although the client has given up on them. Their predecessor
+    /// may never arrive, so they could wait forever.
     fn drop_given_up(&mut self, cx: &mut Cx<'_>, client: Endpoint) {
         let state = self.admission.clients.get_mut(&client).expect("the caller has just heard it");
         let answered_below = state.answered_below;
@@ -437,7 +439,7 @@ impl Proxy {
         }
     }
 
-    /// Sends what has its turn to the gate, until one has to wait there.
+    /// Passes the lane's transactions to the catalog check in order, until one has to wait there.
     fn drain_lane(&mut self, cx: &mut Cx<'_>, client: Endpoint, lane: u64) {
         while let Some(state) = self.admission.lane(client, lane)
             && !state.is_at_gate
@@ -451,7 +453,7 @@ impl Proxy {
         }
     }
 
-    /// The one of the lane that was at the gate is through, or was refused there.
+    /// Advances the lane after its transaction has left the catalog check, whether it passed or not.
     pub(crate) fn leave_gate(&mut self, client: Endpoint, order: LaneOrder) {
         let Some(lane) = self.admission.lane(client, order.lane) else { return };
         assert!(
@@ -463,12 +465,13 @@ impl Proxy {
         lane.next += 1;
     }
 
-    /// After one of a lane has left the gate late, the next one may come.
+    /// Resumes a lane whose transaction had to wait in the catalog check.
     pub(crate) fn drain_lane_of(&mut self, cx: &mut Cx<'_>, client: Endpoint, order: LaneOrder) {
         self.drain_lane(cx, client, order.lane);
     }
 
-    /// Something of the lane failed: what waits behind it is refused now, the rest where it is.
+    /// Breaks the lane at a failed commit. Later commits that wait in the lane are refused now. The others
+    /// are refused when their batch closes or is decided.
     pub(crate) fn break_lane(
         &mut self,
         cx: &mut Cx<'_>,
@@ -502,7 +505,7 @@ impl Proxy {
         broken.is_some_and(|broken| order.sequence > broken.sequence)
     }
 
-    /// Nobody is there to answer: what has no version yet is dropped, what has one goes on unheard.
+    /// Drops a disconnected peer's requests. Those already in a batch continue, but get no response.
     pub(crate) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
         self.reads.forget(peer);
         let gone = self.admission.clients.iter_mut().filter(|(client, _)| client.peer() == peer);
@@ -514,7 +517,7 @@ impl Proxy {
         self.admission.clients.retain(|_, state| !(state.is_gone && state.pending.is_empty()));
     }
 
-    /// Refuses everything that has no version yet.
+    /// Refuses every transaction that is not in a batch yet.
     pub(crate) fn refuse_unversioned(&mut self, cx: &mut Cx<'_>) {
         self.drop_unversioned(cx, |_| true);
     }
@@ -540,7 +543,8 @@ impl Proxy {
         }
     }
 
-    /// What is taken is what the requests on their way have taken, and each is pending at its client.
+    /// Asserts that the byte counts match the transactions in the proxy, and that each transaction is pending
+    /// for its client.
     pub(crate) fn check_admission(&self) {
         let waiting = self.admission.clients.values().flat_map(|client| client.lanes.values());
         let waiting = waiting.flat_map(|lane| lane.waiting.values());
@@ -577,7 +581,7 @@ impl Proxy {
     }
 }
 
-/// The refusal of everything behind one that failed.
+/// The outcome of every commit after a failed one in its lane.
 pub(crate) fn lane_broken() -> CommitOutcome {
     let detail = "an earlier commit of the lane failed";
     CommitOutcome::Refused(Refusal::new(Code::LaneBroken, detail))

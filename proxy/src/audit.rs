@@ -23,7 +23,7 @@ const BLOCK_OVERHEAD_BYTES: usize = 256;
 /// The typical size of a transaction's entry.
 const ENTRY_BYTES_USUAL: usize = 128;
 
-/// What a record says about its batch.
+/// The fields of an audit record that describe the whole batch.
 #[derive(Clone, Copy, Debug)]
 struct Header {
     is_disk_full: bool,
@@ -42,7 +42,7 @@ impl Proxy {
         }
     }
 
-    /// Adds the audit block of the batch at `place` to its other blocks.
+    /// Adds the audit block of the batch at index `place` to its other blocks.
     pub(crate) fn add_audit_block(
         &self,
         cx: &mut Cx<'_>,
@@ -83,7 +83,7 @@ pub(crate) fn refuse_name(knobs: &Knobs, transaction: &Transaction) -> Option<Re
         .then(|| Refusal::new(Code::SystemStream, format!("{AUDIT} is reserved for the system")))
 }
 
-/// What the other blocks leave of the largest batch, which `Knobs::check` guarantees to fit a segment.
+/// The bytes that the other blocks leave of the largest batch. `Knobs::check` ensures that it fits a segment.
 fn room_bytes(knobs: &Knobs, blocks: &[(PushBlock, Bytes)]) -> usize {
     let batch_bytes = knobs.transaction_bytes_max.saturating_add(knobs.batch_bytes_max);
     let limit = batch_bytes.min(FRAME_BYTES_MAX as u64 * 7 / 8) as usize;

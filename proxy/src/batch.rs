@@ -1,8 +1,8 @@
-//! Batching: what gathers, when it closes, and what a batch is from then on.
+//! Batching: collects transactions, closes them into a batch, and defines the batch and its phases.
 //!
 //! ```text
 //!  burst:   t1 t2 t3 | zero-delay timer      an idle proxy closes when the burst is over
-//!  busy:    t4 t5 t6 t7 ...                  a full pipeline gathers until a batch has left it
+//!  busy:    t4 t5 t6 t7 ...                  with a full pipeline, it closes when another batch leaves
 //!  full:    batch_transactions_max, batch_bytes_max: closes at once
 //! ```
 
@@ -18,23 +18,23 @@ use crate::push::Pushed;
 use crate::resolve::Resolution;
 use crate::{BATCH, Proxy};
 
-/// Where a batch is. The names are those of spans, metrics and time-outs.
+/// The phase of a batch. Spans, metrics and time-outs use these names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Phase {
-    /// It gathers.
+    /// The batch is collecting transactions.
     Batching,
-    /// It waits for its version.
+    /// The batch waits for its version.
     Versioning,
-    /// It waits for the resolvers' verdicts.
+    /// The batch waits for the resolvers' verdicts.
     Resolving,
-    /// It waits for its turn to be pushed, or for the log servers.
+    /// The batch waits for its turn to be pushed, or for the log servers.
     Pushing,
-    /// It is durable everywhere.
+    /// The batch is durable on all log servers.
     Replying,
 }
 
 impl Phase {
-    /// The name.
+    /// The phase's name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -47,26 +47,26 @@ impl Phase {
     }
 }
 
-/// A request on its way.
+/// A commit request that has no outcome yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub(crate) client: Endpoint,
     pub(crate) request: CommitRequest,
     pub(crate) id_scope: IdScope,
     pub(crate) arrived: Time,
-    /// What it takes of the proxy's bytes.
+    /// Its part of `proxy_bytes_max`.
     pub(crate) charge: Charge,
     /// The streams that it creates or deletes.
     pub(crate) definitions: Vec<Entry>,
-    /// What it changes of streams' retention.
+    /// Its changes to the retention of streams.
     pub(crate) changes: Vec<Change>,
     /// Why it does not commit, as soon as that is known.
     pub(crate) failed: Option<CommitOutcome>,
-    /// For each section: the records of its stream in earlier sections of the batch.
+    /// For each section, the number of records that earlier sections of the batch have for the same stream.
     pub(crate) ordinals: Vec<u32>,
 }
 
-/// The sequencer's answer.
+/// The sequencer's response: a batch's link in the version chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pair {
     pub(crate) previous: Version,
@@ -74,7 +74,7 @@ pub(crate) struct Pair {
     pub(crate) commit_time: WallTime,
 }
 
-/// What goes through the phases together.
+/// The transactions that commit as one version.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
     pub(crate) number: u64,
@@ -83,18 +83,18 @@ pub(crate) struct Batch {
     pub(crate) since: Time,
     /// When each phase up to this one began.
     pub(crate) entered: [Time; Phase::Replying as usize + 1],
-    /// When something was last asked for it.
+    /// When its requests were last sent.
     pub(crate) sent_at: Time,
     /// How often its requests of this phase were resent.
     pub(crate) resend_count: u32,
     pub(crate) transactions: Vec<Transaction>,
-    /// From Versioning's end on.
+    /// Set once the sequencer has responded.
     pub(crate) pair: Option<Pair>,
-    /// The move of a share that came with it, until the batch is cut.
+    /// The shard move that came with its version. It is applied when the batch enters Resolving.
     pub(crate) moved: Option<ShareMove>,
     /// In Resolving and after.
     pub(crate) resolution: Option<Resolution>,
-    /// Its push would be too far ahead of what is known committed.
+    /// Its push waits, because its version is too far ahead of the known committed version.
     pub(crate) is_held: bool,
     /// In Pushing, once its turn has come.
     pub(crate) pushed: Option<Pushed>,
@@ -114,22 +114,22 @@ impl Batch {
     }
 }
 
-/// What waits for the next batch.
+/// The transactions that wait for the next batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gathering {
     pub(crate) transactions: VecDeque<Transaction>,
     pub(crate) bytes: u64,
-    /// The timer that ends the burst runs.
+    /// The `BATCH` timer is armed.
     is_armed: bool,
-    /// The burst of what gathers is over.
+    /// The burst is over, so the batch may close.
     is_due: bool,
-    /// It would have closed if the pipeline had had room.
+    /// The batch would have closed if the pipeline had had room.
     is_held: bool,
     pub(crate) closed_at: Time,
 }
 
 impl Proxy {
-    /// Takes a transaction that has passed the door and the gate.
+    /// Queues a transaction that has passed admission control and the catalog check.
     pub(crate) fn gather(&mut self, cx: &mut Cx<'_>, transaction: Transaction) {
         let gathering = &mut self.gathering;
         gathering.bytes += transaction.charge.bytes();
@@ -145,7 +145,7 @@ impl Proxy {
         self.gathering.is_due = !self.gathering.transactions.is_empty();
     }
 
-    /// Closes batches while something is due or full and the pipeline has room.
+    /// Closes batches while the next one is due or full, and the pipeline has room.
     pub(crate) fn close_ready(&mut self, cx: &mut Cx<'_>) {
         loop {
             let Gathering { transactions, bytes, is_due, .. } = &self.gathering;
@@ -155,7 +155,7 @@ impl Proxy {
                 return;
             }
             let is_unsettled = self.settlements.len() as u64 >= cx.knobs.settlements_max;
-            // One batch at least: only resolvers' answers to it confirm settlements.
+            // Always allow one batch, because settlements are confirmed only in responses to a batch.
             if is_unsettled && !self.batches.is_empty() {
                 return cx.mark(Mark::SettlementsFull);
             }
@@ -176,7 +176,7 @@ impl Proxy {
         }
     }
 
-    /// The next batch's transactions. Those of a lane that broke meanwhile are refused.
+    /// Takes the next batch's transactions, and refuses those whose lane has broken in the meantime.
     fn take_gathered(&mut self, cx: &mut Cx<'_>) -> Vec<Transaction> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while (taken.len() as u64) < cx.knobs.batch_transactions_max
@@ -199,7 +199,8 @@ impl Proxy {
         taken
     }
 
-    /// Begins a commit: from here on it goes through the phases, in the order of its number.
+    /// Numbers a new batch and requests its version. Batches pass through the phases in the order of their
+    /// numbers.
     pub(crate) fn open_batch(&mut self, cx: &mut Cx<'_>, transactions: Vec<Transaction>) {
         assert!(transactions.len() <= 65_535, "{} in a batch", transactions.len());
         let number = self.next_number;
@@ -222,7 +223,7 @@ impl Proxy {
         self.ask_version(cx, number);
     }
 
-    /// Numbers are dense, batches don't overtake, versions form ascending pairs.
+    /// Asserts that numbers are consecutive, no batch overtakes another, and version pairs ascend.
     pub(crate) fn check_batches(&self) {
         let mut below = self.replied;
         for (batch, number) in self.batches.iter().rev().zip((1..self.next_number).rev()) {

@@ -1,13 +1,13 @@
-//! The bytes of a batch: for each stream one block, all in one buffer, unless they are packed.
+//! Encodes a batch as one block per stream. All blocks share one buffer, except compressed ones.
 //!
 //! ```text
 //!  buffer   | IDS block          | CATALOG block | s16 block                   | s17 block ...
 //!           | section: t0's id   | section ...   | section of t0 | section of t2 |
 //! ```
 //!
-//! A section of the IDS block holds one put record: what its transaction, if it has an id, leaves behind so
-//! that a client can find out where it committed. Key: the 16 bytes of the id. Value, little-endian, for each
-//! section of the request in its order:
+//! The IDS block has a section for each committed user transaction with an idempotency id. The section holds
+//! one put record, from which a client can learn where the transaction committed. The key is the 16 bytes of
+//! the id. The value has this little-endian entry for each section of the request, in order:
 //!
 //! ```text
 //! off  size  field
@@ -29,10 +29,10 @@ use common::{Cx, Mark, StreamId};
 
 use crate::batch::Transaction;
 
-/// What the record of an id takes with its parts, as a rule, bytes.
+/// The typical size of an id's record, together with its separately encoded key and value.
 const ID_BYTES_USUAL: usize = 128;
 
-/// A section on its way into a block.
+/// A section that is not yet copied into its block.
 struct Piece {
     index: u16,
     record_count: u32,
@@ -40,14 +40,14 @@ struct Piece {
 }
 
 /// Lays out the blocks of all transactions that have not failed, ascending by stream, and notes each
-/// section's ordinal in its transaction. What was copied is let go.
+/// section's ordinal in its transaction. Frees the requests' payloads.
 pub(crate) fn assemble(
     cx: &mut Cx<'_>,
     transactions: &mut [Transaction],
 ) -> Vec<(PushBlock, Bytes)> {
     let mut streams: BTreeMap<StreamId, Vec<Piece>> = BTreeMap::new();
     let mut counts: BTreeMap<StreamId, u32> = BTreeMap::new();
-    // The records of ids and their parts, one behind the other: they share one piece of memory.
+    // The ids' keys, values and encoded records share one allocation.
     let mut ids = BytesMut::with_capacity(transactions.len() * ID_BYTES_USUAL);
     for (transaction, index) in transactions.iter_mut().zip(0_u16..) {
         let payload = core::mem::take(&mut transaction.request.payload);
@@ -112,7 +112,8 @@ fn lay_out(cx: &mut Cx<'_>, streams: &BTreeMap<StreamId, Vec<Piece>>) -> Vec<(Pu
     blocks
 }
 
-/// Blocks of users may be compressed. Those of the system are small, and read while a log is opened.
+/// Compresses a user stream's block. System blocks stay uncompressed: they are small, and are read while a
+/// log opens.
 fn pack_if_worth_it(cx: &mut Cx<'_>, stream: StreamId, body: Bytes) -> Bytes {
     let bytes_min = cx.knobs.packed_block_bytes_min;
     if bytes_min == 0 || stream.is_system() || (body.len() as u64) < bytes_min {

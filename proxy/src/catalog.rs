@@ -1,24 +1,28 @@
-//! The view of the catalog, and the gate in front of the batches.
+//! The catalog check: before a transaction joins a batch, it is checked against the proxy's *view*, a local
+//! copy of the catalog that may lag. Identifiers call this check the gate.
 //!
 //! ```text
 //!  log server --CATALOG, v..through--> view
 //!                                       |
 //!  transaction --> all streams known? --yes--> gather
-//!                   | no, or it creates one
+//!                   | no, or it creates or deletes one
 //!                   v
-//!                  a round of proof that begins now: R  --> waits until through >= R --> known now?
+//!                  a new liveness check returns R --> waits until through >= R --> known now?
 //! ```
 //!
-//! A stream that somebody created before this transaction came is at or below R, so it is in the view by
-//! then: what is unknown then is refused. A transaction that creates streams waits, moreover, until the view
-//! has passed its read version: what was created up to there is seen here, what was created later is a
-//! conflict on the keys of the name and the id, which the proxy adds to its reads and writes.
+//! A transaction with an unknown stream waits for a fresh read version R. Any creation that was acknowledged
+//! before the transaction arrived is at or below R. So a stream that is still unknown when the view reaches R
+//! does not exist, and the transaction is refused.
+//!
+//! A transaction that creates streams also waits until the view has reached its read version. The check then
+//! sees every creation through that version. A later creation causes a conflict, because the proxy adds keys
+//! for the stream's name and id to the transaction's reads and writes.
 //!
 //! A deletion waits like a creation. A lagging view still admits writes to the deleted stream, so the client
 //! makes every proxy of the epoch catch up before it reports success. Proxies of later epochs trust their
 //! view only once it has reached the recovery version.
 //!
-//! Waiting holds up nobody but the rest of the same lane.
+//! A waiting transaction delays only the later transactions of its lane.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,13 +39,13 @@ use crate::Proxy;
 use crate::batch::Transaction;
 use crate::read_version::Asker;
 
-/// How a transaction fares at the gate.
+/// The immediate result of the catalog check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(crate) enum Gate {
-    /// It is through, or refused.
+    /// The transaction has passed or was refused.
     Open,
-    /// It waits for the view.
+    /// The transaction waits for the view.
     Waits,
 }
 
@@ -49,25 +53,26 @@ pub(crate) enum Gate {
 #[derive(Clone, Debug)]
 struct Waiter {
     transaction: Transaction,
-    /// The view must have got there; unknown while the round of proof goes on.
+    /// The version that the view must reach; `None` until the liveness check ends.
     needs: Option<Version>,
 }
 
-/// All stream names up to a version.
+/// The catalog through a version, and the state of the pull that keeps it current.
 #[derive(Clone, Debug)]
 pub(crate) struct CatalogView {
     catalog: Catalog,
     /// Inclusive.
     pub(crate) through: Version,
-    /// Those that hold the catalog, best first.
+    /// The replicas of the catalog stream, in order of preference.
     holders: Vec<Endpoint>,
-    /// Which of them is asked.
+    /// The index in `holders` of the replica to pull from.
     holder: usize,
-    /// The number of the last pull. An older answer that goes on behind the view is as good: links may be
-    /// longer than the patience.
+    /// The id of the latest pull. A response to an earlier pull is accepted too if it extends the view,
+    /// because a round trip may take longer than the retransmission timeout.
     request: RequestId,
     is_pulling: bool,
-    /// Somebody has begun to wait for what is behind the view: the pull that waits for news is of no use.
+    /// A transaction has started to wait for a version after the view. The outstanding long poll would
+    /// respond too late, so a pull without a wait must replace it.
     is_urgent: bool,
     sent_at: Time,
     waits_for_ms: u64,
@@ -105,7 +110,7 @@ impl CatalogView {
         self.waiters.values().map(|waiter| &waiter.transaction)
     }
 
-    /// The lowest version above the view that somebody waits for.
+    /// The lowest version that a waiting transaction needs.
     fn wanted(&self) -> Option<Version> {
         self.waiters.values().filter_map(|waiter| waiter.needs).min()
     }
@@ -115,7 +120,7 @@ impl CatalogView {
         self.catalog.contains(stream) || transaction.definitions.iter().any(creates)
     }
 
-    /// A key or id that the transaction creates and that is taken. Even a lagging view can tell.
+    /// Refuses a creation whose key or id is already used. Even a lagging view is enough for that.
     fn existing(&self, transaction: &Transaction) -> Option<Refusal> {
         let mut creations = transaction.definitions.iter().filter(|entry| !entry.is_deletion());
         creations.find_map(|entry| self.catalog.check_unused(entry).err())
@@ -146,7 +151,7 @@ impl CatalogView {
 }
 
 impl Proxy {
-    /// Lets the transaction through, refuses it, or lets it wait.
+    /// Runs the catalog check: the transaction passes, is refused, or waits for the view.
     pub(crate) fn approach_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) -> Gate {
         match what_it_changes(&transaction) {
             Ok((definitions, changes)) => {
@@ -208,7 +213,8 @@ impl Proxy {
         self.finish(cx, transaction, CommitOutcome::Refused(refusal));
     }
 
-    /// A round of proof that began after the transaction came has ended at `version`.
+    /// Sets the version that a waiting transaction needs. `version` is the result of a liveness check that
+    /// started after the transaction arrived.
     pub(crate) fn gate_proven(&mut self, cx: &mut Cx<'_>, ticket: u64, version: Version) {
         let Some(waiter) = self.catalog.waiters.get_mut(&ticket) else { return };
         let mut needs = version;
@@ -229,7 +235,7 @@ impl Proxy {
         self.catalog.is_urgent |= needs > self.catalog.through;
     }
 
-    /// Ends the waiting of those for whom the view is far enough.
+    /// Finishes the check of each waiting transaction whose version the view has reached.
     pub(crate) fn release_gate(&mut self, cx: &mut Cx<'_>) {
         let through = self.catalog.through;
         let is_ready = |waiter: &Waiter| waiter.needs.is_some_and(|needs| needs <= through);
@@ -241,8 +247,8 @@ impl Proxy {
             .map(|(ticket, _)| *ticket)
             .collect();
         for ticket in ready {
-            // One that was released before may have broken this one's lane; the lane itself waits at the
-            // gate.
+            // An earlier iteration may have broken this transaction's lane. That does not remove it from
+            // `waiters`: it is refused when its batch closes.
             let Some(waiter) = self.catalog.waiters.remove(&ticket) else { continue };
             let transaction = waiter.transaction;
             let verdict = self.catalog.verdict(&transaction);
@@ -253,7 +259,7 @@ impl Proxy {
         }
     }
 
-    /// What waited goes on or is refused; then the rest of its lane comes.
+    /// Passes or refuses a transaction that has waited, then resumes its lane.
     fn late(&mut self, cx: &mut Cx<'_>, transaction: Transaction, verdict: Result<(), Refusal>) {
         let (client, lane) = (transaction.client, transaction.request.lane);
         match verdict {
@@ -265,7 +271,7 @@ impl Proxy {
         }
     }
 
-    /// Takes out what waits of the clients that `of` names; their lanes are taken down by the caller.
+    /// Removes the waiting transactions of the clients that `of` selects. The caller empties their lanes.
     pub(crate) fn take_from_gate(&mut self, of: &impl Fn(Endpoint) -> bool) -> Vec<Transaction> {
         let waiters = core::mem::take(&mut self.catalog.waiters);
         let (leaving, staying): (BTreeMap<_, _>, _) =
@@ -281,8 +287,8 @@ impl Proxy {
         leaving
     }
 
-    /// Asks for what comes behind the view. While somebody waits for it, the answer shall not wait long for
-    /// news of the catalog: how far the view reaches is what counts.
+    /// Pulls the catalog records after the view. While a transaction waits, the long poll is short, because
+    /// the transaction needs the watermark to advance even if there are no new records.
     pub(crate) fn pull_catalog(&mut self, cx: &mut Cx<'_>) {
         let patience = match self.catalog.wanted() {
             Some(_) => cx.knobs.retransmit_ms / 4,
@@ -294,7 +300,7 @@ impl Proxy {
     fn pull(&mut self, cx: &mut Cx<'_>, wait_ms: u64) {
         let view = &mut self.catalog;
         view.waits_for_ms = wait_ms;
-        // Under the same number it takes the place of the one that waits there.
+        // A pull with the same id replaces the one that waits at the log server.
         if !view.is_pulling {
             view.request = view.request.plus(1);
         }
@@ -314,7 +320,7 @@ impl Proxy {
 
     pub(crate) fn handle_pulled(&mut self, cx: &mut Cx<'_>, from: Endpoint, pulled: Pulled) {
         let view = &mut self.catalog;
-        // The proxy of the epoch before had the same address: its answers must not pass for ours.
+        // The previous epoch's proxy may have had the same address, so ignore responses to its pulls.
         let is_ours = (self.plan.epoch.0 << PULLS_OF_EPOCH_BITS..=view.request.0)
             .contains(&pulled.request.0)
             && view.holders.contains(&from);
@@ -326,20 +332,20 @@ impl Proxy {
         assert!(pulled.through >= pulled.after, "{} after {}", pulled.through, pulled.after);
         view.is_pulling = false;
         if let Err(detail) = apply_pulled(&mut view.catalog, &pulled) {
-            // Another holder may have it whole; the next look asks it.
+            // Another replica may be intact. The next tick pulls from it.
             view.holder = (view.holder + 1) % view.holders.len();
             return cx.note(Note::Warning { code: "corrupt_catalog", detail });
         }
         view.through = pulled.through;
-        // A server that neither has news nor waits for them must not be asked in a loop: the next tick asks
-        // it.
+        // Avoid a busy loop with a log server that responds early and without progress. The next tick pulls
+        // again.
         let waited = cx.now.since(view.sent_at).as_millis() >= u128::from(view.waits_for_ms);
         if pulled.through > pulled.after || waited {
             self.pull_catalog(cx);
         }
     }
 
-    /// Asks again when an answer is overdue, the next holder in turn.
+    /// Starts a pull if none is outstanding, or retries an overdue one at the next replica.
     pub(crate) fn retry_catalog(&mut self, cx: &mut Cx<'_>) {
         let view = &mut self.catalog;
         let patience_ms = view.waits_for_ms + cx.knobs.retransmit_ms;
@@ -384,7 +390,7 @@ pub(crate) fn makes_room(request: &CommitRequest) -> bool {
     }
 }
 
-/// The streams that a transaction creates or deletes, and what it changes of others' retention.
+/// The streams that a transaction creates or deletes, and its retention changes.
 fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>), Refusal> {
     let (mut start, mut found, mut changes) = (0, Vec::<Entry>::new(), Vec::new());
     let (mut names, mut streams) = (BTreeSet::new(), BTreeSet::new());

@@ -1,20 +1,20 @@
-//! What a resolver sees of a batch: the ranges of its share, at the batch's version.
+//! Splits a batch's conflict ranges among the resolvers, by their key shards at the batch's version.
 //!
 //! ```text
-//!  key space   [ "" ........ g )[ g ............. )          shares of two resolvers
+//!  key space   [ "" ........ g )[ g ............. )          key shards of two resolvers
 //!  reads       (c) [e ......... k)   id
-//!  share 0     (c) [e .. g)                                  indexes 0 1   -> client's 0 1
-//!  share 1              [g .. k) (id)                        indexes 0 1   -> client's 1 2
+//!  shard 0     (c) [e .. g)                                  indexes 0 1   -> client's 0 1
+//!  shard 1              [g .. k) (id)                        indexes 0 1   -> client's 1 2
 //! ```
 //!
-//! To the client's ranges the proxy adds the key of the idempotency id, then those of the streams that the
-//! transaction creates, as reads and as writes; so a transaction with one of these needs a read version even
-//! if it reads nothing.
+//! The proxy appends *system keys* to the client's reads and writes: the key of the idempotency id, then the
+//! keys of created or deleted streams, then those of retention changes. A transaction with a system key
+//! therefore needs a read version even if it reads nothing else.
 //!
 //! # Invariants
-//! - I6: a batch is cut by the shares of its version, however late it is asked for again; reads go to all who
-//!   owned a part of them since the read version.
-//! - A resolver has the last word on a transaction only if nobody else is asked for a part of it.
+//! - I6: a batch is split by the key shards at its version, even when it is resent later. A read goes to
+//!   every resolver that has owned part of it since the read version.
+//! - A resolver's verdict is marked `is_final` only if no other resolver gets a part of the transaction.
 
 use bytes::BytesMut;
 use common::message::ResolveTransaction;
@@ -28,12 +28,12 @@ use common::{
 use crate::Proxy;
 use crate::batch::Transaction;
 
-/// What the keys of a transaction take, as a rule, bytes.
+/// The typical size of a transaction's keys.
 pub(crate) const ARENA_BYTES_USUAL: usize = 128;
 
 impl Proxy {
-    /// A move counts from the first batch on that was told of it. Then forgets what nobody in flight can ask
-    /// for.
+    /// Applies the shard move, if any, that came with the batch at `version`. Then forgets the moves that no
+    /// batch in flight can need.
     pub(crate) fn take_move(&mut self, cx: &Cx<'_>, moved: Option<ShareMove>, version: Version) {
         if let Some(moved) = moved {
             assert!(
@@ -49,21 +49,22 @@ impl Proxy {
         }
         let oldest = self.batches.front().and_then(|batch| batch.version()).unwrap_or(version);
         assert!(oldest <= version, "{oldest} is in flight in front of {version}");
-        // Whatever LIFE the resolvers have: they refuse what reads below as too old.
+        // No resolver's conflict window is longer than this, so older reads are refused as too old.
         self.shares.forget(oldest.minus_saturating(LIFE_VERSIONS_MAX));
-        // The sequencer makes so many within LIFE of the oldest; each batch behind it may have brought one.
+        // The sequencer makes at most `SHARE_MOVES_MAX` moves within a conflict window before the oldest
+        // batch, and each later batch may have brought one more.
         let (known, in_flight) = (self.shares.move_count(), self.batches.len());
         assert!(known <= SHARE_MOVES_MAX + in_flight, "I6: {known} moves, {in_flight} batches");
     }
 }
 
-/// Cuts a batch of one version for one resolver.
+/// Extracts one resolver's part of a batch.
 #[derive(Clone, Copy)]
 pub(crate) struct Cutter<'a> {
     shares: &'a Shares,
     resolver: usize,
     version: Version,
-    /// The planted mistake.
+    /// Injected bug: reads go only to the current owner.
     newest_alone: bool,
 }
 
@@ -73,8 +74,8 @@ impl<'a> Cutter<'a> {
         Self { shares, resolver, version, newest_alone }
     }
 
-    /// What the resolver sees of a transaction. One that has failed already has no ranges, only a place in
-    /// the batch.
+    /// The resolver's part of a transaction. A transaction that has already failed gets no ranges, but keeps
+    /// its index in the batch.
     pub(crate) fn transaction(
         self,
         cx: &mut Cx<'_>,
@@ -103,15 +104,15 @@ impl<'a> Cutter<'a> {
                 }
             }
             writes = all_writes.0;
-            // Nobody else has a part of it, or all of it is here.
+            // Final if this resolver owns all keys, or has all of a transaction that is in no lane.
             is_final = owned.is_all()
                 || (request.lane.is_none() && [all_reads, all_writes.1] == [Part::All; 2]);
         }
         ResolveTransaction { read_version, reads, writes, report_conflicts, is_final }
     }
 
-    /// The part of the key space that it has owned at some version since, and the part that it has owned at
-    /// all of them.
+    /// The keys that the resolver has owned at some version since `read_version`, and the keys that it has
+    /// owned at all of those versions.
     fn reads(self, read_version: Version) -> (Share<'a>, Share<'a>) {
         if self.newest_alone {
             let owned = self.shares.writes(self.resolver, self.version);
@@ -121,7 +122,7 @@ impl<'a> Cutter<'a> {
         (seen, self.shares.reads_alone(self.resolver, read_version, self.version))
     }
 
-    /// For each read that the resolver sees, its place among all reads.
+    /// For each read that the resolver gets, its index among all reads of the transaction.
     pub(crate) fn read_indexes(self, transaction: &Transaction) -> Vec<u32> {
         let (seen, _) = self.reads(transaction.request.read_version);
         indexes(seen, &with_keys(&transaction.request.reads, &system_keys(transaction)))
@@ -134,13 +135,13 @@ fn indexes(share: Share<'_>, ranges: &Ranges) -> Vec<u32> {
     inside.collect()
 }
 
-/// How much of `ranges` and `keys` lies inside.
+/// Whether all of `ranges` and `keys` lie in the key shard.
 fn part_inside(share: Share<'_>, ranges: &Ranges, keys: &[Vec<u8>]) -> Part {
     let mut all = ranges.iter().chain(keys.iter().map(|key| KeyRange::point(key)));
     if all.all(|range| share.clip(range) == Some(range)) { Part::All } else { Part::Some }
 }
 
-/// The part of `ranges` and `keys` that lies inside.
+/// The part of `ranges` and `keys` that lies in the key shard, and whether that is all of them.
 fn clip(
     share: Share<'_>,
     arena: &mut BytesMut,
@@ -163,12 +164,12 @@ fn clip(
     (pieces, part)
 }
 
-/// How much of something lies in a share.
+/// How much of a set of ranges lies in a key shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 enum Part {
     All,
-    /// Something of it may lie in another share.
+    /// A part may lie in another key shard.
     Some,
 }
 
@@ -186,8 +187,8 @@ fn with_keys_in(arena: &mut BytesMut, ranges: &Ranges, keys: &[Vec<u8>]) -> Rang
     Ranges::in_arena(arena, ranges.iter().chain(keys.iter().map(|key| KeyRange::point(key))))
 }
 
-/// The keys that the system adds as reads and writes: the id first, then the catalog entries, then
-/// what changes of retention.
+/// The keys that the proxy adds as reads and writes: for the id, then for catalog entries, then for retention
+/// changes.
 pub(crate) fn system_keys(transaction: &Transaction) -> Vec<Vec<u8>> {
     let mut keys: Vec<Vec<u8>> = transaction.request.id.map(id_key).into_iter().collect();
     for definition in &transaction.definitions {

@@ -7,7 +7,7 @@ use common::{Cx, Time};
 
 use crate::Proxy;
 
-/// Observations since `began`; they are judged after `degraded_after_ms`.
+/// Observations since `began`; they are evaluated after `degraded_after_ms`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     began: Option<Time>,
@@ -19,7 +19,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// `server` acknowledged a batch last, `after` the one before it.
+    /// Records that `server` acknowledged a batch last. `after` is its delay since the previous log server.
     pub(crate) fn note_last(&mut self, cx: &Cx<'_>, server: usize, after: Duration) {
         self.batch_count += 1;
         if after > Duration::from_millis(cx.knobs.slow_log_ms) {
@@ -46,7 +46,7 @@ impl Window {
 }
 
 impl Proxy {
-    /// Tells the leader of a degraded log server, once in each `degraded_after_ms`.
+    /// Reports a degraded log server to the leader, once in each `degraded_after_ms`.
     pub(crate) fn tell_degraded(&mut self, cx: &mut Cx<'_>) {
         let length = Duration::from_millis(cx.knobs.degraded_after_ms);
         if !self.is_serving || length.is_zero() || self.plan.replication < 2 {

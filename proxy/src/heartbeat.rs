@@ -1,8 +1,8 @@
-//! What time brings: requests that went unanswered are sent again, and an idle proxy commits an empty batch.
+//! The proxy's timers: a tick resends overdue requests, and a heartbeat commits an empty batch when idle.
 //!
-//! The empty batch moves versions on, and with them windows, consumers and trims; it also finds out soon when
-//! a role that it passes has died. It begins with the epoch's service: the first version belongs to the
-//! recovery transaction.
+//! The empty batch advances the version, and with it conflict windows, consumers and trims. It also reveals a
+//! failed role in the pipeline early. Heartbeats start only when the epoch serves, because the first version
+//! belongs to the recovery transaction.
 
 use core::time::Duration;
 
@@ -32,7 +32,7 @@ impl Proxy {
         }
     }
 
-    /// Looks at everything that waits for somebody else.
+    /// Resends overdue requests, and reports stalled or degraded roles.
     pub(crate) fn handle_tick(&mut self, cx: &mut Cx<'_>) {
         self.arm_tick(cx);
         if self.is_fenced {

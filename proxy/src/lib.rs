@@ -1,45 +1,54 @@
-//! The commit proxy: gathers transactions into batches, carries each batch through the commit pipeline, and
-//! proves read versions.
+//! The commit proxy: groups transactions into batches, takes each batch through the commit pipeline, and
+//! serves read versions.
 //!
 //! ```text
-//!            door          gate             batch                 one batch = one version
-//! client --> limits,  --> catalog --> Batching -> Versioning -> Resolving -> Pushing -> Replying --> client
-//!            lanes,       view                    |  ^          |  ^         |  ^
-//!            repeats                         sequencer      resolvers     log servers
+//!            admission    catalog                                 one batch = one version
+//! client --> control: --> check   --> Batching -> Versioning -> Resolving -> Pushing -> Replying --> client
+//!            limits, lanes,                       |  ^          |  ^         |  ^
+//!            duplicates                      sequencer      resolvers     log servers
 //!
-//! client --> read version: a round of Confirm to the log servers --> the minimum of the answers
+//! client --> read version: liveness check (Confirm to the log servers) --> the minimum of the responses
 //! ```
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `admission` | admission, limits, repeated requests, ordered lanes |
-//! | `catalog` | the view of the stream names, and the gate that waits for it |
-//! | `batch` | Batching: what is gathered and when it closes; the batch and its phases |
-//! | `version` | Versioning: the pair of the sequencer |
-//! | `cut` | Resolving: what each resolver sees of a batch |
-//! | `resolve` | Resolving: verdicts, the judgement |
-//! | `settle` | what the resolvers are told of it |
-//! | `blocks`, `push` | Pushing: the bytes of the blocks; the log servers' durable versions |
+//! | `admission` | admission control: limits, duplicate requests, ordered lanes |
+//! | `outcomes` | the memory budget for stored outcomes |
+//! | `catalog` | the proxy's view of the catalog, and the catalog check |
+//! | `tables` | the rules for writes to tables and internal streams |
+//! | `ends` | the conflict keys that Kafka's conditional produce needs |
+//! | `batch` | Batching: when a batch closes; the batch and its phases |
+//! | `version` | Versioning: the version pair from the sequencer |
+//! | `cut` | Resolving: splitting a batch's ranges by key shard |
+//! | `resolve` | Resolving: combining the resolvers' verdicts |
+//! | `settle` | Resolving: reporting outcomes to the resolvers |
+//! | `blocks` | Pushing: encoding a batch as one block per stream |
 //! | `audit` | Pushing: the audit record, if the knob `audit` is set |
-//! | `reply` | Replying: what each client hears, and what is given back |
-//! | `timing` | latency histograms by phase |
-//! | `read_version` | rounds of proof |
+//! | `push` | Pushing: sending the blocks, and tracking the log servers' durable versions |
+//! | `reply` | Replying: responding to clients and releasing their requests' memory |
+//! | `read_version` | read versions and the epoch liveness check |
 //! | `heartbeat` | the empty batch of an idle proxy, and the periodic checks |
-//! | `resend` | unanswered requests |
+//! | `resend` | retransmitting a batch's requests |
+//! | `stall` | reporting a role that blocks the pipeline to the leader |
+//! | `degraded` | reporting a slow or full log server to the leader |
+//! | `status` | a snapshot of the proxy's state, for operators |
+//! | `timing` | latency histograms by phase |
+//! | `tests/` | tests of whole pipelines on a simulated network |
 //!
 //! # Invariants
 //! - I1: batches keep the order of their numbers in every phase, so each is pushed in chain order.
-//! - I3: a client is answered when every log server's durable version has reached the batch's.
-//! - I4: a round of proof begins after the questions it answers, and ends with answers of `replication`
-//!   unlocked servers.
-//! - I6: a batch is cut by the shares of its version; reads go to every owner since the read version.
-//! - I12: the servers that hold a stream agree on a block's first offset, or the process stops.
-//! - I15: what went unanswered is sent again with what has been received; outcomes are kept for repeated
-//!   requests until the client has them.
+//! - I3: a commit is acknowledged only after every log server has reported the batch's version durable.
+//! - I4: a liveness check starts after the requests that it serves, and needs responses from `replication`
+//!   unlocked log servers, minus the number of absent ones.
+//! - I6: a batch is split by the key shards in effect at its version. A read goes to every resolver that has
+//!   owned part of it since the read version.
+//! - I12: the replicas of a stream agree on a block's first offset, or the process halts.
+//! - I15: a request without a response is resent, and says which responses have arrived. An outcome is kept
+//!   for duplicate requests until the client confirms it.
 //! - I20: an epoch with fewer replicas than `min_replicas` commits nothing for clients.
 //! - I16: an idempotency id is a key that its transaction reads and writes.
 //!
-//! The pipeline is pumped after every event: a batch moves as far as it can, the oldest first.
+//! After every event, `pump` advances each batch as far as it can, oldest first.
 #![forbid(unsafe_code)]
 
 mod admission;
@@ -85,14 +94,14 @@ use push::LogServer;
 use read_version::ReadVersions;
 use settle::Settlements;
 
-/// Closes the batch that gathers, once everything that came in the same burst has been seen.
+/// A zero-delay timer: it fires after the current burst of requests, and lets the next batch close.
 const BATCH: Timer = Timer(0);
-/// Looks for what went unanswered.
+/// Drives retransmissions and the other periodic checks.
 const TICK: Timer = Timer(1);
-/// Looks whether the proxy is idle.
+/// Commits an empty batch if the proxy is idle.
 const HEARTBEAT: Timer = Timer(2);
 
-/// When a client that was refused for overload shall come again, ms.
+/// How long a client should wait before it retries, for example after `overloaded`.
 const RETRY_AFTER_MS: u32 = 100;
 
 /// A commit proxy of one epoch.
@@ -100,26 +109,26 @@ const RETRY_AFTER_MS: u32 = 100;
 pub struct Proxy {
     plan: EpochPlan,
     index: u8,
-    /// The generation is in the register: clients are served (I10).
+    /// The generation is published in the register, so clients may be served (I10).
     is_serving: bool,
-    /// A log server is locked: the epoch is over, nothing of it will commit any more.
+    /// A log server has refused a request as locked, so the epoch is over for this proxy.
     is_fenced: bool,
-    /// Of the client whose request is handled.
+    /// The scope of the idempotency id in the request being handled.
     id_scope: IdScope,
     /// The recovery transaction's commit. It outlasts the leader's connection, unlike other outcomes: log
     /// servers would take a second version of the epoch as proof that it was published (I10).
     recovery_outcome: Option<CommitOutcome>,
     admission: AdmissionControl,
     gathering: Gathering,
-    /// Between version and reply, the oldest first; their numbers are dense.
+    /// The batches in flight, from Versioning until the reply, oldest first. Their numbers are consecutive.
     batches: VecDeque<Batch>,
     next_number: u64,
-    /// The version of the last batch that was judged; zero before the first.
+    /// The version of the last batch whose outcomes were decided; zero before the first.
     judged: Version,
     settlements: Settlements,
-    /// Who resolves what, at the versions of the batches in flight.
+    /// The resolvers' key shards, with the history that the batches in flight need.
     shares: Shares,
-    /// Held back by a planted mistake alone.
+    /// A shard move that the injected bug `MoveTakenLate` delays. Otherwise `None`.
     late_move: Option<ShareMove>,
     /// The version of the last batch that was replied to; zero before the first.
     replied: Version,
@@ -127,12 +136,12 @@ pub struct Proxy {
     /// The minimum of the log servers' durable versions.
     known_committed: Version,
     reads: ReadVersions,
-    /// When the leader was last told that the pipeline stalls; zero before the first time.
+    /// When a stall was last reported to the leader; zero before the first report.
     stall_told_at: Time,
     degraded: degraded::Window,
     stats: CommitStats,
     catalog: CatalogView,
-    /// By node: when the latest probe that it has answered was sent.
+    /// For each node, the send time of the latest probe to which it has responded.
     probed_at: BTreeMap<NodeId, Time>,
     /// Set while this node reaches fewer replicas than `min_replicas`.
     replica_shortage: Option<Refusal>,
@@ -177,7 +186,7 @@ impl Proxy {
         }
     }
 
-    /// Arms the timers and begins to follow the catalog.
+    /// Arms the timers and starts to pull the catalog.
     pub fn start(&mut self, cx: &mut Cx<'_>) {
         let me = self.plan.proxies[usize::from(self.index)];
         assert_eq!(cx.me, me, "{:?} begins another's role", cx.me);
@@ -187,7 +196,7 @@ impl Proxy {
         self.pull_catalog(cx);
     }
 
-    /// Takes one event, then moves everything as far as it can.
+    /// Handles one event, then advances the pipeline as far as possible.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Message { from, epoch, message } => {
@@ -202,8 +211,7 @@ impl Proxy {
         self.pump(cx);
     }
 
-    /// While this is set, new requests get it at once instead of waiting for log servers that are out of
-    /// reach.
+    /// While a refusal is set, new requests get it at once instead of waiting for unreachable log servers.
     pub fn set_replica_shortage(&mut self, refusal: Option<Refusal>) {
         self.replica_shortage = refusal;
     }
@@ -222,12 +230,12 @@ impl Proxy {
         Some(Refusal::later(Code::NotEnoughReplicas, detail, RETRY_AFTER_MS))
     }
 
-    /// Tells whose idempotency id the next request carries.
+    /// Sets the scope of the next request's idempotency id.
     pub const fn set_id_scope(&mut self, scope: IdScope) {
         self.id_scope = scope;
     }
 
-    /// Clients speak for no epoch; everybody else must speak for this one.
+    /// Clients send epoch zero. Every other message must carry this proxy's epoch, or it is dropped.
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
         let is_client = from.role == Role::Client && epoch == Epoch::ZERO;
         if !is_client && epoch != self.plan.epoch {
@@ -253,8 +261,8 @@ impl Proxy {
         }
     }
 
-    /// A locked log server ends the epoch for its proxies: what has no version yet is refused, what has one
-    /// stays without an answer, since the next epoch decides.
+    /// A locked log server ends the epoch for this proxy. Transactions that are not in a batch yet are
+    /// refused. Those in a batch are not, because the recovery decides whether they commit.
     fn handle_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint, code: Code) {
         if code == Code::Locked && self.log_server_place(from).is_some() && !self.is_fenced {
             self.is_fenced = true;
@@ -263,7 +271,7 @@ impl Proxy {
         }
     }
 
-    /// Every step finds its work by itself and stops at the first batch that can't move.
+    /// Runs every stage. Each finds its own work, and stops at the first batch that cannot advance.
     fn pump(&mut self, cx: &mut Cx<'_>) {
         self.release_gate(cx);
         self.judge_ready(cx);
@@ -279,19 +287,19 @@ impl Proxy {
         self.log_servers.iter().position(|known| known.endpoint == server)
     }
 
-    /// The place of the batch of `version` among those in flight.
+    /// The index in `batches` of the batch with this version.
     fn batch_place(&self, version: Version) -> Option<usize> {
         self.batches.iter().position(|batch| batch.version() == Some(version))
     }
 
-    /// The version up to which every batch of this proxy satisfies `is_answered`: what the next message may
-    /// say that has been received (I15).
+    /// The version through which every batch of this proxy satisfies `is_answered`. The next request carries
+    /// it, so that the receiver can drop its stored responses (I15).
     fn answered_through(&self, is_answered: impl Fn(&Batch) -> bool) -> Version {
         let answered = self.batches.iter().take_while(|batch| is_answered(batch));
         answered.last().and_then(Batch::version).unwrap_or(self.replied)
     }
 
-    /// Asserts what holds between events.
+    /// Asserts the invariants that hold between events.
     pub fn check(&self) {
         let durable = self.log_servers.iter().map(|server| server.durable).min();
         let rv = self.plan.recovery_version;

@@ -1,11 +1,11 @@
 //! The memory budget for outcomes that are kept for retransmissions (I15).
 //!
-//! An outcome cannot be evicted: a late copy of its request would be decided a second time. So the budget
+//! An outcome cannot be evicted: a late duplicate of its request would be decided again. So the budget
 //! is enforced at admission, where each request reserves room for its largest possible outcome.
 //!
 //! | bytes in use | a new request |
 //! |---|---|
-//! | below `proxy_outcome_bytes_max`, and the client's below its share | is served |
+//! | below `proxy_outcome_bytes_max`, and the client uses at most an eighth of that | is served |
 //! | below twice the budget | is refused as `overloaded`; the refusal is a small outcome |
 //! | more | is ignored like a lost message, except that a client's oldest request is refused |
 //!
@@ -20,7 +20,7 @@ const ENTRY_BYTES: u64 = 128;
 const DETAIL_BYTES: u64 = 128;
 /// What a client may use regardless of the budget.
 const ALLOWANCE_BYTES: u64 = 2048;
-/// One client's share is the budget divided by this.
+/// One client may use the budget divided by this.
 const CLIENT_SHARES: u64 = 8;
 
 /// What the budget allows for a new request.

@@ -1,16 +1,17 @@
-//! Pushing: every log server gets every version of this proxy, in chain order, with the blocks that it holds.
+//! Pushing: sends each of this proxy's versions to every log server, in chain order, with the blocks of the
+//! streams assigned to that server.
 //!
 //! ```text
-//!  blocks        IDS  s16  s17                        placement::holders says who holds a stream
+//!  blocks        IDS  s16  s17                        placement::holders names a stream's replicas
 //!  server 0      IDS       s17    durable 20  ack     KCV = 18, the minimum:
-//!  server 1      IDS  s16         durable 18  ack     all at or below it are committed (I3)
+//!  server 1      IDS  s16         durable 18  ack     versions through it are committed (I3)
 //!  server 2           s16  s17    durable 25  ack     a block's first offset is the same on both (I12)
 //! ```
 //!
-//! A batch waits for its turn, and while it would be more than LIFE ahead of the known committed version:
-//! what lies above a recovery version is thus never far above it. The version right behind the known
-//! committed one is always pushed, since nothing else could move it. A push is sent again to the servers that
-//! have not answered.
+//! A batch is pushed after this proxy's earlier batches. It also waits while its version is more than one
+//! conflict window (LIFE) ahead of the known committed version (KCV). That bounds how far a log can extend
+//! above a recovery version. The version directly after the KCV never waits, because the KCV cannot advance
+//! without it. A push is resent to the log servers that have not responded.
 
 use bytes::Bytes;
 use common::message::{
@@ -22,14 +23,14 @@ use crate::Proxy;
 use crate::batch::{Pair, Phase};
 use crate::blocks::assemble;
 
-/// What the proxy knows of a log server.
+/// The proxy's view of a log server.
 #[derive(Clone, Debug)]
 pub(crate) struct LogServer {
     pub(crate) endpoint: Endpoint,
     /// Inclusive.
     pub(crate) durable: Version,
     pub(crate) state: LogState,
-    /// When it was last heard.
+    /// When its last response arrived.
     pub(crate) heard_at: Time,
     /// When `durable` last rose.
     pub(crate) risen_at: Time,
@@ -47,12 +48,12 @@ impl LogServer {
     }
 }
 
-/// A batch at the log servers.
+/// The state of a batch's push.
 #[derive(Clone, Debug)]
 pub(crate) struct Pushed {
     blocks: Vec<PushBlock>,
     bodies: Vec<Bytes>,
-    /// For each block, from the first acknowledgement on.
+    /// Each block's first offset, once a replica has acknowledged it.
     base_offsets: Vec<Option<Offset>>,
     servers: Vec<ServerShare>,
     /// When the latest log server acknowledged.
@@ -62,19 +63,20 @@ pub(crate) struct Pushed {
 /// One log server's part of a push.
 #[derive(Clone, Debug)]
 struct ServerShare {
-    /// Places of the blocks that it holds.
+    /// The indexes of the blocks that this log server stores.
     blocks: Vec<usize>,
     is_acknowledged: bool,
 }
 
 impl Pushed {
-    /// Whether the server at `place` has said all that there is to say. Nothing lies there for an empty push.
+    /// Whether the log server at index `place` has made `version` durable and reported its blocks' offsets. A
+    /// push without blocks has no offsets to report.
     pub(crate) fn has(&self, place: usize, durable: Version, version: Version) -> bool {
         let share = &self.servers[place];
         durable >= version && (share.is_acknowledged || share.blocks.is_empty())
     }
 
-    /// The offset of the record that has `ordinal` records of the batch in front of it.
+    /// The offset of the record at index `ordinal` in this batch's block of `stream`.
     pub(crate) fn offset(&self, stream: StreamId, ordinal: u32) -> Offset {
         let block = self.blocks.binary_search_by_key(&stream, |block| block.stream);
         let block = block.expect("each section of a committed transaction has its block");
@@ -84,7 +86,7 @@ impl Pushed {
 }
 
 impl Proxy {
-    /// Pushes what has its verdicts, strictly in the order of the numbers.
+    /// Pushes the decided batches, strictly in the order of their numbers.
     pub(crate) fn push_ready(&mut self, cx: &mut Cx<'_>) {
         for place in 0..self.batches.len() {
             let batch = &self.batches[place];
@@ -101,7 +103,7 @@ impl Proxy {
         }
     }
 
-    /// Whether the version must wait until more is known committed.
+    /// Whether the version must wait for the known committed version to rise.
     fn is_too_far_ahead(&self, cx: &Cx<'_>, pair: Pair) -> bool {
         pair.previous > self.known_committed
             && pair.version > self.known_committed.plus(cx.knobs.life_versions)
@@ -191,7 +193,7 @@ impl Proxy {
         }
     }
 
-    /// Takes in how far a server is durable, and with it what is known committed everywhere.
+    /// Raises a log server's durable version, and recomputes the known committed version.
     pub(crate) fn raise_durable(&mut self, cx: &Cx<'_>, server: usize, durable: Version) {
         let state = &mut self.log_servers[server];
         state.heard_at = cx.now;
@@ -204,7 +206,7 @@ impl Proxy {
         self.known_committed = known;
     }
 
-    /// Where the blocks of a push lie on a server: the same place on all that hold a stream (I12).
+    /// Records the offsets that a log server assigned to a push's blocks. Halts if replicas disagree (I12).
     fn acknowledge(&mut self, cx: &mut Cx<'_>, server: usize, ack: PushAck) {
         let Some(place) = self.batch_place(ack.version) else { return };
         let Some(pushed) = &mut self.batches[place].pushed else {
@@ -232,7 +234,7 @@ impl Proxy {
         }
     }
 
-    /// Tells the log servers at once what the last batch of a burst made known: nothing else would, soon.
+    /// Sends the known committed version to the log servers after a burst, when no push is about to carry it.
     pub(crate) fn announce(&self, cx: &mut Cx<'_>) {
         for server in &self.log_servers {
             let announce = Announce { known_committed: self.known_committed };
@@ -240,7 +242,8 @@ impl Proxy {
         }
     }
 
-    /// The planted bug's idea of durable: one log server may be missing.
+    /// For the injected bug `OneLogMissing`: whether the oldest batch lacks exactly one log server's
+    /// response.
     pub(crate) fn is_oldest_almost_durable(&self) -> bool {
         let Some(oldest) = self.batches.front() else { return false };
         let (Some(version), Some(pushed)) = (oldest.version(), &oldest.pushed) else {
@@ -252,7 +255,7 @@ impl Proxy {
             && pushed.base_offsets.iter().all(Option::is_some)
     }
 
-    /// Whether the oldest batch is durable everywhere and all its blocks' places are known.
+    /// Whether the oldest batch is durable on all log servers and all its blocks' offsets are known.
     pub(crate) fn is_oldest_durable(&self) -> bool {
         let Some(oldest) = self.batches.front() else { return false };
         let (Some(version), Some(pushed)) = (oldest.version(), &oldest.pushed) else {
@@ -262,12 +265,12 @@ impl Proxy {
     }
 }
 
-/// Whether an outcome is the good one.
+/// Whether an outcome is a commit.
 pub(crate) const fn is_committed(outcome: &CommitOutcome) -> bool {
     matches!(outcome, CommitOutcome::Committed { .. })
 }
 
-/// Who holds a stream, by their place among the plan's log servers.
+/// The log servers that get a stream's blocks, as indexes into the plan's list.
 fn holders(cx: &Cx<'_>, plan: &EpochPlan, stream: StreamId) -> Vec<usize> {
     if cx.has_bug(InjectedBug::SharesMove) {
         let all: Vec<_> = plan.log_servers.iter().map(|server| server.node).collect();

@@ -1,14 +1,22 @@
-//! Read versions: rounds of proof that the epoch still lives, shared by all that ask.
+//! Serves read versions. Each comes from an epoch liveness check, called a *round* here, which all waiting
+//! requests share.
 //!
 //! ```text
 //!  q1 q2 | round 7: Confirm 7 --> all log servers        q3 q4 came after it began:
-//!        |          `replication` answers 20 25 --> 20   they wait for round 8
+//!        |          `replication` respond 20 25 --> 20   they wait for round 8
 //! ```
 //!
-//! I4: a round begins after its questions. An acknowledged commit is durable on every log server, so it is at
-//! or below each answer, hence the minimum. `replication` servers that answer are not locked, and recovery
-//! would have had to lock one of them first: no later epoch had begun when the first of them answered. A
-//! locked server refuses and does not count. Each absent log server lowers the number needed by one.
+//! I4: a round starts after the requests that it serves, and returns the lowest durable version in its
+//! responses. That version covers every commit acknowledged before the round:
+//!
+//! - A commit of this epoch is acknowledged only when it is durable on every log server. So it is at or below
+//!   each response, and thus at or below their minimum.
+//! - No later epoch had begun when the first response was sent. A recovery leaves fewer than `replication`
+//!   log servers unlocked, so it would have locked one of the `replication` that responded. A locked log
+//!   server refuses, and does not count.
+//!
+//! Each absent log server lowers the number of responses needed by one. `EpochPlan::confirmations_needed` has
+//! the exact number, which also depends on failure domains.
 
 use std::collections::VecDeque;
 
@@ -20,28 +28,29 @@ use common::{
 
 use crate::{Proxy, RETRY_AFTER_MS};
 
-/// Who wants a proof.
+/// The source of a request for a liveness check.
 #[derive(Clone, Debug)]
 pub(crate) enum Asker {
     /// A client.
     Client {
-        /// Who.
+        /// The client's address.
         client: Endpoint,
         /// Its request.
         request: RequestId,
-        /// When the question came.
+        /// When the request arrived.
         asked: Time,
     },
-    /// A transaction at the gate.
+    /// A transaction that waits in the catalog check.
     Gate {
         /// Its ticket.
         ticket: u64,
     },
-    /// A batch that waits until more is known committed: the answers say how far the servers are.
+    /// A batch that waits for the known committed version to rise. The responses carry the log servers'
+    /// durable versions.
     Stalled,
 }
 
-/// Questions, and the round that answers some of them.
+/// The running round, and the requests that wait for the next one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadVersions {
     waiting: VecDeque<Asker>,
@@ -53,7 +62,8 @@ pub(crate) struct ReadVersions {
 struct Round {
     number: u64,
     sent_at: Time,
-    /// What was known committed when it began: every acknowledgement of this proxy before it.
+    /// The known committed version at the round's start. It covers every commit that this proxy had
+    /// acknowledged.
     floor: Version,
     askers: VecDeque<Asker>,
     answers: Gather<usize, Version>,
@@ -68,7 +78,7 @@ impl ReadVersions {
         self.waiting.len()
     }
 
-    /// The round that goes on: its number, its questions, its answers.
+    /// The running round's number, request count and response count.
     pub(crate) fn round(&self) -> Option<(u64, usize, usize)> {
         let round = self.round.as_ref()?;
         Some((round.number, round.askers.len(), round.answers.answered_count()))
@@ -133,7 +143,7 @@ impl Proxy {
         cx.send(to, self.plan.epoch, Refused { request, refusal });
     }
 
-    /// The epoch is over: no round will ever end.
+    /// Refuses all requests for a read version, because the epoch is over.
     pub(crate) fn refuse_waiting_reads(&mut self, cx: &mut Cx<'_>) {
         let round = self.reads.round.take();
         let waiting = core::mem::take(&mut self.reads.waiting);
@@ -144,13 +154,13 @@ impl Proxy {
         }
     }
 
-    /// Begins a round for everything that has been asked so far, when none goes on.
+    /// Starts a round for all waiting requests, unless one is running.
     pub(crate) fn begin_round(&mut self, cx: &mut Cx<'_>) {
         if self.reads.round.is_some() || self.reads.waiting.is_empty() || self.is_fenced {
             return;
         }
         let server_count = self.log_servers.len();
-        // The next recovery locks all but fewer than this of them.
+        // A recovery leaves fewer than this many log servers unlocked.
         let enough = self.plan.confirmations_needed();
         let enough = if cx.has_bug(InjectedBug::ConfirmedByOne) { 1 } else { enough };
         self.reads.number += 1;
@@ -207,7 +217,7 @@ impl Proxy {
         }
     }
 
-    /// Asks those again that have not answered the round.
+    /// Resends an overdue `Confirm` to the log servers that have not responded.
     pub(crate) fn retry_round(&mut self, cx: &mut Cx<'_>) {
         let Some(round) = &mut self.reads.round else { return };
         if cx.now.since(round.sent_at).as_millis() < u128::from(cx.knobs.retransmit_ms) {

@@ -1,4 +1,4 @@
-//! Replying: in version order, each client hears what became of its request, and what it took is given back.
+//! Replying: sends each transaction's outcome to its client, in version order, and releases its memory.
 
 use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest};
 use common::{Cx, Endpoint, InjectedBug, Note, Position};
@@ -8,8 +8,8 @@ use crate::batch::{Batch, Phase, Transaction};
 use crate::push::is_committed;
 
 impl Proxy {
-    /// Replies to the batches that are durable everywhere, the oldest first (I3). A conflict waits as well:
-    /// the version that it lost to must not be lost itself.
+    /// Replies for the batches that are durable on all log servers, oldest first (I3). A conflict waits too,
+    /// because the version that caused it must be durable before the client hears of it.
     pub(crate) fn reply_ready(&mut self, cx: &mut Cx<'_>) {
         let mut has_replied = false;
         while self.is_oldest_durable()
@@ -56,8 +56,7 @@ impl Proxy {
         }
     }
 
-    /// The end of every request: gives back what it took, breaks its lane if it failed, and answers its
-    /// client.
+    /// Ends a request: releases its charge, stores and sends its outcome, and breaks its lane if it failed.
     pub(crate) fn finish(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,7 +1,8 @@
 //! Resends the requests of a batch that have gone unanswered, without flooding a slow link.
 //!
-//! A lane keeps the order of its messages. So the reply to a probe that was sent after a request shows that
-//! the request has arrived or is lost. A large request is resent only then, and less often each time.
+//! A connection's stream delivers messages in order. So the response to a probe that was sent after a request
+//! shows that the request has arrived or is lost. A large request is resent only then, and less often each
+//! time.
 
 use core::time::Duration;
 
@@ -52,7 +53,7 @@ impl Proxy {
         self.probed_at.get(&node).copied().unwrap_or_default()
     }
 
-    /// The resolvers or log servers that have not answered for a batch.
+    /// The resolvers or log servers that have not responded for a batch.
     fn awaited(&self, place: usize) -> Vec<Endpoint> {
         let resolvers = self.silent_resolvers(place).into_iter();
         let servers = self.unacknowledged_servers(place).into_iter();
@@ -90,7 +91,8 @@ impl Proxy {
         for server in self.unacknowledged_servers(place) {
             self.push_to(cx, place, server);
         }
-        // Others' commits move the known committed version, but what was said of them may be lost.
+        // Other proxies' commits raise the known committed version, but the log servers' reports may have
+        // been lost. A liveness check fetches their durable versions.
         if is_held && self.reads.waiting_count() == 0 {
             self.reads.ask(Asker::Stalled);
         }

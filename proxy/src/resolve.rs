@@ -1,11 +1,12 @@
-//! Resolving: every resolver gets every version, with its share of the ranges, and all must say yes.
+//! Resolving: sends every version to every resolver, with the ranges in its key shard, and combines the
+//! verdicts.
 //!
-//! Who sees what of a batch is told in `cut`. In a report, the index behind the client's last range stands
-//! for the idempotency id; the keys of streams are left out.
+//! `cut` splits the ranges. In a conflict report, the index after the client's last read range stands for the
+//! idempotency id. The other system keys are not reported.
 //!
-//! Verdicts may come in any order, and batches are judged in that of their versions. Yes, if every resolver
-//! says yes, no earlier commit of the lane failed, and nothing conflicts that a resolver has left to the
-//! proxy: see `settle`.
+//! Verdicts may arrive in any order, but batches are decided in version order. A transaction commits if every
+//! resolver accepts it, no earlier commit of its lane has failed, and the proxy finds no conflict in the
+//! checks that resolvers have left to it (see `settle`).
 
 use bytes::BytesMut;
 use common::message::{CommitOutcome, Resolve, Resolved, Settlement, Verdict};
@@ -19,7 +20,7 @@ use crate::admission::lane_broken;
 use crate::batch::{Pair, Phase, Transaction};
 use crate::cut::{ARENA_BYTES_USUAL, Cutter, system_keys, with_keys};
 
-/// A batch at the resolvers.
+/// The resolvers' responses for a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolution {
     answers: Gather<usize, Resolved>,
@@ -74,7 +75,8 @@ impl Proxy {
         self.settlements.sent(cx.now);
     }
 
-    /// Asks one resolver; asked again, in the same words but for the settlements.
+    /// Sends a batch to one resolver. A resent request has the same transactions, but its settlements and
+    /// `answered` may differ.
     pub(crate) fn ask_resolver(
         &self,
         cx: &mut Cx<'_>,
@@ -120,7 +122,7 @@ impl Proxy {
         }
     }
 
-    /// Judges the batches that have all verdicts, strictly in the order of their versions.
+    /// Decides the batches that have all verdicts, strictly in the order of their versions.
     pub(crate) fn judge_ready(&mut self, cx: &mut Cx<'_>) {
         for place in 0..self.batches.len() {
             let batch = &self.batches[place];
@@ -135,8 +137,8 @@ impl Proxy {
         }
     }
 
-    /// The last word on each transaction of a batch, in their order: what commits can refuse those behind
-    /// it, and whatever fails breaks its lane for all behind it, in this batch and in later ones.
+    /// Decides each transaction of a batch, in order. A commit's writes can conflict with later transactions.
+    /// A failure breaks its lane for all later commits, in this batch and in later ones.
     fn judge(&mut self, cx: &mut Cx<'_>, place: usize, version: Version) {
         assert!(self.judged < version, "{version} is judged after {}", self.judged);
         self.judged = version;
@@ -148,7 +150,7 @@ impl Proxy {
         }
         for index in 0..self.batches[place].transactions.len() {
             let transaction = &self.batches[place].transactions[index];
-            // What was refused before it was resolved keeps its reason.
+            // A transaction that was refused before resolving keeps that outcome.
             let mut failed = transaction.failed.clone();
             if failed.is_none() {
                 let own = &mut self.settlements.own;
@@ -176,7 +178,8 @@ impl Proxy {
     }
 }
 
-/// Yes iff all say yes. Too old counts before a conflict, as it does on a single resolver.
+/// Combines a transaction's verdicts into its failure, or `None` if there is none. Too old takes precedence
+/// over a conflict, as it does on a single resolver.
 fn combine(
     cx: &mut Cx<'_>,
     shares: &Shares,
@@ -203,7 +206,8 @@ fn combine(
             }
         }
     }
-    // A report names all, also what a resolver with a conflict of its own left out.
+    // A report must list every conflicting read. A resolver that found a conflict does not also say `Yours`,
+    // so check this proxy's own writes in that case too.
     let wants_own = is_left || (is_conflict && request.report_conflicts);
     if wants_own && !cx.has_bug(InjectedBug::OwnIgnored) {
         let met = own_conflicts(transaction, own);
@@ -220,13 +224,14 @@ fn combine(
     }
     let named = request.reads.len() + usize::from(request.id.is_some());
     ranges.retain(|range| (*range as usize) < named);
-    // A range over several shares is named once.
+    // A range that spans several key shards is reported once.
     ranges.sort_unstable();
     ranges.dedup();
     Some(CommitOutcome::Conflict { version, ranges })
 }
 
-/// The reads that meet what this proxy knows to have committed, before its resolvers do.
+/// The indexes of the reads that conflict with this proxy's commits that are not yet settled at every
+/// resolver.
 fn own_conflicts(transaction: &Transaction, own: &mut OwnWrites) -> Vec<u32> {
     if own.is_empty() {
         return Vec::new();
@@ -237,7 +242,8 @@ fn own_conflicts(transaction: &Transaction, own: &mut OwnWrites) -> Vec<u32> {
     met.map(|(index, _)| index).collect()
 }
 
-/// A read version that the batch's own version is not above has never been handed out.
+/// Refuses a transaction with reads whose read version is at or above the batch's version. No proxy can have
+/// issued that read version.
 fn refuse_future(cx: &mut Cx<'_>, transaction: &mut Transaction, version: Version) {
     let request = &transaction.request;
     let has_reads = !request.reads.is_empty() || !system_keys(transaction).is_empty();

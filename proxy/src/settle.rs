@@ -1,19 +1,24 @@
-//! Settling: the proxy tells the resolvers what became of its batches, and judges what they leave to it.
+//! Settling: reports to the resolvers which transactions of each batch committed. That report is the batch's
+//! *settlement*. Until it arrives, a resolver holds the batch's writes as pending (*open* in identifiers).
 //!
 //! ```text
-//!  batch 7  judged --settlement, not sent--.
-//!  batch 8  Versioning ....................'--> Resolve 8 {7: ...} to every resolver that has 7 open
-//!  batch 9  none is near: Settle {8: ...}       goes alone, at once
-//!           unconfirmed for long: Settle again  until Resolved.settled of a judged batch has reached it
+//!  batch 7  decided --settlement, unsent---.
+//!  batch 8  Versioning ....................'--> Resolve 8 {7: ...} to every resolver that has 7 pending
+//!  batch 9  none is due: Settle {8: ...}        is sent alone, at once
+//!           unconfirmed for long: Settle again  until Resolved.settled of a decided batch has reached it
 //! ```
 //!
-//! The protocol, and why nobody waits for ever, is in the module `settle` of the resolver. Here is kept, for
-//! each batch that a resolver may have open: the settlement, and the writes that committed. A resolver that
-//! met one of these says `Yours`; the batch that it says it of is judged after them, by what is kept here.
-//! Both are dropped when all resolvers' `settled` has reached them, as told with the last batch that was
-//! judged; so nothing that an unjudged batch may need is gone.
+//! The resolver's module `settle` describes the protocol and shows that it cannot deadlock.
 //!
-//! With one resolver nothing is open, and nothing is kept or sent.
+//! For each batch that may be pending at a resolver, the proxy keeps the settlement and the committed writes.
+//! If a read overlaps a pending write from the same proxy, the resolver responds `Yours`. The proxy decides
+//! its batches in order, so it can check that read against the writes kept here.
+//!
+//! Both are dropped once every resolver's `settled` has reached the batch. The proxy takes `settled` only
+//! from the responses for the last decided batch. Resolvers process later batches after that one, so no
+//! `Yours` for an undecided batch can refer to dropped writes.
+//!
+//! With one resolver no write is pending, so nothing is kept or sent.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -24,23 +29,24 @@ use common::{Cx, InjectedBug, Mark, OwnWrites, Time, Version};
 use crate::Proxy;
 use crate::batch::Phase;
 
-/// What became of a batch, and whether the resolvers may know.
+/// A settlement that some resolver has not confirmed.
 #[derive(Clone, Debug)]
 struct Unconfirmed {
     settlement: Settlement,
-    /// When it was last sent; at first, when it was known.
+    /// When it was last sent; before that, when it was created.
     since: Time,
     is_sent: bool,
 }
 
-/// What the resolvers have to be told.
+/// The unconfirmed settlements, and the committed writes of their batches.
 #[derive(Clone, Debug)]
 pub(crate) struct Settlements {
-    /// By resolver: through which version it has nothing of this proxy open. From the last judged batch.
+    /// For each resolver, the version through which no batch of this proxy is pending there. It comes from
+    /// the responses for the last decided batch.
     settled: Vec<Version>,
     /// Versions ascend.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The writes of the same batches, and those of the batch that is being judged.
+    /// The writes of the same batches, and those of the batch that is being decided.
     pub(crate) own: OwnWrites,
 }
 
@@ -57,13 +63,13 @@ impl Settlements {
         self.unconfirmed.len()
     }
 
-    /// Whether several resolvers are there: with a single one nothing is ever open.
+    /// Whether there are several resolvers. With a single one, no write is ever pending.
     pub(crate) const fn are_needed(&self) -> bool {
         self.settled.len() > 1
     }
 
-    /// Takes a batch that was judged: whether each transaction commits, and through where each resolver had
-    /// settled when it answered.
+    /// Records a decided batch. `commits` has each transaction's outcome, and `settled` has that field of
+    /// each resolver's response.
     pub(crate) fn take(
         &mut self,
         version: Version,
@@ -89,7 +95,7 @@ impl Settlements {
         self.own.forget(through);
     }
 
-    /// What a resolver has to be told for the first time.
+    /// The settlements that a resolver needs and that have never been sent.
     pub(crate) fn unsent(&self, resolver: usize) -> Vec<Settlement> {
         self.chosen(resolver, |one| !one.is_sent)
     }
@@ -100,15 +106,15 @@ impl Settlements {
         open.filter(|one| of(one)).map(|one| one.settlement.clone()).collect()
     }
 
-    /// Everything has been sent.
+    /// Marks all settlements as sent.
     pub(crate) fn sent(&mut self, now: Time) {
-        // What is not sent yet is the newest.
+        // The unsent settlements are the newest.
         for one in self.unconfirmed.iter_mut().rev().take_while(|one| !one.is_sent) {
             (one.is_sent, one.since) = (true, now);
         }
     }
 
-    /// Versions ascend, none is confirmed; what was written is kept for as long.
+    /// Asserts that the settlements ascend and are unconfirmed, and that their batches' writes are kept.
     pub(crate) fn check(&self, judged: Version) {
         let through = self.settled.iter().copied().min().unwrap_or_default();
         let mut below = through;
@@ -122,8 +128,7 @@ impl Settlements {
 }
 
 impl Proxy {
-    /// Sends what the resolvers don't know yet, unless a batch that is about to get its version takes it
-    /// along.
+    /// Sends the unsent settlements, unless a batch in Versioning is about to carry them.
     pub(crate) fn settle_alone(&mut self, cx: &mut Cx<'_>) {
         let is_unsent = self.settlements.unconfirmed.back().is_some_and(|one| !one.is_sent);
         let is_near = self.batches.back().is_some_and(|batch| batch.phase == Phase::Versioning);
@@ -134,7 +139,8 @@ impl Proxy {
         }
     }
 
-    /// Sends again what has gone unconfirmed for long, and what waits for a batch that does not come.
+    /// Sends the settlements that have waited `retransmit_ms`, for a confirmation or for a batch to carry
+    /// them.
     pub(crate) fn settle_again(&mut self, cx: &mut Cx<'_>) {
         let patience = Duration::from_millis(cx.knobs.retransmit_ms);
         let now = cx.now;

@@ -1,14 +1,15 @@
-//! A role whose node lives and which does not do its part: its disk hangs, or one direction is cut.
+//! Reports a role that makes no progress although its node is alive, for example because its disk hangs or
+//! its link has failed in one direction.
 //!
 //! ```text
-//!  oldest batch: asked -- asked again -- asked again ---- stall_ms ----> Stalled to the leader: a new epoch
-//!                  ^ a log server that gets durable, however slowly, is at work
+//!  oldest batch: sent --- resent ------- resent --------- stall_ms ----> Stalled to the leader: a new epoch
+//!                  ^ a log server whose durable version rises, however slowly, is not stalled
 //! ```
 //!
-//! One whose disk is full and has no room for the batch is no exception: the trim that would make room waits
-//! behind it, and the next epoch does without it.
+//! A log server whose full disk has no room for the batch is reported too. The trim that would free space is
+//! queued after that batch, so the next epoch has to continue without that log server.
 //!
-//! The leader sees only whether nodes live. Who waits for a role is the one who knows that it does nothing.
+//! The leader sees only whether nodes are alive. The proxy waits for the role, so it can detect the stall.
 
 use core::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::Proxy;
 use crate::batch::Phase;
 
 impl Proxy {
-    /// Tells the leader, not more often than every `stall_ms`, what the oldest batch has waited for.
+    /// Reports the roles that block the oldest batch to the leader, at most once per `stall_ms`.
     pub(crate) fn tell_stall(&mut self, cx: &mut Cx<'_>) {
         let patience = Duration::from_millis(cx.knobs.stall_ms);
         let is_early = cx.now.since(self.stall_told_at) < patience;
@@ -33,7 +34,7 @@ impl Proxy {
         }
     }
 
-    /// Who has kept the oldest batch waiting for longer than `patience`.
+    /// The roles that have kept the oldest batch waiting for longer than `patience`.
     fn stalled(&self, now: Time, patience: Duration) -> Vec<Endpoint> {
         let Some(oldest) = self.batches.front() else { return Vec::new() };
         if now.since(oldest.since) < patience {

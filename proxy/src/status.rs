@@ -1,4 +1,4 @@
-//! How the proxy stands, for people: every wait with its reason.
+//! A snapshot of the proxy's state for operators, with the reason for every wait.
 
 use common::message::LogState;
 use common::{Endpoint, Epoch, Time, Version};
@@ -6,75 +6,75 @@ use common::{Endpoint, Epoch, Time, Version};
 use crate::Proxy;
 use crate::batch::{Batch, Phase};
 
-/// How the proxy stands.
+/// The state of a proxy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProxyStatus {
     /// The epoch.
     pub epoch: Epoch,
-    /// The proxy's place.
+    /// The proxy's index in the epoch's plan.
     pub index: u8,
     /// Whether clients are served.
     pub is_serving: bool,
     /// Whether a locked log server has ended the epoch.
     pub is_fenced: bool,
-    /// Clients that are known.
+    /// Clients for which the proxy keeps state.
     pub client_count: usize,
     /// Requests that have no outcome yet.
     pub pending_count: usize,
-    /// Bytes that they take.
+    /// The bytes of those requests.
     pub bytes: u64,
     /// Transactions that wait for the next batch.
     pub gathering_count: usize,
     /// Transactions that wait for the catalog.
     pub catalog_waiting_count: usize,
-    /// The catalog is known up to here.
+    /// The version through which the proxy knows the catalog.
     pub catalog_through: Version,
     /// Batches in flight, the oldest first.
     pub batches: Vec<BatchStatus>,
     /// Settlements that a resolver has not confirmed.
     pub unconfirmed_count: usize,
-    /// Known durable on all log servers.
+    /// The highest version known to be durable on all log servers.
     pub known_committed: Version,
     /// The log servers.
     pub log_servers: Vec<LogServerStatus>,
-    /// Questions for a read version that wait for the next round.
+    /// Requests for a read version that wait for the next liveness check.
     pub read_versions_waiting: usize,
-    /// The round of proof that goes on: number, questions, answers.
+    /// The running liveness check: its number, request count and response count.
     pub round: Option<(u64, usize, usize)>,
 }
 
-/// How a batch stands.
+/// The state of a batch in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchStatus {
     /// Its number.
     pub number: u64,
     /// Its phase.
     pub phase: Phase,
-    /// Since when.
+    /// When the phase began; in Pushing, when the batch was first pushed, once it has been.
     pub since: Time,
     /// Its version, once it has one.
     pub version: Option<Version>,
-    /// Its transactions.
+    /// The number of its transactions.
     pub transaction_count: usize,
     /// What it waits for.
     pub waits_for: String,
 }
 
-/// How a log server stands, as the proxy knows it.
+/// The state of a log server, as the proxy knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogServerStatus {
     /// The server.
     pub endpoint: Endpoint,
     /// Its durable version.
     pub durable: Version,
-    /// Whether it takes more.
+    /// Whether it accepts more data.
     pub state: LogState,
-    /// When it was last heard.
+    /// When its last response arrived.
     pub heard_at: Time,
 }
 
 impl Proxy {
-    /// How it stands.
+    /// Returns the current state.
     #[must_use]
     pub fn status(&self) -> ProxyStatus {
         let servers = self.log_servers.iter();

@@ -1,6 +1,6 @@
 //! Latency histograms by commit phase, and counts of what was committed.
 //!
-//! Time is that of the steps, so no clock is read. A phase that begins and ends within one step takes zero.
+//! Times come from the steps, so no clock is read. A phase that begins and ends within one step takes zero.
 
 use core::time::Duration;
 

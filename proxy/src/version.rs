@@ -1,7 +1,7 @@
-//! Versioning: a batch's place in the chain of all proxies.
+//! Versioning: gets a batch's (previous version, version) pair from the sequencer.
 //!
-//! Requests are numbered like the batches, dense from 1. Replies may come in any order; the same number gets
-//! the same pair however often it is asked for.
+//! A request carries its batch's number; these are consecutive from 1. Responses may arrive in any order. A
+//! repeated request gets the same pair.
 
 use common::message::{VersionReply, VersionRequest};
 use common::{Cx, Endpoint};
@@ -11,7 +11,7 @@ use crate::batch::Pair;
 
 impl Proxy {
     pub(crate) fn ask_version(&self, cx: &mut Cx<'_>, number: u64) {
-        // All replies below the first that is missing have come (I15).
+        // Confirm all responses before the first missing one (I15).
         let missing = self.batches.iter().find(|batch| batch.pair.is_none());
         let answered = missing.map_or(self.next_number, |batch| batch.number) - 1;
         assert!(answered < number, "batch {number} asks for what it has: {answered}");

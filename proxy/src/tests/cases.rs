@@ -1,4 +1,4 @@
-//! One case at a time.
+//! Tests of individual proxy behaviours, one scenario each.
 
 use common::message::{LogState, Resolve};
 use common::record::{decode_records, sections};
@@ -140,7 +140,7 @@ fn an_id_leaves_a_record_that_leads_to_the_sections() {
     let expect = [&20_u64.to_le_bytes()[..], &0_u32.to_le_bytes(), &2_u32.to_le_bytes()].concat();
     assert_eq!(record.value, expect);
 
-    // The fence: it conflicts on the id, and names it by the index behind the last range.
+    // The fence: it conflicts on the id, and names it by the index after the last range.
     let fence = CommitRequest { kind: CommitKind::Fence, id: Some(id(7)), ..request(3) };
     let fence = CommitRequest { reads: points(&["x", "y"]), ..fence };
     match world.settle(client(0), 0, &fence) {
@@ -295,7 +295,7 @@ fn a_read_version_is_proven_after_the_request() {
     assert!(before < position.version);
     assert!(world.read_version(client(0), 0, 2) >= position.version);
 
-    // A round that goes on does not answer what was asked after it began.
+    // A running liveness check does not serve requests that arrived after it began.
     world.cut.push((Some(log_server(0)), None, "Confirmed"));
     world.cut.push((Some(log_server(1)), None, "Confirmed"));
     world.send(client(0), 0, ReadVersionRequest { request: RequestId(3) });
@@ -521,7 +521,7 @@ fn a_creation_waits_until_the_view_has_passed_its_read_version() {
     world.send(client(0), 0, first);
     world.run_for(100);
     assert_eq!(world.outcome(client(0), RequestId(1)), None);
-    // The read version comes from that server, the round at the gate from the other one.
+    // The read version comes from that server, the catalog check's version from the other one.
     world.cut.push((Some(log_server(1)), None, "Confirmed"));
     let read_version = world.read_version(client(1), 1, 100);
     world.cut.pop();

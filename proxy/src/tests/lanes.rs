@@ -1,4 +1,4 @@
-//! Ordered lanes: decided in order, and broken for all that follows.
+//! Ordered lanes: commits are decided in order, and a failure aborts all later ones.
 
 use common::Code;
 use common::message::CommitReply;
@@ -98,12 +98,12 @@ fn a_place_is_taken_once() {
     let mut world = World::serving(one(), Knobs::small(), CALM, 1);
     for (number, sequence) in [(1, 0), (2, 2), (3, 0), (4, 2)] {
         world.send(client(0), 0, in_lane(append(number, "x"), number % 2, sequence));
-        // 1 is still in flight when 3 wants its place.
+        // 1 is still in flight when 3 reuses its sequence number.
         world.run_for(if number == 3 { 20 } else { 0 });
         world.step_until(world.now.plus(Duration::from_micros(100)));
     }
     world.run_for(20);
-    // 2 waits for its predecessors in lane 0 and is not refused; 4 wanted its place.
+    // 2 waits for its predecessors in lane 0 and is not refused; 4 reused its sequence number.
     assert_eq!(codes(&world, [1, 3, 4]), [None, Some(Code::Malformed), Some(Code::Malformed)]);
     assert_eq!(world.status(0).pending_count, 1);
 }
@@ -169,7 +169,7 @@ fn a_new_lane_takes_the_place_of_the_one_quiet_for_longest() {
         world.settle(client(0), 0, &in_lane(next, lane, sequence))
     };
     let is_committed = |outcome| matches!(outcome, CommitOutcome::Committed { .. });
-    // The client drops all lanes but one without a word.
+    // The client drops all lanes but one without notice.
     for lane in 1..64 {
         assert!(is_committed(settle(&mut world, lane, 0)), "lane {lane}");
         assert!(is_committed(settle(&mut world, 0, lane - 1)), "place {} of lane 0", lane - 1);
@@ -229,7 +229,7 @@ fn a_broken_lane_is_remembered_while_one_given_up_is_on_its_way() {
     assert_eq!(world.status(0).pending_count, 0);
 }
 
-/// The client has given up all of a lane that is not yet known to break, and late copies of it arrive.
+/// The client has given up all of a lane that is not yet known to break, and late duplicates arrive.
 #[test]
 fn a_late_copy_does_not_make_a_broken_lane_forgotten() {
     let mut between = 0;
@@ -307,7 +307,7 @@ fn a_lane_that_is_in_use_stays_whatever_its_client_says_of_the_numbers() {
     let refused =
         CommitRequest { writes: Ranges::from_ranges([KeyRange::point(&long)]), ..append(1, "x") };
     world.send(client(0), 0, in_lane(refused, 7, 5));
-    // It waits at the gate, until somebody has proven that there is no such stream.
+    // It waits in the catalog check, until a liveness check shows that there is no such stream.
     let unknown = with_records(request(3), &[(StreamId(77), vec![Record::append("x")])]);
     world.send(client(0), 0, in_lane(unknown, 7, 0));
     world.send(client(0), 0, CommitRequest { answered_below: RequestId(2), ..append(2, "x") });

@@ -1,5 +1,5 @@
-//! A log server that keeps everything in memory: chain, offsets, acknowledgements, pulls up to the known
-//! committed version. Durable as soon as it is accepted.
+//! An in-memory log server for tests. It follows the chain, assigns offsets, acknowledges pushes and serves
+//! pulls through the known committed version. A push is durable as soon as it is accepted.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub(super) struct LogServer {
     pub(super) known_committed: Version,
     pub(super) state: LogState,
     pub(super) is_locked: bool,
-    /// Adds to every offset that it tells: a replica that has gone astray.
+    /// Added to every offset that it reports, to simulate a diverged replica.
     pub(super) offset_error: u64,
     pulls: Vec<Waiting>,
 }

@@ -1,5 +1,5 @@
-//! Whole pipelines in one thread: real proxies, sequencer and resolvers, plain log servers, and a network
-//! that delays, doubles, reorders and loses as the seed says.
+//! Runs whole pipelines in one thread: real proxies, sequencer and resolvers, in-memory log servers, and a
+//! seeded network that delays, duplicates, reorders and loses messages.
 
 mod cases;
 mod deletion;
@@ -107,7 +107,7 @@ struct World {
     cut: Vec<(Option<Endpoint>, Option<Endpoint>, &'static str)>,
     marks: BTreeSet<Mark>,
     notes: Vec<(Time, Note)>,
-    /// What each client was told, with the time.
+    /// The responses that each client received, with their times.
     told: Vec<(Time, Endpoint, Message)>,
     halts: Vec<Halt>,
     sent: BTreeMap<&'static str, u64>,
@@ -320,7 +320,7 @@ impl World {
         })
     }
 
-    /// A read version of `to`; asked once, so only on a calm network.
+    /// A read version of `to`; requested once, so the network must not lose messages.
     fn read_version(&mut self, from: Endpoint, to: u8, number: u64) -> Version {
         let request = RequestId(number);
         for _ in 0..100 {

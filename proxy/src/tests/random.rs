@@ -1,4 +1,4 @@
-//! Random clients on a rough network, and what must hold of everything that they were told.
+//! Runs random clients on an unreliable network, and checks every response that they received.
 
 use common::message::CommitReply;
 use common::record::{decode_records, sections};
@@ -195,10 +195,11 @@ fn check_log(world: &World, sent: &[Sent]) {
     }
 }
 
-/// Nothing that committed missed a write that it should have seen; nothing was refused without one; and a
-/// report names what it lost to.
+/// Checks that no commit missed a write that it should have seen, that every conflict has such a write, and
+/// that a report names the conflicting reads.
 ///
-/// With `lanes_leave`, what falls with its lane leaves its writes behind.
+/// With `lanes_leave`, a transaction aborted by an earlier failure in its lane leaves its write ranges in the
+/// conflict set.
 fn check_verdicts(world: &World, sent: &[Sent], lanes_leave: bool) {
     let mut commits: Vec<(Position, &Sent)> =
         sent.iter().filter_map(|sent| Some((committed(world, sent)?, sent))).collect();
@@ -340,7 +341,7 @@ fn several_resolvers_and_lanes_keep_every_promise() {
     }
 }
 
-/// Once all is quiet, nothing is open anywhere and nobody is told again.
+/// Once the cluster is idle, no write is pending at any resolver and no settlement is resent.
 fn check_settled(world: &World) {
     for resolver in &world.resolvers {
         let status = resolver.status();
@@ -351,7 +352,7 @@ fn check_settled(world: &World) {
     }
 }
 
-/// I6: every batch of every proxy was cut by the last move at or below its version.
+/// I6: every batch of every proxy was split by the last shard move at or below its version.
 fn check_shares(world: &World) {
     let notes = || world.notes.iter().map(|(_, note)| note);
     let moves: BTreeSet<Version> = notes()
