@@ -1,4 +1,4 @@
-//! Instructions a transaction, counted by valgrind: the same on a busy machine as on a quiet one.
+//! Counts instructions per transaction with valgrind, so the result does not depend on the machine's load.
 //!
 //! ```text
 //! cargo bench -p resolver --bench instructions [-- NAME ...]

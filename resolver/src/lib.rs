@@ -1,4 +1,4 @@
-//! The resolver: decides which transactions of a batch conflict with what was written since they read.
+//! The resolver: finds the transactions of a batch whose reads overlap a write after their read version.
 #![forbid(unsafe_code)]
 
 pub mod conflict;

@@ -1,17 +1,18 @@
-//! A batch laid out flat, and the order of its keys.
+//! Flattens a batch into arrays, and sorts its keys.
 //!
 //! ```text
 //! transactions   | T0: reads 0..3, writes 8..10 | T1: reads 3..8, writes 10.. | ...
 //! accesses       | point k | range 0 | point m | ...    all reads, then the writes
 //! ranges         | 0: [b, e) | 1: [c, d) | ...
 //!
-//! places         r0(    w1(    k     w1)    r0)             all ends of ranges in key order, and the written
+//! positions      r0(    w1(    k     w1)    r0)             all ends of ranges in key order, and the written
 //!                0      1      2      3      4              points if a range is read
 //! ```
 //!
-//! A written range fills the places from its begin up to its end, a written point fills its own. A range that
-//! is read meets them iff one of the places from its begin up to its end is filled. At equal keys the order
-//! is read's end, write's end, write's begin, read's begin, written point: so neighbours don't meet.
+//! A written range fills the positions from its begin up to its end, and a written point fills its own
+//! position. A read range overlaps a write iff a position from its begin up to its end is filled. Equal keys
+//! are ordered as read's end, write's end, write's begin, read's begin, written point, so adjacent ranges do
+//! not overlap.
 
 use common::{RangeEnd, Ranges};
 
@@ -23,7 +24,7 @@ use super::scratch::emptied;
 use super::sort::{self, sort};
 use super::window::Seq;
 
-/// What an access is if it is no general range.
+/// Values of `Access::link` for an access that is not a general range.
 const POINT: u32 = u32::MAX;
 const NOTHING: u32 = u32::MAX - 1;
 
@@ -32,11 +33,11 @@ const NOTHING: u32 = u32::MAX - 1;
 pub(super) struct Access<'a> {
     pub(super) key: &'a [u8],
     pub(super) hash: u64,
-    /// Of a point, once [`Layout::add_heads`].
+    /// The head of a point, set by [`Layout::add_heads`].
     pub(super) head: Head,
-    /// [`POINT`], [`NOTHING`] or a range.
+    /// [`POINT`], [`NOTHING`] or an index in `Layout::ranges`.
     link: u32,
-    /// A written point: its place among the sorted keys, if it has one.
+    /// For a written point, its position among the sorted keys, if it has one.
     pub(super) at: u32,
     /// It committed, and was the first of its batch to write that point.
     pub(super) is_written: bool,
@@ -47,7 +48,7 @@ pub(super) struct Access<'a> {
 pub(super) enum Target {
     Nothing,
     Point,
-    /// A place in [`Layout::ranges`].
+    /// An index in [`Layout::ranges`].
     Range(usize),
 }
 
@@ -74,7 +75,7 @@ impl<'a> Access<'a> {
 pub(super) struct RangeAccess<'a> {
     pub(super) begin: Probe<'a>,
     pub(super) end: Probe<'a>,
-    /// The places of its ends.
+    /// The positions of its ends among the sorted keys.
     pub(super) begin_at: u32,
     pub(super) end_at: u32,
     pub(super) access: u32,
@@ -86,10 +87,10 @@ pub(super) struct RangeAccess<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
-    /// Accesses from `reads` up to `reads_end` read.
+    /// The transaction's reads are the accesses `reads..reads_end`.
     pub(super) reads: u32,
     pub(super) reads_end: u32,
-    /// Those from `writes` up to `writes_end` write, if [`Layout::add_writes`] took them in.
+    /// Its writes are the accesses `writes..writes_end`, if [`Layout::add_writes`] added them.
     pub(super) writes: u32,
     pub(super) writes_end: u32,
     /// The last batch that the reads have seen.
@@ -99,7 +100,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Whether one of its reads has `met` something newer.
+    /// Whether one of its reads is marked as conflicting in `met`.
     pub(super) fn is_refused(&self, met: &[bool]) -> bool {
         met[self.reads as usize..self.reads_end as usize].contains(&true)
     }
@@ -115,7 +116,7 @@ pub(super) enum What {
     Point,
 }
 
-/// A key in the order of the batch: `head << 64 | what << 32 | range or access`.
+/// A sort key of the batch: `head << 64 | what << 32 | range or access`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Item(u128);
 
@@ -155,15 +156,16 @@ pub(super) struct Layout<'a> {
     pub(super) written_points: usize,
     pub(super) reads_ranges: bool,
     pub(super) writes_ranges: bool,
-    /// Neighbours in the order whose heads didn't tell them apart.
+    /// The number of adjacent sorted keys that differ but have equal heads.
     pub(super) ties: usize,
-    /// Accesses from the first on whose points have heads.
+    /// The number of leading accesses whose points have heads.
     heads: usize,
     sorting: sort::Buffers,
 }
 
 impl<'a> Layout<'a> {
-    /// Lays out the reads; `seen` says what a transaction's reads have seen, nothing if too old.
+    /// Lays out the reads. `seen` returns the last batch that a transaction has seen, or `None` if it is too
+    /// old.
     pub(super) fn new(
         buffers: Layout<'static>,
         batch: &[Candidate<'a>],
@@ -197,7 +199,7 @@ impl<'a> Layout<'a> {
         layout
     }
 
-    /// Lays out what the transactions write, but for those that are too old or that `is_refused` says yes to.
+    /// Lays out the writes, except those of transactions that are too old or for which `is_refused` is true.
     pub(super) fn add_writes(
         &mut self,
         batch: &[Candidate<'a>],
@@ -220,7 +222,7 @@ impl<'a> Layout<'a> {
         self.writes_ranges = written_ranges > 0;
     }
 
-    /// Its buffers, for the next batch.
+    /// Returns the emptied buffers, for the next batch.
     pub(super) fn into_buffers(mut self) -> Layout<'static> {
         self.spans.clear();
         self.items.clear();
@@ -234,7 +236,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// What a transaction reads, or what it writes.
+    /// Adds a transaction's reads or writes. `of` is its index, and whether these are writes.
     fn add(&mut self, ranges: &'a Ranges, encoding: &Encoding, of: (usize, bool)) {
         for range in ranges.iter() {
             let key = range.begin;
@@ -248,7 +250,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// What the access `[begin, end)` links to.
+    /// Classifies `[begin, end)`, stores it if it is a general range, and returns the access's `link`.
     fn add_range(
         &mut self,
         (begin, end): (&'a [u8], &'a [u8]),
@@ -321,7 +323,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// The points that were written, in order, instead of the items.
+    /// Replaces `items` with the written points, sorted.
     pub(super) fn sort_written(&mut self, encoding: &Encoding) {
         self.items.clear();
         self.items.reserve(self.written_points);
@@ -358,7 +360,7 @@ impl<'a> Layout<'a> {
         self.items = items;
     }
 
-    /// The ranges that are read, in the order of their begins.
+    /// Adds a query for each range read, ordered by begin key.
     pub(super) fn range_queries(&self, queries: &mut Vec<Query<'a>>) {
         let reads = self.items.iter().filter(|item| item.what() == What::ReadBegin);
         queries.extend(reads.map(|item| {
@@ -368,7 +370,7 @@ impl<'a> Layout<'a> {
         }));
     }
 
-    /// The points that are read by whom `asks` says yes to.
+    /// Adds a query for each point read of the transactions that `asks` selects.
     pub(super) fn point_queries(&self, asks: impl Fn(&Span) -> bool, queries: &mut Vec<Query<'a>>) {
         assert!(self.has_heads(), "points without heads");
         for span in self.spans.iter().filter(|span| asks(span)) {

@@ -1,12 +1,13 @@
-//! A bitmap whose ranges are cheap to set and to ask: which places of a batch's sorted keys are written.
+//! A bitmap with fast range updates and range tests. It records which positions of a batch's sorted keys are
+//! written, and serves as a run's sketch.
 //!
 //! ```text
-//! words   0000 1111 1111 0110 0000      any   01110     a bit a word: it has a bit
-//!                                       full  01100     a bit a word: it has them all
+//! words   0000 1111 1111 0110 0000      any   01110     per word: some bit is set
+//!                                       full  01100     per word: all bits are set
 //! ```
 //!
-//! Setting a range skips the words that are full, so all ranges of a batch fill each word once. Asking skips
-//! the words without a bit.
+//! Setting a range skips full words, so all ranges of a batch together fill each word once. Testing a range
+//! skips empty words.
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bits {
@@ -80,14 +81,14 @@ impl Bits {
 
     /// Whether a bit of `from..to` is set.
     pub(super) fn any(&self, from: usize, to: usize) -> bool {
-        // The whole words between the first and the last one are asked by their summary.
+        // The whole words between the first and the last one are tested through the summary.
         any_in(&self.words, from, to, |from, to| {
             any_in(&self.any, from, to, |from, to| self.any[from..to].iter().any(|word| *word != 0))
         })
     }
 }
 
-/// Whether a bit `from..to` of `words` is set; `between` says it of a range of whole words.
+/// Whether a bit `from..to` of `words` is set; `between` tests a range of whole words.
 fn any_in(
     words: &[u64],
     from: usize,

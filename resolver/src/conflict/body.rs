@@ -1,6 +1,6 @@
-//! What stands in a tier: the points of one batch as they lie in the log, or a run.
+//! The contents of a tier: an unindexed run (`Packed`), which is one batch's points in the log, or a run.
 //!
-//! Both answer the same questions. What is packed takes next to no memory, a run answers faster.
+//! Both serve the same lookups. An unindexed run takes almost no memory, and a run is faster to search.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::packed::Packed;
 use super::run::{Kind, Query, Run};
 use super::window::Seq;
 
-/// What one batch or several in a row wrote.
+/// The writes of one batch, or of consecutive batches.
 #[derive(Clone, Debug)]
 pub(super) enum Body {
     Packed(Packed),
@@ -18,7 +18,7 @@ pub(super) enum Body {
 }
 
 impl Body {
-    /// A question to a run costs about as much as merging so many entries.
+    /// One lookup in a run costs about as much as merging this many entries.
     pub(super) const ENTRIES_PER_REQUEST: usize = 4;
 
     pub(super) const fn low(&self) -> Seq {
@@ -42,7 +42,7 @@ impl Body {
         }
     }
 
-    /// What a question pays for: merging a run, or making one of what is packed.
+    /// The credit that one lookup earns towards merging a run or indexing an unindexed one, in entries.
     pub(super) const fn entries_per_request(&self) -> usize {
         match self {
             Self::Packed(_) => 4 * Self::ENTRIES_PER_REQUEST,

@@ -1,12 +1,12 @@
 //! The hash of keys: folded multiplication over 16 bytes at a time, the same on every machine.
 //!
-//! Its key is a constant. A secret would have to come from the epoch's randomness, and it would buy little:
-//! verdicts never depend on a hash, since every match is settled by the bytes of the key, and where too many
-//! keys share a slot of [`super::points`], the runs are asked, which know no hashes.
+//! The seed is a constant. A secret seed would have to come from the epoch's randomness, and would gain
+//! little. Verdicts never depend on a hash, because every match is confirmed by comparing the keys. If too
+//! many keys share a slot of [`super::points`], the lookup falls back to the runs, which use no hashes.
 
 const SECRET: [u64; 3] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344, 0xa409_3822_299f_31d0];
 
-/// 64 bits of `key`; all of them are good.
+/// A hash of `key` in which all 64 bits are well mixed.
 pub(super) fn hash(key: &[u8]) -> u64 {
     let length = key.len();
     let (low, high) = match length {

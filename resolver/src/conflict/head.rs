@@ -1,8 +1,8 @@
-//! Heads: eight bytes that order keys like the keys themselves, nearly always.
+//! Encodes a key as a *head*: eight order-preserving bytes that make most full key comparisons unnecessary.
 //!
 //! ```text
 //!   63   60 59                                4 3      0
-//!  | region | the 7 bytes behind the prefix    | length |       length: 0..7 bytes behind the prefix; 8: more
+//!  | region | the 7 bytes after the prefix     | length |       length: 0..7 bytes after the prefix; 8: more
 //!
 //! prefixes     "accounts/"              "ids/"
 //! regions   0       1             2        3        4           odd: keys with a prefix; even: between them
@@ -13,13 +13,13 @@
 //!
 //! # Invariants
 //! - heads of one encoding order like their keys: `head(a) < head(b)` implies `a < b`
-//! - equal heads with a length below 8 belong to equal keys: nobody has to look at the keys
-//! - so an encoding is never wrong, only bad: when heads tie and the keys must decide. Then
-//!   [`Encoding::learn`] finds better prefixes in the keys of a batch.
+//! - equal heads with a length below 8 belong to equal keys; such a head is *exact*
+//! - so a poor encoding costs time but never changes a result: heads tie, and the full keys must be compared.
+//!   [`Encoding::learn`] then finds better prefixes from the keys of a batch.
 
 use core::cmp::Ordering;
 
-/// Prefixes at most: their regions and those between them fill four bits.
+/// The most prefixes: their regions and those between them fill four bits.
 const PREFIXES_MAX: usize = 7;
 const PREFIX_BYTES_MAX: usize = 16 << 10;
 const REGION_SHIFT: u32 = 60;
@@ -45,7 +45,7 @@ pub(super) struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    /// Like the keys; both heads are of one encoding.
+    /// Compares like the keys. Both heads must have the same encoding.
     pub(super) fn cmp(&self, other: &Probe<'_>) -> Ordering {
         self.head.cmp(&other.head).then_with(|| {
             if self.head.is_exact() { Ordering::Equal } else { self.key.cmp(other.key) }
@@ -78,10 +78,10 @@ impl Encoding {
         pack(region, key, 0)
     }
 
-    /// Prefixes that tell the keys apart, out of keys in order.
+    /// Chooses prefixes with which the heads of `keys` differ. `keys` must be sorted.
     pub(super) fn learn(keys: &[&[u8]]) -> Self {
         let mut groups = vec![Group::new(keys)];
-        // Each round splits a group or says that it can't be: the number of keys bounds both.
+        // Each round splits a group or marks it as final. The number of keys bounds both.
         while let Some(place) = worst(&groups) {
             let children = groups[place].split();
             if groups.len() - 1 + children.len() > PREFIXES_MAX || children.is_empty() {
@@ -133,7 +133,7 @@ fn pack(region: u64, key: &[u8], prefix_bytes: usize) -> Head {
     Head(region << REGION_SHIFT | (bytes >> 8) << LENGTH_BITS | (length as u64).min(LONG))
 }
 
-/// Keys in order with a common prefix.
+/// Sorted keys with a common prefix.
 struct Group<'a, 'k> {
     keys: &'a [&'k [u8]],
     prefix_bytes: usize,
@@ -161,7 +161,8 @@ impl<'a, 'k> Group<'a, 'k> {
         self.keys.windows(2).filter(tie).count()
     }
 
-    /// By the byte behind the prefix. What is left alone is between the prefixes, and needs none.
+    /// Splits the group by the byte after its prefix. Very small subgroups get no prefix: their keys fall
+    /// into the regions between prefixes.
     fn split(&self) -> Vec<Self> {
         let same = |a: &&[u8], b: &&[u8]| a.get(self.prefix_bytes) == b.get(self.prefix_bytes);
         let few = self.keys.len() / 32;

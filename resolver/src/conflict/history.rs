@@ -1,12 +1,13 @@
-//! What the reads of a batch meet in what earlier batches wrote.
+//! Checks the reads of a batch against the writes of earlier batches.
 //!
 //! ```text
-//! points    the table of points clears nearly all; the others are compared with keys, a group at a time
-//! ranges    ask the runs of points and of gaps that are newer than what they have seen
-//! points    ask the runs of gaps too, if there are any that new
+//! point reads   the hash table clears nearly all; the rest are compared with keys, a group at a time
+//! range reads   search the runs of points and of gaps that have batches after their read version
+//! point reads   search such runs of gaps too, if there are any
 //! ```
 //!
-//! All of it is known before the first verdict, so no read waits for another one's cache misses.
+//! All reads are checked before the first verdict, so the lookups are independent and their cache misses
+//! overlap.
 
 use core::ops::Range;
 
@@ -17,28 +18,29 @@ use super::points::Walk;
 use super::run::Query;
 use super::scratch::emptied;
 
-/// Transactions whose reads go side by side.
+/// Transactions whose lookups are issued together.
 const GROUP: usize = 16;
 
-/// A read of a point that the table has not cleared.
+/// A point read that the hash table could not clear.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenRead {
     read: u32,
-    /// Its place in the group.
+    /// Its transaction's index in the group.
     transaction: u32,
     walk: Walk,
-    /// To compare with next.
+    /// The written key to compare with next.
     key: KeyRef,
 }
 
-/// Whether it matters what else a transaction meets: one read is enough to refuse it, unless it names all.
+/// Whether a transaction needs further checks. One conflicting read is enough, except with
+/// `report_conflicts`.
 fn is_open(span: &Span, met: &[bool]) -> bool {
     !span.is_too_old && (span.report_conflicts || !span.is_refused(met))
 }
 
 impl ConflictSet {
-    /// For each access, whether it reads what a batch wrote that it has not seen. In a transaction that names
-    /// no ranges, one such read stands for all.
+    /// For each access, whether it is a read that conflicts with an earlier batch. Without
+    /// `report_conflicts`, a transaction's other reads may stay unmarked after the first conflict.
     pub(super) fn meet_history(&mut self, layout: &Layout<'_>) -> Vec<bool> {
         let mut met = core::mem::take(&mut self.scratch.met);
         met.clear();
@@ -65,8 +67,9 @@ impl ConflictSet {
         met
     }
 
-    /// Asks the table for the points that are read, some transactions side by side: first one read of each,
-    /// which is enough to refuse it where keys are hot, then the others.
+    /// Looks up the point reads in the hash table, a group of transactions at a time. The first pass follows
+    /// up one read of each transaction, which is enough to refuse it when keys are hot. The second does the
+    /// rest.
     fn meet_points<'a>(
         &mut self,
         layout: &Layout<'a>,
@@ -77,7 +80,7 @@ impl ConflictSet {
         for spans in layout.spans.chunks(GROUP) {
             let reads = |span: &Span| span.reads as usize..span.reads_end as usize;
             let accesses = spans.iter().flat_map(|span| &layout.accesses[reads(span)]);
-            // All lines of the table at once, so that their misses overlap.
+            // Prefetch all the slots, so that their cache misses overlap.
             let lines = accesses.map(|access| self.points.touch(access.hash));
             core::hint::black_box(lines.fold(0, |sum, line| sum ^ line));
             let mut left = [const { 0..0 }; GROUP];
@@ -92,8 +95,8 @@ impl ConflictSet {
         self.scratch.open = open;
     }
 
-    /// Compares open reads with keys, one each at a time, until all have met one or have none left. Whom that
-    /// refuses has no reads `left`.
+    /// Compares the open reads with written keys, one key each per round, until each has found a match or has
+    /// no more candidates. Empties `left` for a refused transaction that needs no report.
     fn walk_reads<'a>(
         &self,
         layout: &Layout<'a>,

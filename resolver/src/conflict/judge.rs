@@ -1,8 +1,8 @@
-//! The verdicts on a batch, one transaction after the other.
+//! Decides the transactions of a batch, one after the other.
 //!
-//! What reads met in history is known when this begins. What remains is this very batch: the points and
-//! ranges that its committed transactions have written so far, and for reads of ranges the places that they
-//! fill in the order of the batch.
+//! Conflicts with earlier batches are known before this stage. It checks each read against the points and
+//! ranges that the batch's committed transactions have written so far. A range read uses a bitmap of the
+//! positions that those writes fill in the batch's sorted keys.
 
 use common::message::Verdict;
 
@@ -14,7 +14,7 @@ use super::{Decided, Touch};
 /// Everything that the verdicts depend on.
 pub(super) struct Judge<'s, 'a> {
     layout: &'s mut Layout<'a>,
-    /// For each read, whether it met something newer in history.
+    /// For each read, whether it conflicts with an earlier batch.
     met: &'s [bool],
     points: OwnPoints<'a>,
     gaps: OwnGaps<'a>,
@@ -51,7 +51,7 @@ impl<'s, 'a> Judge<'s, 'a> {
         decided
     }
 
-    /// What the reads of each met; whatever that is, its writes are taken in.
+    /// Reports what each transaction's reads overlap, and records its writes regardless.
     pub(super) fn touch(&mut self) -> Vec<Touch> {
         (0..self.layout.spans.len()).map(|index| self.touch_one(self.layout.spans[index])).collect()
     }
@@ -70,8 +70,8 @@ impl<'s, 'a> Judge<'s, 'a> {
         touch
     }
 
-    /// The verdict, and whether it is a conflict that only this very batch is the reason of. Whom history has
-    /// refused is not asked what else it meets, unless it names all.
+    /// The verdict, and whether it is a conflict with this batch alone. A transaction that conflicts with
+    /// history is checked against the batch only for `report_conflicts`.
     fn decide_one(&mut self, span: Span) -> (Verdict, bool) {
         if span.is_too_old {
             return (Verdict::TooOld, false);
@@ -91,7 +91,7 @@ impl<'s, 'a> Judge<'s, 'a> {
         (Verdict::Conflict { ranges }, met_batch)
     }
 
-    /// Whether this batch has written what an access reads.
+    /// Whether this batch has so far written a key that an access reads.
     fn meets_batch(&self, id: usize) -> bool {
         let access = &self.layout.accesses[id];
         match access.target() {

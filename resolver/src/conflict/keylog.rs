@@ -7,27 +7,27 @@
 //!            +------+--------+---------+-----+------+---                     link, length: u32
 //! ```
 //!
-//! Where a key is says when it was written: later keys are further on. The link is the caller's, it leads to
-//! an earlier key. A chunk goes as a whole, once nothing in it can be looked at any more: neither a read that
-//! is not too old nor a run reaches back that far. A key longer than a chunk makes its chunk longer.
+//! Keys are appended, so a key's position gives its age. The link belongs to the caller, and points to an
+//! earlier key. A chunk is dropped whole, once no run and no read in the window can reach it. A chunk grows
+//! to fit a key that is longer than the chunk size.
 
 use std::collections::VecDeque;
 
 use super::window::Seq;
 
-/// Where a chunk is full.
+/// The size at which a chunk is full.
 const CHUNK_BYTES: usize = WORDS * WORD_BYTES;
 const WORD_BITS: u32 = if cfg!(test) { 6 } else { 18 };
 const WORDS: usize = 1 << WORD_BITS;
 const WORD_BYTES: usize = 4;
 /// Chunks at once, at most: 16 GiB of keys.
 const CHUNKS_MAX: usize = 1 << (32 - WORD_BITS);
-/// The number of the first chunk. In tests references begin again from 0 soon.
+/// The number of the first chunk. Tests start near the point where references wrap around.
 const FIRST_CHUNK: u64 = if cfg!(test) { (1 << (32 - WORD_BITS)) - 20 } else { 0 };
 /// Empty chunks that are kept for the next keys.
 const SPARES_MAX: usize = 1;
 
-/// A place in the log: words since it began, counting chunks as full.
+/// A position in the log: words since it began, counting chunks as full.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Position(pub(super) u64);
 
@@ -63,7 +63,7 @@ impl KeyLog {
         Self { chunks: VecDeque::new(), first: FIRST_CHUNK, spares: Vec::new(), bytes: 0 }
     }
 
-    /// What is appended from now on is here or behind it; all that was is before it.
+    /// The log's end: existing keys are before this position, and future keys at or after it.
     pub(super) fn end(&self) -> Position {
         let (chunks, in_last) = match self.chunks.back() {
             Some(last) if last.bytes.len() < CHUNK_BYTES => {
@@ -74,7 +74,7 @@ impl KeyLog {
         Position((self.first + chunks as u64) << WORD_BITS | in_last as u64)
     }
 
-    /// Keeps a key that batch `seq` wrote.
+    /// Appends a key that batch `seq` wrote.
     pub(super) fn append(&mut self, key: &[u8], link: u32, seq: Seq) -> Position {
         let position = self.end();
         if self.chunks.back().is_none_or(|chunk| chunk.bytes.len() >= CHUNK_BYTES) {
@@ -110,12 +110,12 @@ impl KeyLog {
         entry(&self.chunks[chunk].bytes[word * WORD_BYTES..])
     }
 
-    /// The first line of a key, so that it is near when it is needed.
+    /// Prefetches the first cache line of a key.
     pub(super) fn touch(&self, at: KeyRef) -> usize {
         self.entry(at).1.len()
     }
 
-    /// The key at `at` and those behind it, in the order they were written.
+    /// The key at `at` and those after it, in the order they were written.
     pub(super) fn keys_from(&self, at: KeyRef) -> impl Iterator<Item = (KeyRef, &[u8])> {
         let (mut chunk, mut word) = self.place(at);
         core::iter::from_fn(move || {
@@ -151,7 +151,7 @@ impl KeyLog {
         }
     }
 
-    /// Takes `by` off the numbers of the batches.
+    /// Subtracts `by` from the batch numbers.
     pub(super) fn renumber(&mut self, by: u32) {
         for chunk in &mut self.chunks {
             chunk.newest.0 = chunk.newest.0.saturating_sub(by);

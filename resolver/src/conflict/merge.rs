@@ -1,4 +1,4 @@
-//! Two neighbouring runs become one, a bounded number of entries at a time.
+//! Merges two neighbouring runs, a bounded number of entries at a time.
 //!
 //! ```text
 //! points   older   a3  c1      k2             gaps   older   |b--2--|e      |g--1--|k
@@ -6,9 +6,9 @@
 //!          merged  a3  c5  d4  k2                    merged  |b2|c--5--|f   |g--1--|k
 //! ```
 //!
-//! Every number in the newer run is above every one in the older, so a newer point replaces, and a gap has
-//! the larger of its two numbers. What left the window is left out on the way. Both runs answer reads until
-//! the merged one takes their place.
+//! Every batch number in the newer run is above every number in the older one. So for equal points the newer
+//! entry wins, and a gap gets the larger of its two numbers. Writes that have left the window are dropped.
+//! Both runs serve reads until the merged run replaces them.
 
 use core::cmp::Ordering;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use super::window::Seq;
 pub(super) struct Merge {
     kind: Kind,
     out: Builder,
-    /// Entries taken of the older and of the newer run.
+    /// Entries consumed from the older and from the newer run.
     taken: [usize; 2],
-    /// The numbers of the gaps that both stand in.
+    /// For each run, the batch number of the gap at the merge's current key.
     gaps: [Seq; 2],
     entries: usize,
 }
@@ -44,7 +44,7 @@ impl Merge {
         Self { kind, out, taken: [0; 2], gaps: [Seq::NONE; 2], entries }
     }
 
-    /// Entries to go.
+    /// The number of entries still to merge.
     pub(super) const fn left(&self) -> usize {
         self.entries - self.taken[0] - self.taken[1]
     }
@@ -58,7 +58,7 @@ impl Merge {
         self.out.memory_bytes()
     }
 
-    /// Takes about `budget` entries. The runs must be those that it began with.
+    /// Merges about `budget` entries. The runs must be those that were passed to `new`.
     pub(super) fn step(
         &mut self,
         older: &Run,

@@ -1,65 +1,72 @@
 //! The conflict set: for every key, the newest version that wrote it, as far back as the window reaches.
 //!
-//! Place: the resolver's role feeds it every batch of the chain once, in chain order (I1, I2), and moves the
-//! window. It has no messages and no time of its own.
+//! The resolver role passes it every batch of the chain once, in chain order (I1, I2), and advances the
+//! window. The set sends no messages and reads no clock.
 //!
-//! # What it decides
+//! # Rules
 //!
 //! A batch has one version; its transactions are decided one after the other. For each, in this order:
 //!
 //! 1. **Too old** iff it has at least one read range and its read version is below [`ConflictSet::oldest`]
 //!    (equal is fine). The window is the one that holds when the batch is decided. An *empty* read range
-//!    counts as a read range here: whoever sends one claims to have read at that version.
+//!    counts as a read range here: its sender claims to have read at that version.
 //! 2. **Conflict** iff one of its read ranges shares a key with a write range
 //!    - of an earlier batch whose version is above the read version (equal is fine), or
 //!    - of an earlier transaction of this batch that was decided *committed*, whatever the read version,
 //!      even one at or above the batch's version.
-//! 3. **Committed** otherwise, and only then do its writes count for those behind it.
+//! 3. **Committed** otherwise, and only then do its writes count for later transactions.
 //!
-//! So its own writes never conflict with its own reads; two blind writers of one key both commit; a blind
-//! write is never too old and never conflicts; what only reads leaves no trace.
+//! So a transaction never conflicts with itself, and two blind writers of one key both commit. A blind write
+//! is never too old and never conflicts. A read-only transaction adds nothing to the set.
 //!
-//! Ranges are half-open, so neighbours don't meet. A range with `begin >= end` holds no key: as a read it
+//! Ranges are half-open, so adjacent ones do not overlap. A range with `begin >= end` is empty: as a read it
 //! never conflicts, as a write it writes nothing. The empty key is a key like any other. A point counts the
 //! same as `[k, k ++ 0x00)` spelt out.
 //!
 //! With `report_conflicts` a conflict names *all* read ranges that conflict, ascending; without it none.
 //!
-//! Two halves of a decision serve those who can't decide at once: [`ConflictSet::look`] asks history and
-//! leaves no trace; [`ConflictSet::touch`] takes all writes in, whatever the reads met, and says what it was.
+//! A caller that cannot decide a batch at once can use the two halves of a decision. [`ConflictSet::look`]
+//! checks reads against earlier batches and records no writes. [`ConflictSet::touch`] records all writes,
+//! even those of conflicting transactions, and reports what the reads overlap.
 //!
-//! # How it is kept
+//! # Data structures
+//!
+//! A *point* is a single key. *History* is the writes of earlier batches. A read has *seen* the batches at or
+//! below its read version, and *meets* a write if it overlaps one that it has not seen. A batch is *dead*
+//! once it has left the window.
 //!
 //! ```text
 //!                                oldest ... newest
-//!   range reads    ask   points [run][run]..........    |  points, by hash     [ table ]
-//!   all reads      ask   gaps   [run][run][run]         |                       | |  |
+//!   range reads  search  points [run][run]..........    |  points, by hash     [ table ]
+//!   all reads    search  gaps   [run][run][run]         |                       | |  |
 //!                                `--- keys ---> log  | a c k | b c | a d k p | <'-'--'
 //! ```
 //!
-//! - `window` numbers the batches that wrote something; everything keeps these numbers.
-//! - `keylog`: the written keys, batch by batch, in order within a batch. So a place in it is a time, and a
-//!   batch's part of it is sorted.
-//! - `points`: hash of a key -> where the log has it last. A read compares that place with how far it has
-//!   seen the log.
-//! - `packed` and `run`: what one batch, or several in a row, wrote, in order: *points* for reads of ranges,
-//!   and *gaps*, the step function of written ranges. Never changed; a read asks those newer than what it
-//!   has seen.
-//! - `tiers` and `merge`: neighbouring runs are merged when reads have paid for it.
-//! - `head`: eight bytes stand for a key in all that is ordered. `keylog` has the keys for when they tie.
+//! - `window` numbers the batches that wrote something. The other parts store these numbers instead of
+//!   versions.
+//! - `keylog` stores the written keys batch by batch, with each batch's points in key order. So a key's
+//!   position in this log gives its age.
+//! - `points` maps the hash of a key to its latest position in the log. A read compares that position with
+//!   the end of the last batch that it has seen.
+//! - `packed` and `run` hold the writes of one batch or of consecutive batches, sorted and immutable; `body`
+//!   wraps either. Runs of *points* serve range reads. Runs of *gaps* hold written ranges as a step function.
+//!   A read searches only the runs with batches that it has not seen.
+//! - `tiers` and `merge` merge neighbouring runs once lookups in them have cost as much as the merge.
+//! - `head` encodes a key as eight order-preserving bytes. Ties are broken by the full keys in `keylog`.
 //!
-//! A batch passes through `batch` (laid out, its ranges in order), `history` (what its reads meet in earlier
-//! batches), `judge` with `own` and `bits` (what they meet in this one, and the verdicts) and `publish`.
+//! A batch passes through `batch` (flattened, with its ranges sorted), `history` (conflicts with earlier
+//! batches), `judge` with `own` and `bits` (conflicts within the batch, and the verdicts) and `publish`
+//! (recording the writes).
 //!
-//! What leaves the window is not looked for: it lies in front of what any read has seen. Runs, chunks of the
-//! log and tables go as a whole.
+//! Eviction does not search for dead writes. Every read that is not too old has seen them, so they cause no
+//! conflict. Runs, log chunks and hash tables are dropped whole.
 //!
 //! # Invariants (asserted by [`ConflictSet::check`])
 //!
 //! - `oldest <= newest`; the batches of the window are above `oldest` and at or below `newest`
-//! - a write of the window is never dropped, only outshone by a later one of the same key (I5)
+//! - a write in the window is never dropped, only superseded by a later write of the same key (I5)
 //! - a key that a run or a read in the window can reach is in the log
-//! - [`ConflictSet::evict`] and merging change memory and nothing else
+//! - [`ConflictSet::evict`] and merging change memory use, but no verdict
 
 mod batch;
 mod bits;
@@ -99,15 +106,15 @@ use scratch::Scratch;
 use tiers::Tiers;
 use window::{Seq, Window};
 
-/// Transactions in a batch, at most, inclusive: a place in the batch is a `u16`.
+/// The most transactions in a batch, because an index in the batch is a `u16`.
 pub const BATCH_TRANSACTIONS_MAX: usize = 65_535;
 
-/// Runs and chunks that an eviction drops at least, if they have left the window.
+/// The base number of dead runs, and of dead chunks, that one eviction may drop.
 const RUNS_PER_EVICTION: usize = 4;
 const CHUNKS_PER_EVICTION: usize = 64;
-/// Batches between two changes of the encoding, at least.
+/// The fewest batches between two changes of the encoding.
 const ENCODING_BATCHES_MIN: u32 = 16;
-/// Keys of a batch that are needed to learn from it.
+/// The fewest keys in a batch from which a new encoding is learned.
 const LEARN_KEYS_MIN: usize = 8;
 
 /// What the conflict set needs to know of a transaction.
@@ -115,30 +122,30 @@ const LEARN_KEYS_MIN: usize = 8;
 pub struct Candidate<'a> {
     /// The snapshot of its reads, inclusive: it saw writes at this version.
     pub read_version: Version,
-    /// What it read.
+    /// Its read ranges.
     pub reads: &'a Ranges,
-    /// What it writes.
+    /// Its write ranges.
     pub writes: &'a Ranges,
     /// Whether a conflict names the read ranges.
     pub report_conflicts: bool,
 }
 
-/// The word on a batch.
+/// The verdicts for a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Decided {
     /// One for each transaction, in order.
     pub verdicts: Vec<Verdict>,
-    /// Conflicts with this very batch alone: what else a transaction meets that history has refused is not
-    /// looked for.
+    /// The number of transactions that conflict only with this batch. Those that also conflict with an
+    /// earlier batch are not counted.
     pub in_batch_conflicts: usize,
 }
 
-/// What the reads of a transaction met in [`ConflictSet::touch`].
+/// What the reads of a transaction overlap, as found by [`ConflictSet::touch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[must_use]
 pub enum Touch {
-    /// Nothing that is newer than they are.
+    /// No write after the read version.
     Nothing,
     /// Writes of earlier batches.
     Earlier,
@@ -196,20 +203,20 @@ impl ConflictSet {
         self.newest
     }
 
-    /// Points that were written in the window, once for each batch that wrote them, and boundaries of written
-    /// ranges in memory.
+    /// The number of entries: points written in the window, once for each batch that wrote them, plus the
+    /// stored boundaries of written ranges.
     #[must_use]
     pub fn len(&self) -> usize {
         self.points.len() + self.gap_runs.len()
     }
 
-    /// Whether there are none.
+    /// Whether the set has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// About how much memory all of it takes.
+    /// The set's approximate memory use.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.points.memory_bytes()
@@ -219,7 +226,7 @@ impl ConflictSet {
             + self.window.memory_bytes()
     }
 
-    /// Decides a batch and takes in the writes of what commits, in one step (I2).
+    /// Decides a batch and records the committed writes, in one step (I2).
     ///
     /// `version` must be above every earlier batch and above [`ConflictSet::oldest`].
     pub fn decide(&mut self, version: Version, batch: &[Candidate<'_>]) -> Decided {
@@ -227,8 +234,8 @@ impl ConflictSet {
         self.run(version, batch, false, |judge| judge.decide())
     }
 
-    /// The verdicts that history alone would have on the reads of a batch. Nothing is taken in, and `version`
-    /// needs only be above what was read.
+    /// The verdicts from checking a batch's reads against earlier batches only. No writes are recorded, and
+    /// `version` need only be above the read versions.
     pub fn look(&mut self, version: Version, batch: &[Candidate<'_>]) -> Vec<Verdict> {
         let nothing = Ranges::default();
         let reads: Vec<Candidate<'_>> =
@@ -236,7 +243,8 @@ impl ConflictSet {
         self.run(version, &reads, false, |judge| judge.decide()).verdicts
     }
 
-    /// Takes in the writes of a batch, whatever its reads meet, and says what they met. No read is too old.
+    /// Records all writes of a batch, even of conflicting transactions, and reports what each transaction's
+    /// reads overlap. No read is too old.
     pub fn touch(&mut self, version: Version, batch: &[Candidate<'_>]) -> Vec<Touch> {
         self.begin(version);
         let oldest = self.oldest;
@@ -250,7 +258,7 @@ impl ConflictSet {
         self.run(version, &raised, true, |judge| judge.touch())
     }
 
-    /// A batch that is to be taken in.
+    /// Starts a batch whose writes will be recorded.
     fn begin(&mut self, version: Version) {
         assert!(
             version > self.newest,
@@ -261,7 +269,8 @@ impl ConflictSet {
         self.renumber_if_due();
     }
 
-    /// With `takes_all`, the writes of those whom history refuses are wanted, too.
+    /// Runs a batch through all stages. With `takes_all`, transactions that conflict with history keep their
+    /// writes.
     fn run<'a, D>(
         &mut self,
         version: Version,
@@ -275,8 +284,8 @@ impl ConflictSet {
             batch.len()
         );
         let mut layout = self.layout(version, batch);
-        // Reads of ranges ask in the order of the batch, which holds its writes. Otherwise history is asked
-        // first, and whom it refuses writes nothing.
+        // Range reads search history in key order, and that sort includes the batch's writes. Without range
+        // reads, history is checked first, so that the writes of refused transactions can be skipped.
         let is_ordered_first = layout.reads_ranges;
         if is_ordered_first {
             layout.add_writes(batch, &self.encoding, |_| false);
@@ -314,9 +323,9 @@ impl ConflictSet {
         self.points.expire(self.window.dead());
     }
 
-    /// Frees the memory of what left the window, in a bounded step: looks at about `entries` entries, and
-    /// at more for what was written since the last call, so that it keeps up with any load; drops some runs
-    /// and chunks of keys as a whole. Returns whether there may be more. Meant to be called after each batch.
+    /// Frees the memory of dead batches in a bounded step: it drops whole runs and chunks of keys, up to a
+    /// fixed number plus one for every 64 `entries`. Returns whether more may remain. Call it after each
+    /// batch.
     pub fn evict(&mut self, entries: usize) -> bool {
         let dead = self.window.dead();
         self.points.fit(0, self.log.end());
@@ -340,7 +349,7 @@ impl ConflictSet {
         self.gap_runs.check(&self.log, &self.window);
     }
 
-    /// The numbers of the batches begin behind `dead`. The set must be empty.
+    /// The numbers of the batches start after `dead`. The set must be empty.
     #[cfg(test)]
     fn start_at(&mut self, dead: u32) {
         self.window.start_at(dead);
@@ -357,7 +366,7 @@ impl ConflictSet {
         })
     }
 
-    /// Puts a batch with ranges in order.
+    /// Sorts the keys of a batch that has ranges.
     fn order(&self, layout: &mut Layout<'_>) {
         if !layout.ranges.is_empty() {
             layout.add_heads(&self.encoding);

@@ -1,8 +1,8 @@
 //! The conflict set by brute force: every committed write is kept and every pair is compared.
 //!
-//! The oracle of the simulator and of this crate's tests. It follows the rules in [`super`] word by word and
-//! shares no code with the set, only the types of question and answer; so a slip in one shows against the
-//! other.
+//! This is the oracle for the simulator and for this crate's tests. It follows the rules in [`super`]
+//! literally, and shares only its input and output types with the set. A bug in either thus shows up as a
+//! difference.
 
 use common::message::Verdict;
 use common::{Ranges, Version};
@@ -36,7 +36,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// Nothing is written yet.
+    /// An empty model whose window begins at `oldest`.
     #[must_use]
     pub const fn new(oldest: Version) -> Self {
         Self { oldest, committed: Vec::new() }

@@ -1,14 +1,14 @@
-//! What the committed transactions of the batch at hand have written so far.
+//! The writes of the current batch's committed transactions so far, for finding conflicts within the batch.
 //!
 //! ```text
-//! points     hash -> slot | 0 | 3 | 0 | 1 | ...       the last written one of the slot, 0 is none
+//! points     hash -> slot | 0 | 3 | 0 | 1 | ...       the slot's latest entry; 0 is none
 //! written                   1: key b   2: key a   3: key c, before it 2
 //!
-//! gaps       all ends of written ranges in order, and a bit for each place between two that is filled
+//! gaps       all ends of written ranges in order, and a bit for each written interval between two
 //! ```
 //!
-//! Both are small and near the processor, so the one pass that must go transaction by transaction is short.
-//! Keys that collide on purpose end up in an ordered set.
+//! Both structures fit in the CPU caches, which keeps the only sequential pass over the transactions short.
+//! Keys that overflow a hash chain, as crafted collisions would, go into an ordered set.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::bits::Bits;
 use super::head::Probe;
 use super::scale::Scale;
 
-/// Keys of a slot before the others go to the crowd.
+/// The longest chain of a slot. Further keys go into the ordered set `crowd`.
 const STEPS_MAX: usize = if cfg!(test) { 1 } else { 16 };
 
 /// A point that was written.
@@ -26,7 +26,7 @@ struct Written {
     hash: u64,
     /// The access that wrote it first.
     access: u32,
-    /// The one before it in its slot, plus 1.
+    /// The index of the previous entry in its slot, plus 1; 0 if there is none.
     before: u32,
 }
 
@@ -62,7 +62,7 @@ impl<'a> OwnPoints<'a> {
         self.buffers.slots[self.slot(hash)] > 0 && self.look(hash, key, layout).0
     }
 
-    /// Whether `key` was written, and if not, after how many others of its slot that is known.
+    /// Whether `key` was written, and how many other keys of its slot were passed.
     fn look(&self, hash: u64, key: &[u8], layout: &Layout<'a>) -> (bool, usize) {
         let mut at = self.buffers.slots[self.slot(hash)];
         let mut steps = 0;
@@ -76,7 +76,7 @@ impl<'a> OwnPoints<'a> {
         (steps >= STEPS_MAX && self.crowd.contains(key), steps)
     }
 
-    /// Takes in what an access writes; whether it is the first to write that key.
+    /// Records a point write. Returns whether it is the batch's first write of that key.
     pub(super) fn write(&mut self, access: usize, layout: &Layout<'a>) -> bool {
         let (hash, key) = (layout.accesses[access].hash, layout.accesses[access].key);
         let (is_written, steps) = self.look(hash, key, layout);
@@ -103,16 +103,16 @@ impl<'a> OwnPoints<'a> {
 pub(super) struct OwnGaps<'a> {
     /// All their ends in order.
     ends: Vec<Probe<'a>>,
-    /// For each range of the layout, its places among them.
+    /// For each range of the layout, the positions of its ends in `ends`.
     places: Vec<(u32, u32)>,
     filled: Bits,
-    /// The key space in 64 parts, and those that a committed range touches.
+    /// Divides the key space into 64 parts. `parts` has a bit for each that a committed range overlaps.
     scale: Scale,
     parts: u64,
 }
 
 impl<'a> OwnGaps<'a> {
-    /// Nothing unless the batch writes ranges and reads points.
+    /// Stays empty unless the batch writes ranges and reads points.
     pub(super) fn new(layout: &Layout<'a>) -> Self {
         let mut gaps = Self::default();
         if !layout.writes_ranges || layout.read_points == 0 {

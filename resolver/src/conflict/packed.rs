@@ -1,12 +1,12 @@
-//! The points of one batch as they lie in the log: its keys in order, one behind the other.
+//! An unindexed run: the points of one batch, which are stored consecutively and in key order in the log.
 //!
 //! ```text
 //! log       ... | a | c | d | k | m | p | s | ...
 //! marks           ^           ^           ^          every 32nd key, with its head: where a look-up begins
 //! ```
 //!
-//! Nothing but the marks is kept, so what no range read asks for costs next to nothing. Who is asked often is
-//! made a [`Run`], which answers faster.
+//! Only the marks are stored here, so a batch that no range read searches costs almost nothing. A batch that
+//! is searched often is converted to a [`Run`], which is faster.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ pub(super) struct Packed {
     pub(super) encoding: Arc<Encoding>,
     pub(super) seq: Seq,
     len: usize,
-    /// Of the marked keys: apart, so that a search finds them on few lines.
+    /// The heads of the marked keys. They are stored separately, so that a search touches few cache lines.
     heads: Box<[Head]>,
     keys: Box<[KeyRef]>,
 }
 
 impl Packed {
-    /// What batch `seq` wrote, in order; nothing else is between the keys in the log.
+    /// `keys` are the points that batch `seq` wrote. They must be sorted, and consecutive in the log.
     pub(super) fn new(encoding: Arc<Encoding>, seq: Seq, keys: &[(Head, KeyRef)]) -> Self {
         let marked = keys.iter().step_by(KEYS_PER_MARK);
         let (heads, marks): (Vec<Head>, Vec<KeyRef>) = marked.copied().unzip();
@@ -44,8 +44,8 @@ impl Packed {
         size_of_val(&*self.heads) + size_of_val(&*self.keys)
     }
 
-    /// Calls `met` for each query that asks for a key that is here. Queries must be in the order of their
-    /// begins, and of this encoding: so many of them go through the keys once.
+    /// Calls `met` for each query that covers one of these keys. Queries must use this encoding and be sorted
+    /// by begin key, so that one pass over the keys serves them all.
     pub(super) fn meet(&self, log: &KeyLog, queries: &[&Query<'_>], mut met: impl FnMut(u32)) {
         let (mut mark, mut keys) = (0, self.keys_from(log, 0).peekable());
         for query in queries {
@@ -92,7 +92,7 @@ impl Packed {
         Run::of_batch(Kind::Points, Arc::clone(&self.encoding), self.seq, entries)
     }
 
-    /// Takes `by` off the number of the batch, which must be above it.
+    /// Subtracts `by` from the batch number, which must be above it.
     pub(super) fn renumber(&mut self, by: u32) {
         assert!(by < self.seq.0, "{by} is not below {:?}", self.seq);
         self.seq.0 -= by;

@@ -1,47 +1,47 @@
-//! Single keys: where in the log the batches of the window wrote them, by hash.
+//! A hash index from each point written in the window to its position in the key log.
 //!
 //! ```text
-//! hash of a key -> slot     | 0 | 77 | 0 | 52 | ...        a place in the log, behind where the table began
+//! hash of a key -> slot     | 0 | 77 | 0 | 52 | ...        a log position, relative to the table's start
 //!                                 |
 //! log      ... 31: before it 0, key c ... 77: before it 31, key a ...
-//! batches            40 |          68 |        90 |           up to where each one wrote
+//! batches            40 |          68 |        90 |           where each batch ends
 //! ```
 //!
-//! A place in the log is a time: whoever has seen the batch that ended at 68 has seen all in front of it. So
-//! four bytes clear nearly every read, for the few batches that it has not seen fill few slots; only where a
-//! slot leads further on, keys are compared, back to where the read has seen them. Eviction costs nothing:
-//! what is dead lies in front of what any read has seen.
+//! A log position gives a key's age: a read that has seen the batch that ends at 68 has seen every key before
+//! 68. The few batches that a read has not seen fill few slots, so one 4-byte slot clears nearly every read.
+//! Only if the slot points past the read's position are keys compared, along the chain back to that position.
+//! Dead keys need no removal, because they lie before the position of every read.
 //!
-//! A table that is too small, too large or too old for its four bytes is not changed: another one takes over,
-//! and the old one still answers for what was written before, until that is dead.
+//! A table is never resized. When it is too small, too large, or too old for 4-byte positions, a new table
+//! takes the writes. The old one serves lookups of its keys until they are all dead.
 //!
-//! Who sends keys that collide on purpose makes chains long. After some steps the runs are asked instead,
-//! which know the order of keys and no hashes.
+//! Crafted collisions can make a chain long. After `STEPS_MAX` keys, a lookup falls back to the runs, which
+//! use key order instead of hashes.
 //!
 //! # Invariants
 //! - a chain leads backwards in the log, through keys whose hashes have that slot
-//! - the newest write of each live key is in the chain of its slot, in the table of its time
+//! - the newest write of each live key is in the chain of its slot, in the table that was then current
 
 use std::collections::VecDeque;
 
 use super::keylog::{KeyLog, KeyRef, Position};
 use super::window::Seq;
 
-/// Written points for a slot, at most, and when a table takes over.
+/// The highest load of a table in points per slot, and the target load of a new table.
 const POINTS_PER_SLOT_MAX: usize = 8;
 const POINTS_PER_SLOT: usize = 2;
 const SLOTS_MIN: usize = if cfg!(test) { 2 } else { 1024 };
-/// A table with so many slots for a point is too large.
+/// A table with more slots per point than this is too large.
 const SLOTS_PER_POINT_MAX: usize = 8;
-/// Words of the log behind its beginning for which a table takes writes.
+/// A table is replaced once the log has grown by this many words since the table's start.
 const WORDS_MAX: u64 = if cfg!(test) { 5000 } else { 1 << 31 };
-/// Keys that a read is compared with before it asks the runs.
+/// Keys that a read is compared with before it falls back to the runs.
 const STEPS_MAX: u32 = if cfg!(test) { 3 } else { 256 };
-/// A chain passes over a key's copy if the next one is written before so much of the window has gone by. So a
-/// hot key has few copies in it.
+/// If a slot's latest entry has the same key and lies in the newest `1 / NEAR_SHARE` of the live log, a new
+/// write replaces it in the chain. So a hot key has few entries in its chain.
 const NEAR_SHARE: u64 = if cfg!(test) { 2 } else { 128 };
 
-/// The way of a read back along the chains of its slot, down to what it has seen.
+/// A read's progress back along its slot's chains, which ends at the log position that it has seen.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Walk {
     seen: Position,
@@ -52,8 +52,8 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    /// Goes on from a key to the one that its link leads to. Whether that is worth it: where too many keys
-    /// share a slot, the runs are asked.
+    /// Follows a key's link. Returns `false` once the chain is too long, and the runs must be searched
+    /// instead.
     pub(super) fn go_on(&mut self, link: u32) -> bool {
         assert!(link < self.link, "a chain leads from {} to {link}", self.link);
         self.link = link;
@@ -65,28 +65,28 @@ impl Walk {
 #[derive(Clone, Debug)]
 struct Table {
     since: Position,
-    /// Words behind `since`, plus 1; 0: no key.
+    /// Words after `since`, plus 1; 0: no key.
     slots: Vec<u32>,
 }
 
-/// What is kept of a batch.
+/// A batch's end in the log, and its number of points.
 #[derive(Clone, Copy, Debug)]
 struct Batch {
     end: Position,
     points: usize,
 }
 
-/// The slots for a reader.
+/// A quick test for writes that one reader has not seen.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fresh<'a> {
     table: &'a Table,
     words: u32,
-    /// Whether the last table has all that the reader has not seen.
+    /// Whether the last table has every write that the reader has not seen.
     is_all: bool,
 }
 
 impl Fresh<'_> {
-    /// Whether a key of this hash may have been written.
+    /// Whether a key of this hash may have been written after the reader's position.
     #[inline]
     pub(super) fn may_hold(&self, hash: u64) -> bool {
         (self.table.slots[self.table.slot(hash)] > self.words) | !self.is_all
@@ -97,7 +97,7 @@ impl Fresh<'_> {
 pub(super) struct Points {
     /// Oldest first; the last one takes the writes.
     tables: Vec<Table>,
-    /// The last dead one, and those of the window.
+    /// The last dead batch, followed by the batches of the window.
     batches: VecDeque<Batch>,
     dead: Seq,
     /// Points that the batches of the window wrote.
@@ -114,7 +114,7 @@ impl Table {
         hash as usize & (self.slots.len() - 1)
     }
 
-    /// What slots and links are above if they lead to `from` or behind it.
+    /// The threshold for `from`: a slot or link above it points to `from` or later.
     fn words_to(&self, from: Position) -> u32 {
         u32::try_from(from.0.saturating_sub(self.since.0)).unwrap_or(u32::MAX)
     }
@@ -126,7 +126,7 @@ impl Table {
 }
 
 impl Points {
-    /// Nothing is written yet; the log ends at `end`.
+    /// An empty index for a log that ends at `end`.
     pub(super) fn new(end: Position) -> Self {
         Self {
             tables: vec![Table::new(end, SLOTS_MIN)],
@@ -146,26 +146,27 @@ impl Points {
         slots * size_of::<u32>() + self.batches.len() * size_of::<Batch>()
     }
 
-    /// Up to where the log has been seen by who has seen batch `seen`, which must not be dead.
+    /// The log position at which batch `seen` ends. That batch must be in the window, or be the last dead
+    /// one.
     pub(super) fn seen(&self, seen: Seq) -> Position {
         assert!(seen >= self.dead, "{seen:?} is dead, {:?} too", self.dead);
         self.batches[(seen.0 - self.dead.0) as usize].end
     }
 
-    /// What was written behind `seen`, roughly.
+    /// A test for writes at or after `seen`, which may give false positives.
     pub(super) fn fresh(&self, seen: Position) -> Fresh<'_> {
         let table = self.table();
         assert!(table.slots.len().is_power_of_two(), "{} slots", table.slots.len());
         Fresh { table, words: table.words_to(seen), is_all: seen >= table.since }
     }
 
-    /// The way of a read that has seen the log up to `seen`.
+    /// Starts the walk of a read that has seen the log up to `seen`.
     pub(super) fn walk(&self, hash: u64, seen: Position) -> Walk {
         let (last, table) = (self.tables.len() - 1, self.table());
         Walk { seen, hash, table: last as u32, link: table.slots[table.slot(hash)], steps: 0 }
     }
 
-    /// The next key on the way, if there is one that the read has not seen.
+    /// The walk's next key, if there is one that the read has not seen.
     pub(super) fn next_key(&self, walk: &mut Walk) -> Option<KeyRef> {
         loop {
             let table = &self.tables[walk.table as usize];
@@ -181,12 +182,12 @@ impl Points {
         }
     }
 
-    /// The line of a slot, so that it is near when it is needed.
+    /// Prefetches a slot's cache line.
     pub(super) fn touch(&self, hash: u64) -> u32 {
         self.table().slots[self.table().slot(hash)]
     }
 
-    /// Batch `seq` writes `key`, which it has not written yet. Returns where the log has it.
+    /// Records the first write of `key` in batch `seq`. Returns the key's location in the log.
     pub(super) fn write(&mut self, hash: u64, key: &[u8], seq: Seq, log: &mut KeyLog) -> KeyRef {
         let (dead_end, end) = (self.batches[0].end.0, log.end().0);
         let near = Position(end - (end - dead_end) / NEAR_SHARE);
@@ -204,7 +205,7 @@ impl Points {
         at.into()
     }
 
-    /// Batch `seq` is written, `points` of them, and the log ends at `end`.
+    /// Completes batch `seq`, which wrote `points` points and ends at `end` in the log.
     pub(super) fn push(&mut self, seq: Seq, points: usize, end: Position) {
         self.batches.push_back(Batch { end, points });
         self.live += points;
@@ -220,8 +221,8 @@ impl Points {
         }
     }
 
-    /// Lets another table take over if the last one does not fit the points of the window and `more`, and
-    /// drops those of which all is dead.
+    /// Starts a new table if the current one is too old, or has the wrong size for the window's points plus
+    /// `more`. Drops the tables whose keys are all dead.
     pub(super) fn fit(&mut self, more: usize, end: Position) {
         let points = self.live + more;
         let (slots, since) = (self.table().slots.len(), self.table().since);
@@ -239,14 +240,14 @@ impl Points {
         self.tables.last().expect("there is always a table")
     }
 
-    /// The numbers of the batches begin behind `dead`. The table must be empty.
+    /// The numbers of the batches start after `dead`. The table must be empty.
     #[cfg(test)]
     pub(super) fn start_at(&mut self, dead: Seq) {
         assert_eq!(self.batches.len(), 1, "batches have numbers");
         self.dead = dead;
     }
 
-    /// Takes `by` off the numbers of the batches.
+    /// Subtracts `by` from the batch numbers.
     pub(super) fn renumber(&mut self, by: u32) {
         assert!(by <= self.dead.0, "{by} is above the dead {:?}", self.dead);
         self.dead.0 -= by;

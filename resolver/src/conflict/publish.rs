@@ -1,4 +1,4 @@
-//! Takes what a batch wrote into the log, the table and the runs.
+//! Records a batch's writes in the key log, the hash table and the runs.
 
 use std::sync::Arc;
 
@@ -10,14 +10,14 @@ use super::run::{Entry, Kind, Run};
 use super::window::Seq;
 
 impl ConflictSet {
-    /// Takes in what the committed transactions of batch `seq` wrote.
+    /// Records the writes of the committed transactions of batch `seq`.
     pub(super) fn publish(&mut self, layout: &mut Layout<'_>, seq: Seq) {
         self.publish_gaps(layout, seq);
         let points = self.publish_points(layout, seq);
         self.points.push(seq, points, self.log.end());
     }
 
-    /// The union of the ranges that the batch wrote, as a run of gaps.
+    /// Records the union of the ranges that the batch wrote, as a run of gaps.
     fn publish_gaps(&mut self, layout: &Layout<'_>, seq: Seq) {
         let committed = layout.ranges.iter().filter(|range| range.is_committed).count();
         if committed == 0 {
@@ -43,7 +43,7 @@ impl ConflictSet {
                 _ => continue,
             };
             let (head, key) = (item.head(), layout.key(*item));
-            // Where one ends and the next begins there is no boundary.
+            // Adjacent ranges are joined, with no boundary between them.
             if entries.last().is_some_and(|last| last.head == head) && last_key == key {
                 entries.pop();
                 continue;
@@ -61,7 +61,7 @@ impl ConflictSet {
         self.gap_runs.push(run, &self.log, &self.window);
     }
 
-    /// The points that the batch wrote, in key order; returns how many.
+    /// Records the points that the batch wrote, in key order. Returns their number.
     fn publish_points(&mut self, layout: &mut Layout<'_>, seq: Seq) -> usize {
         if layout.written_points == 0 {
             return 0;

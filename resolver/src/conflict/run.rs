@@ -1,4 +1,4 @@
-//! A run: what some batches in a row wrote, in key order, and never changed again.
+//! A run: the writes of consecutive batches, sorted by key and immutable.
 //!
 //! ```text
 //! entries     | a v42 | c v44 | d v43 | k v42 | m v44 | ...        16 bytes each: head, number, key
@@ -10,14 +10,14 @@
 //! a run of gaps:      an entry is a boundary: the batch that wrote from here to the next one, or none
 //! ```
 //!
-//! The sketch says where anything was written at all: most reads need no more. The others look up: by the
-//! directory to the entry, two cache lines, whatever the size. The maxima let wide reads pass over what they
-//! have seen.
+//! The sketch marks the parts of the key space that have any write, which clears most reads. The other reads
+//! find their entry through the directory, in about two cache lines for any size of run. The maxima let a
+//! wide read skip blocks of entries that it has already seen.
 //!
 //! # Invariants
-//! - entries ascend strictly; heads are of the run's encoding; the key of an exact head is not kept
-//! - numbers are in `low..=high`, or none in a run of gaps, whose last entry is none and whose neighbours
-//!   differ
+//! - entries ascend strictly; heads use the run's encoding; an exact head needs no stored key
+//! - batch numbers are in `low..=high`, or none in a run of gaps
+//! - in a run of gaps, the last entry is none, and neighbouring entries have different numbers
 
 use core::cmp::Ordering;
 use std::sync::Arc;
@@ -32,13 +32,13 @@ use super::window::Seq;
 const BLOCK: usize = if cfg!(test) { 2 } else { 32 };
 /// Entries that a read looks at before it turns to the maxima.
 const STEPS_MAX: usize = if cfg!(test) { 2 } else { 24 };
-/// Entries that one place of the directory stands for, about.
+/// The approximate number of entries per directory slot.
 const ENTRIES_PER_PLACE: usize = 2;
 /// Parts of the key space that the sketch tells apart for each entry, at most.
 const PARTS_PER_ENTRY: usize = if cfg!(test) { 1 } else { 16 };
-/// Runs of more entries than this are taken to be far from the processor.
+/// Runs of more entries than this are assumed not to be in the CPU caches.
 const FAR_ENTRIES: usize = if cfg!(test) { 4 } else { 1 << 13 };
-/// Look-ups in a far run that go side by side.
+/// Lookups in such a run that are prefetched together.
 const GROUP: usize = 16;
 
 #[derive(Clone, Copy, Debug)]
@@ -49,18 +49,18 @@ pub(super) struct Entry {
     pub(super) key: KeyRef,
 }
 
-/// A read range that looks for something newer than `seen`.
+/// A search of a read range for a write from a batch after `seen`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Query<'a> {
     pub(super) begin: Probe<'a>,
     /// `None`: the one key `begin`.
     pub(super) end: Option<Probe<'a>>,
     pub(super) seen: Seq,
-    /// The read, for the caller.
+    /// The read's index, for the caller.
     pub(super) read: u32,
 }
 
-/// What the entries are.
+/// Whether a run's entries are points or range boundaries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Points,
@@ -105,12 +105,12 @@ impl Sketch {
         Self { written: Bits::new(scale.len()), scale }
     }
 
-    /// Something was written from `first` to `last`, inclusive.
+    /// Marks a write from `first` to `last`, inclusive.
     fn add(&mut self, first: Head, last: Head) {
         self.written.set(self.scale.part(first), self.scale.part(last) + 1);
     }
 
-    /// Whether anything may have been written that the query asks for, however long ago.
+    /// Whether the run may have a write in the query's range, of any age.
     #[inline]
     fn may_meet(&self, query: &Query<'_>) -> bool {
         let first = self.scale.part_near(query.begin.head);
@@ -119,12 +119,12 @@ impl Sketch {
     }
 }
 
-/// Makes a run out of entries in order.
+/// Builds a run from sorted entries.
 #[derive(Clone, Debug)]
 pub(super) struct Builder {
     kind: Kind,
     run: Run,
-    /// Places of the directory that are known.
+    /// The number of directory slots filled so far.
     placed: usize,
 }
 
@@ -199,7 +199,7 @@ impl Builder {
 }
 
 impl Run {
-    /// What batch `seq` wrote.
+    /// A run of the sorted `entries` that batch `seq` wrote.
     pub(super) fn of_batch(
         kind: Kind,
         encoding: Arc<Encoding>,
@@ -217,7 +217,7 @@ impl Run {
         &self.entries
     }
 
-    /// The heads that the entries are within.
+    /// Inclusive bounds on the entries' heads.
     pub(super) fn heads(&self) -> (Head, Head) {
         (Head(self.directory.scale.first), Head(self.directory.scale.last))
     }
@@ -235,7 +235,7 @@ impl Run {
             + size_of::<Self>()
     }
 
-    /// Calls `met` for each query that meets something newer than it has seen, in the order of the queries.
+    /// Calls `met` for each query that overlaps a write that it has not seen, in the order of the queries.
     /// Probes must be of the run's encoding.
     pub(super) fn meet(
         &self,
@@ -261,7 +261,7 @@ impl Run {
         }
     }
 
-    /// Asks for the lines of a group before any of them is needed, so that their misses overlap.
+    /// Prefetches the directory slots and entries for a group, so that their cache misses overlap.
     fn touch(&self, group: &[&Query<'_>]) {
         let mut at = [0_usize; GROUP];
         for (at, query) in at.iter_mut().zip(group) {
@@ -380,7 +380,7 @@ impl Run {
         })
     }
 
-    /// Takes `by` off the numbers of the batches; the run must be above it.
+    /// Subtracts `by` from the batch numbers, which must be above it.
     pub(super) fn renumber(&mut self, by: u32) {
         assert!(by < self.low.0, "{by} is not below {:?}", self.low);
         let seqs = self.entries.iter_mut().map(|entry| &mut entry.seq);
@@ -415,7 +415,7 @@ impl Run {
     }
 }
 
-/// Entries of one encoding.
+/// Compares the keys of two entries with the same encoding.
 pub(super) fn compare_entries(log: &KeyLog, one: &Entry, two: &Entry) -> Ordering {
     one.head.cmp(&two.head).then_with(|| {
         if one.head.is_exact() { Ordering::Equal } else { log.key(one.key).cmp(log.key(two.key)) }

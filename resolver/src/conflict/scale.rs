@@ -1,9 +1,9 @@
-//! The key space between two heads, cut into equal parts: a directory's places, a sketch's bits, and where to
-//! sort a key to.
+//! Divides the key space between two heads into equal parts: a directory's slots, a sketch's bits, or a
+//! sort's buckets.
 
 use super::head::Head;
 
-/// A part is told by the upper bits of a head.
+/// Maps a head to its part by the upper bits of its distance from `first`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Scale {
     pub(super) first: u64,
@@ -12,7 +12,7 @@ pub(super) struct Scale {
 }
 
 impl Scale {
-    /// As many parts as `parts`, or down to a quarter of them.
+    /// Makes about `parts` parts, or as few as a quarter of that.
     pub(super) fn new(first: Head, last: Head, parts: usize) -> Self {
         let bits = u64::BITS - (last.0 - first.0).leading_zeros();
         let shift = bits.saturating_sub(parts.max(1).ilog2()).min(u64::BITS - 1);

@@ -1,7 +1,7 @@
-//! Buffers that one batch leaves to the next: what a batch takes is returned before it ends.
+//! Buffers that are reused from batch to batch. Each batch returns them before it ends.
 //!
-//! Big allocations once a batch make the allocator tidy up after everybody else's small ones. A copy of a
-//! set begins without buffers.
+//! A large allocation in every batch would make the allocator consolidate the process's small free blocks
+//! each time. A clone of a set starts without buffers.
 
 use core::fmt;
 

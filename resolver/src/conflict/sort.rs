@@ -1,14 +1,15 @@
-//! Sorts the keys of a batch: by the upper bits of their heads into as many places as there are keys, and
-//! then the few that share a place. Any distribution is sorted; an even one in linear time.
+//! A bucket sort for the keys of a batch. The upper bits of a head choose among about as many buckets as
+//! there are keys, and each bucket is then sorted. It is correct for any distribution, and linear for an even
+//! one.
 
 use super::batch::Item;
 use super::head::Head;
 use super::scale::Scale;
 
-/// Fewer are sorted at once.
+/// Fewer items are sorted directly, without buckets.
 const ITEMS_MIN: usize = if cfg!(test) { 4 } else { 64 };
 
-/// The memory that it takes besides, for the next batch.
+/// The sort's working memory, reused by the next batch.
 #[derive(Default)]
 pub(super) struct Buffers {
     items: Vec<Item>,
@@ -30,7 +31,7 @@ pub(super) fn sort(items: &mut Vec<Item>, buffers: &mut Buffers) {
     items.iter().for_each(|item| ends[place(item)] += 1);
     let mut sum = 0;
     for end in ends.iter_mut() {
-        // Where the place begins; it moves to the end while the place is filled.
+        // This is the bucket's start. It advances to the bucket's end as the bucket fills.
         sum += core::mem::replace(end, sum);
     }
     assert_eq!(sum as usize, items.len(), "places for all");

@@ -1,4 +1,4 @@
-//! Each rule of the header by hand on set and model, then the set against the model at random.
+//! Tests each documented rule on both the set and the model, then compares the two on random histories.
 //!
 //! Ranges are written short: `k` is a point, `b-d` is `[b, d)`, `-d` begins at the empty key, `.` is the
 //! point of the empty key, and `0` in a key stands for the byte 0.
@@ -312,7 +312,7 @@ fn eviction_keeps_up_without_a_budget() {
 
 #[test]
 fn equality_looks_at_what_can_still_decide() {
-    // A point under a newer range is outshone.
+    // A point under a newer range is superseded.
     let mut with = Pair::new(0);
     let mut without = Pair::new(0);
     assert_eq!(with.letters(10, &[txn(0, "", "k")]), "C");
@@ -333,7 +333,7 @@ fn equality_looks_at_what_can_still_decide() {
     assert_eq!(with.set, without.set);
 }
 
-/// What a set can still decide: its window, its points that no range outshines, its steps.
+/// What a set can still decide: its window, its points that no range supersedes, its steps.
 #[derive(PartialEq, Debug)]
 struct Canonical {
     window: (Version, Version),
@@ -505,7 +505,7 @@ impl KeyShape {
     }
 
     fn key(&self, prng: &mut Prng) -> Vec<u8> {
-        // Now and then a key outside the prefix, the empty one among them, or behind a second prefix.
+        // Now and then a key outside the prefix, the empty one among them, or under a second prefix.
         let mut key = match prng.below(20) {
             0 => Vec::new(),
             1 => [&self.prefix[..], b"second"].concat(),
@@ -534,7 +534,7 @@ impl KeyShape {
     }
 }
 
-/// What the answers of a run were, so that it can't pass by asking nothing.
+/// Counts a run's verdicts, so that it cannot pass by checking nothing.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     committed: usize,
@@ -577,7 +577,7 @@ fn long_histories_decide_as_the_model_does() {
     assert!(rarest as u64 * 20 > asked, "{asked} batches gave only {tally:?}");
 }
 
-/// Histories of seeds that nobody has seen, for `MILLRACE_FUZZ_SECONDS`.
+/// Histories from fresh seeds, for `MILLRACE_FUZZ_SECONDS`.
 #[test]
 #[ignore = "runs for a minute unless told otherwise"]
 #[expect(clippy::disallowed_types, reason = "how long it runs is its caller's business")]

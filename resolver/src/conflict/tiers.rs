@@ -2,21 +2,21 @@
 //!
 //! ```text
 //! oldest                                              newest
-//! [ 1 .......... 16 ][ 17 ... 20 ][ 21 ][ 22 ][ 23 ]         a read that has seen 21 asks the last two
-//!                     `--- merge ------'                     those that have seen less pay for merges
+//! [ 1 .......... 16 ][ 17 ... 20 ][ 21 ][ 22 ][ 23 ]         a read that has seen 21 searches the last two
+//!                     `--- merge ------'                     older reads search more and trigger merges
 //! ```
 //!
-//! A read asks the runs that are newer than what it has seen, so fresh reads ask few, however many there
-//! are. Merging is bought by asking: when the questions to a pair of neighbours have cost as much as merging
-//! the two would, they are merged. So merging never costs more than what it saves up to then, and what nobody
-//! asks is never merged: it leaves the window as it was written. Only small runs of gaps are merged at once,
-//! so that their number is bounded by what was written.
+//! A read searches only the runs with batches that it has not seen, so a recent read searches few. Each
+//! lookup earns credit for its run, and two neighbours are merged when the older one's credit covers the cost
+//! of the merge. So merging never costs more than the lookups before it, and a run that is never searched is
+//! never merged. The exception is small runs of gaps. They are merged at once, so that the number of runs is
+//! bounded by the amount written.
 //!
 //! # Invariants
 //! - runs are disjoint and ascend: each one's numbers are above those of the one before
 //! - a pair that is being merged stays until its merge is over; a run is in one merge at most
-//! - a merged run covers a fixed part of the window at most, so that what is dead in it stays bounded
-//! - a run goes when all of it has left the window
+//! - a merged run covers a fixed part of the window at most, which bounds its dead entries
+//! - a run is dropped when all its batches have left the window
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,23 +29,23 @@ use super::packed::Packed;
 use super::run::{Kind, Query, Run};
 use super::window::{Seq, Window};
 
-// In tests all of these are small: few entries go the ways of many.
+// Tests use small values, so that a few entries reach the code paths for many.
 
-/// What a merge costs besides, in entries.
+/// The fixed cost of a merge, in entries.
 const MERGE_OVERHEAD: usize = if cfg!(test) { 2 } else { 256 };
 /// Two runs that together have no more entries are merged at once, if the older is not much larger.
 const SMALL_ENTRIES: usize = if cfg!(test) { 6 } else { 4096 };
-/// Entries merged in a batch whatever was asked, and for each entry that the batch wrote.
+/// The merge budget that a new run adds, in entries: a fixed part, and a part per entry written.
 const BUDGET_MIN: usize = if cfg!(test) { 1 } else { 1024 };
 const BUDGET_PER_ENTRY: usize = 2;
-/// A merged run covers at most one in so many batches of the window.
+/// A merged run covers at most `1 / SPAN_SHARE` of the window's batches, or `SPAN_MIN` if that is more.
 const SPAN_SHARE: usize = 5;
 const SPAN_MIN: usize = 8;
 
 #[derive(Clone, Debug)]
 struct Tier {
     body: Body,
-    /// What the reads that asked it have paid for, in entries.
+    /// The credit from lookups in this run, in entries.
     paid: usize,
     is_merging: bool,
 }
@@ -54,13 +54,13 @@ struct Tier {
 pub(super) struct Tiers {
     kind: Kind,
     tiers: VecDeque<Tier>,
-    /// Running, in no order.
+    /// The merges in progress, unordered.
     merges: Vec<Merge>,
     entries: usize,
     memory_bytes: usize,
     /// Entries that may be merged in this batch.
     budget: usize,
-    /// The first tier that was asked in this batch.
+    /// The oldest tier that was searched in this batch.
     asked_from: usize,
 }
 
@@ -82,7 +82,7 @@ impl Tiers {
         self.entries
     }
 
-    /// What the finished runs and those in the making take.
+    /// The memory of the finished runs and of the merges in progress.
     pub(super) fn memory_bytes(&self) -> usize {
         self.memory_bytes + self.merges.iter().map(Merge::memory_bytes).sum::<usize>()
     }
@@ -115,8 +115,9 @@ impl Tiers {
         self.tiers.back().is_some_and(|tier| tier.body.high() > seen)
     }
 
-    /// Asks each run what the queries meet in it, the newest first, and marks the reads that do. A read is
-    /// asked until it is marked. Its heads are of `encoding`. Reads of points in the order of their keys.
+    /// Searches the runs, newest first, and marks each conflicting read in `met`. A marked read is not
+    /// searched again. The queries' heads must use `encoding`, and queries for runs of points must be sorted
+    /// by begin key.
     pub(super) fn meet<'a>(
         &mut self,
         log: &KeyLog,
@@ -150,13 +151,13 @@ impl Tiers {
         }
     }
 
-    /// Takes in the points that a batch wrote.
+    /// Appends the points that a batch wrote.
     pub(super) fn push_packed(&mut self, packed: Packed) {
         assert!(self.kind == Kind::Points, "gaps are not in the log in order");
         self.push_body(Body::Packed(packed));
     }
 
-    /// Takes in the gaps that a batch wrote.
+    /// Appends the gaps that a batch wrote.
     pub(super) fn push(&mut self, run: Run, log: &KeyLog, window: &Window) {
         if run.len() == 0 {
             return;
@@ -194,7 +195,7 @@ impl Tiers {
             && span < (window.len() / SPAN_SHARE).max(SPAN_MIN)
     }
 
-    /// Makes runs of what is packed and was asked often, the newest first, as far as the budget reaches.
+    /// Indexes the unindexed runs that have enough credit, newest first, within the budget.
     fn unpack(&mut self, log: &KeyLog, asked_from: usize) {
         for place in (asked_from..self.tiers.len()).rev() {
             let Tier { body: Body::Packed(packed), paid, .. } = &self.tiers[place] else {
@@ -210,8 +211,8 @@ impl Tiers {
         }
     }
 
-    /// Begins the merges that are paid for, and goes on with all of them, the smallest first, as far as the
-    /// budget reaches.
+    /// Starts the merges that have enough credit, and continues all merges, smallest first, within the
+    /// budget.
     pub(super) fn work(&mut self, log: &KeyLog, window: &Window) {
         let asked_from = core::mem::replace(&mut self.asked_from, usize::MAX);
         self.unpack(log, asked_from);
@@ -251,7 +252,7 @@ impl Tiers {
         older.body.run().zip(newer.body.run()).expect("what is packed is not merged")
     }
 
-    /// Goes on with a merge: to its end, or it is kept.
+    /// Continues a merge. A finished merge replaces its two runs; an unfinished one is kept for later.
     fn step(&mut self, mut merge: Merge, log: &KeyLog, dead: Seq, budget: usize) {
         let place = self.tiers.partition_point(|tier| tier.body.low() < merge.low());
         let (older, newer) = self.pair(place);
@@ -265,7 +266,7 @@ impl Tiers {
         self.replace(place, Body::Run(Box::new(merge.finish())));
     }
 
-    /// Puts what answers the same in the place of a tier.
+    /// Replaces a tier's body, and resets its credit.
     fn replace(&mut self, place: usize, body: Body) {
         self.remember(&body);
         let tier = Tier { body, paid: 0, is_merging: false };
@@ -298,7 +299,7 @@ impl Tiers {
         }
     }
 
-    /// Takes `by` off the numbers of the batches. What is being merged begins again.
+    /// Subtracts `by` from the batch numbers. Merges in progress are abandoned, and may start again.
     pub(super) fn renumber(&mut self, by: u32) {
         self.merges.clear();
         for tier in &mut self.tiers {

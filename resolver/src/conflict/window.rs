@@ -1,4 +1,4 @@
-//! The batches in the window: a dense number for each one that wrote something.
+//! Gives consecutive numbers to the batches in the window that wrote something.
 //!
 //! ```text
 //!            dead = 41
@@ -6,15 +6,15 @@
 //! numbers         |  42  |  43  |  44  |
 //! ```
 //!
-//! Four bytes instead of eight wherever a version is kept, and "newer than what the reader saw" is one
-//! comparison of integers.
+//! The set stores these 4-byte numbers instead of 8-byte versions. Whether a reader has seen a write is then
+//! one integer comparison.
 
 use std::collections::VecDeque;
 
 use common::Version;
 
-/// The number of a batch that wrote something; 0 is none, and so is whatever is at or below
-/// [`Window::dead`].
+/// The number of a batch that wrote something. 0 means no batch, and numbers at or below [`Window::dead`] are
+/// equivalent to 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 #[repr(transparent)]
 pub(super) struct Seq(pub(super) u32);
@@ -31,7 +31,7 @@ impl Seq {
     }
 }
 
-/// Batches that are looked at around the place where one should be, before it is searched for.
+/// The steps taken from an interpolated guess before falling back to binary search.
 const GUESS_STEPS_MAX: usize = 4;
 
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl Window {
         Self { versions: VecDeque::new(), dead: Seq::NONE }
     }
 
-    /// Numbers at or below it can't decide anything any more.
+    /// The last batch that has left the window. It and earlier batches can cause no conflict.
     pub(super) const fn dead(&self) -> Seq {
         self.dead
     }
@@ -70,7 +70,8 @@ impl Window {
         Seq(self.dead.0 + seen as u32)
     }
 
-    /// How many batches are at or below `version`, if they are about as far apart as they are on average.
+    /// The number of batches at or below `version`, found by interpolation. `None` if the guess is too far
+    /// off.
     fn guess(&self, version: Version) -> Option<usize> {
         let (oldest, newest) = (self.versions.front()?.0, self.versions.back()?.0);
         let behind = version.0.checked_sub(oldest)?;
@@ -96,7 +97,7 @@ impl Window {
         self.versions.get(place as usize).copied()
     }
 
-    /// Takes in a batch that wrote something.
+    /// Appends a batch that wrote something.
     pub(super) fn push(&mut self, version: Version) -> Seq {
         let last = self.versions.back();
         assert!(last.is_none_or(|last| *last < version), "{version} after {last:?}");
@@ -113,7 +114,7 @@ impl Window {
         }
     }
 
-    /// Takes `by` off the numbers of the batches.
+    /// Subtracts `by` from the batch numbers.
     pub(super) fn renumber(&mut self, by: u32) {
         assert!(by <= self.dead.0, "{by} is above the dead {:?}", self.dead);
         self.dead.0 -= by;

@@ -1,35 +1,36 @@
-//! What a resolver has to do, and where in its share: for the sequencer, which moves the shares.
+//! Measures a resolver's load and samples its keys, so that the sequencer can balance the key shards.
 //!
 //! ```text
 //!  batches --count--> range_count                                --FindLoad--> Load
 //!          --one of sampled_ranges--> the last SAMPLES_MAX keys  --FindCut---> Cut
 //!
-//!  sorted samples   a a b | c d d d d f        half, High: cut between d and f, or b and c?
-//!                         `- 6 of 9 leave        whichever is nearer to what was asked for
+//!  sorted samples   a a b | c d d d d f        to give up the high half: split between d and f, or b and c?
+//!                         `- 6 of 9 move         whichever is nearer to the requested fraction
 //! ```
 //!
-//! A cut is the shortest key that lies between two neighbours of the sample, so that borders stay short.
+//! A split key (`Cut`) is the shortest key that separates two neighbouring samples, so that shard boundaries
+//! stay short.
 
 use std::collections::VecDeque;
 
 use common::message::{Cut, CutSide, FindCut, FindLoad, ResolveTransaction};
 use common::{Cx, Share};
 
-/// Keys that are remembered, at most; 10 KiB each, at most.
+/// The most sampled keys that are kept. Each has at most 10 KiB.
 const SAMPLES_MAX: usize = 1024;
-/// With fewer of them inside a share it can't tell where to cut it.
+/// With fewer samples inside the key shard, no split key is proposed.
 const SAMPLES_MIN: usize = 8;
 
-/// Counts and samples.
+/// A count of ranges, and a sample of their keys.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Gauge {
     range_count: u64,
-    /// The share that it was told of last: its begin, its end; all before that.
+    /// The key shard named in the last `FindLoad`. Before the first, it is the whole key space.
     begin: Vec<u8>,
     end: Option<Vec<u8>>,
-    /// Where the last ranges of the sample begin, the oldest first.
+    /// The begin keys of the latest sampled ranges, oldest first.
     samples: VecDeque<Vec<u8>>,
-    /// Ranges to pass over before the next sample.
+    /// Ranges to skip before the next sample.
     pass: u64,
 }
 
@@ -38,12 +39,12 @@ impl Gauge {
         self.range_count
     }
 
-    /// What lies elsewhere does not count from here on.
+    /// Sets the key shard. From now on, ranges that begin outside it are not counted.
     pub(super) fn set_share(&mut self, find: &FindLoad) {
         (self.begin, self.end) = (find.begin.clone(), find.end.clone());
     }
 
-    /// Takes a batch into account.
+    /// Counts and samples the ranges of a batch.
     pub(super) fn count(&mut self, cx: &mut Cx<'_>, transactions: &[ResolveTransaction]) {
         let share = Share { begin: &self.begin, end: self.end.as_deref() };
         let ranges = transactions.iter().flat_map(|one| one.reads.iter().chain(one.writes.iter()));
@@ -57,13 +58,14 @@ impl Gauge {
                 self.samples.pop_front();
             }
             self.samples.push_back(range.begin.to_vec());
-            // So many on average, whatever pattern transactions have.
+            // Sample one in `sampled_ranges` on average. A random gap avoids aliasing with patterns in
+            // transactions.
             self.pass = cx.rng.below(2 * cx.knobs.sampled_ranges.max(1) - 1);
         }
         assert!(self.samples.len() <= SAMPLES_MAX, "{} samples", self.samples.len());
     }
 
-    /// Where to cut off about so much of a share.
+    /// Finds the split key that comes closest to moving `find.permille` of the shard's load.
     pub(super) fn cut(&self, find: &FindCut) -> Cut {
         let share = Share { begin: &find.begin, end: find.end.as_deref() };
         let mut inside: Vec<&[u8]> =
@@ -72,7 +74,7 @@ impl Gauge {
         let count = inside.len();
         let permille =
             |part: usize| u16::try_from(part * 1000 / count).expect("a part of a thousand");
-        // At each place a part below it and a part above it; a key is never cut in two.
+        // The number of samples that a split at this index gives up. Equal keys are never separated.
         let leaves = |place: usize| match find.side {
             CutSide::Low => place,
             CutSide::High => count - place,
@@ -153,7 +155,7 @@ mod tests {
         assert_eq!(cut(500, CutSide::High), ("d".to_owned(), 600));
         assert_eq!(cut(300, CutSide::Low), ("c".to_owned(), 300));
         assert_eq!(cut(100, CutSide::Low), ("ab".to_owned(), 200));
-        // Keys of before a move lie outside.
+        // Keys sampled before a shard move may lie outside the shard.
         let inside = find("aa", Some("dd"), 500, CutSide::High);
         assert_eq!(gauge.cut(&inside).key, None, "too few are left");
     }

@@ -1,29 +1,33 @@
-//! The resolver role: takes each pair of the chain once, in order, and decides its batch.
+//! The resolver role: processes each (previous version, version) pair of the chain once, in order, and
+//! decides its batch.
 //!
 //! ```text
-//!  proxy 0 --12 -> 15--.     chain stands at 10
+//!  proxy 0 --12 -> 15--.     the chain is at 10
 //!  proxy 1 --10 -> 12---+--> Ordered --12--> window, verdicts --Resolved--> proxy 1
 //!                            15 waits for 12 --15--> ...      --Resolved--> proxy 0
 //! ```
 //!
 //! | in | out |
 //! |---|---|
-//! | `Resolve {previous, version, answered, settlements, transactions}` | `Resolved {version, settled, verdicts}` to the asker |
+//! | `Resolve {previous, version, answered, settlements, transactions}` | `Resolved {version, settled, verdicts}` to the same proxy |
 //! | `Settle {settlements}` | nothing |
-//! | `FindLoad`, `FindCut` of the sequencer | `Load`, `Cut`: see `load` |
+//! | `FindLoad`, `FindCut` from the sequencer | `Load`, `Cut`: see `load` |
 //!
-//! What becomes of a batch at other resolvers, and what waits for it, is told in [`crate::settle`].
+//! [`crate::settle`] describes how a resolver learns a batch's final outcome, and when a batch waits for one.
 //!
 //! # Invariants
-//! - I1, I2: the chain begins at RV; a batch is decided and the chain is moved in one step.
-//! - I5: a read version below `max(RV, version - LIFE)` is too old, so what left the set can't be missed. The
-//!   set begins empty, which is safe since RTV - RV > 2 LIFE.
-//! - I15: verdicts are kept for their proxy until it says that it has them; the same batch gets the same
-//!   verdicts. A batch that is unknown and behind the chain has been answered: it is never answered again.
-//! - Settlements are taken when they come, also those of a batch that is dropped or was decided before.
+//! - I1, I2: the chain begins at RV; a batch is decided and the chain advances in one step.
+//! - I5: a read version below `max(RV, version - LIFE)` is too old, where LIFE is the conflict window. So no
+//!   accepted read needs a write that was evicted. The set starts empty, which is safe because
+//!   RTV - RV > 2 LIFE makes every read of an earlier epoch too old.
+//! - I15: verdicts are stored until their proxy confirms them, so a resent batch gets the same verdicts. A
+//!   decided batch without stored verdicts has been confirmed, and gets no second response.
+//! - Settlements are applied on arrival, even if the `Resolve` that carries them is dropped or is a
+//!   duplicate.
 //!
-//! What is too much to wait is dropped; the proxy sends it again. When the set outgrows its memory, the
-//! window becomes shorter than LIFE: old reads are refused as too old, nothing is decided wrongly.
+//! If too many batches wait, a further one that is not next is dropped, and its proxy resends it. If the set
+//! exceeds its memory limit, the window shrinks below LIFE. More reads are then refused as too old, but no
+//! conflict is missed.
 
 mod load;
 #[cfg(test)]
@@ -45,9 +49,9 @@ use load::Gauge;
 use crate::conflict::Decided;
 use crate::settle::{Ruling, Settled, Settling, Slips, Wait, Why};
 
-/// Batches that wait, at most, whatever the knob `resolves_waiting_max` says.
+/// A hard limit on waiting batches, regardless of the knob `resolves_waiting_max`.
 const WAITING_MAX: usize = 1 << 16;
-/// Entries that eviction looks at after a batch while the set is over its memory.
+/// The eviction budget per batch while the set exceeds its memory limit, in entries.
 const EVICTION_ENTRIES_UNDER_PRESSURE: usize = 1 << 16;
 
 /// A batch that waits for its turn.
@@ -57,7 +61,7 @@ struct Waiting {
     transactions: Vec<ResolveTransaction>,
 }
 
-/// The resolver of one share of the key space in one epoch.
+/// The resolver of one key shard in one epoch.
 #[derive(Clone, Debug)]
 pub struct Resolver {
     epoch: Epoch,
@@ -65,28 +69,29 @@ pub struct Resolver {
     recovery_version: Version,
     chain: Ordered<Waiting>,
     settling: Settling,
-    /// Verdicts that a proxy may ask for again, by version (I15).
+    /// Stored responses for resent batches, by proxy and version (I15).
     replies: BTreeMap<Endpoint, BTreeMap<Version, Resolved>>,
     is_under_pressure: bool,
     overflow_count: u64,
-    /// What it has to do; not kept where there is no other share.
+    /// Load statistics for shard balancing; `None` if this is the only resolver.
     gauge: Option<Gauge>,
 }
 
-/// How the resolver stands, for people.
+/// A snapshot of the resolver's state, for operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResolverStatus {
     /// The epoch.
     pub epoch: Epoch,
-    /// The last version that was decided; what waits, waits for its successor.
+    /// The last version that was decided.
     pub version: Version,
     /// Batches that wait for their predecessor, and the one that is held.
     pub waiting_count: usize,
-    /// The batch that has its turn, and what it waits for.
+    /// The next batch of the chain, if it is held, and the settlement that it waits for.
     pub held: Option<(Version, Wait)>,
-    /// Batches that have an open one among them or in front of them.
+    /// Decided batches that are not in the conflict set yet, because they or an earlier batch have pending
+    /// writes.
     pub unsettled_count: usize,
-    /// About what their writes take.
+    /// The approximate size of their writes.
     pub unsettled_bytes: usize,
     /// Batches that were dropped because too many waited.
     pub overflow_count: u64,
@@ -94,16 +99,16 @@ pub struct ResolverStatus {
     pub oldest: Version,
     /// Entries of the conflict set.
     pub entry_count: usize,
-    /// About what they take.
+    /// The approximate memory use, including unsettled batches.
     pub memory_bytes: usize,
-    /// Whether the window is cut short for want of memory.
+    /// Whether the window is shortened to save memory.
     pub is_under_pressure: bool,
     /// Verdicts that are kept for retransmissions.
     pub reply_count: usize,
 }
 
 impl Resolver {
-    /// The resolver of share `index` of `plan`, with an empty set.
+    /// The resolver of key shard `index` of `plan`, with an empty set.
     #[must_use]
     pub fn new(plan: &EpochPlan, index: u8) -> Self {
         plan.check();
@@ -122,12 +127,12 @@ impl Resolver {
         }
     }
 
-    /// Nothing to arm: a resolver only answers.
+    /// Arms no timers, because a resolver only responds to requests.
     pub fn start(&self, cx: &mut Cx<'_>) {
         assert_eq!(cx.me.role, Role::Resolver(self.index), "{:?} begins another's role", cx.me);
     }
 
-    /// Takes one event. Messages of other epochs are ignored.
+    /// Handles one event. Messages of other epochs are ignored.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Message { from, epoch, message } if epoch == self.epoch => match message {
@@ -147,7 +152,7 @@ impl Resolver {
             answered < version,
             "{from:?} has verdicts up to {answered} and asks for {version}"
         );
-        // A proxy of another incarnation has no place in this chain.
+        // Ignore a sender that is not in the plan, such as another incarnation of a proxy.
         let Some(replies) = self.replies.get_mut(&from) else { return };
         *replies = replies.split_off(&answered.plus(1));
         self.settle(cx, from, &settlements);
@@ -176,7 +181,7 @@ impl Resolver {
         }
     }
 
-    /// Takes what became of batches of `from`; what waits for that can be decided next.
+    /// Applies the settlements of proxy `from`, which may unblock the held batch.
     fn settle(&mut self, cx: &mut Cx<'_>, from: Endpoint, settlements: &[Settlement]) {
         let slips = slips(cx);
         for settlement in settlements {
@@ -214,7 +219,8 @@ impl Resolver {
     }
 
     fn answer_again(&self, cx: &mut Cx<'_>, to: Endpoint, version: Version) {
-        // Not there: it still waits for its turn, or its proxy has said that it has the verdicts.
+        // Without a stored response, the batch still waits for its turn, or its proxy has confirmed the
+        // verdicts.
         if let Some(reply) = self.replies.get(&to).and_then(|replies| replies.get(&version)) {
             assert!(version <= self.chain.at(), "{version} was decided before its turn");
             cx.mark(Mark::ResolveAgain);
@@ -222,7 +228,7 @@ impl Resolver {
         }
     }
 
-    /// Decides what has its turn, until one must wait for a settlement: as much as waits, at most.
+    /// Decides batches in chain order, until the next one is missing or must wait for a settlement.
     fn decide_ready(&mut self, cx: &mut Cx<'_>) {
         while let Some((asker, decided)) = self.decide_next(cx) {
             let (previous, version, _) = self.chain.take_next().expect("it has just been decided");
@@ -250,8 +256,8 @@ impl Resolver {
         }
     }
 
-    /// The window that holds at the next version, then the verdicts, then a bounded step of eviction.
-    /// Nothing if the next batch is not there or must wait.
+    /// Advances the window for the next batch, decides the batch, and does a bounded step of eviction.
+    /// Returns `None` if that batch has not arrived or must wait.
     fn decide_next(&mut self, cx: &mut Cx<'_>) -> Option<(Endpoint, Decided)> {
         let (version, waiting) = self.chain.peek_next_mut()?;
         let transactions = &mut waiting.transactions;
@@ -297,8 +303,8 @@ impl Resolver {
         Some((asker, decided))
     }
 
-    /// RV <= the chain's end; RV <= oldest <= the version that was decided last, or is held; what is kept was
-    /// decided; what waits is ahead, and waits for what is behind.
+    /// Asserts that RV <= the chain's end, and RV <= oldest <= the last decided or the held version. Stored
+    /// responses must be for decided versions, and a held batch must wait for a decided one.
     pub fn check(&self) {
         self.chain.check();
         self.settling.check();
@@ -320,7 +326,7 @@ impl Resolver {
         }
     }
 
-    /// How it stands.
+    /// Returns the current state.
     #[must_use]
     pub fn status(&self) -> ResolverStatus {
         ResolverStatus {
@@ -340,7 +346,7 @@ impl Resolver {
     }
 }
 
-/// The mistakes of settling that are planted.
+/// The active injected bugs that affect settlements.
 fn slips(cx: &mut Cx<'_>) -> Slips {
     Slips {
         decides_unsettled: cx.has_bug(InjectedBug::DecideUnsettled),
@@ -349,7 +355,7 @@ fn slips(cx: &mut Cx<'_>) -> Slips {
     }
 }
 
-/// The planted mistakes with what a batch reads and writes.
+/// Applies the injected bugs that alter a batch's reads and writes.
 fn slip(cx: &mut Cx<'_>, transactions: &mut [ResolveTransaction], oldest: Version) {
     for transaction in transactions {
         if cx.has_bug(InjectedBug::SkipReads) && cx.rng.chance(1, 20) {

@@ -1,4 +1,4 @@
-//! The role: chain, retransmissions, shares and memory.
+//! Tests of the resolver role: the chain, retransmissions, key shards and memory.
 
 use std::collections::BTreeSet;
 
@@ -123,7 +123,7 @@ fn batch(previous: Version, version: Version, transactions: Vec<ResolveTransacti
     Resolve { previous_version: previous, version, answered, settlements, transactions }
 }
 
-/// An answer when nothing is open.
+/// A response when no write is pending.
 fn resolved(version: Version, verdicts: Vec<Verdict>) -> Resolved {
     Resolved { version, settled: version, verdicts }
 }
@@ -190,7 +190,7 @@ fn verdicts_are_repeated_until_they_are_answered() {
     );
 }
 
-/// One that another resolver is asked for as well.
+/// A transaction that also goes to another resolver.
 fn shared(read_version: Version, reads: &[&str], writes: &[&str]) -> ResolveTransaction {
     ResolveTransaction { is_final: false, ..transaction(read_version, reads, writes) }
 }
@@ -222,12 +222,12 @@ fn a_held_batch_is_named_and_goes_on_when_it_is_settled() {
     let (version, wait) = status.held.expect("it is held");
     assert_eq!((version, status.version, status.waiting_count), (reader, RTV, 1));
     assert!(wait.to_string().contains(&RTV.to_string()), "{wait}");
-    // What comes behind it waits as well, and its repetition gets nothing.
+    // A later batch waits as well, and a duplicate of the held batch gets no response.
     let behind = batch(reader, reader.plus(1), vec![shared(RTV, &["x"], &[])]);
     assert_eq!(world.resolve(proxy(0), behind), []);
     let again = batch(RTV, reader, vec![shared(RTV.minus_saturating(1), &["k"], &[])]);
     assert_eq!(world.resolve(proxy(1), again), []);
-    // The word of another proxy, or in another epoch, is not heard.
+    // A settlement from an unknown proxy, or of another epoch, is ignored.
     assert_eq!(world.settle(proxy(7), vec![settlement(RTV, true)]), []);
     assert_eq!(
         world.tell(Epoch(2), proxy(0), Settle { settlements: vec![settlement(RTV, true)] }),
@@ -269,7 +269,7 @@ fn strangers_get_nothing_and_overflow_is_dropped() {
     assert_eq!(world.resolver.status().overflow_count, 1);
     assert_eq!(world.resolve(proxy(1), batch(RV, RTV, vec![])).len(), 2);
     assert_eq!(world.resolve(proxy(0), batch(RTV.plus(1), RTV.plus(2), vec![])).len(), 1);
-    // What was decided is told again however many wait.
+    // A decided batch gets its response again, however many batches wait.
     assert_eq!(world.resolve(proxy(0), batch(RTV.plus(5), RTV.plus(6), vec![])), []);
     assert_eq!(world.resolve(proxy(1), batch(RV, RTV, vec![])).len(), 1);
 }

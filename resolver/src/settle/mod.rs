@@ -1,68 +1,73 @@
-//! Settlements: an aborted transaction's writes must not abort others.
+//! Keeps the writes of an aborted transaction from causing conflicts when there are several resolvers.
 //!
-//! Place: between the role, which has the chain and the messages, and the conflict set. A transaction
-//! commits iff every resolver that was asked says yes and its lane holds; its proxy alone hears all that. So
-//! a resolver that says yes does not know whether the writes count. It takes them as *open* until the proxy
-//! says what became of the batch: the *settlement*, a bit for each transaction.
+//! This module sits between the role, which handles the chain and the messages, and the conflict set.
+//!
+//! A transaction commits only if every resolver accepts it and its ordered lane is unbroken. Only its proxy
+//! knows all of that, so a resolver that accepts a transaction does not know whether it commits. The resolver
+//! holds the writes as *pending* (*open* in identifiers) until the proxy sends the batch's *settlement*,
+//! which has one bit per transaction. A decided batch is *unsettled* until it enters the conflict set.
 //!
 //! ```text
 //!             proxy P                       resolver                                proxy Q
-//!  v10        --Resolve 10----------------> yes; writes k: open
+//!  v10        --Resolve 10----------------> yes; k is pending
 //!             <-Resolved 10, settled 8----                        <----Resolve 11-- v11 reads j
-//!                                           j meets nothing open  --Resolved 11-->
-//!  all say                                  k meets P's open v10  <----Resolve 12-- v12 reads k
-//!  yes or no  --Resolve 13 {10: no}-------> v10 settled: k is free --Resolved 12-->
+//!                                           j is not pending      --Resolved 11-->
+//!  P decides                                k is pending in v10   <----Resolve 12-- v12 reads k
+//!  v10        --Resolve 13 {10: no}-------> v10 settled: k is free --Resolved 12-->
 //!             <-Resolved 13, settled 10---                                          P forgets v10
 //! ```
 //!
-//! | message | what it tells |
+//! | message | meaning |
 //! |---|---|
-//! | `Resolve.settlements` | what became of the proxy's batches since its last message |
-//! | `Settle {settlements}` | the same, when no batch is near or when it went unconfirmed |
-//! | `Resolved.settled` | through which of the proxy's versions nothing is open here: need not be sent again |
-//! | `Verdict::Yours` | no conflict that is known here, but a read met an open write of the asker itself |
-//! | `ResolveTransaction.is_final` | this resolver has the last word: asked alone, and in no lane |
+//! | `Resolve.settlements` | the settlements that the proxy has not sent before |
+//! | `Settle {settlements}` | the same, if no batch is due; or settlements that remain unconfirmed |
+//! | `Resolved.settled` | the proxy has nothing pending here through this version, so it need not resend those settlements |
+//! | `Verdict::Yours` | no conflict is known here, but a read overlaps a pending write from the same proxy |
+//! | `ResolveTransaction.is_final` | the writes need no settlement: the resolver is the only one, or has all of a transaction that is in no lane |
 //!
-//! What a read that has not seen it meets here, and what follows:
+//! The result for a read that overlaps a write after its read version:
 //!
 //! ```text
-//!  chain     v1 .. v3      | v4 settled | v5 of P, open | v6 settled | v7 of P comes, v8 of Q comes
-//!            conflict set  | `------------ unsettled ---------------'
+//!  chain     v1 .. v3      | v4 pending | v5 (P) pending | v6 settled | next: v7 of P, v8 of Q
+//!            conflict set  | `------------- unsettled ---------------'
 //!
-//!  a write that commits, in the set or unsettled     conflict
-//!  an aborted one                                    nothing
-//!  an open one of the asker (v7 meets v5 or v7)      Yours: the proxy judges its batches by version, so it
-//!                                                    knows what became of v5 before it judges v7
-//!  an open one of another proxy (v8 meets v5)        the batch, and with it the chain, waits for settlement
+//!  a committed write, in the set or unsettled     conflict
+//!  an aborted write                               no conflict
+//!  pending, same proxy (v7 reads v5 or v7)        Yours: the proxy decides its batches in order, so it
+//!                                                 knows the outcome of v5 before it decides v7
+//!  pending, another proxy (v8 reads v5)           the batch, and thus the chain, waits for the settlement
 //! ```
 //!
 //! # No round trip is added
-//! A settlement goes one way, and travels with the proxy's next batch if one is on its way. A read of what
-//! nobody has open waits for nothing; nor does one of what the asker has open. A transaction that one
-//! resolver decides alone is final and never open. With a single resolver everything is: a batch takes the
-//! old way straight into the conflict set, no settlement is sent, and nothing is kept. (What falls with its
-//! lane then leaves its writes behind: the one false conflict that is left, see the proxy's `admission`.) Only a
-//! read that meets what another proxy has open waits, for the rest of that batch's verdicts and one way.
+//! A settlement is a one-way message, and travels with the proxy's next batch if one is due. A read waits
+//! only if it overlaps a pending write from another proxy. It then waits for that batch's remaining verdicts,
+//! plus one message delay.
 //!
-//! # Early, late, twice, lost
-//! A settlement is taken when it comes, whatever waits for its turn. It is about a batch that was decided
-//! here, for the proxy sends it once it has all verdicts. One that comes again finds nothing open and
-//! changes nothing. One of a later batch than the first open one settles its batch in place; it goes into
-//! the set when all in front of it has. A lost one is sent again until `settled` confirms it.
+//! The writes of a final transaction are never pending. With a single resolver every transaction is final, so
+//! each batch goes straight into the conflict set, and no settlement is sent or kept. In that case, a
+//! transaction aborted by an earlier failure in its lane leaves its write ranges in the conflict set. No
+//! other aborted transaction can cause a conflict; see the proxy's `admission`.
+//!
+//! # Reordered, duplicated and lost settlements
+//! A settlement is applied on arrival, even while batches wait for their turn. Its batch has already been
+//! decided here, because the proxy sends it only when it has all verdicts. A duplicate finds nothing pending
+//! and changes nothing. If an earlier batch is still pending, the settled batch stays in the queue, and
+//! enters the set after all earlier ones. A lost settlement is resent until `settled` confirms it.
 //!
 //! # Invariants
-//! - I1, I2: a batch is decided in one step, along the chain, once none of its verdicts hangs on an open
-//!   write.
-//! - The set holds what commits, in chain order: what is settled in front of all that is open. So the first
-//!   batch of the unsettled is open.
-//! - Every conflict is with a write that commits, and every write that commits meets every read that has not
-//!   seen it: the verdicts of any number of resolvers are those of a single one.
-//! - No deadlock. A wait at version v, for a settlement or for room, names an open version below v:
-//!   asserted. Let v be the lowest version that its proxy has not judged. All below it are judged, and their
-//!   settlements arrive, being sent until they are confirmed. So nothing below v stays open anywhere, v
-//!   waits nowhere, its proxy hears all its verdicts, has judged its own batches below it, and judges v.
-//! - Bounded: while more than `unsettled_bytes_max` bytes are unsettled the next batch waits for the first
-//!   open one.
+//! - I1, I2: batches are decided in chain order. Each is decided in one step, once none of its verdicts
+//!   depends on another proxy's pending write.
+//! - The set holds the committed writes of the batches before the first pending one, in chain order. So the
+//!   first unsettled batch is always pending.
+//! - Every conflict is with a committed write, and every committed write is checked against every later read
+//!   with an older read version. So any number of resolvers give the same outcomes as a single one.
+//! - There is no deadlock. A batch waits, for a settlement or for room, only on a pending batch with a lower
+//!   version; this is asserted. Let v be the lowest version that its proxy has not decided. All lower
+//!   versions are decided, and their settlements arrive because they are resent until confirmed. So
+//!   eventually nothing below v is pending at any resolver, and v waits nowhere. Its proxy then gets all
+//!   verdicts for v and, having decided its earlier batches, decides v.
+//! - Memory is bounded. While more than `unsettled_bytes_max` bytes are unsettled, the next batch waits for
+//!   the first pending one.
 
 #[cfg(test)]
 mod tests;
@@ -74,26 +79,26 @@ use common::{Endpoint, Ranges, Version};
 use crate::conflict::{Candidate, ConflictSet, Decided, Touch};
 use unsettled::{Stand, Unsettled};
 
-/// Entries that eviction looks at in the set of what is unsettled.
+/// The eviction budget for the filter of unsettled writes, in entries.
 const EVICTION_ENTRIES: usize = 256;
 
 /// Why a batch waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
-    /// It reads what the other one has open.
+    /// One of its reads overlaps a pending write from another proxy.
     Reads,
-    /// Too much is unsettled.
+    /// The unsettled writes exceed `unsettled_bytes_max`.
     Full,
 }
 
 /// What a batch waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wait {
-    /// The batch whose settlement has to come.
+    /// The batch whose settlement is needed.
     pub version: Version,
     /// Its proxy.
     pub proxy: Endpoint,
-    /// Why it is waited for.
+    /// The reason for the wait.
     pub why: Why,
 }
 
@@ -108,36 +113,36 @@ impl core::fmt::Display for Wait {
     }
 }
 
-/// What became of a batch that was offered for decision.
+/// The result of offering a batch for decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Ruling {
-    /// It is decided, and its writes are taken.
+    /// The batch is decided, and its writes are recorded.
     Decided(Decided),
-    /// It can't be decided yet, and must be offered again after a settlement.
+    /// The batch cannot be decided yet, and must be offered again after a settlement.
     Held(Wait),
 }
 
-/// What a settlement was to the resolver.
+/// The effect of a settlement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Settled {
-    /// News.
+    /// It settled the first pending batch.
     Taken,
-    /// News, while an earlier batch is still open.
+    /// It settled a batch while an earlier one is still pending.
     Early,
-    /// Known, or nothing that had been waited for.
+    /// It changed nothing: it is a duplicate, or its batch had no pending writes.
     Again,
 }
 
-/// Mistakes that can be planted.
+/// Injected bugs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Slips {
-    /// Does not wait.
+    /// Decides a batch without waiting for another proxy's pending writes.
     pub decides_unsettled: bool,
-    /// Takes what was aborted for committed.
+    /// Treats aborted writes as committed.
     pub keeps_aborted: bool,
-    /// Takes a settlement for that of the proxy's next batch.
+    /// Applies a settlement to the proxy's next pending batch.
     pub settles_next: bool,
 }
 
@@ -146,11 +151,12 @@ pub struct Slips {
 struct HeldBatch {
     version: Version,
     wait: Wait,
-    /// What its reads met of what was unsettled then. Nothing is added while it waits.
+    /// The filter's result for each transaction. It stays valid, because no writes are added while the batch
+    /// waits.
     touches: Vec<Touch>,
 }
 
-/// The conflict set, and what is not settled yet.
+/// The conflict set, together with the unsettled batches.
 #[derive(Clone, Debug)]
 pub struct Settling {
     set: ConflictSet,
@@ -159,14 +165,14 @@ pub struct Settling {
 }
 
 impl Settling {
-    /// Nothing is written above `oldest`.
+    /// An empty state whose window begins at `oldest`.
     #[must_use]
     pub fn new(oldest: Version) -> Self {
         let (set, unsettled) = (ConflictSet::new(oldest), Unsettled::new(oldest));
         Self { set, unsettled, held: None }
     }
 
-    /// The set of what commits and has nothing open in front of it.
+    /// The conflict set: the committed writes of the batches before the first pending one.
     #[must_use]
     pub const fn set(&self) -> &ConflictSet {
         &self.set
@@ -178,13 +184,13 @@ impl Settling {
         self.unsettled.len()
     }
 
-    /// About what their writes take, bytes.
+    /// The approximate size of their writes.
     #[must_use]
     pub const fn unsettled_bytes(&self) -> usize {
         self.unsettled.bytes()
     }
 
-    /// About how much memory all of it takes, bytes.
+    /// The approximate memory use of the set and the unsettled batches.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.set.memory_bytes() + self.unsettled.memory_bytes()
@@ -206,7 +212,7 @@ impl Settling {
         self.set.evict(entries);
     }
 
-    /// The last version through which nothing of `proxy` is open, when `decided` is its last batch so far.
+    /// The version through which `proxy` has no pending batch. `decided` is its latest decided batch.
     #[must_use]
     pub fn settled(&self, proxy: Endpoint, decided: Version) -> Version {
         self.unsettled
@@ -214,8 +220,8 @@ impl Settling {
             .map_or(decided, |open| open.minus_saturating(1).min(decided))
     }
 
-    /// Decides the next batch of the chain, and takes its transactions' writes; or says what it waits for.
-    /// One that waits must be offered again, unchanged, before any other.
+    /// Decides the next batch of the chain and records its writes, or returns the settlement that it waits
+    /// for. A held batch must be offered again, unchanged, before any other.
     pub fn decide(
         &mut self,
         version: Version,
@@ -257,8 +263,8 @@ impl Settling {
         }
     }
 
-    /// What the reads meet beside the set. From here on the writes of all that the set does not refuse are
-    /// among what reads can meet.
+    /// Checks the reads against the filter of unsettled writes. Also adds to the filter the writes of every
+    /// transaction that the conflict set has not refused.
     fn touch<'a>(
         &mut self,
         version: Version,
@@ -276,7 +282,8 @@ impl Settling {
         self.unsettled.touch(version, &candidates)
     }
 
-    /// The verdicts, or the last of what they hang on. `known` is what the set alone says.
+    /// Returns the verdicts, or the newest pending batch on which one depends. `known` has the verdicts of
+    /// the conflict set alone.
     fn rule(
         &mut self,
         asker: Endpoint,
@@ -321,7 +328,7 @@ impl Settling {
         hangs_on.map_or(Ok(verdicts), Err)
     }
 
-    /// Takes the writes of a batch that was decided.
+    /// Records the writes of a decided batch.
     fn enter(
         &mut self,
         version: Version,
@@ -344,14 +351,14 @@ impl Settling {
         self.drain();
     }
 
-    /// Takes in what became of a batch.
+    /// Applies a proxy's settlement of one of its batches.
     pub fn settle(&mut self, proxy: Endpoint, settlement: &Settlement, slips: Slips) -> Settled {
         let settled = self.unsettled.settle(proxy, settlement, slips);
         self.drain();
         settled
     }
 
-    /// What has nothing open in front of it goes into the set, in chain order.
+    /// Moves the batches before the first pending one into the conflict set, in chain order.
     fn drain(&mut self) {
         let nothing = Ranges::default();
         while let Some(batch) = self.unsettled.pop_settled() {
@@ -362,7 +369,7 @@ impl Settling {
                 report_conflicts: false,
             };
             let writes: Vec<Candidate<'_>> = batch.committed().map(write).collect();
-            // What the window has left behind meanwhile can't decide anything.
+            // A batch that has left the window in the meantime can cause no conflict.
             if !writes.is_empty() && batch.version > self.set.oldest() {
                 let decided = self.set.decide(batch.version, &writes);
                 let is_taken = decided.verdicts.iter().all(|one| *one == Verdict::Committed);
@@ -372,7 +379,7 @@ impl Settling {
         self.unsettled.evict(EVICTION_ENTRIES);
     }
 
-    /// The order of what is unsettled, and that a wait names something open in front of it.
+    /// Asserts that the unsettled batches are in order, and that a held batch waits for an earlier one.
     pub fn check(&self) {
         self.unsettled.check();
         if let Some((version, wait)) = self.held() {
@@ -381,12 +388,12 @@ impl Settling {
     }
 }
 
-/// Nobody else decides about its writes.
+/// Whether the transaction needs no settlement: this resolver's verdict is final, or it writes nothing here.
 fn is_last_word(transaction: &ResolveTransaction) -> bool {
     transaction.is_final || transaction.writes.is_empty()
 }
 
-/// Whether nothing that is met besides can change a verdict.
+/// Whether the verdict stays the same, whatever else the reads overlap.
 const fn is_enough(verdict: &Verdict, is_reported: bool) -> bool {
     match verdict {
         Verdict::TooOld => true,

@@ -1,5 +1,5 @@
-//! Several resolvers and proxies that settle, at any pace and with settlements lost, late and repeated,
-//! against the brute-force model of one resolver that knows everything at once.
+//! Compares several resolvers and proxies with the brute-force model of a single resolver. They run at random
+//! speeds, and settlements are lost, delayed and duplicated.
 
 use std::collections::BTreeSet;
 
@@ -114,7 +114,7 @@ fn what_is_final_is_decided_at_once_and_is_never_open() {
     let told = verdicts(decide(&mut settling, 10, 0, &batch));
     assert_eq!(told, [Verdict::Committed, conflict.clone()]);
     assert_eq!(settling.unsettled_count(), 0);
-    // Behind what is open it is known all the same, also to others.
+    // A final write after a pending batch counts as committed at once, also for other proxies.
     assert_eq!(verdicts(decide(&mut settling, 20, 0, &[one(0, &[], &["a"])])).len(), 1);
     assert_eq!(verdicts(decide(&mut settling, 30, 0, &[last_word(&[], &["b"])])).len(), 1);
     assert_eq!(settling.unsettled_count(), 2);
@@ -131,7 +131,7 @@ fn too_much_that_is_unsettled_holds_the_next_batch() {
     };
     assert_eq!(verdicts(next(&mut settling, 10, 0)), [Verdict::Committed]);
     let wait = Wait { version: Version(10), proxy: proxy(0), why: Why::Full };
-    // Even its own proxy waits: what it waits for needs nothing of it.
+    // Even the same proxy's batch waits, which is safe: the earlier settlement does not depend on it.
     assert_eq!(next(&mut settling, 20, 0), Ruling::Held(wait));
     assert_eq!(settle(&mut settling, 10, 0, &[true]), Settled::Taken);
     assert_eq!(verdicts(next(&mut settling, 20, 0)), [Verdict::Committed]);
@@ -144,7 +144,7 @@ struct Whole {
     reads: Ranges,
     writes: Ranges,
     is_reported: bool,
-    /// Its lane is broken: it does not commit, whatever the resolvers say, who can't know it.
+    /// Its lane is broken: it does not commit, whatever the verdicts. The resolvers cannot know that.
     is_broken: bool,
 }
 
@@ -189,7 +189,7 @@ fn random_batches(prng: &mut Prng, proxies: u64, resolvers: usize) -> Vec<Batch>
     batches
 }
 
-/// What one that knows everything says: yes or no, and the ranges if they are named.
+/// The model's outcome for each transaction, with the conflicting ranges if they are reported.
 fn truth(batches: &[Batch]) -> Vec<Vec<Option<Verdict>>> {
     let (mut model, nothing) = (Model::new(Version::ZERO), Ranges::default());
     let mut truth = Vec::new();
@@ -280,7 +280,7 @@ impl World {
         self.resolvers[resolver].check();
     }
 
-    /// Judges the next batch of a proxy, if all its verdicts are there.
+    /// Decides the next batch of a proxy, if all its verdicts are there.
     fn judge(&mut self, proxy: usize, truth: &[Vec<Option<Verdict>>]) {
         let mut of_proxy = (0..).zip(&self.batches).filter(|(_, batch)| batch.proxy == proxy);
         let next = of_proxy.find(|(_, batch)| batch.settlement.is_none());

@@ -1,12 +1,13 @@
-//! The batches that are decided here and not in the conflict set yet, in chain order.
+//! The queue of batches that this resolver has decided but not yet moved into the conflict set, in chain
+//! order.
 //!
 //! ```text
-//! filter   all their writes, aborted ones among them      most reads meet nothing here, at one look
-//! batches  | v4 In Out In | v5 Open In Open | v6 In |     for the others: sorted when first asked
+//! filter   all their writes, including aborted ones       one lookup clears most reads
+//! batches  | v4 Open Out In | v5 Open In Open | v6 In |   for the other reads; sorted on first use
 //! ```
 //!
-//! The filter is a conflict set of its own, small enough for the processor's caches. It may meet too much,
-//! since what is aborted stays in it until its batch leaves; it never meets too little.
+//! The filter is a separate conflict set, small enough for the CPU caches. It can give false positives,
+//! because an aborted write stays in it until its batch leaves the queue. It gives no false negatives.
 
 use std::collections::VecDeque;
 
@@ -16,21 +17,21 @@ use common::{Cover, Endpoint, Ranges, Version};
 use super::{Settled, Slips, Wait, Why};
 use crate::conflict::{Candidate, ConflictSet, Touch};
 
-/// What a range takes beside its keys, about.
+/// The approximate memory of a range, excluding its keys.
 const RANGE_BYTES: usize = 16;
 
-/// How the writes of a transaction stand.
+/// The state of a transaction's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stand {
-    /// It does not commit, or writes nothing.
+    /// The transaction is aborted, or writes nothing.
     Out,
-    /// Its proxy knows.
+    /// Pending: only the proxy knows the outcome.
     Open,
-    /// It commits.
+    /// The transaction commits.
     In,
 }
 
-/// A batch.
+/// An unsettled batch.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     pub(super) version: Version,
@@ -38,11 +39,11 @@ pub(super) struct Batch {
     transactions: Vec<(Ranges, Stand)>,
     is_open: bool,
     bytes: usize,
-    /// Made when somebody asks, and again after the settlement.
+    /// Built on first use, and again after the settlement.
     sorted: Option<Sorted>,
 }
 
-/// The keys that commits wrote, and those that may turn out so.
+/// A batch's committed and pending writes, sorted for lookups.
 #[derive(Clone, Debug, Default)]
 struct Sorted {
     committed: Cover,
@@ -50,7 +51,7 @@ struct Sorted {
 }
 
 impl Batch {
-    /// The writes of what commits.
+    /// The writes of the committed transactions.
     pub(super) fn committed(&self) -> impl Iterator<Item = &Ranges> {
         let committed = self.transactions.iter().filter(|(_, stand)| *stand == Stand::In);
         committed.map(|(writes, _)| writes)
@@ -71,18 +72,18 @@ impl Batch {
     }
 }
 
-/// What the reads of a transaction meet.
+/// The unsettled writes that a transaction's reads overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Met {
-    /// Reads that meet a commit: all of them if they are reported, else one at most.
+    /// The reads that overlap a committed write: all of them with `report_conflicts`, otherwise at most one.
     pub(super) conflicts: Vec<u32>,
-    /// The last batch of another proxy of which they meet a write that may commit.
+    /// The newest batch from another proxy in which a read overlaps a pending write.
     pub(super) open: Option<Wait>,
-    /// They meet a write of the asker of which this resolver does not know.
+    /// A read overlaps a write in a pending batch from the same proxy.
     pub(super) is_own: bool,
 }
 
-/// The batches, and what most reads can be told at one look.
+/// The unsettled batches, and the filter over their writes.
 #[derive(Clone, Debug)]
 pub(super) struct Unsettled {
     filter: ConflictSet,
@@ -111,29 +112,29 @@ impl Unsettled {
         self.filter.memory_bytes() + self.bytes
     }
 
-    /// Whether the batch of `version` is not settled.
+    /// Whether the batch of `version` has pending writes.
     pub(super) fn is_open(&self, version: Version) -> bool {
         self.place(version).is_some_and(|place| self.batches[place].is_open)
     }
 
-    /// The first batch of a proxy that is not settled.
+    /// The first batch of a proxy that has pending writes.
     pub(super) fn first_open(&self, proxy: Endpoint) -> Option<Version> {
         let mut of_proxy = self.batches.iter().filter(|batch| batch.proxy == proxy);
         of_proxy.find(|batch| batch.is_open).map(|batch| batch.version)
     }
 
-    /// The first batch, if there is too much.
+    /// A wait for the first batch, if the unsettled writes exceed `bytes_max`.
     pub(super) fn front_if_over(&self, bytes_max: u64) -> Option<Wait> {
         let front = self.batches.front().filter(|_| self.bytes as u64 > bytes_max)?;
         Some(Wait { version: front.version, proxy: front.proxy, why: Why::Full })
     }
 
-    /// What the reads of a batch meet, by the filter; its writes are in it from now on.
+    /// Checks a batch's reads against the filter, and adds its writes to the filter.
     pub(super) fn touch(&mut self, version: Version, batch: &[Candidate<'_>]) -> Vec<Touch> {
         self.filter.touch(version, batch)
     }
 
-    /// What the reads of a transaction of `asker` meet among what they have not seen.
+    /// Checks a transaction's reads exactly against the batches after its read version. `asker` is its proxy.
     pub(super) fn meet(&mut self, asker: Endpoint, transaction: &ResolveTransaction) -> Met {
         let mut met = Met::default();
         let seen = transaction.read_version;
@@ -161,7 +162,7 @@ impl Unsettled {
         met
     }
 
-    /// Takes a batch that was decided.
+    /// Appends a decided batch.
     pub(super) fn enter(
         &mut self,
         version: Version,
@@ -178,7 +179,7 @@ impl Unsettled {
         self.batches.push_back(Batch { version, proxy, transactions, is_open, bytes, sorted });
     }
 
-    /// What became of a batch of `proxy`.
+    /// Applies the settlement of a batch from `proxy`.
     pub(super) fn settle(
         &mut self,
         proxy: Endpoint,
@@ -218,7 +219,7 @@ impl Unsettled {
         if place == 0 { Settled::Taken } else { Settled::Early }
     }
 
-    /// The first batch, if it is settled.
+    /// Removes the first batch if it has no pending writes.
     pub(super) fn pop_settled(&mut self) -> Option<Batch> {
         let batch = self.batches.pop_front_if(|batch| !batch.is_open)?;
         self.bytes -= batch.bytes;
@@ -234,7 +235,7 @@ impl Unsettled {
         self.batches.binary_search_by_key(&version, |batch| batch.version).ok()
     }
 
-    /// Versions ascend, the first one is open, the bytes are theirs.
+    /// Asserts that versions ascend, the first batch is pending, and the byte count matches.
     pub(super) fn check(&self) {
         let mut below = Version::ZERO;
         for batch in &self.batches {

@@ -2,7 +2,7 @@
 
 use super::draw::{SplitMix, Zipf, mix};
 
-/// A range with keys of its own; without an end it is a point.
+/// A range that owns its keys; without an end it is a point.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     pub(super) begin: Vec<u8>,
@@ -22,7 +22,7 @@ pub(super) enum Keys {
     Dots { ids: u64 },
     /// 16 bytes that look random.
     Scattered { ids: u64 },
-    /// The same, a few of them most of the time.
+    /// Like `Scattered`, but drawn from a Zipf distribution.
     Zipfian { ids: u64 },
     /// 32 bytes: 20 that all share, then the id.
     Prefixed { ids: u64 },
@@ -36,7 +36,7 @@ const LONG_BYTES: usize = 10 << 10;
 const SHARED: &[u8; 20] = b"/accounts/by-number/";
 
 impl Keys {
-    /// How many keys in order ranges are drawn from.
+    /// The number of ids from which keys are drawn.
     pub(super) const fn ids(self) -> u64 {
         match self {
             Self::Dots { ids }

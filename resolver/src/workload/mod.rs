@@ -1,7 +1,8 @@
-//! Workloads of the conflict set: what benchmarks run and what tests fingerprint.
+//! Workloads for the conflict set, which benchmarks run and tests fingerprint.
 //!
-//! Each is a stream of batches that depends on nothing but its name: the same on every machine and in every
-//! version. A generator makes one batch at a time, so that whoever measures can keep it off the clock.
+//! Each workload is a sequence of batches that depends only on its name, so it is the same on every machine
+//! and in every release. Batches are generated one at a time, so that a benchmark can leave generation
+//! untimed.
 //!
 //! ```text
 //! version(b) = first + b * versions_per_batch      oldest(b) = version(b) - window
@@ -35,7 +36,7 @@ use keys::{Keys, Span};
 pub use settle::{Telling, Told, settled};
 pub use split::Split;
 
-/// How many batches of what, and the figures of the skip list on them.
+/// A workload's parameters, and the recorded speed of FoundationDB's skip list on it.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
     /// Its name.
@@ -44,9 +45,10 @@ pub struct Workload {
     pub transactions: usize,
     /// Versions from batch to batch.
     pub versions_per_batch: u64,
-    /// Versions that the conflict set reaches back.
+    /// The conflict window, in versions.
     pub window: u64,
-    /// Read versions are this much older than the batch before, at most, exclusive; 0: always the oldest.
+    /// The exclusive limit on how far a read version lags the previous batch. With 0, every read is at the
+    /// oldest version of the window.
     pub lag: u64,
     /// Batches before the measured ones: they fill the window.
     pub warm_up: usize,
@@ -104,7 +106,7 @@ const RANGES: Workload = Workload {
 
 const PREFIXED: Keys = Keys::Prefixed { ids: 4_000_000 };
 
-/// All of them.
+/// All workloads.
 pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "S0",
@@ -192,14 +194,14 @@ pub const WORKLOADS: &[Workload] = &[
 pub struct Transaction {
     /// Its read version.
     pub read_version: Version,
-    /// What it read.
+    /// Its read ranges.
     pub reads: Ranges,
-    /// What it writes.
+    /// Its write ranges.
     pub writes: Ranges,
 }
 
 impl Transaction {
-    /// As the conflict set takes it.
+    /// The transaction as input for the conflict set.
     #[must_use]
     pub const fn candidate(&self) -> Candidate<'_> {
         Candidate {
@@ -223,7 +225,7 @@ pub struct Batch {
 }
 
 impl Workload {
-    /// The one of this name, however it is capitalised.
+    /// The workload with this name, ignoring case.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         WORKLOADS.iter().find(|workload| workload.name.eq_ignore_ascii_case(name))

@@ -1,12 +1,12 @@
-//! A workload over several resolvers that proxies tell, some batches later, what became of each batch.
+//! Runs a workload on several resolvers, with proxies that settle each batch a fixed number of batches later.
 //!
 //! ```text
 //! batch        ... n-4        n-3   n-2   n-1   n          of proxies 0 1 2 0 1 ...
 //! a resolver   settled        | not settled yet            here: settled 3 batches later
 //! ```
 //!
-//! The real [`Settling`] and [`OwnWrites`], without the roles around them. A batch that waits for an earlier
-//! one is told of it at once.
+//! It uses the real [`Settling`] and [`OwnWrites`], without the roles around them. If a batch waits for an
+//! earlier one, the resolver gets that settlement at once.
 
 use std::collections::VecDeque;
 
@@ -16,20 +16,20 @@ use common::{Endpoint, Incarnation, NodeId, OwnWrites, Peer, Role, Version};
 use super::{Batch, Split, Transaction, Workload};
 use crate::settle::{Ruling, Settling, Slips};
 
-/// How the batches are told.
+/// The parameters of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Telling {
     /// Proxies, whose batches take turns, at least 1.
     pub proxies: usize,
-    /// A batch is settled so many batches later, at least 1.
+    /// A batch is settled this many batches later, at least 1.
     pub after: usize,
     /// How many batches of the workload.
     pub batches: usize,
-    /// Entries that eviction looks at after each batch.
+    /// The eviction budget after each batch, in entries.
     pub eviction_entries: usize,
 }
 
-/// What came of it.
+/// The results of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Told {
     /// Whether each transaction commits.
@@ -38,7 +38,7 @@ pub struct Told {
     pub held: usize,
     /// How many verdicts a resolver left to the proxy.
     pub left: usize,
-    /// For each resolver what `clock` counted while it decided and settled.
+    /// For each resolver, the `clock` time spent deciding and settling.
     pub spent: Vec<u64>,
 }
 
@@ -52,7 +52,7 @@ struct Resolver {
     spent: u64,
 }
 
-/// Runs a workload through the resolvers of `split`. `clock` is read around all that they do.
+/// Runs a workload through the resolvers of `split`. `clock` is read before and after each of their steps.
 #[must_use]
 pub fn settled(
     workload: &Workload,
@@ -104,7 +104,7 @@ pub fn settled(
     told
 }
 
-/// A batch as one resolver is asked for it.
+/// The transactions of a batch as they are sent to one resolver.
 fn part(whole: &Batch, part: &Batch) -> Vec<ResolveTransaction> {
     let both = whole.transactions.iter().zip(&part.transactions);
     both.map(|(whole, part)| ResolveTransaction {
@@ -149,7 +149,7 @@ impl Proxy {
         Self { endpoint: peer.endpoint(Role::Proxy(index)), own: OwnWrites::default() }
     }
 
-    /// Yes iff all say yes, and nothing conflicts that was left to the proxy.
+    /// A transaction commits iff every resolver accepts it, and the proxy's own check finds no conflict.
     fn judge(
         &mut self,
         batch: &Batch,

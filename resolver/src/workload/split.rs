@@ -1,25 +1,25 @@
-//! A workload's key space over several resolvers, in equal shares.
+//! Splits a workload's key space into key shards of about equal load, one for each resolver.
 //!
 //! ```text
 //! key space   [ "" ........ g )[ g ........ q )[ q ........ )
-//! range [e, s)        [e .. g) [g ..... q)      [q .. s)         one piece in each share that it meets
+//! range [e, s)        [e .. g) [g ..... q)      [q .. s)         one piece in each shard that it overlaps
 //! ```
 
 use common::Ranges;
 
 use super::{Batch, Transaction, Workload};
 
-/// Where each share but the first begins.
+/// The begin key of each key shard except the first.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Split {
     begins: Vec<Vec<u8>>,
 }
 
-/// Batches whose keys tell where the shares begin.
+/// The number of batches sampled to choose the shard boundaries.
 const SAMPLED_BATCHES: usize = 4;
 
 impl Split {
-    /// `shares` shares with about as many accesses each.
+    /// Makes `shares` key shards with about as many accesses each.
     #[must_use]
     pub fn of(workload: &Workload, shares: usize) -> Self {
         assert!(shares > 0, "{shares} shares hold no key");
@@ -37,13 +37,13 @@ impl Split {
         Self { begins }
     }
 
-    /// How many shares there are: fewer than asked for if too few keys were seen.
+    /// The number of key shards: fewer than requested if too few keys were seen.
     #[must_use]
     pub fn shares(&self) -> usize {
         self.begins.len() + 1
     }
 
-    /// The part of a batch that the resolver of `share` sees.
+    /// The part of a batch that the resolver of key shard `share` gets.
     #[must_use]
     pub fn share(&self, batch: &Batch, share: usize) -> Batch {
         let part = |transaction: &Transaction| Transaction {

@@ -1,4 +1,4 @@
-//! That the workloads are what they are said to be.
+//! Checks that the workloads match their descriptions.
 
 use common::message::Verdict;
 
