@@ -1,15 +1,16 @@
-//! The log server: a segment log for all streams and epochs of a node, the stream index, the role around it,
-//! and the driver of its disk.
+//! The log server stores streams and serves them to consumers. One segmented log holds all streams and epochs
+//! of a node. This crate contains that log, its stream index, the protocol role and the disk driver.
 //!
 //! ```text
 //! proxies, leader, clients --messages--> role --accept, lock, trim--> log --DiskRequest--> driver or
 //!                                             <--durable, persisted--     <-DiskCompletion-- simulator
 //! ```
 //!
-//! - [`LogServer`]: the machine. Sync, without clock, threads or I/O of its own
-//! - [`mod@format`]: the bytes on the disk, pure
-//! - [`driver`]: the real disk, the only `unsafe` code of Millrace
-//! - `testing` (feature of that name): a disk in memory that forgets what was not synced
+//! - [`LogServer`]: the state machine. It is synchronous, and has no clock, threads or I/O of its own
+//! - [`mod@format`]: the on-disk format, without I/O
+//! - [`driver`]: real disk I/O, and the only `unsafe` code of Millrace
+//! - `salvage`: offline recovery of data from damaged logs
+//! - `testing` (feature of that name): an in-memory disk that loses unsynced writes in a crash
 #![deny(unsafe_code)]
 
 pub mod driver;

@@ -1,14 +1,16 @@
-//! Epochs: locking the old one (I8), being recruited for the next.
+//! Changes epochs: locks the old epoch (I8), and accepts recruitment into the next.
 //!
-//! Both follow one path: refuse older epochs at once, wait until everything accepted is flushed, persist,
-//! answer.
+//! A *takeover* is a lock or a recruitment in progress. Both refuse older epochs at once, wait until all
+//! accepted pushes are flushed, persist the meta, and only then respond. The log end in a lock response is
+//! therefore final, and a restart cannot undo the lock. RV is the recovery version.
 //!
 //! ```text
 //! Lock e     locked := e ... flushed ... meta {locked e}              -> Locked {durable, known committed}
 //! Recruit e  locked := e ... flushed ... drop above RV, meta {e, RV}  -> Recruited
 //! ```
 //!
-//! A newer request supersedes one that still waits. Repeats are answered again.
+//! A newer request supersedes a takeover that is still waiting. A repeated request gets a response again,
+//! except for a lock whose epoch has already recruited this server.
 
 use std::collections::BTreeMap;
 
@@ -26,15 +28,15 @@ use crate::log::Log;
 #[derive(Clone, Debug)]
 pub(super) struct Generation {
     plan: EpochPlan,
-    /// Pushes in chain order; from the recovery version on.
+    /// Puts pushes into chain order, starting at the recovery version.
     pub(super) chain: Ordered<CheckedPush>,
-    /// The proxies of the epoch, and whoever pushed.
+    /// The proxies of the epoch. Only these may push.
     pub(super) pushers: BTreeMap<Endpoint, Pusher>,
-    /// The highest durable version that the proxies were told.
+    /// The highest durable version announced to the proxies.
     pub(super) announced: Version,
     /// The highest version that is known to be durable on all log servers.
     claimed: Version,
-    /// Whether the generation is in the register: only then do its claims count (I10).
+    /// Whether the generation is in the register. Only then does `claimed` count as committed (I10).
     confirmed: bool,
 }
 
@@ -59,7 +61,7 @@ impl Generation {
         &self.plan
     }
 
-    /// Those that hold `stream`, best first.
+    /// The log servers with a replica of `stream`, in order of preference.
     pub(super) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
         let places = self.plan.holders(stream).into_iter();
         places.map(|place| self.plan.log_servers[place]).collect()
@@ -70,7 +72,7 @@ impl Generation {
         self.plan.log_servers.len() == 1
     }
 
-    /// Lets go of what can't be taken any more.
+    /// Drops the waiting pushes and the proxies' state, because the epoch accepts no more pushes.
     pub(super) fn end(&mut self) {
         self.chain = Ordered::new(self.chain.at(), 0);
         self.pushers.clear();
@@ -96,17 +98,17 @@ impl Generation {
     }
 }
 
-/// A lock or a recruitment on its way to the disk.
+/// A lock or a recruitment that is not persisted yet.
 #[derive(Clone, Debug)]
 pub(super) struct Takeover {
     epoch: Epoch,
     aim: Aim,
     askers: Vec<Endpoint>,
-    /// The meta generation that must be durable before the answer.
+    /// The meta write counter that must be durable before the response.
     ticket: Option<u64>,
 }
 
-/// What a takeover comes to.
+/// The request that a takeover carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Aim {
     Lock(Lock),
@@ -130,7 +132,7 @@ impl Takeover {
     }
 }
 
-/// What became of frames that a full disk has no room for.
+/// Whether frames were dropped because the disk had no room for them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stuck {
     Nothing,
@@ -138,7 +140,7 @@ pub(super) enum Stuck {
 }
 
 impl LogServer {
-    /// Whether pushes of `epoch` are taken.
+    /// Whether pushes of `epoch` are accepted.
     pub(super) fn is_accepting(&self, epoch: Epoch) -> bool {
         self.locked <= epoch
             && self.epoch() == epoch
@@ -146,7 +148,7 @@ impl LogServer {
             && !self.log.is_stopping()
     }
 
-    /// Whether an epoch serves here that nobody has locked.
+    /// Whether the recruited epoch has received `Serve` and still accepts pushes.
     pub(super) fn serves(&self) -> bool {
         self.is_accepting(self.epoch())
             && self.generation.as_ref().is_some_and(|generation| generation.confirmed)
@@ -159,7 +161,7 @@ impl LogServer {
         epoch: Epoch,
         lock: Lock,
     ) {
-        // A leader that has recruited has its answers: this is an old repeat.
+        // A leader recruits only after it has its lock responses, so a lock after that is a late duplicate.
         let is_repeat = self.log.epoch() == epoch || self.is_being_recruited(epoch);
         let is_outdated = self.log.knows_generation_after(lock.generation);
         if is_outdated {
@@ -172,7 +174,8 @@ impl LogServer {
         if is_repeat || is_outdated {
             return;
         }
-        // A leader locks one incarnation. This is a second leader, from a register that has lost the claim.
+        // A leader locks only one incarnation of a server. This request must come from a second leader with
+        // the same epoch, which is possible if the register has lost the first one's claim.
         if epoch <= self.locked_at_open {
             let detail = format!("{epoch} has locked this log before it restarted");
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
@@ -187,7 +190,7 @@ impl LogServer {
         let plan = recruit.plan;
         plan.check();
         let epoch = plan.epoch;
-        // The first epoch of an empty register locks nothing before it recruits.
+        // The first epoch of an empty register recruits without locking, so check the register here.
         let is_first = plan.recovery_version == Version::ZERO && self.epoch() != epoch;
         if is_first && self.log.knows_generation_after(Epoch::ZERO) {
             return self.refuse_outdated(cx, from, epoch, Epoch::ZERO);
@@ -213,7 +216,7 @@ impl LogServer {
             let detail = format!("{epoch} has this server return, which does not catch up");
             return self.refuse_role(cx, from, epoch, Code::NotHere, detail);
         }
-        // I12: without everything up to RV the next offsets are unknown here.
+        // I12: a log that ends below RV does not know the streams' next offsets.
         if !is_returning && plan.recovery_version > self.log.last() {
             let detail = format!(
                 "the log ends at {}, below the recovery version {}",
@@ -234,7 +237,7 @@ impl LogServer {
         self.begin_takeover(from, epoch, Aim::Recruit(plan));
     }
 
-    /// The generation is in the register: what it claims to be committed is (I10, I11).
+    /// The generation is in the register, so the versions that it reports as committed count (I10, I11).
     pub(super) fn handle_serve(&mut self, cx: &mut Cx<'_>, serve: &Serve) {
         self.learn_share(cx, &serve.plan);
         let Some(generation) = &mut self.generation else { return };
@@ -258,14 +261,15 @@ impl LogServer {
         }
     }
 
-    /// The leader has found that this log lacks committed versions, and that too few others have them.
+    /// Halts if the leader has found that this log lacks committed versions that too few other logs have.
     pub(super) fn handle_lock_refused(&self, cx: &mut Cx<'_>, epoch: Epoch, refusal: Refusal) {
         if refusal.code() == Code::Corrupt && epoch == self.locked {
             cx.halt("log_lost", refusal.detail);
         }
     }
 
-    /// The leader reads the register again: either it was overtaken, or the register has gone back.
+    /// Refuses a leader whose generation is older than one that this log knows. The leader then reads the
+    /// register again: either a newer leader has replaced it, or the register was rolled back.
     pub(super) fn refuse_outdated(
         &self,
         cx: &mut Cx<'_>,
@@ -277,13 +281,13 @@ impl LogServer {
         self.refuse_role(cx, to, epoch, Code::RegisterBehind, detail);
     }
 
-    /// What this server answered to the lock of `epoch`.
+    /// The log end that this server reported to the lock of `epoch`.
     pub(super) fn locked_end(&self, epoch: Epoch) -> Option<Version> {
         self.answered_lock.filter(|(of, _)| *of == epoch).map(|(_, end)| end)
     }
 
-    /// Everything up to `version` is durable on all log servers of the live epoch: a proxy says so, or there
-    /// are no others.
+    /// Records that all log servers of the live epoch are durable through `version`. Either a proxy has
+    /// reported that, or this is the only log server.
     pub(super) fn raise_claim(&mut self, cx: &Cx<'_>, version: Version) {
         let generation = self.generation.as_mut().expect("it is about the live epoch");
         generation.claimed = generation.claimed.max(version);
@@ -298,7 +302,7 @@ impl LogServer {
 
     fn begin_takeover(&mut self, from: Endpoint, epoch: Epoch, aim: Aim) {
         assert!(epoch >= self.locked, "{epoch} is older than {}", self.locked);
-        // From here on nothing older is accepted or announced, whatever becomes of the disk.
+        // From here on, older epochs get no push accepted or announced, even if the lock is never persisted.
         self.locked = epoch;
         self.rebuild = None;
         if let Some(generation) = &mut self.generation {
@@ -314,7 +318,8 @@ impl LogServer {
         }
     }
 
-    /// Nothing that a full disk has no room for holds up the next epoch: only that one can make room.
+    /// Drops frames for which a full disk has no room. They were never announced, and they would block the
+    /// next epoch, which is the only one that can free space.
     pub(super) fn drop_stuck(&mut self, cx: &mut Cx<'_>) -> Stuck {
         let Some(last) = self.log.drop_stuck() else { return Stuck::Nothing };
         cx.mark(Mark::StuckDropped);
@@ -323,7 +328,7 @@ impl LogServer {
         Stuck::Dropped
     }
 
-    /// Goes on with a lock or a recruitment as far as the disk has come.
+    /// Advances the takeover as far as the completed disk writes allow.
     pub(super) fn progress_takeover(&mut self, cx: &mut Cx<'_>) {
         if self.takeover.is_some() {
             self.drop_stuck(cx);
@@ -354,12 +359,13 @@ impl LogServer {
         let Aim::Recruit(plan) = &takeover.aim else {
             return self.log.persist_lock(takeover.epoch);
         };
-        // One that returns begins where it is certain, and copies the rest.
+        // A returning server begins the epoch at its last certain version (see `catch_up`), and copies the
+        // rest.
         self.follower = None;
         let is_returning = plan.returning.contains(&cx.me.node);
         let begin = match self.locked_end(plan.epoch) {
             _ if !is_returning => plan.recovery_version,
-            // A prepared log server at a switch, which lacks only trims.
+            // A prepared log server at a placement switch. It lacks only trims.
             Some(end) if end >= plan.recovery_version => plan.recovery_version,
             // A member of the last generation that ends below RV.
             Some(end) => {
@@ -368,7 +374,7 @@ impl LogServer {
                 end
             }
             None => {
-                // Catching up has brought all trims.
+                // Catch-up has copied all trims.
                 self.trim_sync.is_due = false;
                 self.log.last()
             }
@@ -384,8 +390,8 @@ impl LogServer {
         let (durable, last) = (self.log.durable(), self.log.last());
         assert_eq!(durable, last, "I8: {last} was accepted and {durable} is durable");
         let locked = if self.log.latest_start().0 < lock.generation {
-            // It never heard of that generation, which it was a part of: this is another disk, or one that
-            // was emptied, and what is on it says nothing of what was committed.
+            // The server was a member of that generation, but its log has no record of it. The disk was
+            // replaced or emptied, so its content is no evidence of which versions were committed.
             cx.mark(Mark::StrangeLogLocked);
             Locked { durable: Version::ZERO, known_committed: Version::ZERO }
         } else {

@@ -1,12 +1,14 @@
-//! What waits for a part of the index: places of old blocks are on the disk alone (see `log::on_disk`).
+//! Suspends work that needs the on-disk index, and resumes it when the index pages are loaded.
+//!
+//! The locations of old blocks are not kept in memory (see `log::disk_index`).
 //!
 //! ```text
-//! request --Missing--> seek --LookedUp--> the same request, heard again
-//!                                  `----> damaged beyond repair: refused, or left to others
+//! request --Missing--> index lookup --LookedUp--> the request is handled again
+//!                                         `-----> index beyond repair: refused, or left to other replicas
 //! ```
 //!
-//! A request that is heard again is judged anew: meanwhile an epoch may have ended, or the stream may have
-//! been trimmed.
+//! A resumed request is validated again, because its epoch may have ended or its stream may have been trimmed
+//! meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -20,31 +22,31 @@ use super::{LogServer, request_of};
 use crate::log::LookupId;
 use crate::log::disk_index::Missing;
 
-/// Requests that wait, at most; pulls have a limit of their own.
+/// No further request is suspended while this many lookups are pending. Pulls have their own limit.
 const WAITING_MAX: usize = 128;
-/// Others that wait, about: questions after ids, and what the server does by itself.
+/// A rough allowance for other lookups: those for `FindId`, and for the server's own work.
 const OTHERS_MAX: usize = 256;
 
-/// What goes on when the leaves are there.
+/// The work to resume when the index pages are loaded.
 #[derive(Clone, Debug)]
 pub(super) enum Then {
-    /// A request is heard again.
+    /// Handle a request again.
     Hear { from: Endpoint, epoch: Epoch, message: Box<Message> },
-    /// A pull is served.
+    /// Serve a pull.
     Pull { from: Endpoint, pull: Pull },
-    /// What a consumer will ask for behind `after` is read.
+    /// Read ahead the versions after `after` for a consumer.
     Ahead { from: Endpoint, pull: Pull, after: Version },
-    /// The server trims a stream itself.
+    /// Continue a trim that the server started itself.
     Trim { stream: StreamId, through: Version },
-    /// An id was found in a block; where its records are is told.
+    /// Respond to a `FindId` whose id was found in `body`, with the offsets of the transaction's records.
     Tell { asked: Asked, body: Bytes },
-    /// Ids are recalled.
+    /// Continue the id reload.
     IdReload,
-    /// The log is read through.
+    /// Continue the scrub.
     Scrub,
 }
 
-/// All that waits. `None`: nobody any more.
+/// The pending index lookups. An entry is `None` if its requester has disconnected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seeks {
     waiting: BTreeMap<LookupId, Option<Then>>,
@@ -60,13 +62,13 @@ impl Seeks {
         pulls.filter(|then| matches!(then, Then::Pull { .. } | Then::Ahead { .. })).count()
     }
 
-    /// Whether something is looked for ahead of a consumer.
+    /// Whether a lookup for a read-ahead of `consumer` is pending.
     pub(super) fn is_ahead_of(&self, consumer: Endpoint) -> bool {
         let mut all = self.waiting.values().flatten();
         all.any(|then| matches!(then, Then::Ahead { from, .. } if *from == consumer))
     }
 
-    /// Lets a pull take over what is looked for ahead of it; gives it back when there is nothing.
+    /// Attaches a pull to the pending lookup of its read-ahead. Returns the pull if there is no such lookup.
     pub(super) fn take_over(&mut self, from: Endpoint, pull: Pull) -> Option<Pull> {
         let is_its = |then: &&mut Then| match then {
             Then::Ahead { from: of, pull: its, after } => {
@@ -83,7 +85,7 @@ impl Seeks {
         }
     }
 
-    /// The peer is gone: nobody waits for these answers.
+    /// Cancels the work of a disconnected peer. Its lookups still complete.
     pub(super) fn forget(&mut self, peer: Peer) {
         for then in self.waiting.values_mut() {
             then.take_if(|then| match then {
@@ -103,7 +105,7 @@ impl Seeks {
 }
 
 impl LogServer {
-    /// Has the leaves read that a request is missing, and hears it again then.
+    /// Loads the index pages that a request needs, and then handles the request again.
     pub(super) fn hear_later(
         &mut self,
         cx: &mut Cx<'_>,
@@ -113,7 +115,7 @@ impl LogServer {
     ) {
         let message = message.into();
         if self.seeks.count() >= WAITING_MAX {
-            // Roles ask again by themselves.
+            // Only clients need a refusal. Roles retransmit.
             if let Some(request) = request_of(&message) {
                 let detail = format!("{WAITING_MAX} requests wait for the index");
                 self.refuse(cx, from, request, Code::Overloaded, detail);
@@ -161,7 +163,7 @@ impl LogServer {
         }
     }
 
-    /// A leaf is lost, and so are frames that could replace it.
+    /// Fails the suspended work: an index page is corrupt, and so are the frames needed to rebuild it.
     fn do_without(&mut self, cx: &mut Cx<'_>, then: Then, segment: SegmentId, what: &str) {
         let (to, request) = match then {
             Then::Hear { from, epoch, message } => match *message {
@@ -173,7 +175,7 @@ impl LogServer {
             },
             Then::Pull { from, pull } => (from, Some(pull.request)),
             Then::Tell { asked, .. } => (asked.from, Some(asked.find.request)),
-            // Who asks behind that hears of it.
+            // No request is waiting. A later request for these versions will get the error.
             Then::Ahead { .. } | Then::Trim { .. } => return,
             Then::IdReload => return self.reload_without(cx, segment),
             Then::Scrub => return self.scrub_without(cx, segment),

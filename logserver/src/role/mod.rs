@@ -1,20 +1,24 @@
-//! The role around the log: who may write, what may be read.
+//! The log server's side of the protocol: decides which epoch may write, and which versions may be read.
 //!
 //! ```text
-//! proxy  --Push, Announce, Confirm-->   push     chain order, acknowledgements, known committed version
-//! leader --Lock, Recruit, Serve----->   epoch    which epoch may write here
-//! leader --CatchUp------------------>   catch_up an absent server becomes whole again
-//! leader --CatchUp------------------>   rebuild  the same for a damaged log, which first discards the damage
-//! absent --Copy--------------------->   copy     what it has missed
-//! client --Pull--------------------->   pull     whole versions up to the served limit, sifted by the filter
-//! log    --FetchBlock, FetchedBlock->   mend     a block that a disk has lost
-//! client --Trim, Describe, Locate--->   trim
-//! client --FindId------------------->   ids      what became of a transaction
-//! log    --blocks of ids------------>   recall   the same after a restart
-//! log    --leaves------------------->   seek     where old blocks lie, for any of these
-//! disk   --completions-------------->   crate::log
-//! timer  --------------------------->   scrub    the log is read through, slowly
+//! sender      input                    module             purpose
+//! proxy       Push, Announce, Confirm  push               chain order, acknowledgements, liveness checks
+//! leader      Lock, Recruit, Serve     epoch              which epoch may write here
+//! leader      CatchUp                  repair::catch_up   an absent server copies missed versions
+//! leader      CatchUp                  repair::rebuild    a damaged or obsolete log discards data first
+//! log server  Copy, SizedCopy          repair::copy       serves another server's catch-up
+//! log server  FetchBlock               repair::block      repairs a corrupt block from another replica
+//! log server  Described                repair::trim_sync  adopts other replicas' trims after a restart
+//! client      Pull                     pull               whole versions through the served limit, filtered
+//! client      Trim, Describe, Locate   trim               trims, stream states and positions
+//! client      FindId                   ids                a transaction's outcome, by idempotency id
+//! disk        blocks of ids            ids::reload        reloads the ids after a restart
+//! disk        index pages              lookup             resumes requests that need the on-disk index
+//! disk        completions              crate::log         the log itself
+//! timer                                repair::scrub      reads the log slowly to find corruption
 //! ```
+//!
+//! `share` tracks the streams assigned to this server, and `status` reports its state.
 //!
 //! # Epochs
 //! ```text
@@ -23,15 +27,17 @@
 //!               v                           |
 //!            recruited --Serve--> confirmed-'
 //! ```
-//! Between `Recruit` and `Serve` the epoch may still come to nothing: its leader can die before the
-//! generation is in the register, and the next one can choose a lower recovery version. So what the epoch
-//! claims to be committed, its recovery version included, counts for consumers only after `Serve` (I10, I11).
+//! Between `Recruit` and `Serve` the epoch may still be abandoned: its leader can die before the generation
+//! is in the register, and the next leader can choose a lower recovery version. The versions that the epoch
+//! reports as committed, including its recovery version, therefore become visible to consumers only after
+//! `Serve` (I10, I11).
 //!
 //! # Versions, ascending
 //! ```text
 //! trims <= served limit = min(known committed, durable) <= durable <= last accepted
 //! ```
-//! `known committed <= durable` is what honest proxies say; the minimum is taken all the same.
+//! A correct proxy never reports a known committed version above this server's durable version. The served
+//! limit takes the minimum anyway.
 
 mod epoch;
 mod ids;
@@ -72,53 +78,54 @@ use repair::trim_sync::TrimSync;
 use share::Share;
 use trim::Trims;
 
-/// A waiting pull has waited long enough.
+/// The deadline of a waiting pull.
 const PULLS: Timer = Timer(1);
-/// A waiting question after an id has waited long enough.
+/// The deadline of a waiting `FindId`.
 const FINDS: Timer = Timer(2);
-/// Copies: asks again, or for news.
+/// Catch-up or rebuild: follows up on unanswered requests, or begins the next round.
 const COPIES: Timer = Timer(3);
-/// Mends: an answer is late, or it is time to try again.
+/// Block repair: a response is overdue, a retry is due, or a held pull times out.
 const REPAIRS: Timer = Timer(4);
-/// Reading the log through goes on.
+/// The next step of the scrub.
 const SCRUB: Timer = Timer(5);
-/// A pull that waited for commits to have their turn may go on.
+/// A throttled pull may proceed.
 const PACE: Timer = Timer(7);
-/// What follows an answer may be read.
+/// Starts a deferred read-ahead.
 pub(crate) const AHEAD: Timer = Timer(10);
-/// More has become visible: consumers are served once whoever committed it has been answered.
+/// The served limit has risen. Wakes waiting pulls in a later step, so that commits get their responses
+/// first.
 pub(crate) const NEWS: Timer = Timer(9);
-/// Recalling ids goes on.
+/// Retries a failed read of the id reload.
 const RELOAD: Timer = Timer(6);
-/// Other replicas are asked for their trims again.
+/// Requests the other replicas' trims again.
 const TRIM_SYNC: Timer = Timer(12);
-/// Timers are numbered from 0, the log's own among them.
+/// Timers are numbered from 0. The count includes the log's own timers.
 const TIMER_COUNT: u32 = 13;
 
-/// The log server: a machine that keeps the log of its node.
+/// The state machine that owns a node's log.
 #[derive(Clone, Debug)]
 pub struct LogServer {
     log: Log,
-    /// The epoch that was recruited here in this life of the process, even if it is locked by now.
+    /// The epoch last recruited in this incarnation, even if it has been locked since.
     generation: Option<Generation>,
-    /// Pushes of older epochs are refused. At least what is persisted.
+    /// Pushes of older epochs are refused. Never below the persisted lock.
     locked: Epoch,
-    /// The last lock of an earlier process.
+    /// The last lock that an earlier incarnation persisted.
     locked_at_open: Epoch,
     /// A lock or a recruitment that waits for the disk.
     takeover: Option<Takeover>,
-    /// A lock that came while the log was being opened, of the newest epoch: answered as soon as it is open.
+    /// The newest lock request that arrived while the log was opening. Handled as soon as the log is open.
     early_lock: Option<(Endpoint, Epoch, Lock)>,
-    /// Catching up, while the live epoch is written without this server.
+    /// Set while this server catches up.
     follower: Option<Follower>,
-    /// The number of the last round of copying, of this follower or one before.
+    /// The number of the last catch-up round, by this follower or an earlier one.
     last_round: u64,
-    /// Nodes that are out of reach, or whose disk hangs.
+    /// Nodes that are unreachable, or whose disk hangs.
     unusable: BTreeSet<NodeId>,
     is_waiting_for_space: bool,
     /// The first epoch that was recruited here since the log was opened.
     first_recruited: Option<Epoch>,
-    /// The last lock that was answered: its epoch, and the end of the locked generation in this log.
+    /// The last lock response: its epoch, and the end of the locked generation in this log.
     answered_lock: Option<(Epoch, Version)>,
     /// The first segment whose index and frames are both damaged.
     unreadable: Option<SegmentId>,
@@ -136,7 +143,7 @@ pub struct LogServer {
 }
 
 impl LogServer {
-    /// The log server of `node`, closed.
+    /// Creates the log server of `node`, with its log closed.
     #[must_use]
     pub fn new(node: NodeId) -> Self {
         Self {
@@ -166,7 +173,8 @@ impl LogServer {
         }
     }
 
-    /// The same for a log that may have replicas: damage is rebuilt from them instead of halting the node.
+    /// Creates a log server whose streams may have other replicas. A damaged log is then rebuilt from them
+    /// instead of halting the node.
     #[must_use]
     pub fn replicated(node: NodeId) -> Self {
         let mut server = Self::new(node);
@@ -174,12 +182,13 @@ impl LogServer {
         server
     }
 
-    /// Reads the directory. Until that is done, requests are refused or left to be sent again.
+    /// Begins to open the log. Until it is open, clients' requests are refused, a lock request is kept for
+    /// later, and other messages are dropped for their senders to retransmit.
     pub fn open(&mut self, cx: &mut Cx<'_>) {
         self.log.open(cx);
     }
 
-    /// Takes one event in.
+    /// Handles one event.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         let before = (self.served_limit(), self.log.known_committed());
         match event {
@@ -230,8 +239,8 @@ impl LogServer {
         self.arm_timers(cx);
     }
 
-    /// Writes out what was accepted, notes that the stop was clean, and halts with the reason `stopped`.
-    /// Nothing is accepted from here on.
+    /// Stops accepting pushes, flushes the accepted ones, records a clean stop, and halts with the reason
+    /// `stopped`.
     pub fn shut_down(&mut self, cx: &mut Cx<'_>) {
         if let Some(generation) = &mut self.generation {
             generation.end();
@@ -239,7 +248,7 @@ impl LogServer {
         self.log.shut_down(cx);
     }
 
-    /// Tells whether a write of the disk driver is waiting for space. The log counts as full meanwhile.
+    /// Records whether a write of the disk driver is waiting for space. The log counts as full meanwhile.
     pub fn set_waiting_for_space(&mut self, cx: &mut Cx<'_>, is_waiting: bool) {
         if core::mem::replace(&mut self.is_waiting_for_space, is_waiting) != is_waiting {
             self.announce_state(cx);
@@ -250,7 +259,7 @@ impl LogServer {
         if self.is_waiting_for_space { LogState::Full } else { self.log.state() }
     }
 
-    /// The state's ordering chain; stops the process where it doesn't hold.
+    /// Checks the cheap invariants, and panics if one is violated.
     pub fn check(&self) {
         self.log.check();
         self.pulls.check();
@@ -276,7 +285,7 @@ impl LogServer {
         );
     }
 
-    /// The part of the invariants that looks at every block: for now and then, not for every event.
+    /// Also checks the invariants that visit every block. Too slow to run after every event.
     pub fn check_all(&self) {
         self.check();
         self.pulls.check_all(self.log.index(), self.served_limit());
@@ -288,7 +297,7 @@ impl LogServer {
         self.log.known_committed().min(self.log.durable())
     }
 
-    /// The epoch that this server speaks for.
+    /// The recruited epoch, which this server puts on its messages. Zero if there is none.
     fn epoch(&self) -> Epoch {
         self.generation.as_ref().map_or(Epoch::ZERO, |generation| generation.epoch())
     }
@@ -337,7 +346,8 @@ impl LogServer {
         }
     }
 
-    /// Clients are told, a lock waits, and whatever else roles ask they ask again.
+    /// Refuses clients' requests and keeps a lock request for later. Drops other messages, which roles
+    /// retransmit.
     fn hear_while_closed(
         &mut self,
         cx: &mut Cx<'_>,
@@ -392,8 +402,8 @@ impl LogServer {
 
     fn handle_opened(&mut self, cx: &mut Cx<'_>) {
         assert!(self.generation.is_none(), "a log is opened once");
-        // A restarted server is locked for every epoch that it has seen: what it accepted and did not flush
-        // is lost, so it can't go on in that epoch's chain.
+        // A restarted server locks every epoch that it has seen. It has lost the pushes that it had accepted
+        // but not flushed, so it cannot continue that epoch's chain.
         let seen = self.log.epoch();
         self.locked_at_open = self.log.locked();
         let above_seen = if seen == Epoch::ZERO { seen } else { seen.plus(1) };
@@ -408,7 +418,8 @@ impl LogServer {
         }
     }
 
-    /// What follows from a higher served limit.
+    /// Wakes waiting requests and expires ids if the served limit has risen. `before` holds the earlier
+    /// served limit and known committed version.
     fn handle_limit(&mut self, cx: &mut Cx<'_>, before: (Version, Version)) {
         if !self.log.is_open() {
             return;
@@ -446,8 +457,8 @@ impl LogServer {
         cx.send(to, self.epoch(), Refused { request, refusal });
     }
 
-    /// Refuses a role's message of `epoch`, and speaks for that epoch: the role that has the sender's address
-    /// by now, of another epoch, must not take it for its own.
+    /// Refuses a role's message, and puts the message's `epoch` on the refusal. A role of another epoch may
+    /// have the sender's address by now, and must not apply the refusal to itself.
     fn refuse_role(
         &self,
         cx: &mut Cx<'_>,
@@ -462,7 +473,7 @@ impl LogServer {
     }
 }
 
-/// The number of a client's request; roles ask again by themselves.
+/// The id of a client's request. `None` for the messages of roles, which retransmit without a refusal.
 const fn request_of(message: &Message) -> Option<RequestId> {
     match message {
         Message::Pull(pull) => Some(pull.request),
@@ -474,5 +485,5 @@ const fn request_of(message: &Message) -> Option<RequestId> {
     }
 }
 
-/// When to come again after a queue was full, ms.
+/// The retry delay that an `overloaded` refusal suggests, in ms.
 const OVERLOADED_RETRY_MS: u32 = 50;

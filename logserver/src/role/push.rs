@@ -1,9 +1,9 @@
-//! Pushes: taken once each, in chain order (I1, I2), acknowledged when durable (I7).
+//! Accepts each push once, in chain order (I1, I2), and acknowledges it when it is durable (I7).
 //!
 //! ```text
 //! Push --> Ordered --take--> Log::accept --flush--> Durable { durable, acks } --> every proxy
 //!            | early: waits      | offsets assigned, Note::Accepted
-//!            | again: acknowledged again
+//!            | duplicate: acknowledged again
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use common::{
 use super::LogServer;
 use crate::log::{Accepted, AcceptedBlock, fits_segment};
 
-/// A push that passed its checks: its blocks with their bodies.
+/// A validated push, with its payload split into block bodies.
 #[derive(Clone, Debug)]
 pub(super) struct CheckedPush {
     from: Endpoint,
@@ -26,12 +26,12 @@ pub(super) struct CheckedPush {
     bodies: Vec<Payload>,
 }
 
-/// What a proxy's pushes came to.
+/// The acknowledgements that one proxy may still need.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pusher {
-    /// The proxy has the acknowledgements up to here.
+    /// The proxy has confirmed the acknowledgements through this version.
     answered: Version,
-    /// First offsets of its pushes above that, acknowledged or not (I15).
+    /// The base offsets of its accepted pushes above `answered`, kept for retransmissions (I15).
     bases: BTreeMap<Version, Vec<Offset>>,
 }
 
@@ -84,7 +84,7 @@ impl LogServer {
         }
     }
 
-    /// Takes the pushes whose turn it is, as far as there is room.
+    /// Accepts the pushes that are next in the chain, until `unflushed_bytes_max` is reached.
     pub(super) fn take_pushes(&mut self, cx: &mut Cx<'_>) {
         let Some(generation) = &mut self.generation else { return };
         if !self.log.is_open() || self.log.is_stopping() {
@@ -138,13 +138,13 @@ impl LogServer {
         }
     }
 
-    /// Tells every proxy of the epoch how far this server is durable, with the acknowledgements of what the
-    /// last flush brought.
+    /// Sends the durable version to every proxy of the epoch, with the acknowledgements of that proxy's newly
+    /// durable pushes.
     pub(super) fn announce_durable(&mut self, cx: &mut Cx<'_>) {
         let (durable, state) = (self.log.durable(), self.state());
         let Some(generation) = &mut self.generation else { return };
         let epoch = generation.epoch();
-        // I8: what a lock may already have answered for is never announced.
+        // I8: announce nothing for a locked epoch, because the lock response may already have been sent.
         if self.locked > epoch || generation.announced >= durable {
             return;
         }
@@ -157,7 +157,7 @@ impl LogServer {
                 .map(|(version, bases)| PushAck { version: *version, base_offsets: bases.clone() });
             cx.send(*proxy, epoch, Durable { durable, acks: acks.collect(), state });
         }
-        // All log servers of the epoch have it: consumers need not wait for a proxy to say so (I11).
+        // With one log server, a durable version is committed. Consumers need not wait for a proxy (I11).
         if generation.is_alone() || cx.has_bug(InjectedBug::ClaimOwnDurable) {
             self.raise_claim(cx, durable);
         }
@@ -179,7 +179,8 @@ impl LogServer {
     fn acknowledge_again(&self, cx: &mut Cx<'_>, to: Endpoint, version: Version) {
         let generation = self.generation.as_ref().expect("a push was offered to it");
         let durable = generation.announced;
-        // What is not durable yet is acknowledged by its flush; what the proxy has answered for, never again.
+        // A version that is not durable yet is acknowledged after its flush. A version whose acknowledgement
+        // the proxy has confirmed has no `bases`, and needs no response.
         if version > durable {
             return;
         }
@@ -204,7 +205,8 @@ impl LogServer {
         epoch: Epoch,
         confirm: Confirm,
     ) {
-        // A rebuild asks whether its epoch is the newest, which a recovery that waits for it can be too.
+        // A rebuilding log server asks whether its epoch is still the newest. That epoch may be a recovery
+        // that has locked this server and is waiting for the rebuild.
         let is_waiting =
             self.locked == epoch && self.epoch() < epoch && self.locked_end(epoch).is_some();
         if from.role == Role::LogServer && is_waiting {
@@ -228,11 +230,11 @@ impl LogServer {
             let detail = format!("{epoch} has not recruited this server");
             self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
-        // Else the recruitment is on its way to the disk, and the sender will try again.
+        // Otherwise the recruitment is being persisted, and the sender will retransmit.
     }
 }
 
-/// Cuts the bodies out of a push, and checks that they are what the blocks say.
+/// Splits a push's payload into block bodies, and checks their order, lengths and checksums.
 fn check_blocks(push: &Push, segment_bytes: u64) -> Result<Vec<Payload>, (Code, String)> {
     if let Some(pair) = push.blocks.windows(2).find(|pair| pair[0].stream >= pair[1].stream) {
         let detail = format!("{} after {}", pair[1].stream, pair[0].stream);

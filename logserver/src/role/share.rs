@@ -1,7 +1,8 @@
-//! The streams that this log server holds, once placement has changed (I18).
+//! Tracks the streams assigned to this log server, and refuses requests for other streams (I18).
 //!
-//! Until then a client cannot have a wrong idea of them, and nothing is checked. Afterwards a client with an
-//! old view could take the silence of a former holder for the absence of records, so it is refused.
+//! Nothing is checked until placement first changes, because no client can have an outdated placement before
+//! that. Afterwards a client may ask a server that no longer receives a stream. It would take an empty
+//! response to mean that there are no records, so the server refuses the request.
 
 use common::membership::SlotId;
 use common::message::{EpochPlan, StreamState};
@@ -11,7 +12,7 @@ use common::{Code, Cx, Epoch, InjectedBug, Mark, StreamId, Version};
 use super::LogServer;
 use crate::format::meta::RELEASED;
 
-/// From the newest plan that this process has seen.
+/// This server's assigned streams, according to the newest plan that this incarnation has seen.
 #[derive(Clone, Debug)]
 pub(super) struct Share {
     epoch: Epoch,
@@ -21,7 +22,7 @@ pub(super) struct Share {
 }
 
 impl LogServer {
-    /// Called before anything of the plan's epoch becomes visible.
+    /// Adopts the plan's placement. Must be called before any version of the plan's epoch becomes visible.
     pub(super) fn learn_share(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         if self.share.as_ref().is_some_and(|share| share.epoch > plan.epoch) {
             return;
@@ -40,7 +41,7 @@ impl LogServer {
         }
     }
 
-    /// Refuses streams that other log servers hold.
+    /// Refuses streams that are not assigned to this server.
     pub(super) fn judge_share(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
         let Some(Share { slot, placement, epoch, .. }) = &self.share else { return Ok(()) };
         match streams.iter().find(|stream| !placement.holds(*slot, **stream)) {
@@ -49,13 +50,13 @@ impl LogServer {
         }
     }
 
-    /// Whether a log server that speaks for `epoch` assumes a placement that has been replaced.
+    /// Whether a request of `epoch` assumes a placement that has been replaced.
     pub(super) fn is_before_change(&self, epoch: Epoch) -> bool {
         self.share.as_ref().is_some_and(|share| epoch < share.changed_in)
     }
 
-    /// Frees the space of the streams that the published `plan` does not send here. A later plan that
-    /// needs one of them again makes this log obsolete, so a stale plan does no harm.
+    /// Frees the space of the streams that the published `plan` does not assign to this server. A stale plan
+    /// does no harm: a later plan that assigns such a stream here makes this log obsolete, so it is rebuilt.
     pub(super) fn release_streams(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         let configuration = plan.seats.configuration();
         if !plan.seats.is_configured() {

@@ -1,4 +1,4 @@
-//! How a log server stands: for status pages and metrics.
+//! Reports the state of a log server, for status pages and metrics.
 
 use common::message::LogState;
 use common::{Epoch, Version};
@@ -8,70 +8,70 @@ use super::repair::block::RepairStatus;
 use super::repair::follower::Follower;
 use super::repair::scrub::ScrubStatus;
 
-/// What a log server does now.
+/// The lifecycle state of a log server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// Reads its directory, or has not begun to.
+    /// The log is not open: it is closed, being opened, or damaged.
     Opening,
-    /// Takes no pushes: no epoch, or an ended one.
+    /// Accepts no pushes: no epoch is recruited, or the epoch has ended.
     Locked,
-    /// Takes the pushes of its epoch.
+    /// Accepts the pushes of its epoch.
     Serving,
-    /// Writes out the rest.
+    /// Flushes the accepted pushes before it halts.
     Stopping,
 }
 
-/// How a log server stands.
+/// A snapshot of a log server's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogStatus {
-    /// What it does.
+    /// The lifecycle state.
     pub standing: Standing,
-    /// The epoch that recruited it in this life; 0 when none has.
+    /// The epoch that recruited this incarnation, or 0 if none has.
     pub epoch: Epoch,
     /// Pushes of older epochs are refused.
     pub locked: Epoch,
     /// The last version that was accepted.
     pub last: Version,
-    /// Inclusive.
+    /// The durable version, inclusive.
     pub durable: Version,
-    /// Inclusive.
+    /// The known committed version, inclusive.
     pub known_committed: Version,
-    /// What consumers may see, inclusive.
+    /// The highest version that consumers may see.
     pub served: Version,
     /// Whether its disk is full.
     pub state: LogState,
     /// Segments in the log.
     pub segments: u64,
-    /// Spares that are ready.
+    /// Preallocated segments that are ready.
     pub spares: u64,
-    /// Streams that it knows.
+    /// Streams in the index.
     pub streams: u64,
     /// Blocks in the index.
     pub blocks: u64,
-    /// Bodies in memory, bytes.
+    /// Bytes of block bodies in memory.
     pub tail_bytes: u64,
-    /// What it takes in memory to know where blocks lie, bytes.
+    /// Bytes of memory used by the index.
     pub index_bytes: u64,
     /// Accepted but not flushed, bytes.
     pub unflushed_bytes: u64,
     /// Idempotency ids in memory.
     pub ids: u64,
-    /// Pulls that wait for news.
+    /// Pulls that wait for new records.
     pub pulls_waiting: u64,
-    /// Pulls that read, or wait for their turn to.
+    /// Pulls that are reading from disk, or are queued to.
     pub pulls_reading: u64,
-    /// Damaged blocks.
+    /// Corrupt blocks and their repair.
     pub mends: RepairStatus,
-    /// Reading the log through.
+    /// The progress of the scrub.
     pub scrub: ScrubStatus,
-    /// What was read ahead of consumers that catch up and is not asked for yet, bytes.
+    /// Bytes read ahead for lagging consumers and not yet requested.
     pub read_ahead_bytes: u64,
-    /// What is being waited for, in words.
+    /// A description of each pending wait.
     pub waits: Vec<String>,
 }
 
 impl LogServer {
-    /// How it stands.
+    /// Returns a snapshot of the server's state.
     #[must_use]
     pub fn status(&self) -> LogStatus {
         let (log, epoch) = (&self.log, self.epoch());

@@ -1,4 +1,6 @@
-//! Trims, persisted before anything goes (I13), how streams stand, and where something is in them.
+//! Handles `Trim`, `Describe` and `Locate`. A trim is persisted before any data is removed (I13).
+//!
+//! A *ticket* is the value of the meta write counter at which a change is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,26 +13,26 @@ use super::LogServer;
 use super::lookup::Then;
 use crate::log::disk_index::Missing;
 
-/// Trims that wait for the disk, at most.
+/// The maximum number of trims that wait to be persisted.
 const TRIMS_WAITING_MAX: usize = 16_384;
 
-/// A trim on its way to the disk.
+/// A trim that waits to be persisted.
 #[derive(Clone, Debug)]
 struct Waiting {
-    /// The meta generation that holds it.
+    /// The meta write that contains the trim.
     ticket: u64,
-    /// `None`: the server's own.
+    /// `None` if the server started the trim itself.
     asker: Option<(Endpoint, RequestId)>,
     stream: StreamId,
     through: Version,
     first_offset: Offset,
 }
 
-/// Trims on their way to the disk, in the order of their tickets.
+/// The trims that wait to be persisted. They complete in queue order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trims {
     waiting: VecDeque<Waiting>,
-    /// Each stream's latest one: ticket, what it trims, what it leaves.
+    /// Each stream's latest waiting trim: its ticket, its version, and the first offset that remains.
     latest: BTreeMap<StreamId, (u64, Version, Offset)>,
 }
 
@@ -52,8 +54,8 @@ impl LogServer {
             let detail = format!("{} is the system's", trim.stream);
             return self.refuse(cx, from, trim.request, Code::SystemStream, detail);
         }
-        // From a lock to the next epoch's begin nothing is trimmed, so that one who returns misses no trim;
-        // and then only by those who know the epoch's log servers.
+        // A returning log server must not miss a trim. So no trim is accepted from a lock until the next
+        // `Serve`, and after that only from clients that know the new epoch, and thus its log servers.
         if !self.serves() {
             let detail = "no epoch serves here";
             return self.refuse(cx, from, trim.request, Code::Recovering, detail);
@@ -73,7 +75,7 @@ impl LogServer {
             let detail = format!("{} trims wait", self.trims.waiting.len());
             return self.refuse(cx, from, trim.request, Code::Overloaded, detail);
         }
-        // What is not committed may still be replaced.
+        // A recovery may still replace versions above the served limit.
         let through = trim.through.min(self.served_limit());
         let through =
             if cx.has_bug(InjectedBug::TrimFurther) { self.served_limit() } else { through };
@@ -84,15 +86,15 @@ impl LogServer {
         self.begin_trim(cx, Some((from, trim.request)), trim.stream, through);
     }
 
-    /// A block is lost here, and whoever could give it has trimmed it: its client reached that one and not
-    /// this one. What was committed to go, goes here as well.
+    /// Applies another replica's trim, which block repair has discovered: the client's request reached that
+    /// replica but not this one. The trim was allowed by a commit, so it is valid here too.
     pub(super) fn trim_like_another(
         &mut self,
         cx: &mut Cx<'_>,
         stream: StreamId,
         through: Version,
     ) {
-        // As for a client: see `handle_trim`.
+        // The conditions for a client's trim apply: see `handle_trim`.
         let is_taken = self.serves()
             && self.follower.is_none()
             && stream.is_trimmed_by_clients()
@@ -103,14 +105,14 @@ impl LogServer {
         }
     }
 
-    /// Goes on with a trim of the server's own that has waited, if it may still trim.
+    /// Resumes the server's own trim after an index lookup, if trims are still allowed.
     pub(super) fn trim_if_served(&mut self, cx: &mut Cx<'_>, stream: StreamId, through: Version) {
         if self.serves() && self.follower.is_none() {
             self.begin_trim(cx, None, stream, through);
         }
     }
 
-    /// Trims `stream`, for an asker or for the server itself.
+    /// Trims `stream`, for a client or for the server itself.
     pub(super) fn begin_trim(
         &mut self,
         cx: &mut Cx<'_>,
@@ -118,7 +120,7 @@ impl LogServer {
         stream: StreamId,
         through: Version,
     ) {
-        // A later trim of the same stream that is on its way answers for this one, too.
+        // A waiting trim of the same stream that reaches at least as far covers this one.
         let on_its_way =
             self.trims.latest.get(&stream).filter(|latest| latest.1 >= through).copied();
         let latest = match on_its_way {
@@ -134,7 +136,7 @@ impl LogServer {
         self.trims.waiting.push_back(Waiting { ticket, asker, stream, through, first_offset });
     }
 
-    /// Trims a stream as far as another replica has: the ticket.
+    /// Trims a stream to the given state, such as another replica's. Returns the ticket.
     pub(super) fn adopt_trim(&mut self, state: &StreamState) -> u64 {
         let StreamState { stream, trimmed_through: through, first_offset, .. } = *state;
         let ticket = self.log.persist_adopted_trim(stream, through, first_offset);
@@ -148,7 +150,7 @@ impl LogServer {
         ticket
     }
 
-    /// What a trim leaves has to be looked up.
+    /// Suspends a trim until an index lookup has found the first offset that remains.
     fn trim_later(
         &mut self,
         cx: &mut Cx<'_>,
@@ -165,7 +167,7 @@ impl LogServer {
         }
     }
 
-    /// Carries out and answers the trims that are persisted.
+    /// Applies the persisted trims and responds to their requests.
     pub(super) fn progress_trims(&mut self, cx: &mut Cx<'_>) {
         let persisted = self.log.persisted();
         while self.trims.waiting.front().is_some_and(|first| first.ticket <= persisted) {
@@ -189,8 +191,7 @@ impl LogServer {
         through: Version,
     ) {
         let Some((to, request)) = asker else { return };
-        // Of a stream that this server holds nothing of, nothing is remembered either: anybody can name any
-        // number of them.
+        // No trim is recorded for an unknown stream, because a client could name any number of those.
         let entry = self.log.index().stream(stream);
         let through = entry.map_or(Version::ZERO, |entry| entry.trimmed_through().max(through));
         let first_offset = entry.map_or(Offset::ZERO, |entry| entry.first_offset());
@@ -216,7 +217,8 @@ impl LogServer {
         cx.send(from, self.epoch(), described);
     }
 
-    /// These requests name no version, so a log that was emptied would answer that the streams are empty.
+    /// `Describe` and `Locate` name no version, so an emptied log would report its streams as empty. Clients
+    /// are therefore refused until this server is recruited.
     fn judge_lookup(&self, from: Endpoint, streams: &[StreamId]) -> Result<(), (Code, String)> {
         if self.generation.is_none() && from.role != Role::LogServer {
             return Err((Code::Recovering, "this log server is in no epoch".to_owned()));
@@ -224,7 +226,7 @@ impl LogServer {
         self.judge_share(streams)
     }
 
-    /// How a stream stands for those who may see up to `limit`.
+    /// The state of a stream, ignoring the versions above `limit`.
     fn state_of(&self, stream: StreamId, limit: Version) -> StreamState {
         let Some(entry) = self.log.index().stream(stream) else {
             return StreamState {

@@ -1,14 +1,15 @@
-//! The ids of recent transactions: appended in the order of versions, found by id, forgotten from the front.
+//! An in-memory map from idempotency id to version. Ids are appended in version order and removed oldest
+//! first.
 //!
 //! ```text
-//! blocks   v10  v20  v30  v40 ...       how many ids each version has; what they stand for is in the log
+//! blocks   v10  v20  v30  v40 ...       the number of ids in each version; their records are in the log
 //! runs     [ v10 .. v20 ][ v30 ]        (id, version), sorted; small neighbours are merged
-//! young                         v40     (id, version), as they came
+//! young                         v40     (id, version), in arrival order
 //! ```
 //!
-//! Every transaction enters an id, and hardly one is ever looked for. So entering is an append and a share in
-//! sorting small runs, all in warm memory; one ordered map of millions of random ids took a fifth of a busy
-//! log server's time. Looking for an id takes a look at `young` and a binary search in each run.
+//! Every transaction adds an id, but few ids are ever looked up. An insert is therefore an append, plus an
+//! amortized sort of small runs that fit the CPU cache. One ordered map of millions of random ids would take
+//! a fifth of a busy log server's time. A lookup scans `young` and does a binary search in each run.
 //!
 //! # Invariants
 //! ```text
@@ -20,9 +21,9 @@ use std::collections::VecDeque;
 
 use common::{IdempotencyId, Version};
 
-/// Ids that are not sorted, at most, unless one version alone has more.
+/// `young` is sorted into a run when it reaches this length.
 const YOUNG_MAX: usize = 1024;
-/// Runs are merged up to this length: a longer merge would take too long at once.
+/// Runs are merged up to this length. A longer merge would block the event loop for too long.
 const RUN_MAX: usize = 64 << 10;
 
 /// A version that has ids.
@@ -32,7 +33,7 @@ struct IdBlock {
     count: u32,
 }
 
-/// Ordered like the id's bytes, but by two comparisons.
+/// Ordered like the id's bytes, but compared as two words.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Key {
     id: [u64; 2],
@@ -43,7 +44,7 @@ struct Key {
 struct Run {
     /// Ascending.
     keys: Vec<Key>,
-    /// No version is above.
+    /// An upper bound of the versions in `keys`.
     last: Version,
 }
 
@@ -62,7 +63,7 @@ fn words(id: IdempotencyId) -> [u64; 2] {
 }
 
 impl KnownIds {
-    /// How many.
+    /// The number of ids.
     pub(in crate::role) const fn len(&self) -> usize {
         self.count
     }
@@ -72,7 +73,7 @@ impl KnownIds {
         self.blocks.front().map(|block| block.version)
     }
 
-    /// Enters the ids of a version.
+    /// Adds the ids of a version.
     pub(in crate::role) fn enter(&mut self, version: Version, ids: &[IdempotencyId]) {
         if let Some(last) = self.blocks.back() {
             assert!(last.version < version, "I1: ids of {version} after {}", last.version);
@@ -128,7 +129,7 @@ impl KnownIds {
         Some(block.version)
     }
 
-    /// Versions above `version` are no part of history.
+    /// Forgets the ids above `version`, whose versions were dropped from the log.
     pub(in crate::role) fn drop_above(&mut self, version: Version) {
         while let Some(block) = self.blocks.pop_back_if(|block| block.version > version) {
             self.count -= block.count as usize;
@@ -141,7 +142,7 @@ impl KnownIds {
         self.runs.retain(|run| !run.keys.is_empty());
     }
 
-    /// The state's ordering chain.
+    /// Checks the bounds on `young` and on the number of runs.
     pub(in crate::role) fn check(&self) {
         assert!(
             self.young.len() < YOUNG_MAX && self.runs.len() <= 64 + self.count / (RUN_MAX / 4),

@@ -1,16 +1,18 @@
-//! Which transaction had which idempotency id: the log's word on what became of a commit (I16).
+//! Looks up transactions by idempotency id, so that a client can learn the outcome of a commit (I16).
 //!
 //! A proxy puts one record into the block of [`StreamId::IDS`] for each transaction that carried an id:
 //!
 //! ```text
-//! put  key    16 bytes, the id               the section's index is the transaction's place in the batch
+//! put  key    16 bytes, the id               the section's index is the transaction's index in the batch
 //!      value  for each of its sections: u64 stream | u32 ordinal | u32 count      little-endian
 //!      header the id's owner, if it has one
 //! ```
 //!
-//! `ordinal` is how many records of that stream earlier transactions of the same batch have: the block's
-//! first offset plus the ordinal is the section's first offset. Ids are remembered for `id_life_versions`,
-//! each with its version; the rest is read when somebody asks. The server trims their stream itself.
+//! `ordinal` is the number of records that earlier transactions of the batch wrote to that stream. The
+//! block's first offset plus the ordinal is the section's first offset.
+//!
+//! Memory holds only each id and its version, for `id_life_versions` (the id TTL). The record is read when a
+//! `FindId` needs it. The server trims the id stream itself.
 
 mod known;
 mod reload;
@@ -38,12 +40,12 @@ use crate::log::{ReadFailure, ReadId};
 
 /// Bytes of a section's entry in a record's value.
 const SECTION_BYTES: usize = 16;
-/// Questions that read what their id stands for, at most.
+/// The maximum number of `FindId` requests that read from disk at once.
 const READING_MAX: usize = 64;
-/// The stream of ids is trimmed in so many steps a life.
+/// The id stream is trimmed this many times per id TTL.
 const TRIMS_A_LIFE: u64 = 16;
 
-/// A question that waits until enough is committed.
+/// A `FindId` that waits for its version to become visible, or for the reload to end.
 #[derive(Clone, Debug)]
 struct Waiting {
     from: Endpoint,
@@ -51,7 +53,7 @@ struct Waiting {
     deadline: Time,
 }
 
-/// A question that waits for the disk.
+/// A `FindId` whose id was found, and which needs the id's record.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) from: Endpoint,
@@ -64,12 +66,12 @@ pub(super) struct Asked {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ids {
     known: Scopes,
-    /// Of the connected clients that have asked.
+    /// The scope of each connected client, from `set_id_scope`.
     askers: BTreeMap<Peer, IdScope>,
-    /// What was found when the log was opened and is not entered yet.
+    /// The ids that were on disk when the log was opened and are not in `known` yet.
     pub(super) reload: IdReload,
     reading: BTreeMap<ReadId, Asked>,
-    /// By what they wait for.
+    /// Keyed by the awaited version and a serial number.
     waiting: BTreeMap<(Version, u64), Waiting>,
     deadlines: BTreeSet<(Time, (Version, u64))>,
     next: u64,
@@ -92,13 +94,14 @@ impl Ids {
         self.waiting.len()
     }
 
-    /// Enters a block of ids that was pushed or copied: behind those that are still to be recalled.
+    /// Adds a pushed or copied block of ids. During a reload it is queued, to keep the version order.
     pub(super) fn take(&mut self, cx: &mut Cx<'_>, version: Version, body: &Bytes) {
         if !self.is_recalling() {
             return self.enter(cx, version, body);
         }
         self.reload.push_behind(version, body);
-        // Each has an id at least: all that is left would be forgotten for them.
+        // Each queued block has at least one id. At `ids_max` blocks, they would evict all the ids that are
+        // still to be reloaded, so the reload stops.
         if self.reload.behind_count() as u64 >= cx.knobs.ids_max
             && let Some(last) = self.reload.give_up()
         {
@@ -106,7 +109,7 @@ impl Ids {
         }
     }
 
-    /// Enters a block of ids.
+    /// Adds a block's ids to `known`.
     pub(super) fn enter(&mut self, cx: &mut Cx<'_>, version: Version, body: &Bytes) {
         let mut ids = BTreeMap::<IdScope, Vec<_>>::new();
         let add =
@@ -131,13 +134,13 @@ impl Ids {
         self.known.find(self.scope_of(from, id), id, through)
     }
 
-    /// Versions above `version` are no part of history.
+    /// Forgets the ids above `version`, whose versions were dropped from the log.
     pub(super) fn drop_above(&mut self, version: Version) {
         self.known.drop_above(version);
         self.reload.drop_above(version);
     }
 
-    /// The ids at or below are not known any more.
+    /// Records that the ids at or below `version` may be incomplete.
     pub(super) fn forget_through(&mut self, version: Version) {
         self.forgotten_through = self.forgotten_through.max(version);
     }
@@ -162,7 +165,7 @@ impl Ids {
 }
 
 impl LogServer {
-    /// Tells whose idempotency ids a client looks up, until it disconnects.
+    /// Sets the scope in which a client's idempotency ids are looked up, until it disconnects.
     pub fn set_id_scope(&mut self, client: Peer, scope: IdScope) {
         self.ids.askers.insert(client, scope);
     }
@@ -189,7 +192,7 @@ impl LogServer {
         self.ids.waiting.insert(key, Waiting { from, find, deadline });
     }
 
-    /// Answers the questions that waited for a version up to `limit`.
+    /// Responds to the `FindId` requests that waited for a version at or below `limit`.
     pub(super) fn wake_finds(&mut self, cx: &mut Cx<'_>, limit: Version) {
         if self.ids.is_recalling() {
             return;
@@ -218,12 +221,12 @@ impl LogServer {
         }
     }
 
-    /// Answers, or reads first what the id stands for.
+    /// Responds to a `FindId`, after reading the id's record if necessary.
     fn answer_find(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId, through: Version) {
         if let Err((code, detail)) = self.judge_share(&[StreamId::IDS]) {
             return self.refuse(cx, from, find.request, code, detail);
         }
-        // What is above may still be replaced.
+        // A recovery may still replace the versions above `through`.
         let Some(version) = self.ids.find(from, find.id, through) else {
             return self.tell_found(cx, from, find, None, through);
         };
@@ -245,7 +248,7 @@ impl LogServer {
         self.ids.reading.insert(read, asked);
     }
 
-    /// The disk has answered what an id stands for.
+    /// Handles the completion of the read of an id's block.
     pub(super) fn handle_id_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -258,7 +261,7 @@ impl LogServer {
                 let body = bodies.pop().expect("one block was read");
                 self.tell_asked(cx, asked, body);
             }
-            // It is mended, or another log server knows.
+            // The client retries: the block may be repaired by then, or another replica responds.
             Err(failures) => {
                 self.find_damage(cx, &failures, Finder::Ids);
                 let (to, request) = (asked.from, asked.find.request);
@@ -267,10 +270,10 @@ impl LogServer {
         }
     }
 
-    /// Tells what the block of an id says of it.
+    /// Responds to a `FindId` with the id's record in `body`.
     pub(super) fn tell_asked(&mut self, cx: &mut Cx<'_>, asked: Asked, body: Bytes) {
         let Asked { from, find, through, block } = asked;
-        // Meanwhile it may have been dropped or trimmed.
+        // The id may have been dropped or trimmed during the read.
         if self.ids.find(from, find.id, through) != Some(block.version) {
             return self.answer_find(cx, from, find, through.min(self.served_limit()));
         }
@@ -280,7 +283,7 @@ impl LogServer {
         }
     }
 
-    /// What a block says of an id.
+    /// The position and offsets that a block records for `id`.
     fn found_in(
         &self,
         id: IdempotencyId,
@@ -311,7 +314,8 @@ impl LogServer {
         Ok(Some(FoundId { position, commit_time, sections: sections.collect() }))
     }
 
-    /// An application's id counts as unused only if none that might be it has left before its time.
+    /// Sends the result. An application's id is reported as unused only if no unexpired id of its scope was
+    /// evicted or unreadable, because that id might have been the requested one.
     fn tell_found(
         &mut self,
         cx: &mut Cx<'_>,
@@ -339,7 +343,7 @@ impl LogServer {
         cx.send(to, self.epoch(), IdFound { request, found, through, forgotten_through });
     }
 
-    /// Forgets ids whose life is over, so that the segments that hold them can go.
+    /// Forgets the expired ids and trims their stream, so that their segments can be recycled.
     pub(super) fn forget_old_ids(&mut self, cx: &mut Cx<'_>, limit: Version) {
         let life = cx.knobs.id_life_versions;
         let through = self.log.versions_before(limit, life);
@@ -347,7 +351,7 @@ impl LogServer {
             return;
         }
         if self.follower.is_some() {
-            // The trims of its share come with the copies.
+            // During catch-up, trims arrive with the copied versions.
             return;
         }
         self.ids.trimmed_through = through;
@@ -356,8 +360,8 @@ impl LogServer {
     }
 }
 
-/// Visits the ids of a block with the index and the record of each; all of them have been checked or none is
-/// of use.
+/// Visits each id of a block with its transaction index and its record. After an error, the caller must
+/// discard the ids visited so far.
 fn parse_block(
     body: &Bytes,
     mut visit: impl FnMut(u16, IdempotencyId, Record),

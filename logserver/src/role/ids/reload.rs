@@ -1,19 +1,19 @@
-//! Recalling ids: after a restart they are read back while the server serves already.
+//! Reloads the idempotency ids from the log after a restart, while the server is already serving.
 //!
 //! ```text
-//!  log    [v10 ids] ... [v20 ids] ... [v30 ids] | [v41 ids]     what was pushed or copied since: `behind`
-//!           read, BLOCKS_MAX at a time ------->     `--------> entered when all before is
+//!  log    [v10 ids] ... [v20 ids] ... [v30 ids] | [v41 ids]     pushed or copied since the restart: `behind`
+//!           read, BLOCKS_MAX at a time ------->     `--------> added after all earlier ids
 //!
-//!  questions after ids wait meanwhile; everything else goes on
+//!  FindId requests wait meanwhile; all other requests are served
 //! ```
 //!
-//! Ids lie between the data of their versions, so that reading them means reading most of the log's last
-//! `id_life_versions`: a log that is opened must not wait for that. A block that can't be read is left to be
-//! mended and asked for again, a few times; then its ids count as forgotten.
+//! Id blocks are interleaved with the data of their versions, so reloading them reads most of the log's last
+//! `id_life_versions`. Opening the log must not wait for that. An unreadable block is reported for repair and
+//! retried a few times. After that, its ids count as forgotten.
 //!
 //! # Invariants
 //! ```text
-//! what was entered < what is being read < left < behind, by version
+//! by version: ids already added < ids being read < ids left to read < `behind`
 //! ```
 
 use std::collections::VecDeque;
@@ -30,40 +30,40 @@ use crate::role::pull::gather::gather;
 use crate::role::repair::block::Finder;
 use crate::role::{LogServer, RELOAD};
 
-/// Blocks that are read at once.
+/// The maximum number of blocks in one read.
 const BLOCKS_MAX: usize = 256;
-/// A block that can't be read is tried so often.
+/// The number of attempts to read a block.
 const TRIES_MAX: u32 = 10;
 
-/// Blocks of ids that are not entered yet.
+/// The blocks of ids that are not in memory yet.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct IdReload {
-    /// Found when the log was opened: those above `after`, up to `through`, are left.
+    /// The blocks in `(after, through]` are left to read.
     after: Version,
     through: Version,
     step: Step,
-    /// How often the next block could not be read.
+    /// The number of failed attempts to read the next block.
     tries: u32,
-    /// Blocks of the next read, at most: those in front of one that can't be read, or that one alone.
+    /// Limits the next read after a failure: to the blocks before the unreadable one, or to that block alone.
     count_max: Option<usize>,
-    /// Came meanwhile, ascending.
+    /// The blocks that were pushed or copied during the reload, in version order.
     behind: VecDeque<(Version, Bytes)>,
 }
 
 #[derive(Clone, Debug, Default)]
 enum Step {
-    /// It has not begun, or has ended.
+    /// The reload has not begun, or has ended.
     #[default]
     Idle,
     Reading(ReadId, Vec<BlockRef>),
-    /// Where the next blocks lie is looked up.
+    /// An index lookup for the next blocks is pending.
     Seeking,
-    /// A block will be tried again.
+    /// Waiting to retry a block.
     Resting,
 }
 
 impl IdReload {
-    /// Whether ids may be missing yet.
+    /// Whether the reload is in progress, so that ids may be missing.
     pub(in crate::role) const fn is_going_on(&self) -> bool {
         !matches!(self.step, Step::Idle)
     }
@@ -72,7 +72,7 @@ impl IdReload {
         matches!(&self.step, Step::Reading(reading, _) if *reading == id)
     }
 
-    /// Behind which version ids are still to be read, and up to which.
+    /// The range `(after, through]` that is left to read, if any.
     pub(in crate::role) fn left(&self) -> Option<(Version, Version)> {
         (self.after < self.through).then_some((self.after, self.through))
     }
@@ -81,7 +81,7 @@ impl IdReload {
         if let Some((last, _)) = self.behind.back() {
             assert!(*last < version, "I1: ids of {version} after {last}");
         }
-        // A copy: the original would hold the whole batch in memory.
+        // Copy the body, because a reference would keep the whole batch in memory.
         self.behind.push_back((version, Bytes::copy_from_slice(body)));
     }
 
@@ -89,14 +89,14 @@ impl IdReload {
         self.behind.len()
     }
 
-    /// Reads no more: the last version that will not be known.
+    /// Skips the blocks that are left to read. Returns the last skipped version, if any.
     pub(in crate::role) fn give_up(&mut self) -> Option<Version> {
         let left = self.left();
         self.after = self.through;
         left.map(|(_, through)| through)
     }
 
-    /// Versions above `version` are no part of history.
+    /// Forgets the ids above `version`, whose versions were dropped from the log.
     pub(in crate::role) fn drop_above(&mut self, version: Version) {
         self.through = self.through.min(version);
         while self.behind.pop_back_if(|(at, _)| *at > version).is_some() {}
@@ -114,7 +114,7 @@ impl IdReload {
 }
 
 impl LogServer {
-    /// The log is open.
+    /// Starts the reload. Called when the log has been opened.
     pub(in crate::role) fn begin_reload(&mut self, cx: &mut Cx<'_>) {
         if cx.has_bug(InjectedBug::IdsLost) {
             return;
@@ -126,11 +126,11 @@ impl LogServer {
         self.reload_more(cx);
     }
 
-    /// Reads the next blocks, or enters what came meanwhile.
+    /// Reads the next blocks, or ends the reload if none are left.
     pub(in crate::role) fn reload_more(&mut self, cx: &mut Cx<'_>) {
         assert!(!matches!(self.ids.reload.step, Step::Reading(..)), "one read at a time");
         while let Some((after, through)) = self.ids.reload.left() {
-            // Meanwhile some may have been trimmed.
+            // Some blocks may have been trimmed meanwhile.
             let after = after.max(self.log.index().trimmed_through(StreamId::IDS));
             let found = gather(&self.log, &[StreamId::IDS], after, through, cx.knobs.read_bytes);
             let mut found = match found {
@@ -153,7 +153,7 @@ impl LogServer {
         self.end_reload(cx);
     }
 
-    /// The disk has answered.
+    /// Handles the completion of a reload read.
     pub(in crate::role) fn handle_reloaded(
         &mut self,
         cx: &mut Cx<'_>,
@@ -166,7 +166,7 @@ impl LogServer {
             Ok(bodies) => {
                 (self.ids.reload.tries, self.ids.reload.count_max) = (0, None);
                 for (block, body) in blocks.iter().zip(bodies) {
-                    // Meanwhile some may have been trimmed, dropped, or given up.
+                    // The block may have been trimmed, dropped or skipped during the read.
                     let is_left = block.version > self.ids.reload.after;
                     if is_left && self.log.is_left(StreamId::IDS, block) {
                         self.ids.enter(cx, block.version, &body);
@@ -189,7 +189,7 @@ impl LogServer {
         self.reload_more(cx);
     }
 
-    /// Ids up to `lost` can't be read: they are tried again after a while, and given up at last.
+    /// Schedules a retry of the unreadable ids through `lost`, or gives them up after the last attempt.
     fn reload_later(&mut self, cx: &mut Cx<'_>, lost: Version) {
         let reload = &mut self.ids.reload;
         reload.tries += 1;
@@ -204,7 +204,7 @@ impl LogServer {
         self.reload_more(cx);
     }
 
-    /// Where blocks of ids lie in a segment is lost.
+    /// Handles a segment whose index is unreadable, so that its id blocks cannot be located.
     pub(in crate::role) fn reload_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         let end = self.log.end_of_segment(segment);
         self.reload_later(cx, end.unwrap_or(self.ids.reload.through));
@@ -216,7 +216,7 @@ impl LogServer {
         }
     }
 
-    /// All that was found is entered: now what came meanwhile, and the questions.
+    /// Ends the reload: adds the ids that arrived meanwhile, and responds to the waiting `FindId` requests.
     fn end_reload(&mut self, cx: &mut Cx<'_>) {
         assert_eq!(self.ids.reload.left(), None, "I16: ids are still to be read");
         self.ids.reload.step = Step::Idle;
@@ -229,7 +229,7 @@ impl LogServer {
 }
 
 impl Ids {
-    /// Whether ids may be missing yet.
+    /// Whether the reload is in progress, so that ids may be missing.
     pub(in crate::role) fn is_recalling(&self) -> bool {
         self.reload.is_going_on()
     }

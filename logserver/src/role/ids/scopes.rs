@@ -1,7 +1,7 @@
-//! Recent ids by owner, so that one principal neither sees nor evicts the ids of another.
+//! Keeps recent idempotency ids by owner, so that one principal neither sees nor evicts the ids of another.
 //!
-//! Applications' ids have a limit of their own. When a limit is reached, the owner with the most ids loses
-//! its oldest.
+//! Applications' ids have a separate limit. When a limit is exceeded, the owner with the most ids loses its
+//! oldest ones.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Scopes(BTreeMap<IdScope, Scope>);
 #[derive(Clone, Debug, Default)]
 struct Scope {
     known: KnownIds,
-    /// Ids at or below this version have left before the end of their life.
+    /// Ids at or below this version were evicted before they expired.
     evicted_through: Version,
 }
 
@@ -24,7 +24,7 @@ impl Scopes {
         self.0.values().map(|scope| scope.known.len()).sum()
     }
 
-    /// Enters the ids of a version.
+    /// Adds the ids of a version, and evicts old ids to stay within the limits.
     pub(super) fn enter(
         &mut self,
         knobs: &Knobs,
@@ -48,7 +48,8 @@ impl Scopes {
         self.seen_by(asker).filter_map(|scope| scope.known.find(id, through)).max()
     }
 
-    /// Of the scope in which `asker` stores this id. A node without the policy stands for any principal.
+    /// The version through which ids were evicted from the scope in which `asker` stores this id. Principal
+    /// 0, which a node without the policy uses, matches any principal.
     pub(super) fn evicted_through(&self, asker: IdScope) -> Version {
         let is_own =
             |scope: &IdScope| asker.sees(*scope) && scope.is_application == asker.is_application;
@@ -56,7 +57,7 @@ impl Scopes {
         own.map(|(_, scope)| scope.evicted_through).max().unwrap_or_default()
     }
 
-    /// The life of the ids at or below `version` is over.
+    /// Removes the ids at or below `version`, which have expired.
     pub(super) fn expire_through(&mut self, version: Version) {
         self.0.retain(|_, scope| {
             while scope.known.first().is_some_and(|first| first <= version) {
@@ -66,7 +67,7 @@ impl Scopes {
         });
     }
 
-    /// Versions above `version` are no part of history.
+    /// Forgets the ids above `version`, whose versions were dropped from the log.
     pub(super) fn drop_above(&mut self, version: Version) {
         self.0.values_mut().for_each(|scope| scope.known.drop_above(version));
     }

@@ -1,18 +1,21 @@
-//! Read-ahead: what a consumer that catches up asks for next is read while the last answer is on its way.
+//! Reads ahead for a lagging consumer: reads its next responses while the previous one is in transit.
 //!
 //! ```text
-//! Pull after 10 --> read ...... --> answer through 20 --> read after 20, after 30 (ahead) --> kept
-//! Pull after 20 --> kept: answer through 30 at once --> read after 40 (ahead) ...
-//!               `-> still being read: the pull takes it over
+//! Pull after 10 --> read ...... --> response through 20 --> read after 20, after 30 (ahead) --> kept
+//! Pull after 20 --> kept: respond through 30 at once --> read after 40 (ahead) ...
+//!               `-> still being read: the pull takes over the read
 //! ```
-//! While others commit an answer is a part of what was read at once, and the rest is kept (see `pace`).
 //!
-//! Only pulls that were served from the disk are read ahead of, by [`ANSWERS_MAX`], and only while half of
-//! those that may read at once do not. All of it is bounded in bytes (`read_ahead_bytes_max`): beyond it
-//! nothing is read ahead, so that many consumers don't drive out what the others are about to ask for. An
-//! answer that nobody has fetched for [`LIFE`] makes room: of a consumer that has gone to another place, too,
-//! for another one of the same client may be there. What a kept answer holds was visible when it was gathered
-//! and stays so (I11); a trim is judged when it is asked for.
+//! While commits are running, a response is only a part of one read, and the rest is kept (see `throttle`).
+//!
+//! Read-ahead follows only pulls that were served from disk. It runs at most [`ANSWERS_MAX`] responses ahead,
+//! and only while fewer than half of the read slots are in use. It stops at `read_ahead_bytes_max` in total,
+//! so that consumers do not evict responses that others are about to request. Only a response that has not
+//! been requested for [`LIFE`] is evicted to make room. A pull from another position does not evict it,
+//! because another consumer of the same client may still be at the old position.
+//!
+//! A kept response stays valid: its versions were visible when it was gathered, and visible versions never
+//! change (I11). Trims are checked when the pull arrives.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,20 +29,20 @@ use crate::role::lookup::Then;
 use crate::role::pull::{READING_MAX, Reading, Wanted};
 use crate::role::{AHEAD, LogServer};
 
-/// Answers of one consumer that are read or kept ahead of its pulls: while one is on its way, the disk must
-/// have enough to do.
+/// The maximum number of responses being read or kept ahead for one consumer. The disk needs enough work
+/// while a response is in transit.
 const ANSWERS_MAX: usize = 2;
 
-/// Whoever has not fetched an answer for so long may have gone elsewhere: it makes room for others.
+/// A response that has not been requested for this long may be evicted. Its consumer has probably moved on.
 const LIFE: Duration = Duration::from_secs(1);
 
-/// An answer, or a part of one, with what the disk had of it.
+/// A response, or a part of one, with the bodies read from disk.
 #[derive(Clone, Debug)]
 pub(in crate::role) struct Read {
     answer: Gathered,
-    /// One for each block of the answer.
+    /// One body for each block of the response.
     bodies: Vec<Bytes>,
-    /// Of memory: as much as was read at once, for the parts share it.
+    /// The memory of the whole original read, because its parts share the buffers.
     bytes: u64,
 }
 
@@ -49,7 +52,7 @@ impl Read {
         Self { bytes: answer.read_bytes(), answer, bodies }
     }
 
-    /// Keeps so much of it, and gives back the rest, if there is any.
+    /// Keeps the versions that fit `room`. Returns the rest, if any.
     fn split_off(&mut self, room: Room) -> Option<Self> {
         let answer = self.answer.split_off(room)?;
         let bodies = self.bodies.split_off(self.answer.blocks.len());
@@ -57,22 +60,22 @@ impl Read {
     }
 }
 
-/// What was read before anybody asked for it.
+/// A response that was read before it was requested.
 #[derive(Clone, Debug)]
 struct Kept {
     from: Endpoint,
-    /// As it is expected.
+    /// The pull that is expected to request it.
     pull: Pull,
     read: Read,
     since: Time,
 }
 
-/// All answers that nobody has asked for yet, the oldest first, and what will be read next.
+/// The kept responses, oldest first, and the deferred read-aheads.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Ahead {
     kept: VecDeque<Kept>,
     bytes: u64,
-    /// Pulls that were answered, and through where: what follows has to be looked for.
+    /// Deferred read-aheads: an answered pull, and the version after which to read.
     plans: VecDeque<(Endpoint, Pull, Version)>,
 }
 
@@ -81,14 +84,15 @@ impl Ahead {
         self.bytes
     }
 
-    /// The consumer has asked for what follows: that is looked for with its question.
+    /// Cancels the deferred read-ahead of the versions that `pull` requests, since the pull reads them
+    /// itself.
     fn drop_plan(&mut self, from: Endpoint, pull: &Pull) {
         self.plans.retain(|(of, its, through)| {
             *of != from || !selects_same(its, pull) || *through != pull.after
         });
     }
 
-    /// Takes the answer out that this pull asks for.
+    /// Removes and returns the kept response that matches `pull`.
     fn take(&mut self, from: Endpoint, pull: &Pull) -> Option<Kept> {
         let is_it = |kept: &Kept| kept.from == from && is_expected(&kept.pull, pull);
         let place = self.kept.iter().position(is_it)?;
@@ -97,7 +101,7 @@ impl Ahead {
         Some(kept)
     }
 
-    /// The peer is gone.
+    /// Drops the kept responses and deferred read-aheads of a disconnected peer.
     pub(in crate::role) fn forget(&mut self, peer: Peer) {
         self.retain(|kept| kept.from.peer() != peer);
         self.plans.retain(|(from, ..)| from.peer() != peer);
@@ -114,7 +118,7 @@ impl Ahead {
     }
 }
 
-/// Whether an answer to the one is an answer to the other.
+/// Whether a response to `expected` is also a response to `pull`.
 fn is_expected(expected: &Pull, pull: &Pull) -> bool {
     expected.after == pull.after
         && expected.bytes_max == pull.bytes_max
@@ -127,7 +131,8 @@ fn selects_same(one: &Pull, other: &Pull) -> bool {
 }
 
 impl LogServer {
-    /// Answers a pull by what was read ahead, or lets it take over the read of it. `Some` gives it back.
+    /// Serves a pull from a kept response, or attaches it to a read-ahead in progress. Returns the pull if
+    /// neither exists.
     pub(in crate::role) fn serve_ahead(
         &mut self,
         cx: &mut Cx<'_>,
@@ -160,7 +165,7 @@ impl LogServer {
         }
     }
 
-    /// Answers a pull by what was read for it. A busy server gives a part, and keeps the rest for the next
+    /// Responds to a pull with a completed read. A busy server sends a part, and keeps the rest for the next
     /// pull.
     pub(in crate::role) fn answer_read(
         &mut self,
@@ -184,8 +189,8 @@ impl LogServer {
         self.plan_ahead(cx, from, pull, through);
     }
 
-    /// Looks for what comes behind an answer, to read it. That takes as long as the answer did: while others
-    /// commit it has a step of its own, so that they wait for one of the two at most.
+    /// Starts or defers the read-ahead after a response. Gathering takes as long as responding, so a busy
+    /// server does it in a separate step. A commit then waits for at most one of the two.
     fn plan_ahead(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull, after: Version) {
         if pull.wait_ms == 0 {
             return;
@@ -207,8 +212,8 @@ impl LogServer {
         }
     }
 
-    /// How many answers that follow `after` without a gap are ahead of a consumer that has asked by this
-    /// pull, and where the last one ends.
+    /// The number of consecutive responses after `after` that are kept or being read for this consumer, and
+    /// the version at which the last one ends.
     fn extent_ahead(&self, from: Endpoint, pull: &Pull, after: Version) -> (usize, Version) {
         let kept = self.pulls.ahead.kept.iter();
         let kept = kept.map(|kept| (kept.from, &kept.pull, &kept.read.answer));
@@ -226,7 +231,7 @@ impl LogServer {
         its.iter().fold((0, after), follow)
     }
 
-    /// Begins to read what the consumer will ask for behind `after`, if it is on the disk and there is room.
+    /// Begins to read the consumer's next response after `after`, if it needs the disk and the limits allow.
     pub(in crate::role) fn read_ahead(
         &mut self,
         cx: &mut Cx<'_>,
@@ -251,7 +256,7 @@ impl LogServer {
                 return self.seek(cx, missing, Then::Ahead { from, pull, after: end });
             }
         };
-        // What lies too far apart is looked for again.
+        // The versions that exceed the read budget are gathered again later.
         answer.split_off(room);
         let is_on_disk = !answer.blocks.is_empty() && !self.has_in_tail(&answer);
         if !is_on_disk || !self.has_room_ahead(cx, answer.read_bytes()) {
@@ -260,11 +265,11 @@ impl LogServer {
         let id = self.log.read(cx, answer.blocks.clone());
         let reading = Reading { from, pull: next, answer, wanted: Wanted::Ahead };
         self.pulls.reading.insert(id, reading);
-        // There may be a place for one more.
+        // The limits may allow one more response.
         self.plan_ahead(cx, from, pull, after);
     }
 
-    /// Whether so many bytes more may be read ahead.
+    /// Whether `bytes` more may be read ahead. Evicts expired responses if they do not fit.
     fn has_room_ahead(&mut self, cx: &Cx<'_>, bytes: u64) -> bool {
         let reading = self.pulls.reading.values();
         let reading = reading.filter(|reading| reading.wanted != Wanted::Now);
@@ -276,7 +281,7 @@ impl LogServer {
         self.pulls.ahead.bytes + wanted <= cx.knobs.read_ahead_bytes_max
     }
 
-    /// Keeps what nobody has asked for yet.
+    /// Keeps a response until it is requested.
     pub(in crate::role) fn keep_ahead(
         &mut self,
         cx: &Cx<'_>,

@@ -1,16 +1,17 @@
-//! Sifting: blocks of an answer in which a pull's filter wants no record stay here.
+//! Applies a pull's filter: omits the bodies of blocks in which no record matches.
 //!
 //! ```text
-//!  gathered, and read, as without a filter
-//!    --> [ judge each block ] --> any record is wanted ------> sent as it is
-//!                             |-> none is -------------------> its entry alone, with 0 bytes (I12)
-//!                             `-> it would take too much room
-//!                                 to unpack, or is damaged --> sent as it is: the consumer judges
+//!  blocks, gathered and read as without a filter
+//!    --> [ check each block ] --> a record matches -----------> sent unchanged
+//!                             |-> no record matches ----------> only its entry, with 0 bytes (I12)
+//!                             `-> over the decompression
+//!                                 budget, or malformed -------> sent unchanged: the consumer filters it
 //! ```
 //!
-//! Blocks are left out whole or not at all, since their bytes and checksums are the same everywhere. So an
-//! answer looks at no more than it could have held, goes on as far in the log as it would have without a
-//! filter, and what was read ahead is good for any with the same time range.
+//! A body is omitted whole or not at all, because a block's bytes and checksum are the same everywhere.
+//! Filtering comes after gathering. A response therefore examines no more blocks than it could hold, and
+//! advances as far as it would without this step. A read-ahead is valid for any filter with the same time
+//! range.
 
 use common::message::PulledBlock;
 use common::packed::unpacked_bytes;
@@ -18,19 +19,19 @@ use common::{Cx, Filter, InjectedBug, Mark, Payload};
 
 use super::gather::Gathered;
 
-/// What one answer may unpack to judge it, for each byte that it may hold: as much as is usual for blocks
-/// that are packed. Whoever packs better sends few bytes anyway.
+/// The bytes that a response may decompress for filtering, per byte of its size limit. This is a typical
+/// compression ratio. Blocks that compress better are cheap to send unfiltered.
 const UNPACKED_PER_BYTE: u64 = 4;
 
-/// An answer's bodies after sifting.
+/// A response's bodies after filtering.
 #[derive(Debug)]
 pub(in crate::role) struct Filtered {
     pub(in crate::role) payload: Payload,
-    /// What the loop has gone through beside the bodies.
+    /// The bytes that the event loop decompressed, in addition to the stored bodies.
     pub(in crate::role) unpacked_bytes: u64,
 }
 
-/// Leaves blocks out that the filter does not want. `bytes_max` is what the answer might have held.
+/// Omits the bodies of blocks without a match. `bytes_max` is the size limit of the response.
 pub(in crate::role) fn apply_filter(
     cx: &mut Cx<'_>,
     filter: &Filter,
@@ -58,7 +59,7 @@ pub(in crate::role) fn apply_filter(
             true
         } else {
             unpacked += to_unpack;
-            // Whoever asks hears what is wrong with it.
+            // A malformed block is sent, so that the consumer sees the error.
             filter.matches_any_at(&whole, stored.commit_time).unwrap_or(true)
         };
         if is_wanted && !(cx.has_bug(InjectedBug::SiftTooMuch) && cx.rng.chance(1, 20)) {

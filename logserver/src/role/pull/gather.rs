@@ -1,9 +1,9 @@
-//! Which blocks an answer consists of: whole versions of some streams, by version, then by stream.
+//! Selects the blocks of a response: whole versions of some streams, ordered by version and then by stream.
 //!
 //! ```text
 //! s1  [10]      [12][13]          merged: 10: s1 s2 | 12: s1 | 13: s1 s3 | 15: ..
 //! s2  [10]              [15]                                             ^ as many versions as fit
-//! s3            [13]    [15]              through 13: nothing else of the streams is at or below
+//! s3            [13]    [15]              through 13: the streams have no other block at or below 13
 //! ```
 
 use core::ops::Range;
@@ -19,7 +19,7 @@ use crate::log::disk_index::{Found, Part};
 use crate::log::index::BlockRef;
 use crate::log::{is_near, read_bytes};
 
-/// What an answer will consist of.
+/// The versions and blocks of a response, without their bodies.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Gathered {
     pub(in crate::role) through: Version,
@@ -28,7 +28,8 @@ pub(in crate::role) struct Gathered {
 }
 
 impl Gathered {
-    /// Memory that it takes to read all of it, and to keep a part: more than the bodies have.
+    /// The memory needed to read all blocks, which exceeds the size of the bodies. Keeping any part of the
+    /// result keeps that memory allocated.
     pub(in crate::role) fn read_bytes(&self) -> u64 {
         self.read_bytes_of(0..self.blocks.len())
     }
@@ -38,13 +39,13 @@ impl Gathered {
         blocks.map(|place| read_bytes(before(place), &self.blocks[place].1)).sum()
     }
 
-    /// What was read, by the block that it belongs to.
+    /// Maps each block to its body in `read`.
     pub(in crate::role) fn bodies(&self, read: Vec<Bytes>) -> BTreeMap<(StreamId, Version), Bytes> {
         let keys = self.blocks.iter().map(|(stream, block)| (*stream, block.version));
         keys.zip(read).collect()
     }
 
-    /// What of it is below `version`, if there is any.
+    /// The part below `version`, or `None` if that has no blocks.
     pub(in crate::role) fn before(mut self, version: Version) -> Option<Self> {
         assert!(
             version <= self.through,
@@ -57,8 +58,7 @@ impl Gathered {
         (!self.blocks.is_empty()).then_some(self)
     }
 
-    /// Keeps the whole versions that there is room for, and at least one; gives back the rest, if there is
-    /// any.
+    /// Keeps the whole versions that fit `room`, and at least one. Returns the rest, if any.
     pub(in crate::role) fn split_off(&mut self, room: Room) -> Option<Self> {
         let (mut taken, mut block_count, mut version_count) = (Room::default(), 0, 0);
         for version in &self.versions {
@@ -80,12 +80,12 @@ impl Gathered {
         Some(Self { through, versions, blocks })
     }
 
-    /// In how many places on the disk its blocks lie, about: each takes a read.
+    /// The approximate number of separate disk reads that the blocks need.
     pub(in crate::role) fn place_count(&self) -> u64 {
         self.places(0..self.blocks.len())
     }
 
-    /// Places in which these blocks lie, and the one before them does not.
+    /// Counts the blocks in the range that are not near their predecessor, and so begin a new read.
     fn places(&self, blocks: Range<usize>) -> u64 {
         let is_apart = |place: &usize| {
             let before = place.checked_sub(1).map(|before| &self.blocks[before].1);
@@ -95,19 +95,19 @@ impl Gathered {
     }
 }
 
-/// What an answer off the disk may take.
+/// The budget, or the cost, of a response that is read from disk.
 #[derive(Clone, Copy, Default, Debug)]
 pub(in crate::role) struct Room {
     pub(in crate::role) bytes: u64,
-    /// On the disk.
+    /// Separate disk reads.
     pub(in crate::role) places: u64,
-    /// Of memory, to read it. Small blocks that lie near each other are read with all that is between them:
-    /// for an answer full of those that is thirty times its bytes.
+    /// Memory for the reads. Small blocks that are near each other are read together with the bytes between
+    /// them, which can take thirty times the size of the response.
     pub(in crate::role) read_bytes: u64,
 }
 
 impl Room {
-    /// For an answer that nothing else holds back.
+    /// The budget of an unthrottled response.
     pub(in crate::role) const fn of_answer(pull_bytes_max: u64) -> Self {
         let read_bytes = pull_bytes_max.saturating_mul(2);
         Self { bytes: u64::MAX, places: u64::MAX, read_bytes }
@@ -119,7 +119,7 @@ impl Room {
             && taken.read_bytes <= self.read_bytes
     }
 
-    /// So many times as much.
+    /// Multiplies each limit by `count`.
     pub(in crate::role) const fn times(self, count: u64) -> Self {
         let Self { bytes, places, read_bytes } = self;
         Self {
@@ -130,8 +130,8 @@ impl Room {
     }
 }
 
-/// The blocks of the streams above `after` and up to `limit`, by version, then by stream: whole
-/// versions up to `bytes_max`, and at least one if there is any. Old ones come a segment at a time.
+/// Selects the streams' blocks in `(after, limit]`, by version and then by stream. Takes whole versions up to
+/// `bytes_max`, and at least one if any exists. Blocks that are indexed on disk come one segment at a time.
 pub(in crate::role) fn gather(
     log: &Log,
     streams: &[StreamId],
@@ -166,7 +166,7 @@ pub(in crate::role) fn gather_within(
     gather(log, &next.streams, next.after, through, bytes_max)
 }
 
-/// The blocks of streams, which ascend by version, as [`gather`] wants them.
+/// Merges the streams' blocks, each in ascending version order, into the result of [`gather`].
 fn merge(
     streams: impl Iterator<Item = (StreamId, impl Iterator<Item = BlockRef>)>,
     after: Version,
@@ -180,7 +180,7 @@ fn merge(
             heads.push(Reverse((block.version, place)));
         }
     }
-    // Nothing else of these streams is at or below it, though nothing may be above `after` yet.
+    // The watermark if all blocks fit. It is never below `after`, even if `limit` is.
     let mut gathered = Gathered { through: limit.max(after), ..Gathered::default() };
     let (mut bytes, mut version_bytes) = (0, 0);
     let mut started: Option<PulledVersion> = None;
@@ -219,10 +219,10 @@ fn merge(
     gathered
 }
 
-/// What a block's entry counts for beside its body, bytes.
+/// The bytes charged for a block's entry, in addition to its body.
 const BLOCK_OVERHEAD_BYTES: u64 = 32;
 
-/// What a block takes of an answer, bytes.
+/// The bytes charged to a response for a block.
 fn cost(block: &BlockRef) -> u64 {
     u64::from(block.bytes) + BLOCK_OVERHEAD_BYTES
 }
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
     use crate::log::Edition;
 
-    /// An answer of so many versions, a block of 600 bytes each, so far apart.
+    /// A response of `version_count` versions, each with one block of 600 bytes, `apart_bytes` apart.
     fn scattered(version_count: u64, apart_bytes: u64) -> Gathered {
         let block = |version| BlockRef {
             version: Version(version),
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn what_is_read_with_small_blocks_counts() {
-        // Side by side; with almost too much between them; too far apart, so that each is a read of its own.
+        // Adjacent blocks; blocks just near enough to share a read; blocks that each need their own read.
         let cases = [(600, 600), (20 << 10, 20 << 10), (24 << 10, PAGE_BYTES)];
         for (apart_bytes, each_bytes) in cases {
             let mut answer = scattered(1000, apart_bytes);

@@ -1,20 +1,22 @@
-//! Pulls: whole versions, in order, up to the served limit (I11).
+//! Serves pulls: returns whole versions, in order, through the served limit (I11).
+//!
+//! The *tail* is the cache of recent block bodies. A response's *watermark* is the version through which it
+//! is complete.
 //!
 //! ```text
-//! Pull --> trimmed? refuse
-//!      --> behind the tail, and others commit --> wait for its turn (see `pace`)
-//!      --> where its blocks lie is not in memory --> look that up (see `seek`)
-//!      --> something new --> all in the tail: answer
-//!      |                 |-> read ahead of it: answer (see `ahead`)
-//!      |                 `-> else read, then answer
-//!      |                     a large answer is announced: the next pull comes while it is sent
-//!      `-> nothing new   --> wait for a stream of it; for the version that it wants to know of, or the
-//!                            deadline: a progress mark
+//! Pull --> trimmed --> refuse
+//!      --> needs the disk while commits are running --> wait in the queue (see `throttle`)
+//!      --> block locations not in memory --> look them up (see `lookup`)
+//!      --> new records --> all in the tail: respond
+//!      |               |-> already read ahead: respond (see `ahead`)
+//!      |               `-> otherwise read, then respond
+//!      |                   a large response is announced, so that the next pull overlaps its transfer
+//!      `-> no new records --> wait for records; at the version `want` or the deadline, send the watermark
 //! ```
 //!
-//! A waiting pull is found by its streams: each version that becomes visible wakes those that asked for one
-//! of its streams, not all (see `entered`). Nothing of its other streams is new then, so they are not looked
-//! at: a consumer of fifty streams costs no more than one of a single stream.
+//! Waiting pulls are indexed by stream (see `waiters`), so a newly visible version wakes only the pulls that
+//! name one of its streams. Their other streams have no new records and are not examined. A consumer of fifty
+//! streams thus costs no more than a consumer of one.
 
 mod ahead;
 mod filtering;
@@ -44,13 +46,14 @@ use crate::log::disk_index::Found;
 use crate::log::index::Index;
 use crate::log::{ReadFailure, ReadId};
 
-/// A response of this size is announced. On a slow link its client would otherwise ask for it again.
+/// Responses of this size or more are announced. On a slow link the client would otherwise repeat its
+/// request.
 const ANNOUNCED_BYTES_MIN: u64 = 64 << 10;
 
-/// Pulls that read at once; the others wait for their turn.
+/// The maximum number of pulls that read from disk at once. Further pulls are queued.
 pub(super) const READING_MAX: usize = 32;
 
-/// A pull that is not answered.
+/// A pull that waits for new records.
 #[derive(Clone, Debug)]
 struct Waiting {
     from: Endpoint,
@@ -58,7 +61,7 @@ struct Waiting {
     deadline: Time,
 }
 
-/// An answer that waits for bodies off the disk.
+/// A response whose bodies are being read from disk.
 #[derive(Clone, Debug)]
 pub(super) struct Reading {
     pub(super) from: Endpoint,
@@ -67,54 +70,54 @@ pub(super) struct Reading {
     pub(super) wanted: Wanted,
 }
 
-/// Who waits for a read.
+/// Whether a request is waiting for a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wanted {
-    /// The consumer, which has asked.
+    /// The consumer has requested it.
     Now,
-    /// Nobody yet.
+    /// A read-ahead that is not requested yet.
     Ahead,
-    /// Nobody any more.
+    /// The consumer has disconnected.
     Never,
 }
 
-/// Where a waiting pull may have something new.
+/// The streams in which a waiting pull may have new records.
 #[derive(Clone, Debug)]
 enum News {
-    /// In these of its streams, and in no other; in none: it only wants to know how far the log is.
+    /// Only these streams. If the list is empty, the pull needs only the watermark.
     In(Vec<StreamId>),
-    /// In any of them.
+    /// Any of its streams.
     Anywhere,
 }
 
-/// All pulls that are not answered.
+/// All unanswered pulls.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pulls {
     waiting: BTreeMap<PullId, Waiting>,
-    /// Those that wait, by asker and number.
+    /// The waiting pulls, by sender and request id.
     numbers: BTreeMap<(Endpoint, RequestId), PullId>,
     entered: Entered,
     deadlines: BTreeSet<(Time, PullId)>,
-    /// Those that a progress mark will do for.
+    /// The waiting pulls that need a response, even an empty one, once this version is visible.
     wants: BTreeSet<(Version, PullId)>,
-    /// Have something new, and wait until they may read.
+    /// Pulls that need the disk, and wait for a read slot or for the throttle.
     queued: VecDeque<(Endpoint, Pull)>,
     pub(super) reading: BTreeMap<ReadId, Reading>,
     pub(super) ahead: Ahead,
     pub(super) pace: Pace,
     /// Accepted versions that are not visible yet, with their streams.
     expected: VecDeque<(Version, Vec<StreamId>)>,
-    /// Versions up to this one were accepted in another life of the process, and are not among them.
+    /// Versions through this one were accepted by an earlier incarnation, and are not in `expected`.
     unexpected: Version,
-    /// Those who wait have heard of everything up to this version, though more is visible.
+    /// Set while a wake-up is pending: the waiting pulls have been checked only through this version.
     told: Option<Version>,
     armed: Option<Time>,
 }
 
-/// Pulls in the queue that are looked at to know how many consumers are behind.
+/// The maximum number of queued pulls examined to count the lagging consumers.
 const BEHIND_MAX: usize = 64;
 
-/// Whether commits wait for it: each proxy reads the catalog when its epoch begins.
+/// Whether commits may be waiting for the pull: each proxy reads the catalog when its epoch begins.
 pub(super) const fn is_urgent(from: Endpoint) -> bool {
     !matches!(from.role, Role::Client)
 }
@@ -124,8 +127,8 @@ impl Pulls {
         self.waiting.len() + self.reading_count()
     }
 
-    /// A question that is asked again keeps its place: else those who wait long would ask again faster than
-    /// they are served.
+    /// Queues a pull. A retransmitted pull keeps its position, or it would starve whenever the queue takes
+    /// longer than the retransmission interval.
     pub(super) fn enqueue(&mut self, from: Endpoint, pull: Pull) {
         let mut queued = self.queued.iter_mut();
         match queued.find(|(asker, old)| (*asker, old.request) == (from, pull.request)) {
@@ -135,7 +138,7 @@ impl Pulls {
         }
     }
 
-    /// Nobody waits for this one any more.
+    /// Removes a cancelled pull from the queue.
     fn drop_queued(&mut self, from: Endpoint, request: RequestId) {
         self.queued.retain(|(asker, pull)| (*asker, pull.request) != (from, request));
     }
@@ -148,8 +151,8 @@ impl Pulls {
         self.queued.len()
     }
 
-    /// How many consumers wait for their turn, with the one that asked `pull`, as far as it counts: each may
-    /// have asked twice.
+    /// Estimates the number of lagging consumers, including the sender of `pull`. A consumer may have two
+    /// pulls queued, so pulls with the same sender and first stream count once.
     fn behind_count(&self, from: Endpoint, pull: &Pull) -> u64 {
         let queued = self.queued.iter().take(BEHIND_MAX);
         let queued = queued.map(|(from, pull)| (*from, pull.streams.first()));
@@ -166,7 +169,7 @@ impl Pulls {
         self.queued.len() + asked.count()
     }
 
-    /// A version was accepted.
+    /// Records the streams of an accepted version, to wake their pulls when it becomes visible.
     pub(super) fn expect(&mut self, version: Version, streams: impl Iterator<Item = StreamId>) {
         let streams: Vec<StreamId> = streams.collect();
         if !streams.is_empty() {
@@ -174,19 +177,19 @@ impl Pulls {
         }
     }
 
-    /// The log was opened, and ends there.
+    /// Records the log's last version when it is opened.
     pub(super) const fn begin_life(&mut self, last: Version) {
         self.unexpected = last;
     }
 
-    /// Versions above `version` will never be visible.
+    /// Forgets the versions above `version`, which were dropped from the log.
     pub(super) fn drop_above(&mut self, version: Version) {
         while self.expected.back().is_some_and(|(last, _)| *last > version) {
             self.expected.pop_back();
         }
     }
 
-    /// The peer is gone: nobody waits for these answers.
+    /// Drops the pulls of a disconnected peer.
     pub(super) fn forget(&mut self, peer: Peer) {
         let gone: Vec<PullId> = self
             .waiting
@@ -218,20 +221,20 @@ impl Pulls {
         self.waiting.insert(id, Waiting { from, pull, deadline });
     }
 
-    /// The same question, asked before. Two consumers of one client may well ask for the same, each under a
-    /// number of its own, and each gets its answer.
+    /// Removes the waiting pull of which `pull` is a retransmission. Matches by request id, not by content:
+    /// two consumers of one client may send equal pulls, and each needs a response.
     fn take_earlier(&mut self, from: Endpoint, pull: &Pull) -> Option<Waiting> {
         self.take(*self.numbers.get(&(from, pull.request))?)
     }
 
-    /// One that waits no longer; it rests.
+    /// Removes a waiting pull, and keeps its entries in the stream index for reuse (see `waiters`).
     fn take(&mut self, id: PullId) -> Option<Waiting> {
         let waiting = self.remove(id)?;
         self.entered.rest(waiting.from, id, &waiting.pull.streams);
         Some(waiting)
     }
 
-    /// One that waits no longer, and is still entered by its streams.
+    /// Removes a waiting pull. The caller must deal with its entries in the stream index.
     fn remove(&mut self, id: PullId) -> Option<Waiting> {
         let waiting = self.waiting.remove(&id)?;
         self.numbers.remove(&(waiting.from, waiting.pull.request));
@@ -240,8 +243,8 @@ impl Pulls {
         Some(waiting)
     }
 
-    /// More is visible than up to `before`. Whoever waits for it is told behind this step: of many versions
-    /// at once, and not before the proxies have answered for them.
+    /// Notes that the served limit has risen above `before`. The waiting pulls are woken after this step, so
+    /// that one wake-up covers many versions and the proxies respond to their commits first.
     pub(super) fn raise_limit(&mut self, cx: &mut Cx<'_>, before: Version) {
         if self.told.is_none() {
             self.told = Some(before);
@@ -249,7 +252,7 @@ impl Pulls {
         }
     }
 
-    /// The pulls that may have something new up to `limit`. Some of them may rest.
+    /// The pulls that may have new records through `limit`. The result may include resting pulls.
     fn woken(&mut self, limit: Version) -> BTreeMap<PullId, News> {
         let told = self.told.take().expect("the limit has risen");
         assert!(told < limit, "who waits has heard of {told}, and {limit} is visible");
@@ -297,7 +300,7 @@ impl Pulls {
         self.ahead.check();
     }
 
-    /// What takes too long for each step.
+    /// The checks that are too slow for every step.
     pub(super) fn check_all(&self, index: &Index, limit: Version) {
         let waiting = self.waiting.values().map(|waiting| waiting.pull.streams.len());
         self.entered.check_all(waiting.sum());
@@ -331,8 +334,8 @@ impl LogServer {
             return self.serve(cx, from, pull);
         }
         cx.mark(Mark::PullWaited);
-        // Asked again, it waits no longer than it would have: a consumer that asks before each answer can
-        // reach it would else never get one.
+        // A retransmitted pull keeps its deadline. Otherwise a consumer that retransmits before each deadline
+        // would never get a response.
         let deadline = cx.now.plus(Duration::from_millis(wait_ms));
         let deadline = earlier.map_or(deadline, |earlier| deadline.min(earlier.deadline));
         self.pulls.insert(from, pull, deadline);
@@ -363,7 +366,8 @@ impl LogServer {
             return Ok(());
         }
         for stream in &pull.streams {
-            // A trim may reach beyond the last record that it took: nobody between the two has missed one.
+            // A trim may reach past the last record that it removed. A pull from between the two has missed
+            // no record.
             let Some(entry) = index.stream(*stream) else { continue };
             if pull.after < entry.last_gone() {
                 let trimmed = entry.trimmed_through();
@@ -390,12 +394,13 @@ impl LogServer {
         pull.streams.iter().any(|stream| news(stream) == Some(true))
     }
 
-    /// What an answer to a pull will consist of.
+    /// Selects the blocks of the response to a pull.
     fn plan(&self, cx: &Cx<'_>, pull: &Pull) -> Found<Gathered> {
         self.plan_of(cx, pull, &pull.streams, self.pulls.pace.answer_room(cx).bytes)
     }
 
-    /// The same in at most `bytes_max`, where no others of its streams have anything new.
+    /// Like `plan`, but within `bytes_max` and only from `streams`. The pull's other streams must have no new
+    /// records.
     pub(super) fn plan_of(
         &self,
         cx: &Cx<'_>,
@@ -423,12 +428,12 @@ impl LogServer {
         Ok(answer)
     }
 
-    /// Whether as many pulls read as may at once, places of blocks included.
+    /// Whether at least `limit` pulls are reading, including those in an index lookup.
     pub(super) fn is_reading_full(&self, limit: usize) -> bool {
         self.pulls.reading.len() + self.seeks.pull_count() >= limit
     }
 
-    /// Answers with what there is, or reads what the tail does not have.
+    /// Responds from memory if possible. Otherwise starts a read or queues the pull.
     fn serve(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
         let Some(pull) = self.pace(cx, from, pull) else { return };
         let Some(pull) = self.serve_ahead(cx, from, pull) else { return };
@@ -445,9 +450,9 @@ impl LogServer {
             return self.pulls.enqueue(from, pull);
         }
         cx.mark(Mark::PullFromDisk);
-        // What there is no room for is looked for again when the consumer asks for it.
+        // The versions that do not fit are gathered again for the next pull.
         answer.split_off(self.pulls.pace.answer_room(cx));
-        // Read whole versions: by the time the disk answers, the tail may have lost the rest.
+        // Also read the blocks that are in the tail, which may evict them before the read completes.
         let id = self.log.read(cx, answer.blocks.clone());
         self.pulls.reading.insert(id, Reading { from, pull, answer, wanted: Wanted::Now });
     }
@@ -496,19 +501,20 @@ impl LogServer {
         let pulled = Pulled { request, after, through, versions, blocks, payload };
         cx.send(from, self.epoch(), pulled);
         if is_announced {
-            // Overtakes it, in a lane of its own; but not the refusal of an answer that there is no room for.
+            // The announcement overtakes the response on another QUIC stream. It is sent second so that it
+            // cannot overtake the refusal that replaces a response for which there is no room.
             cx.mark(Mark::PullAnnounced);
             cx.send(from, self.epoch(), Pulling { request, through });
         }
     }
 
-    /// Whether no body of an answer has to be read.
+    /// Whether all bodies of a response are in the tail.
     pub(super) fn has_in_tail(&self, answer: &Gathered) -> bool {
         let tail = self.log.tail();
         answer.blocks.iter().all(|(stream, block)| tail.body(*stream, block.version).is_some())
     }
 
-    /// The blocks of an answer and their bodies: what was read, and the rest from the tail.
+    /// Builds a response's block list and payload. Bodies that are not in `bodies` come from the tail.
     pub(super) fn join(
         &self,
         answer: &Gathered,
@@ -536,7 +542,7 @@ impl LogServer {
         (blocks, payload)
     }
 
-    /// The disk has answered a pull's read.
+    /// Handles the completion of a pull's read.
     pub(super) fn handle_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -549,7 +555,7 @@ impl LogServer {
             (Ok(bodies), Wanted::Ahead) => {
                 self.keep_ahead(cx, from, pull, Read::new(answer, bodies));
             }
-            // Whoever asks for it will read it again, and hear what is wrong.
+            // No request is waiting. A later pull repeats the read and gets any error.
             (_, Wanted::Never) | (Err(_), Wanted::Ahead) => {}
             (Ok(bodies), Wanted::Now) => {
                 self.answer_read(cx, from, pull, Read::new(answer, bodies));
@@ -557,14 +563,14 @@ impl LogServer {
             (Err(failures), Wanted::Now) => {
                 self.find_damage(cx, &failures, Finder::Pull);
                 let failure = &failures[0];
-                // What lies before the damage is served; the next pull ends at it.
+                // Serve the versions before the corrupt block. The next pull then starts at it.
                 match answer.before(failure.block.version) {
                     Some(answer) if self.log.has_segments_of(&answer.blocks) => {
                         let id = self.log.read(cx, answer.blocks.clone());
                         let wanted = Wanted::Now;
                         self.pulls.reading.insert(id, Reading { from, pull, answer, wanted });
                     }
-                    // They were trimmed meanwhile.
+                    // The earlier blocks were trimmed meanwhile.
                     Some(_) => self.serve_again(cx, from, pull),
                     None => self.hold_pull(cx, from, pull, failure),
                 }
@@ -573,13 +579,13 @@ impl LogServer {
         self.serve_queued(cx);
     }
 
-    /// Serves those that wait for a place to read or for their time, as long as there is one. While others
-    /// commit a step serves one of them.
+    /// Serves queued pulls while read slots and the throttle allow. While commits are running, it serves only
+    /// one pull per step.
     pub(super) fn serve_queued(&mut self, cx: &mut Cx<'_>) {
         let is_busy = self.pulls.pace.is_busy(cx.now);
         let count = if is_busy { 1 } else { self.pulls.queue_len() };
         for _ in 0..count {
-            // The end of a read brings it here again.
+            // This function runs again when a read completes.
             if self.is_reading_full(READING_MAX) {
                 return;
             }
@@ -594,7 +600,7 @@ impl LogServer {
         }
     }
 
-    /// Serves a pull that has waited: meanwhile its streams may have been trimmed.
+    /// Serves a pull that has waited. Its streams may have been trimmed or moved meanwhile.
     pub(super) fn serve_again(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
         match self.judge_trims(&pull) {
             Ok(()) => self.serve(cx, from, pull),
@@ -602,7 +608,8 @@ impl LogServer {
         }
     }
 
-    /// Pulls that wait for streams that have moved away would only learn of it at their deadline.
+    /// Refuses the waiting pulls whose streams have moved. They would otherwise learn of it only at their
+    /// deadline.
     pub(super) fn refuse_moved_pulls(&mut self, cx: &mut Cx<'_>) {
         let waiting = self.pulls.waiting.iter();
         let moved = waiting.filter(|(_, of)| self.judge_share(&of.pull.streams).is_err());
@@ -612,7 +619,7 @@ impl LogServer {
         }
     }
 
-    /// Serves the pulls that have something new.
+    /// Serves the waiting pulls that have new records or have reached their `want`.
     pub(super) fn handle_news_timer(&mut self, cx: &mut Cx<'_>) {
         let limit = self.served_limit();
         for (id, news) in self.pulls.woken(limit) {
@@ -630,18 +637,19 @@ impl LogServer {
         }
     }
 
-    /// The answer to a pull that waited, if all of it is in the tail. Whatever became visible before has
-    /// woken it, so only what does now has to be looked for.
+    /// The response to a woken pull, if it is entirely in the tail. Earlier records would have woken the pull
+    /// before, so only the streams in `news` are searched.
     fn plan_news(&self, cx: &Cx<'_>, pull: &Pull, news: &News, limit: Version) -> Option<Gathered> {
         let News::In(streams) = news else { return None };
-        // Skipped blocks move the watermark too, or a trim would overtake the pull.
+        // A time range needs the general path: skipped blocks must advance the watermark too, or a trim would
+        // overtake the pull.
         if pull.filter.time_range().is_some() {
             return None;
         }
         self.judge_trims(pull).ok()?;
         let bytes_max = self.pulls.pace.answer_room(cx).bytes;
         let answer = self.plan_of(cx, pull, streams, bytes_max).ok()?;
-        // Where much lies behind the consumer, an answer may end before anything is found.
+        // If much of the log follows the pull's position, gathering may stop before it finds a block.
         let is_found = !answer.blocks.is_empty() || answer.through >= limit;
         (is_found && self.has_in_tail(&answer)).then_some(answer)
     }

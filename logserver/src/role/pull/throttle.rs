@@ -1,21 +1,25 @@
-//! Pace: what consumers that are behind get while others commit.
+//! Throttles the disk reads of lagging consumers while commits are running.
+//!
+//! Large responses are read, verified, encoded and sent on the event loop that also handles commits. Without
+//! a limit, one lagging consumer would use all of the loop's spare time, and every commit would wait for a
+//! whole response. An idle server does not throttle.
 //!
 //! ```text
-//!  pushes with records --> busy, for BUSY after each
-//!  an answer off the disk, n bytes, while busy --> the next one not before n / rate has passed
-//!                                                  and nothing is being written, or GAP_WAIT has passed
+//!  a push with records --> the server is busy for BUSY
+//!  a response of n bytes from disk, while busy --> the next one waits for n / rate, and then until no write
+//!                                                  is in progress, but for at most GAP_WAIT more
 //!
-//!  rate = the knob, or twice what is being pushed, or twice what is being pushed of what a consumer reads
-//!         for each that is behind, whichever is the most: so that all who are behind get on
+//!  rate = the largest of: pull_disk_bytes_per_second
+//!                         2 x the push rate
+//!                         2 x the push rate of this consumer's streams x the number of lagging consumers
 //! ```
 //!
-//! An answer is at most [`BUSY_ANSWER_BYTES`] then, or what is pushed in a [`ROUND_TRIP`], so that who is far
-//! away gets on, too. A step serves one of those that wait: whoever commits does not wait for many. Small
-//! records of many streams lie far apart, and each is a read of its own: [`SEEK_BYTES`] counts for that.
+//! The rate exceeds the push rate so that all lagging consumers catch up.
 //!
-//! Reading, checking, encoding and sending large answers takes the loop that commits go through. Without a
-//! bound one consumer that is far behind takes all that is left of it, and every commit waits for a whole
-//! answer. An idle server gives all it has.
+//! A busy server limits a response to [`BUSY_ANSWER_BYTES`], or to the bytes pushed in a [`ROUND_TRIP`] if
+//! that is more, so that distant consumers catch up too. It serves one queued pull per step, so a commit
+//! never waits for many. Small records of many streams lie far apart and each needs its own read, which is
+//! charged as [`SEEK_BYTES`].
 
 use std::time::Duration;
 
@@ -26,46 +30,46 @@ use super::gather::Room;
 use crate::role::pull::is_urgent;
 use crate::role::{LogServer, PACE};
 
-/// A server counts as busy for so long after a push with records.
+/// A server counts as busy for this long after a push with records.
 const BUSY: Duration = Duration::from_millis(20);
-/// Bytes of one answer of a busy server, at most: some 0.2 ms of its loop.
+/// The response size limit of a busy server at low push rates: about 0.2 ms of its event loop.
 const BUSY_ANSWER_BYTES: u64 = 128 << 10;
-/// A consumer gets one answer a round trip. Up to this long a one it keeps up with all that is pushed.
+/// A consumer gets one response per round trip. It keeps up with all pushes if that takes at most this long.
 const ROUND_TRIP: Duration = Duration::from_millis(125);
-/// Answers that a busy server reads ahead in one go. To find out where the next blocks of fifty streams lie
-/// takes as long as to answer with them.
+/// The number of responses that a busy server reads ahead at once. Locating the next blocks of fifty streams
+/// takes as long as responding with them.
 const BUSY_READ_ANSWERS: u64 = 4;
-/// To read a place on the disk costs the loop as much as so many bytes do: a request, a wake-up, an answer.
+/// One disk read (a request, a wake-up and a completion) costs the event loop as much as this many bytes.
 const SEEK_BYTES: u64 = 16 << 10;
-/// What lies between the blocks is read with them, and nobody looks at it: so much of it counts as one byte
-/// of an answer. It takes the disk's time alone.
+/// The bytes between blocks are read but not processed, so they cost only disk time. This many bytes read
+/// count as one byte of a response.
 const UNSEEN_SHARE: u64 = 8;
-/// Who is behind waits so long for a moment in which nothing is being written.
+/// How long a lagging consumer waits for a moment with no write in progress.
 const GAP_WAIT: Duration = Duration::from_millis(5);
-/// An answer may come so late, and the next one does not wait for longer: the rate stays.
+/// A response may be this late without delaying the next one, so that the average rate is maintained.
 const CREDIT: Duration = Duration::from_millis(20);
 const _: () =
     assert!(CREDIT.as_millis() >= 2 * GAP_WAIT.as_millis(), "or to wait for a gap lowers the rate");
-/// The rate of pushes is taken over this long.
+/// The interval over which the push rate is measured.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// When the next answer off the disk may be given.
+/// Decides when the next response from disk may be sent.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Pace {
     last_push: Option<Time>,
     window_began: Time,
-    /// What was pushed since: bytes, and users' blocks, each of which may be a place to read.
+    /// Pushed since `window_began`: bytes, and blocks of user streams, each of which may need its own read.
     window: Room,
-    /// The same a second, in the last window.
+    /// The same counts per second, in the last complete window.
     push_rate: Room,
     next_at: Time,
-    /// From then on it is given though something is being written.
+    /// From this time on, a response is sent even while a write is in progress.
     gap_until: Time,
     is_armed: bool,
 }
 
 impl Pace {
-    /// A push with records was taken.
+    /// Records an accepted push with records.
     pub(in crate::role) fn pushed(&mut self, now: Time, bytes: u64, block_count: u64) {
         let passed = now.since(self.window_began);
         if passed >= WINDOW {
@@ -89,7 +93,7 @@ impl Pace {
         cx.knobs.pull_disk_bytes_per_second > 0 && self.is_busy(cx.now)
     }
 
-    /// How much one answer off the disk may take, unless one version has more.
+    /// The budget of one response from disk. A single version may exceed it.
     pub(in crate::role) fn answer_room(&self, cx: &Cx<'_>) -> Room {
         if !self.holds_back(cx) {
             return Room::of_answer(cx.knobs.pull_bytes_max);
@@ -101,22 +105,22 @@ impl Pace {
         Room { bytes, places, ..Room::of_answer(share) }
     }
 
-    /// How much may be read ahead of a pull at once, with the same exception.
+    /// The budget of one read-ahead. A single version may exceed it.
     pub(in crate::role) fn read_room(&self, cx: &Cx<'_>) -> Room {
         let answer_count = if self.holds_back(cx) { BUSY_READ_ANSWERS } else { 1 };
         self.answer_room(cx).times(answer_count)
     }
 
-    /// An answer that covers so many versions came off the disk, and has taken this. So many consumers are
-    /// behind, with the one that gets it.
+    /// Delays the next response by the cost `taken` of a response from disk that spans `covered` versions.
+    /// `behind` is the number of lagging consumers, including the receiver.
     pub(in crate::role) fn charge(&mut self, cx: &Cx<'_>, taken: Room, covered: u64, behind: u64) {
         let at_least = cx.knobs.pull_disk_bytes_per_second;
         if !self.holds_back(cx) {
             (self.next_at, self.gap_until) = (cx.now, cx.now);
             return;
         }
-        // At the pace at which it was committed this is what the consumer reads a second. Of what is pushed
-        // now it will want no more than all.
+        // Estimate the push rate of this consumer's streams from the rate at which the response's records
+        // were committed. It cannot exceed the current total push rate.
         let a_second =
             |count: u64| count.saturating_mul(cx.knobs.versions_per_second) / covered.max(1);
         let each = Room {
@@ -138,7 +142,7 @@ impl Pace {
 }
 
 impl LogServer {
-    /// Until when an answer off the disk has to wait, if it has to.
+    /// The time until which a response from disk must wait, or `None` if it may be sent now.
     pub(in crate::role) fn held_until(&self, now: Time) -> Option<Time> {
         let pace = &self.pulls.pace;
         let until = if self.is_writing() { pace.gap_until } else { pace.next_at };
@@ -149,7 +153,7 @@ impl LogServer {
         self.log.durable() < self.log.last()
     }
 
-    /// Lets a pull wait that would need the disk before its time; gives back all others.
+    /// Queues a client's pull that needs the disk before the throttle allows it. Returns any other pull.
     pub(in crate::role) fn pace(
         &mut self,
         cx: &mut Cx<'_>,
@@ -165,7 +169,7 @@ impl LogServer {
         None
     }
 
-    /// Whether the next block of a stream has left the tail.
+    /// Whether the next block of any of the pull's streams is no longer in the tail.
     fn is_behind(&self, pull: &Pull) -> bool {
         let (index, tail, limit) = (self.log.index(), self.log.tail(), self.served_limit());
         let is_on_disk = self.log.has_on_disk_after(&pull.streams, pull.after);
@@ -183,7 +187,7 @@ impl LogServer {
         }
     }
 
-    /// Nothing is being written any more: those who are behind need not wait for that.
+    /// Lets throttled pulls proceed sooner if no write is in progress any more.
     pub(in crate::role) fn use_gap(&mut self, cx: &mut Cx<'_>) {
         if self.pulls.pace.is_armed && !self.is_writing() {
             cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
@@ -204,12 +208,12 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// When the next answer is due after one of 1 MiB at that time, which is what came in 125 ms.
+    /// Charges a response of 1 MiB that spans 125 ms of commits. Returns the ms until the next one is due.
     fn next_after_a_mebibyte(pace: &mut Pace, knobs: &Knobs, now_ms: u64) -> u64 {
         next_for(1, pace, knobs, now_ms)
     }
 
-    /// The same when so many are behind.
+    /// The same with `behind` lagging consumers.
     fn next_for(behind: u64, pace: &mut Pace, knobs: &Knobs, now_ms: u64) -> u64 {
         let mut rng = Prng::new(1);
         let me = common::Peer { node: NodeId(1), incarnation: common::Incarnation(1) };
@@ -237,13 +241,13 @@ mod tests {
         assert_eq!(pace.gap_until.since(pace.next_at), GAP_WAIT);
         assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 200), 0, "nobody commits any more");
 
-        // 8 MiB a second are pushed: who is behind gets 16.
+        // 8 MiB/s are pushed, so a lagging consumer gets 16 MiB/s.
         for at_ms in (2000..=3010).step_by(10) {
             pace.pushed(Time(at_ms * MS), (8 << 20) / 100, 1);
         }
         let took_ms = next_after_a_mebibyte(&mut pace, &knobs, 3015);
         assert!((40..=45).contains(&took_ms), "{took_ms} ms");
-        // Three that read all of it get 48.
+        // Three consumers that each read all streams get 48 MiB/s together.
         let before_ms = next_after_a_mebibyte(&mut pace, &knobs, 3015);
         let took_ms = next_for(3, &mut pace, &knobs, 3015) - before_ms;
         assert!((20..=22).contains(&took_ms), "{took_ms} ms");

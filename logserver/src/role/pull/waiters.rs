@@ -1,32 +1,32 @@
-//! Who asked for which streams.
+//! Indexes the waiting pulls by stream.
 //!
 //! ```text
-//!  pull --enter--> waits --answered--> rests --the same streams again--> waits, nothing is entered anew
-//!                                        '- the oldest make room, and all go with their peer
+//!  pull --enter--> waiting --answered--> resting --a pull of the same streams--> waiting, entries reused
+//!                                           '- removed when its peer disconnects, or oldest first for room
 //! ```
 //!
-//! Most consumers ask for the same streams again right after an answer. To enter fifty streams and to take
-//! them out again took the loop more than the answer itself.
+//! An answered pull *rests*: its entries stay in the index, because most consumers pull the same streams
+//! again at once. Inserting and removing fifty streams costs the event loop more than the response itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::{Endpoint, Peer, StreamId};
 
-/// Streams that answered pulls stay entered under, all together.
+/// The maximum number of streams of all resting pulls together.
 const RESTING_STREAMS_MAX: usize = if cfg!(test) { 3 } else { 65_536 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::role) struct PullId(u64);
 
-/// One of an endpoint's pulls, by its first stream.
+/// Identifies a resting pull by its sender and its first stream.
 type Key = (Endpoint, StreamId);
 
-/// The pulls that wait or rest, by their streams.
+/// The waiting and resting pulls, by stream.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Entered {
     by_stream: BTreeMap<StreamId, BTreeSet<PullId>>,
     resting: BTreeMap<Key, Rest>,
-    /// The oldest first.
+    /// The resting pulls, oldest first.
     order: BTreeMap<u64, Key>,
     resting_streams: usize,
     next: u64,
@@ -36,17 +36,17 @@ pub(in crate::role) struct Entered {
 struct Rest {
     id: PullId,
     streams: Vec<StreamId>,
-    /// Its place in the order.
+    /// Its key in `order`.
     place: u64,
 }
 
 impl Entered {
-    /// Those that wait for a stream; some of them may rest.
+    /// The waiting and resting pulls that name `stream`.
     pub(in crate::role) fn of(&self, stream: StreamId) -> impl Iterator<Item = PullId> + '_ {
         self.by_stream.get(&stream).into_iter().flatten().copied()
     }
 
-    /// The id under which a pull is found from now on: the one that rests, or a new one.
+    /// Indexes a pull and returns its id. Reuses the sender's resting pull if that has the same streams.
     pub(in crate::role) fn enter(&mut self, from: Endpoint, streams: &[StreamId]) -> PullId {
         if let Some(first) = streams.first()
             && self.resting.get(&(from, *first)).is_some_and(|rest| rest.streams == streams)
@@ -60,7 +60,8 @@ impl Entered {
         id
     }
 
-    /// An answered pull stays; others make room. One with too many streams goes.
+    /// Keeps an answered pull's entries, and evicts the oldest resting pulls to make room. A pull that
+    /// exceeds the limit by itself is removed.
     pub(in crate::role) fn rest(&mut self, from: Endpoint, id: PullId, streams: &[StreamId]) {
         let Some(first) = streams.first() else { return };
         let key = (from, *first);
@@ -78,7 +79,7 @@ impl Entered {
         self.resting.insert(key, Rest { id, streams: streams.to_vec(), place });
     }
 
-    /// Nobody is found under this id any more.
+    /// Removes a pull's entries.
     pub(in crate::role) fn leave(&mut self, id: PullId, streams: &[StreamId]) {
         for stream in streams {
             let ids = self.by_stream.get_mut(stream).expect("whoever waits or rests is entered");
@@ -89,7 +90,7 @@ impl Entered {
         }
     }
 
-    /// The peer is gone: nothing of it rests.
+    /// Removes the resting pulls of a disconnected peer.
     pub(in crate::role) fn forget(&mut self, peer: Peer) {
         let is_its = |(from, _): &Key| from.peer() == peer;
         let its: Vec<Key> = self.resting.keys().copied().filter(is_its).collect();
@@ -120,7 +121,8 @@ impl Entered {
         assert_eq!(self.order.len(), self.resting.len(), "each that rests has its place");
     }
 
-    /// What takes too long for each step: all that is entered waits, by so many streams, or rests.
+    /// Checks that the index has exactly the entries of the waiting and resting pulls. Too slow for every
+    /// step.
     pub(in crate::role) fn check_all(&self, waiting_streams: usize) {
         let resting: usize = self.resting.values().map(|rest| rest.streams.len()).sum();
         assert_eq!(resting, self.resting_streams, "what rests is counted");

@@ -1,21 +1,22 @@
-//! Mending: a block that this server's disk has lost comes from another holder of its stream.
+//! Repairs a corrupt block in place, with the body from the in-memory tail or from another replica.
 //!
 //! ```text
-//! pull, copy, fetch, scrub --damage--> wounds, bounded
+//! a read by a pull, copy, fetch, id lookup or scrub fails --> queued, up to CORRUPT_BLOCKS_MAX
 //!
-//! queued --look--> sound: a read went wrong, not the disk                        --> forgotten
-//!    ^      `----> damaged --in the tail?----------------------------.
-//!    |                `--FetchBlock--> holder 1, 2 .. --FetchedBlock, compared--> write, read again --> mended
-//!    `--- nobody has it, or something around it is unclear: after `mend_retry_ms`
+//! queued --reread--> intact: the read error was transient                          --> forgotten
+//!    ^        `----> corrupt --body in the tail-------------------------.
+//!    |                  `--FetchBlock--> replica 1, 2 .. --FetchedBlock, compared--> write, reread --> repaired
+//!    `--- after `mend_retry_ms`, if no replica has the block or it cannot be written safely yet
 //! ```
 //!
 //! # Invariants
-//! - I11: only what is known to be committed here is asked for, and only that is given out.
-//! - A body is taken only if it is the block that the index has: stream, version, offsets, length, checksum.
-//! - A wound is forgotten when its block is trimmed: nobody will read it.
+//! - I11: a server requests and serves only blocks that it knows to be committed.
+//! - A fetched body is accepted only if it matches the index: stream, version, offsets, length and checksum.
+//! - A corrupt block is forgotten once it is trimmed, because it will never be read again.
 //!
-//! A pull that meets damage at its begin waits for the mend, for `mend_wait_ms` at most, if there is anybody
-//! to ask; then it is refused as `corrupt`, and its consumer asks another replica.
+//! A pull whose first version has a corrupt block waits up to `mend_wait_ms` for the repair, if a source for
+//! the body exists. Otherwise, or after that time, it is refused as `corrupt`, and the consumer tries another
+//! replica.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,21 +33,21 @@ use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId, RepairId, RepairOutcome};
 use crate::role::{LogServer, REPAIRS};
 
-/// Damaged blocks that are remembered; more are found again when these are mended.
+/// The maximum number of tracked corrupt blocks. Further ones are found again by later reads.
 const CORRUPT_BLOCKS_MAX: usize = 1024;
-/// Blocks that are mended at once, each in a segment of its own.
+/// The maximum number of concurrent repairs, each in a different segment.
 const REPAIRS_MAX: usize = 4;
-/// The patience with those who have a block doubles as often, at most, while answers come too late.
+/// The timeout of a fetch doubles after each timeout, at most this many times.
 const PATIENCE_DOUBLINGS_MAX: u32 = 6;
-/// Blocks that are read for others at once; who asks beyond that asks again.
+/// The maximum number of concurrent reads for other log servers. Further requests are dropped and retried.
 const FETCHES_READING_MAX: usize = 8;
-/// Damage that `status` names.
+/// The maximum number of corrupt blocks that `status` lists.
 const NAMED_MAX: usize = 16;
 
 /// A block, by its stream and its version.
 type Place = (StreamId, Version);
 
-/// Who met the damage.
+/// The kind of read that found the corruption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::role) enum Finder {
     Pull,
@@ -56,7 +57,7 @@ pub(in crate::role) enum Finder {
     Ids,
 }
 
-/// A damaged block.
+/// A block that waits for repair, or is being repaired.
 #[derive(Clone, Debug)]
 struct CorruptBlock {
     block: BlockRef,
@@ -64,7 +65,7 @@ struct CorruptBlock {
     what: String,
     since: Time,
     step: Step,
-    /// Answers in a row that did not come in time: a link may be longer than the patience.
+    /// The number of fetches that timed out. A link's round trip may exceed the initial timeout.
     late: u32,
 }
 
@@ -76,7 +77,7 @@ enum Step {
     Writing { from: NodeId },
 }
 
-/// A pull that waits for a mend.
+/// A pull that waits for a repair.
 #[derive(Clone, Debug)]
 struct Held {
     from: Endpoint,
@@ -96,7 +97,7 @@ struct Fetching {
     block: BlockRef,
 }
 
-/// Damaged blocks, and what becomes of them.
+/// The corrupt blocks, their repairs, and the fetches served to other log servers.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Repairs {
     corrupt_blocks: BTreeMap<Place, CorruptBlock>,
@@ -109,17 +110,17 @@ pub(in crate::role) struct Repairs {
     armed: Option<Time>,
 }
 
-/// Damage, for status pages.
+/// The state of block repair, for status pages.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RepairStatus {
-    /// Blocks that are damaged and not mended yet.
+    /// Corrupt blocks that are not repaired yet.
     pub damaged: u64,
-    /// Blocks that were mended in this life.
+    /// Blocks repaired by this incarnation.
     pub mended: u64,
-    /// Pulls that wait for a mend.
+    /// Pulls that wait for a repair.
     pub pulls_waiting: u64,
-    /// Some of the damaged blocks: since when each is known, and where it is, what is wrong, who met it, and
-    /// what it waits for.
+    /// Some of the corrupt blocks. Each has the time of discovery, and a text with its location, the error,
+    /// the kind of read that found it, and the state of its repair.
     pub blocks: Vec<(Time, String)>,
 }
 
@@ -132,7 +133,7 @@ impl Repairs {
         self.held.len()
     }
 
-    /// The peer is gone: nobody waits for these answers.
+    /// Drops the held pulls of a disconnected peer.
     pub(in crate::role) fn forget(&mut self, peer: Peer) {
         self.held.retain(|held| held.from.peer() != peer);
     }
@@ -189,7 +190,7 @@ impl Repairs {
         self.queue.insert((at, place));
     }
 
-    /// The mend that may begin next. One at a time in a segment: blocks may share pages.
+    /// The repair that may begin next. A segment has one repair at a time, because blocks may share pages.
     fn next_queued(&self) -> Option<(Time, Place)> {
         if self.under_way.len() >= REPAIRS_MAX {
             return None;
@@ -199,7 +200,7 @@ impl Repairs {
         self.queue.iter().find(|(_, place)| !is_busy(segment(place))).copied()
     }
 
-    /// When something has to happen next.
+    /// The earliest retry time or deadline.
     fn next_at(&self) -> Option<Time> {
         let queued = self.next_queued().map(|(at, _)| at);
         let asking =
@@ -224,7 +225,7 @@ impl Finder {
 }
 
 impl LogServer {
-    /// Notes damage that a read has met; how many of the blocks were not known to be damaged.
+    /// Queues the blocks of a failed read for repair. Returns the number of newly queued blocks.
     pub(in crate::role) fn find_damage(
         &mut self,
         cx: &mut Cx<'_>,
@@ -253,7 +254,7 @@ impl LogServer {
         new
     }
 
-    /// A pull that begins with damage: waits for the mend, or is refused.
+    /// Holds a pull whose first version has a corrupt block until the repair, or refuses it.
     pub(in crate::role) fn hold_pull(
         &mut self,
         cx: &mut Cx<'_>,
@@ -274,7 +275,7 @@ impl LogServer {
         self.repairs.held.push(Held { from, pull, place, deadline, detail });
     }
 
-    /// Whether anybody may have the block's body.
+    /// Whether the tail or another replica may have the block's body.
     fn has_source(&self, cx: &Cx<'_>, stream: StreamId, version: Version) -> bool {
         self.log.tail().body(stream, version).is_some()
             || (version <= self.served_limit() && !self.sources(cx, stream).is_empty())
@@ -291,7 +292,7 @@ impl LogServer {
         sources
     }
 
-    /// Begins the mends that are due.
+    /// Begins the repairs that are due.
     pub(in crate::role) fn progress_repairs(&mut self, cx: &mut Cx<'_>) {
         if !self.log.is_open() || self.log.is_stopping() {
             return;
@@ -326,7 +327,7 @@ impl LogServer {
             Step::Looking;
     }
 
-    /// The disk has something to say of a mend.
+    /// Handles the outcome of a repair's disk operation.
     pub(in crate::role) fn handle_repair(
         &mut self,
         cx: &mut Cx<'_>,
@@ -413,7 +414,7 @@ impl LogServer {
         cx.send(holder, self.epoch(), FetchBlock { number, stream, version });
     }
 
-    /// Another holder has answered.
+    /// Handles another replica's response to `FetchBlock`.
     pub(in crate::role) fn handle_fetched(
         &mut self,
         cx: &mut Cx<'_>,
@@ -454,7 +455,7 @@ impl LogServer {
         self.write_body(cx, id, place, body, from.node);
     }
 
-    /// A block is whole, or gone: nobody waits for it any more.
+    /// Forgets a block that is intact again or no longer live, and serves the pulls that waited for it.
     fn heal(&mut self, cx: &mut Cx<'_>, place: Place) {
         self.repairs.corrupt_blocks.remove(&place).expect("a wound heals once");
         let (healed, held): (Vec<Held>, Vec<Held>) = core::mem::take(&mut self.repairs.held)
@@ -489,7 +490,7 @@ impl LogServer {
         }
     }
 
-    /// Another log server's disk has lost a block.
+    /// Serves a block to a log server whose own replica of it is corrupt.
     pub(in crate::role) fn handle_fetch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -502,7 +503,7 @@ impl LogServer {
             return self.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
         }
         let FetchBlock { number, stream, version } = fetch;
-        // I11: what is above may still be cut off, here or there.
+        // I11: a recovery may still drop versions above the served limit, on either server.
         let is_committed = version <= self.served_limit();
         let mut block = match self.log.block(stream, version) {
             Ok(block) => block.filter(|_| is_committed),
@@ -529,7 +530,7 @@ impl LogServer {
         }
     }
 
-    /// The block can't be found any more.
+    /// Responds without a block, because the index that locates it is unreadable.
     pub(in crate::role) fn fetch_damaged(
         cx: &mut Cx<'_>,
         to: Endpoint,
@@ -540,7 +541,7 @@ impl LogServer {
         cx.send(to, epoch, FetchedBlock { number, version, ..nothing() });
     }
 
-    /// The disk has answered a fetch's read.
+    /// Handles the completion of a fetch's read.
     pub(in crate::role) fn handle_fetch_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -574,7 +575,7 @@ fn answer_fetch(cx: &mut Cx<'_>, fetching: &Fetching, payload: Payload) {
     cx.send(from, epoch, FetchedBlock { number, version, block, payload, ..nothing() });
 }
 
-/// An answer without a block, to nothing yet.
+/// A response without a block. The caller fills in the request's number and version.
 fn nothing() -> FetchedBlock {
     FetchedBlock {
         number: 0,
@@ -585,7 +586,7 @@ fn nothing() -> FetchedBlock {
     }
 }
 
-/// Whether an answer is the very block that the index has.
+/// Whether a response matches the block's entry in the local index.
 fn is_same(place: Place, block: &BlockRef, found: &PulledBlock, fetched: &FetchedBlock) -> bool {
     let expected = PulledBlock {
         stream: place.0,

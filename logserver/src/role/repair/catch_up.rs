@@ -1,34 +1,43 @@
-//! Catching up: an absent log server becomes whole again.
+//! Brings an absent log server up to date by copying the versions that it missed from other replicas.
+//!
+//! The server first *follows* the live epoch `e`. When it is near the end, the leader recruits it into a new
+//! epoch `e'`, and it *returns*: it copies the rest through the recovery version (RV). The *sources* are the
+//! log servers that are neither absent nor returning.
 //!
 //! ```text
-//! leader --CatchUp e--> cut off what is void, persist {e, certain} --.
-//!   .----------------------------------------------------------------'
+//! leader --CatchUp e--> drop the uncertain tail, persist {e, certain} --.
+//!   .-------------------------------------------------------------------'
 //!   v
-//! round: Copy to every whole server --Copied from all--> trims, persisted --> frames of e, flushed --> round
+//! round: Copy to every source --Copied from all--> persist trims --> write and flush frames of e --> round
 //!                                                                               CaughtUp --> leader
-//! leader --Recruit e', this server returning--> persist {e', certain}, rounds up to RV --> Recruited
+//! leader --Recruit e', this server returning--> persist {e', certain}, rounds through RV --> Recruited
 //! ```
 //!
-//! # What is certain
-//! A version that was copied while its epoch was live was committed: it is certain for good. What was copied
-//! for a recovery, up to its RV, is certain only once that epoch is in the register: until then the next
-//! leader may choose another RV. So the start of an epoch that is persisted here names the last *certain*
-//! version; when the epoch comes to nothing, this is where catching up goes on. What an absent server had
-//! before it was absent is certain up to where the first generation without it began, and up to where an
-//! epoch cut it that came to nothing.
+//! # Certain versions
+//! A version in this log is *certain* if no later recovery can discard it.
+//!
+//! - A version copied while following was already committed, so it is certain.
+//! - A version copied while returning is certain only once the new epoch is in the register. Until then, the
+//!   next leader may choose another RV. The persisted start of the epoch therefore names the last certain
+//!   version, and catch-up resumes there if the epoch is abandoned.
+//! - The versions from before the absence are certain through the RV of the first generation without this
+//!   server. If an abandoned epoch truncated the log lower than that, they are certain only to that point.
 //!
 //! # During a recovery
-//! A recovery that lacks `min_replicas` asks for catch-up too, and names the last published epoch in its
-//! plan. Copies are written under that one, because committed frames prove to `cluster recover` that their
-//! epoch was published. A log that has already begun a later epoch copies nothing until it is recruited.
+//! A recovery that lacks `min_replicas` requests catch-up too, and names the last published epoch in its
+//! plan. The copied frames are written under that epoch, because `cluster recover` takes committed frames as
+//! proof that their epoch was published. A log that has already begun a later epoch copies nothing until it
+//! is recruited.
 //!
 //! # Invariants
-//! - Frames are written under the epoch that copies, in version order: the log's own chain, with the versions
-//!   in between that hold nothing of this share left out.
-//! - I12: a copied block has the offset that comes next here; else this log is no copy, and the server stops.
-//! - I13: an adopted trim is persisted before a frame that lies behind it. Of the trims that were answered
-//!   without this server none is missing when it is recruited: others take none from their lock on, until
-//!   the epoch serves, and from then on only from those who know its log servers.
+//! - Copied frames are written in version order, under the epoch of the catch-up. They form the log's own
+//!   chain, which skips the versions without a block of this server's streams.
+//! - I12: a copied block must begin at its stream's next offset in this log. Otherwise the replicas have
+//!   diverged, and the node halts.
+//! - I13: an adopted trim is persisted before any frame that follows it.
+//! - I13: once recruited, this server has every trim that was acknowledged without it. The sources accept no
+//!   trims from their lock until the new epoch serves, and a return copies all trims in that interval.
+//!   Afterwards, they accept trims only from clients that know the new epoch's log servers.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +56,7 @@ use crate::log::{Accepted, AcceptedBlock};
 use crate::role::epoch::Stuck;
 use crate::role::{COPIES, LogServer};
 
-/// A server whose disk is full of what others may have trimmed asks again so much later.
+/// The pause after the disk has filled up. The sources may trim data meanwhile, which frees space here.
 const FULL_REST: Duration = Duration::from_secs(5);
 
 impl LogServer {
@@ -74,18 +83,18 @@ impl LogServer {
         }
         let is_same = |of: &&Follower| of.epoch == epoch && of.published == published;
         if let Some(follower) = self.follower.as_ref().filter(is_same) {
-            // With a full disk it could not take part: an epoch for it would come to nothing.
+            // A server with a full disk is not ready: an epoch that recruited it would fail.
             let is_near = follower.is_near && self.state() == LogState::Open;
             let through = self.log.durable().min(follower.at);
             return cx.send(from, epoch, CaughtUp { through, is_near });
         }
-        // From here on nothing older is accepted. What was must be on the disk before it is judged; the
-        // leader asks again.
+        // Accept no older epoch from here on. The accepted pushes must be flushed before the certain version
+        // is computed. If they are not, return and let the leader retransmit.
         self.locked = self.locked.max(epoch);
         if let Some(generation) = &mut self.generation {
             generation.end();
         }
-        // A leader that was overtaken waits for this.
+        // A takeover of an older epoch belongs to a leader that has been replaced.
         self.takeover.take_if(|takeover| takeover.epoch() < epoch);
         self.drop_stuck(cx);
         if !self.log.is_flushed() || self.takeover.is_some() {
@@ -127,13 +136,13 @@ impl LogServer {
         if log_epoch != published {
             follower.defer_copying();
         }
-        // Persisted before a frame of the epoch is written: the log writes meta and frames in order.
+        // The log writes the meta and frames in order, so this is persisted before any frame of the epoch.
         let ticket = self.log.persist_lock(epoch);
         follower.trims = Some((ticket, Vec::new()));
         self.follower = Some(follower);
     }
 
-    /// The last version up to which this log is what the generations in the register say.
+    /// The last version through which this log agrees with the generations in the register.
     fn certain(&self, cx: &Cx<'_>, catch_up: &CatchUp, log_epoch: Epoch) -> Version {
         let (started, start) = self.log.latest_start();
         let was_live = self
@@ -147,7 +156,8 @@ impl LogServer {
         } else if cx.has_bug(InjectedBug::KeepVoid) {
             self.log.last()
         } else if started < catch_up.present_in {
-            // It was recruited then, and does not know: another disk, or one that has lost what it wrote.
+            // The server was recruited into `present_in`, but its log has no record of that. The disk was
+            // replaced, or has lost writes.
             self.log.known_committed().min(self.log.last())
         } else {
             self.log.end_of(catch_up.present_in).min(catch_up.absent_from)
@@ -156,7 +166,7 @@ impl LogServer {
         certain
     }
 
-    /// Cuts off what is not certain and begins an epoch there. Whether there was anything.
+    /// Drops the versions above `certain` and begins `epoch` there. Returns whether any were dropped.
     pub(in crate::role) fn begin_own_epoch(&mut self, epoch: Epoch, certain: Version) -> bool {
         let is_cut = self.log.begin_epoch(epoch, certain);
         self.ids.drop_above(certain);
@@ -164,7 +174,7 @@ impl LogServer {
         is_cut
     }
 
-    /// Goes on as far as the disk and the answers allow.
+    /// Advances catch-up as far as the completed disk writes and the responses allow.
     pub(in crate::role) fn progress_follower(&mut self, cx: &mut Cx<'_>) {
         let Some(follower) = &mut self.follower else { return };
         if follower.is_over(self.locked) || !self.log.is_open() || self.log.is_stopping() {
@@ -191,9 +201,9 @@ impl LogServer {
         assert!(last <= at && self.log.durable() == last, "{last} is here, {at} was copied");
         let has_asked = follower.rounds > 0 || cx.has_bug(InjectedBug::ReturnUnasked);
         match &follower.aim {
-            // Certain and durable: so it is committed, as far as anybody may ask here.
+            // While following, the whole log is certain, and it is durable here. So it may be served.
             Aim::Live => self.log.raise_known_committed(last),
-            // Not before a round of its own: only a source that is locked gives the last trims.
+            // A return needs at least one round of its own, because only a locked source has the final trims.
             Aim::Return(plan, _) if at >= plan.recovery_version && has_asked => {
                 return self.end_return(cx);
             }
@@ -201,11 +211,11 @@ impl LogServer {
         }
         let Some(follower) = &self.follower else { return };
         if follower.is_near && follower.is_live() {
-            // News is fetched by the timer.
+            // The timer starts the next round.
             return;
         }
         if follower.is_live() && cx.now < follower.not_before {
-            // The timer goes on.
+            // Throttled: the timer starts the next round.
             return;
         }
         self.ask_for_copies(cx);
@@ -223,7 +233,8 @@ impl LogServer {
             return self.ask_for_copies(cx);
         }
         if !self.log.is_flushed() {
-            // One that returns has a leader that waits, and begins anew without it.
+            // The leader is waiting for a returning server. A refusal makes it restart the recovery without
+            // this server.
             if let Aim::Return(plan, _) = &follower.aim
                 && self.log.state() == LogState::Full
                 && self.log.waits_for_segment()
@@ -242,7 +253,8 @@ impl LogServer {
         self.ask_for_copies(cx);
     }
 
-    /// There is no room for what was copied: others may have trimmed what takes it.
+    /// Pauses after copied frames were dropped for lack of space. The next round requests all trims, which
+    /// may free space.
     fn rest_full(&mut self, cx: &Cx<'_>) {
         let follower = self.follower.as_mut().expect("it catches up");
         follower.at = self.log.last();
@@ -258,7 +270,7 @@ impl LogServer {
         );
     }
 
-    /// Takes the failure detector's view, so that catch-up passes over sources that it cannot use.
+    /// Takes the failure detector's view, so that catch-up skips sources that it cannot use.
     pub fn observe(&mut self, cx: &mut Cx<'_>, connectivity: &Connectivity) {
         let nodes = connectivity.links().map(|(node, _)| node);
         let unusable = nodes.filter(|node| !connectivity.can_use(cx.me.node, *node)).collect();
@@ -302,7 +314,7 @@ impl LogServer {
         cx.arm(COPIES, soon.max(follower.not_before));
     }
 
-    /// Asks for the trims that the answers bring to be persisted: the ticket.
+    /// Begins to persist the trims in the responses. Returns the meta write counter to wait for.
     fn adopt_trims(&mut self, cx: &mut Cx<'_>, answers: &[Copied]) -> u64 {
         let mut ticket = self.log.persisted();
         if cx.has_bug(InjectedBug::TrimsNotAdopted) {
@@ -319,7 +331,7 @@ impl LogServer {
         ticket
     }
 
-    /// Takes over what every source has sent: its trims are persisted.
+    /// Applies a round's trims, which must be persisted already, and appends its versions.
     fn take_copies(&mut self, cx: &mut Cx<'_>, answers: Vec<Copied>) {
         let follower = self.follower.as_mut().expect("it catches up");
         let epoch = self.log.epoch();
@@ -354,7 +366,8 @@ impl LogServer {
         commit_time: WallTime,
         mut blocks: Vec<(Offset, AcceptedBlock)>,
     ) -> bool {
-        // A trim that is persisted here was adopted from somebody who may be away now.
+        // This log may have adopted a trim from a source that is unavailable now. The other sources may lack
+        // that trim, and still send the trimmed blocks.
         blocks.retain(|(_, entry)| {
             let is_trimmed = version <= self.log.index().trimmed_through(entry.block.stream);
             if is_trimmed {
@@ -400,7 +413,7 @@ impl LogServer {
         true
     }
 
-    /// This server is whole up to the recovery version: it is recruited.
+    /// Completes the recruitment, now that the log is complete through the recovery version.
     fn end_return(&mut self, cx: &mut Cx<'_>) {
         let follower = self.follower.take().expect("it catches up");
         let Aim::Return(plan, askers) = follower.aim else { panic!("it follows the live epoch") };
@@ -410,7 +423,7 @@ impl LogServer {
         self.begin_generation(cx, *plan, &askers);
     }
 
-    /// One more asker of a return that goes on.
+    /// Whether a return to `epoch` is in progress. If so, `from` also gets the response when it ends.
     pub(in crate::role) fn is_returning_to(&mut self, from: Endpoint, epoch: Epoch) -> bool {
         let Some(follower) = &mut self.follower else { return false };
         let Aim::Return(plan, askers) = &mut follower.aim else { return false };
@@ -436,7 +449,7 @@ impl LogServer {
         self.follower = Some(Follower::new(&plan, cx.me.node, aim, at, self.locked));
     }
 
-    /// Tells an askers' leader that it is recruited.
+    /// Confirms the recruitment to each requester.
     pub(in crate::role) fn answer_recruits(cx: &mut Cx<'_>, epoch: Epoch, askers: &[Endpoint]) {
         for asker in askers {
             cx.send(*asker, epoch, Recruited { role: Role::LogServer });
@@ -444,7 +457,7 @@ impl LogServer {
     }
 }
 
-/// The request with the epoch of the leader that sent it, which fences the earlier ones.
+/// Replaces the plan's epoch with that of the requesting leader, which fences earlier leaders.
 pub(super) const fn in_epoch(mut catch_up: CatchUp, epoch: Epoch) -> CatchUp {
     catch_up.plan.epoch = epoch;
     catch_up
@@ -456,7 +469,7 @@ pub(super) fn is_asked_to_catch_up(plan: &EpochPlan, node: NodeId) -> bool {
 
 type Versions = BTreeMap<Version, (WallTime, Vec<(Offset, AcceptedBlock)>)>;
 
-/// The versions up to `through`, with the blocks of all answers, ascending by stream.
+/// Merges the responses' versions through `through`. The blocks of each version are sorted by stream.
 fn merge(answers: Vec<Copied>, through: Version) -> Versions {
     let mut versions = Versions::new();
     for copied in answers {

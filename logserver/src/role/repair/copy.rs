@@ -1,12 +1,16 @@
-//! Serving copies: what an absent log server has missed of its share.
+//! Serves `Copy` requests: sends a log server that catches up the versions that it has missed.
+//!
+//! Each of the requester's streams is sent by one source: its first replica among the servers in
+//! `Copy::whole`.
 //!
 //! ```text
-//! Copy { after, through } --> streams of the asker's share that this server is the first whole holder of
-//!                             whole versions above `after` --> Copied, from the tail or read
+//! Copy { after, through } --> select the requester's streams for which this server is the source
+//!                             whole versions above `after` --> Copied, from the tail or from disk
 //! ```
 //!
-//! What is served is committed (I11), or lies at or below the recovery version of the asker's plan: a leader
-//! has fixed it, and this server has everything up to it. Should the plan come to nothing, so does the copy.
+//! A served version is either committed (I11), or at or below the recovery version of the requester's plan.
+//! In the second case, a leader has chosen that recovery version, and this server has all versions through
+//! it. If that epoch is abandoned, the requester drops those versions again (see `catch_up`).
 
 use std::collections::BTreeMap;
 
@@ -20,10 +24,10 @@ use crate::log::{ReadFailure, ReadId};
 use crate::role::LogServer;
 use crate::role::pull::gather::{Gathered, Room, gather};
 
-/// Copies that read at once; who asks beyond that asks again.
+/// The maximum number of copies that read from disk at once. Further requests are dropped and retried.
 const COPIES_READING_MAX: usize = 8;
 
-/// An answer that waits for bodies off the disk.
+/// A response whose bodies are being read from disk.
 #[derive(Clone, Debug)]
 struct Reading {
     from: Endpoint,
@@ -61,7 +65,7 @@ impl LogServer {
         copy: &Copy,
         bytes_max: u64,
     ) {
-        // I18: this log may have stopped receiving streams that the asker expects here.
+        // I18: this log may have stopped receiving streams that the requester expects here.
         if self.is_before_change(epoch) {
             return;
         }
@@ -73,8 +77,9 @@ impl LogServer {
             let detail = format!("{copy:?} is not for {}", cx.me.node);
             return self.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
         }
-        // A locked server takes no more trims; once these are done a returning one learns of all there were.
-        // One that only follows asks for all of them again when it returns.
+        // A returning server must learn of every trim. A locked server accepts no new trims, so its list is
+        // final once the waiting ones are applied. A server that only follows needs no such wait, because it
+        // requests all trims again when it returns.
         let is_returning = copy.through > Version::ZERO;
         let may_miss_a_trim = is_returning && self.trims.waiting_count() > 0;
         let is_repeat =
@@ -126,7 +131,7 @@ impl LogServer {
         self.copies.reading.insert(id, Reading { from, epoch, copied, answer });
     }
 
-    /// The streams of the asker's share that this server is the first whole holder of, ascending.
+    /// The requester's streams for which this server is the source, in ascending order.
     fn share(&self, cx: &Cx<'_>, copy: &Copy) -> Vec<StreamId> {
         let all: Vec<_> = copy.whole.iter().chain(&copy.others).copied().collect();
         let is_asked = |stream: StreamId| {
@@ -170,7 +175,8 @@ impl LogServer {
         cx.send(to, epoch, Copied { through, versions, blocks, payload, ..copied });
     }
 
-    /// What would be copied can't be found any more: somebody else may have it.
+    /// Reports that the index of the requested versions is unreadable, so that the requester tries another
+    /// replica.
     pub(in crate::role) fn copy_damaged(
         &self,
         cx: &mut Cx<'_>,
@@ -192,7 +198,8 @@ impl LogServer {
         cx.send(to, epoch, copied);
     }
 
-    /// The disk has answered a copy's read. Damage ends the answer before it: somebody else may have it.
+    /// Handles the completion of a copy's read. The response ends before a corrupt block, which another
+    /// replica may still have.
     pub(in crate::role) fn handle_copy_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -219,7 +226,8 @@ impl LogServer {
                         let reading = Reading { from, epoch, copied, answer };
                         self.copies.reading.insert(id, reading);
                     }
-                    // They were trimmed meanwhile: who asks again hears of that.
+                    // The earlier blocks were trimmed meanwhile. The response to the next request has that
+                    // trim.
                     Some(_) => {
                         let nothing = Copied { through: copied.after, ..copied };
                         cx.send(from, epoch, nothing);

@@ -1,11 +1,12 @@
-//! The requests of a log server that catches up: whom it asks, for how much, and when it asks again.
+//! Sends the `Copy` requests of a log server that catches up: chooses their sources, size and timing.
 //!
-//! A round asks every source for the versions after one position, and moves to the lowest end of their
+//! A *round* asks every source for the versions after one position, and advances to the lowest end of their
 //! responses. Each byte crosses the network once:
 //!
-//! - What a response has beyond that end is retained, and stands in for its source in the next round.
-//! - An overdue response may be on a slow link. Its request is repeated only after the reply to a probe,
-//!   which travels behind the response, has arrived without it.
+//! - The part of a response beyond that end is retained, and serves as its source's response in the next
+//!   round.
+//! - An overdue response may still be on a slow link. The follower sends a probe, whose reply travels after
+//!   the response, and repeats the request only if that reply arrives first.
 //!
 //! Requests are sized so that a response occupies the link for about [`TRANSFER_TIME`]. The queues that it
 //! builds there then delay commits and heartbeats by no more than that.
@@ -24,63 +25,65 @@ use common::{
 
 use crate::role::COPIES;
 
-/// One round in so many asks for all trims while the live epoch is followed.
+/// While following the live epoch, one round in this many requests all trims.
 const TRIM_ROUNDS: u64 = 256;
-/// A response is overdue after so many times `copy_ms`, doubled with each repeated request.
+/// A response is overdue after this many times `copy_ms`, doubled with each repeated request.
 const PATIENCE_ROUNDS: u32 = 10;
 const PATIENCE_DOUBLINGS_MAX: u32 = 3;
 /// Requests grow while a round takes less than this beyond the fastest one, and shrink at twice as long.
 const TRANSFER_TIME: Duration = Duration::from_millis(40);
-/// The first and smallest request is `pull_bytes_max` halved so often.
+/// The first and smallest request is `pull_bytes_max` halved this many times.
 const HALVINGS_MAX: u32 = 6;
 
-/// What catching up is for.
+/// The goal of a catch-up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::role) enum Aim {
     /// To follow the live epoch.
     Live,
-    /// To be whole up to the recovery version, and then to answer the leader.
+    /// To copy through the plan's recovery version, and then confirm the recruitment to these requesters.
     Return(Box<EpochPlan>, Vec<Endpoint>),
 }
 
-/// A server that catches up.
+/// The state of a catch-up.
 #[derive(Clone, Debug)]
 pub(in crate::role) struct Follower {
-    /// The epoch of the leader that has asked for it.
+    /// The epoch of the leader that requested the catch-up.
     pub(super) epoch: Epoch,
-    /// The same, or the last published one while that leader is still recovering.
+    /// Equal to `epoch`, or the last published epoch while that leader is still recovering.
     pub(super) published: Epoch,
-    /// What was locked when it began: a later lock ends it.
+    /// The locked epoch when the catch-up began. A later lock ends it.
     began_under: Epoch,
     pub(super) aim: Aim,
     whole: Vec<Endpoint>,
     others: Vec<NodeId>,
     replication: u8,
     seats: SlotMap,
-    /// Everything of the share is here up to this version, inclusive.
+    /// All of this server's streams are copied through this version.
     pub(super) at: Version,
-    /// For a dry run: the sources are to send this much, whether or not they know it to be committed.
+    /// For a dry run: the sources must send through this version, even if they do not know it to be
+    /// committed.
     pub(super) needed_through: Version,
-    /// The number of the present round; no two rounds of this process have the same one, since an answer to
-    /// an earlier follower's may be of a smaller share.
+    /// The number of the current round. It is unique within this incarnation, because a late response to an
+    /// earlier follower may cover fewer streams.
     round: u64,
-    /// How many there were.
+    /// The number of rounds so far, without the abandoned ones.
     pub(super) rounds: u64,
-    /// The sources of this round. Their shares depend on who else is asked.
+    /// The sources of this round. The streams that each one sends depend on the whole set.
     asked: Vec<Endpoint>,
-    /// Of this round; between two rounds, the retained ones.
+    /// The responses of this round. Between two rounds, the retained ones.
     answers: BTreeMap<NodeId, Copied>,
-    /// Is asked for nothing in the next round: it could not read a block.
+    /// A source that could not read a block, and is skipped in the next round if possible.
     avoided: Option<NodeId>,
-    /// Log servers that are out of reach, or whose disk hangs.
+    /// Log servers that are unreachable, or whose disk hangs.
     unusable: BTreeSet<NodeId>,
-    /// The meta generation that holds the trims of this round, and what comes after it.
+    /// The meta write that contains this round's trims, and the responses to apply once it is durable.
     pub(super) trims: Option<(u64, Vec<Copied>)>,
     pub(super) is_asking: bool,
     pub(super) is_near: bool,
-    /// It copies nothing until it is recruited.
+    /// Whether copying waits until this server is recruited.
     pub(super) is_deferred: bool,
-    /// While it follows: the next round begins no sooner, so that copying leaves others their bandwidth.
+    /// While following: the earliest start of the next round, so that copying leaves bandwidth for other
+    /// work.
     pub(super) not_before: Time,
     transfer: Transfer,
 }
@@ -97,7 +100,7 @@ struct Transfer {
     halvings: u32,
 }
 
-/// The answers of all sources to one round.
+/// The responses of all sources in one round.
 pub(in crate::role) struct Round {
     pub(in crate::role) answers: Vec<Copied>,
     /// A source that could not read a block.
@@ -182,7 +185,7 @@ impl Follower {
         );
     }
 
-    /// Repeats a request whose response would have arrived before this reply.
+    /// Repeats a request if the probe was sent after it, because the response would have arrived by now.
     pub(in crate::role) fn take_probe_reply(
         &mut self,
         cx: &mut Cx<'_>,
@@ -197,7 +200,7 @@ impl Follower {
         }
     }
 
-    /// Takes one source's answer; the round, if it was the last.
+    /// Records one source's response. Returns the round if this response completes it.
     pub(in crate::role) fn take_answer(
         &mut self,
         cx: &mut Cx<'_>,
@@ -226,7 +229,8 @@ impl Follower {
             cx.mark(Mark::CatchUpElsewhere);
         }
         self.avoided = damaged;
-        // A locked source stays where it is, however much more the others have.
+        // The follower is near the end if the source with the lowest end has sent all that it has. A locked
+        // source does not advance, however much more the others have.
         let end = answers.values().map(|copied| copied.through).min().unwrap_or(self.at);
         self.is_near = answers.values().any(|copied| copied.through == end && copied.is_all);
         self.retain(cx, &answers, end);
@@ -234,23 +238,23 @@ impl Follower {
         Some(Round { answers: answers.into_values().collect(), damaged })
     }
 
-    /// Moves past a round without storing it: when the throttle allows the next one.
+    /// Advances past a round without storing it. Returns when the throttle allows the next round.
     pub(in crate::role) fn skip(&mut self, answers: &[Copied]) -> Time {
         self.at = answers.iter().map(|copied| copied.through).min().unwrap_or(self.at);
         self.not_before
     }
 
-    /// Follows the live epoch: what it has is certain.
+    /// Whether it follows the live epoch, so that all copied versions are certain (see `catch_up`).
     pub(in crate::role) fn is_live(&self) -> bool {
         self.aim == Aim::Live
     }
 
-    /// Whether something newer was locked since it began: whoever locked has another plan.
+    /// Whether a newer epoch has locked this server since the catch-up began. That epoch has its own plan.
     pub(super) fn is_over(&self, locked: Epoch) -> bool {
         self.began_under < locked
     }
 
-    /// The whole log servers that hold `stream`, best first.
+    /// The sources with a replica of `stream`, in order of preference.
     pub(in crate::role) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
         let whole: Vec<NodeId> = self.whole.iter().map(|server| server.node).collect();
         let places =
@@ -276,7 +280,7 @@ impl Follower {
     fn begin_round(&mut self, cx: &Cx<'_>, last_round: &mut u64) {
         *last_round += 1;
         assert!(self.round < *last_round, "round {last_round} comes again");
-        // A round that is abandoned has brought no trims.
+        // An abandoned round delivered no trims, so it does not count for `wants_all_trims`.
         self.rounds += u64::from(!self.is_asking);
         self.round = *last_round;
         let is_alike = !self.has_other_sources();
@@ -311,15 +315,16 @@ impl Follower {
     fn retain(&mut self, cx: &mut Cx<'_>, answers: &BTreeMap<NodeId, Copied>, end: Version) {
         for (node, copied) in answers.iter().filter(|(_, copied)| !copied.is_damaged) {
             let Some(mut rest) = after(copied, end) else { continue };
-            // Its source has had time for more commits.
+            // The source of a response from an earlier round may have more commits by now.
             rest.is_all &= copied.round == self.round;
             cx.mark(Mark::CopyRetained);
             self.answers.insert(*node, rest);
         }
     }
 
-    /// Trims that others took while this server was away, or since, may lie below what it has. Those of a
-    /// return are final: from their lock to the epoch's begin log servers take none.
+    /// The sources may have accepted trims below this server's position, during its absence or since. A
+    /// return always requests all trims. These are final, because log servers accept none from their lock
+    /// until the new epoch serves.
     fn wants_all_trims(&self) -> bool {
         self.rounds % TRIM_ROUNDS == 1 || !self.is_live()
     }
@@ -332,7 +337,7 @@ impl Follower {
         self.asked != self.sources()
     }
 
-    /// Whom to ask now: unusable and damaged log servers are passed over while the rest have everything.
+    /// The sources to ask now. An unusable or damaged one is skipped if the rest still cover every stream.
     fn sources(&self) -> Vec<Endpoint> {
         let (mut sources, mut unasked) = (self.whole.clone(), self.others.clone());
         let unusable = self.whole.iter().map(|of| of.node).filter(|of| self.unusable.contains(of));
@@ -369,7 +374,7 @@ impl Transfer {
     }
 }
 
-/// The part of an answer above `end`, if it has blocks there. Its trims have been taken.
+/// The part of a response above `end`, if it has blocks there. Omits the trims, which this round adopts.
 fn after(copied: &Copied, end: Version) -> Option<Copied> {
     let (taken, versions) =
         copied.versions.split_at(copied.versions.partition_point(|of| of.version <= end));
@@ -389,7 +394,7 @@ fn after(copied: &Copied, end: Version) -> Option<Copied> {
     })
 }
 
-/// Whom to copy from under `plan`, and the placement to name in requests.
+/// The sources to copy from under `plan`, and the placement to name in requests.
 fn sources_of(plan: &EpochPlan) -> (Sources, SlotMap) {
     let mut configuration = plan.seats.configuration().clone();
     let Some(previous) = configuration.previous.take() else {
@@ -402,7 +407,7 @@ fn sources_of(plan: &EpochPlan) -> (Sources, SlotMap) {
         };
         return (sources, plan.seats.clone());
     };
-    // At a switch, the request describes the moment before it.
+    // At a placement switch, the request describes the state just before the switch.
     configuration.domains.clone_from(&previous.domains);
     configuration.change = Some(PlacementChange {
         target: plan.placement(),
@@ -415,7 +420,7 @@ fn sources_of(plan: &EpochPlan) -> (Sources, SlotMap) {
     (previous, seats)
 }
 
-/// The bodies of an answer; `None` when it isn't what it claims to be.
+/// Splits a response's payload into block bodies. `None` if its counts, lengths or checksums are wrong.
 pub(super) fn cut(copied: &Copied) -> Option<Vec<Payload>> {
     let counts: u64 = copied.versions.iter().map(|version| u64::from(version.block_count)).sum();
     let claimed: u64 = copied.blocks.iter().map(|block| u64::from(block.bytes)).sum();

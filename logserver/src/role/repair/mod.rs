@@ -1,7 +1,8 @@
-//! Keeping this replica complete.
+//! Keeps this replica complete.
 //!
 //! - [`scrub`] finds corrupt blocks, and [`block`] repairs them in place
 //! - [`catch_up`] fetches missed versions, which [`copy`] serves on the other replicas
+//! - `follower` sends the requests of a catch-up or a rebuild, and collects the responses
 //! - [`rebuild`] discards damage that block repair cannot fix, so that catching up replaces it
 //! - [`trim_sync`] restores trims that a restarted replica lacks
 

@@ -1,15 +1,17 @@
-//! Rebuilding a log whose damage block repair cannot fix, or that lacks streams of a new placement (I18).
+//! Rebuilds a log from the other replicas, if block repair cannot fix its damage or if it lacks streams of a
+//! new placement (I18). The second case is a *planned* rebuild.
 //!
 //! ```text
 //! Lock    --> LogDamaged                   the next generation is written without this server
-//! CatchUp --> Copy ... Copy                dry run: the other replicas can read all that will be discarded
-//!         --> Confirm                      their epoch is still live, so the request is not a stale one
-//!         --> discard, reopen, catch up    as any absent log server does
+//! CatchUp --> Copy ... Copy                dry run: the other replicas can read all data to be discarded
+//!         --> Confirm                      their epoch is still live, so the request is not stale
+//!         --> discard, reopen, catch up    like any absent log server
 //! ```
 //!
-//! Nothing is removed before the last step: if another replica is damaged too, this log may hold the only
-//! intact copy of a block. The node then halts with `corrupt_log`. A planned rebuild keeps the log open until
-//! then, and asks the leader to call it off instead.
+//! Nothing is removed before the last step, because this log may hold the only intact replica of a block if
+//! another log is damaged too. If the dry run fails for that reason, the node halts with `corrupt_log`. A
+//! planned rebuild keeps the log open until the last step, and asks the leader to withdraw the rebuild
+//! instead of halting.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -21,10 +23,11 @@ use super::catch_up::{in_epoch, is_asked_to_catch_up};
 use super::follower::{Aim, Follower, Round};
 use crate::role::{COPIES, LogServer, TIMER_COUNT};
 
-/// Rounds in a row, `mend_retry_ms` apart, in which the sources may fail to read the next block.
+/// The dry run fails after this many consecutive rounds, `mend_retry_ms` apart, in which the sources cannot
+/// read the next block.
 const FAILED_ROUNDS_MAX: u32 = 20;
 
-/// The dry run.
+/// The state of the dry run and of the confirmation that follows it.
 #[derive(Clone, Debug)]
 pub(in crate::role) struct Rebuild {
     /// Copies without storing anything.
@@ -80,7 +83,7 @@ impl LogServer {
         }
     }
 
-    /// Neither the index nor the frames of a segment of the open log can be read.
+    /// Records and reports that neither the index nor the frames of a segment of the open log can be read.
     pub(in crate::role) fn note_unreadable(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         self.unreadable = Some(self.unreadable().map_or(segment, |other| other.min(segment)));
         self.report_damage(cx);
@@ -98,7 +101,7 @@ impl LogServer {
         }
     }
 
-    /// Starts over as after a restart, with `segment` and all after it counted as damaged.
+    /// Starts over as after a restart, with `segment` and all later segments counted as damaged.
     pub(in crate::role) fn close_damaged(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         self.forget_log(cx);
         self.log.close_damaged(cx, segment);
@@ -111,7 +114,7 @@ impl LogServer {
             && !cx.has_bug(InjectedBug::KeepObsolete)
     }
 
-    /// Begins to replace an open log that is obsolete. Asked again in the same epoch, it goes on.
+    /// Begins to replace an open log that is obsolete. A repeated request in the same epoch changes nothing.
     pub(in crate::role) fn begin_planned_rebuild(&mut self, cx: &mut Cx<'_>, catch_up: &CatchUp) {
         let plan = &catch_up.plan;
         if self.rebuild.as_ref().is_some_and(|running| running.epoch >= plan.epoch) {
@@ -137,7 +140,8 @@ impl LogServer {
             self.rebuild = None;
             return self.refuse_rebuild(cx, plan.leader, plan.epoch, "another replica is missing");
         }
-        // What a former log server holds is no replica, so nothing has to be checked before it goes.
+        // A former log server's data does not count as a replica, so it is discarded without reading the
+        // other replicas first.
         let through = if is_replica { plan.recovery_version } else { Version::ZERO };
         self.begin_dry_run(cx, plan, Version::ZERO, through);
     }
@@ -164,7 +168,7 @@ impl LogServer {
         cx.send(leader, epoch, LogDamaged::Closed { known_committed });
     }
 
-    /// What the remains of the log show to have been committed before `epoch`.
+    /// The highest version that the readable part of the log shows to have been committed before `epoch`.
     fn committed_before(&self, epoch: Epoch) -> Version {
         let damaged = self.log.damage().filter(|_| self.log.epoch() < epoch);
         let intact = damaged.map_or(Version::ZERO, |damaged| damaged.intact_through());
@@ -197,7 +201,8 @@ impl LogServer {
             || self.committed_before(catch_up.absent_since) > catch_up.absent_from
     }
 
-    /// Reads `(after, through]` from the other replicas, or the rest of it if an earlier epoch has begun to.
+    /// Reads `(after, through]` from the other replicas. Resumes the dry run of an earlier epoch, if there is
+    /// one.
     fn begin_dry_run(
         &mut self,
         cx: &mut Cx<'_>,

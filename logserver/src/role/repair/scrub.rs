@@ -1,15 +1,15 @@
-//! Scrubbing: the log is read through from time to time, so that damage is found while others can mend it.
+//! Reads the whole log periodically, to find corruption while other replicas can still repair it.
 //!
 //! ```text
-//! open --a while--> list a segment's blocks --> read some, in order --damage--> mend
-//!            ^                        ^             `-- as long as that takes at `scrub_bytes_per_second`
-//!            |                        `-- the next segment <-- .. --> the next ones
-//!            `-- `scrub_rest_ms` <-- no segment is left
+//! open --delay--> list a segment's blocks --> read some, in file order --corrupt--> block repair
+//!          ^                 ^                  | pause to stay within `scrub_bytes_per_second`
+//!          |                 `-- next segment <-+-> next blocks
+//!          `-- `scrub_rest_ms` <-- no segment is left
 //! ```
 //!
-//! Only what is live and durable is read: bodies, and the leaves that say where they lie. Heads of frames
-//! and footers are not looked at; `millrace inspect verify` does that. One read of at most `read_bytes` is
-//! under way at a time.
+//! The scrub reads only live, durable data: block bodies, and the index pages that locate them. It does not
+//! check frame headers or footers; `millrace inspect verify` does. One read is in progress at a time, of at
+//! most `read_bytes` or a single block.
 //!
 //! A pass covers the segments that exist when it begins, so it ends even if the log grows faster than it is
 //! read. Progress is not persisted. Each process starts its passes at a random segment and wraps around, so
@@ -27,7 +27,7 @@ use crate::log::{ReadFailure, ReadId};
 use crate::role::lookup::Then;
 use crate::role::{LogServer, SCRUB};
 
-/// After a start, clients come first.
+/// The longest delay before the first pass, which leaves the disk to clients after a start.
 const SETTLING: Duration = Duration::from_secs(60);
 
 /// A pass over the log.
@@ -35,17 +35,17 @@ const SETTLING: Duration = Duration::from_secs(60);
 pub struct ScrubPass {
     /// When it began.
     pub began: Time,
-    /// When it ended; `None`: it has not.
+    /// When it ended, or `None` while it is in progress.
     pub ended: Option<Time>,
     /// Blocks that it has read.
     pub blocks: u64,
-    /// What it has read, bytes of bodies.
+    /// Bytes of block bodies that it has read.
     pub bytes: u64,
     /// Blocks that were damaged.
     pub damaged: u64,
 }
 
-/// Where reading through is.
+/// The progress of the scrub.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Scrub {
     /// Where every pass of this process starts.
@@ -54,9 +54,9 @@ pub(in crate::role) struct Scrub {
     remaining: VecDeque<SegmentId>,
     /// The segment that is being read.
     segment: SegmentId,
-    /// What is left of it, in the order of the file.
+    /// The segment's remaining blocks, in file order.
     blocks: VecDeque<(StreamId, BlockRef)>,
-    /// The read under way: how many blocks, and bytes from the first to the last.
+    /// The read in progress: its id, its block count, and the bytes from its first block through its last.
     reading: Option<(ReadId, u64, u64)>,
     /// The pass under way.
     pass: Option<ScrubPass>,
@@ -64,14 +64,14 @@ pub(in crate::role) struct Scrub {
     last: Option<ScrubPass>,
 }
 
-/// How reading the log through stands, for status pages.
+/// The progress of the scrub, for status pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ScrubStatus {
     /// The pass under way.
     pub pass: Option<ScrubPass>,
-    /// The segment that it has come to.
+    /// The segment that the pass has reached.
     pub segment: Option<SegmentId>,
-    /// The last pass that came to the end.
+    /// The last completed pass.
     pub last: Option<ScrubPass>,
 }
 
@@ -105,7 +105,7 @@ impl Scrub {
 }
 
 impl LogServer {
-    /// The log is open.
+    /// Schedules the first pass. Called when the log has been opened.
     pub(in crate::role) fn begin_scrub(&mut self, cx: &mut Cx<'_>) {
         assert!(self.scrub.pass.is_none(), "the first pass comes later");
         if cx.knobs.scrub_bytes_per_second > 0 {
@@ -173,33 +173,33 @@ impl LogServer {
             return cx.arm_after(SCRUB, Duration::from_millis(cx.knobs.scrub_rest_ms));
         };
         self.scrub.segment = segment;
-        // Read again although they may be in memory: damage is looked for.
+        // Read the index pages from disk even if they are cached, to verify them too.
         match self.log.all_index_pages(segment) {
             Some(index_pages) => self.seek(cx, index_pages, Then::Scrub),
             None => self.list_segment(cx),
         }
     }
 
-    /// Reads a segment whose leaves are in memory, if it has any.
+    /// Lists the live blocks of the current segment and begins to read them. Loads its index pages if needed.
     pub(in crate::role) fn list_segment(&mut self, cx: &mut Cx<'_>) {
         match self.log.blocks_of(self.scrub.segment) {
             Ok(blocks) => self.scrub.blocks = blocks.into(),
             Err(missing) => return self.seek(cx, missing, Then::Scrub),
         }
-        // A segment a turn, so that a log without live blocks does not hold everything up.
+        // Handle one segment per step, so that a log without live blocks does not stall the event loop.
         if self.scrub.blocks.is_empty() {
             return cx.arm_after(SCRUB, Duration::ZERO);
         }
         self.scrub_on(cx);
     }
 
-    /// What a segment holds is lost here: its pulls say so.
+    /// Skips a segment whose index is unreadable. Pulls that need the segment report the error.
     pub(in crate::role) fn scrub_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
         assert_eq!(segment, self.scrub.segment, "a pass has asked");
         cx.arm_after(SCRUB, Duration::ZERO);
     }
 
-    /// The disk has answered a read of a pass.
+    /// Handles the completion of a scrub read.
     pub(in crate::role) fn handle_scrub_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -217,7 +217,7 @@ impl LogServer {
                 cx.mark(Mark::ScrubFound);
             }
         }
-        // It can't be off: no timer would have been armed.
+        // The rate is not 0 here, because a disabled scrub never arms its timer.
         let pace = cx.knobs.scrub_bytes_per_second.max(1);
         let pause_us = extent.saturating_mul(1_000_000) / pace;
         cx.arm_after(SCRUB, Duration::from_micros(pause_us));

@@ -15,7 +15,7 @@ use common::{Cx, Endpoint, Mark, RequestId, StreamId};
 use crate::format::meta::RELEASED;
 use crate::role::{LogServer, TRIM_SYNC};
 
-/// Between two comparisons of a prepared log server.
+/// The interval between two comparisons by a prepared log server.
 const PREPARED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The comparison with the other replicas.
@@ -28,12 +28,12 @@ pub(in crate::role) struct TrimSync {
     last_request: RequestId,
     /// The timer marks the end of [`PREPARED_INTERVAL`], not a retransmission.
     is_resting: bool,
-    /// The meta generation that holds the adopted trims.
+    /// The meta write that contains the adopted trims.
     ticket: u64,
 }
 
 impl LogServer {
-    /// An epoch was recruited here.
+    /// Lists the streams to compare with each peer, if a comparison is due. Called at each recruitment.
     pub(in crate::role) fn plan_trim_sync(&mut self, cx: &Cx<'_>) {
         let (sync, generation) = (&mut self.trim_sync, self.generation.as_ref());
         sync.pending.clear();
@@ -87,7 +87,7 @@ impl LogServer {
         described: &Described,
     ) {
         let asked = self.trim_sync.pending.get(&from).map(|(request, _)| *request);
-        // A trim of versions that are not visible here yet is asked for again.
+        // Ignore a response that trims versions not yet visible here. The request is retransmitted.
         let is_visible =
             described.streams.iter().all(|of| of.trimmed_through <= self.served_limit());
         if asked != Some(described.request) || !self.serves() || !is_visible {

@@ -1,4 +1,4 @@
-//! An absent log server: what it cuts off, what it copies, and how it returns.
+//! Tests of catch-up: which versions an absent log server drops and copies, and how it returns.
 
 use common::message::{
     CatchUp, CaughtUp, Confirmed, Copied, CopiedTrim, Copy, EpochPlan, Lock, LogState, Message,

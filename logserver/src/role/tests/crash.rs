@@ -1,4 +1,4 @@
-//! Crashes at every disk operation and at random, against a model of what must survive.
+//! Crashes the server at every disk operation and at random, and checks it against a model of durable data.
 
 use std::collections::BTreeMap;
 
@@ -345,7 +345,7 @@ fn a_new_log_survives_crashes_before_its_first_frame() {
     }
 }
 
-/// At every disk operation of an opening: two kills in a row, and what the third life finds was never synced.
+/// Two kills in a row, at every disk operation of an opening. The third incarnation finds unsynced data.
 #[test]
 fn what_kills_left_in_the_cache_is_synced_before_anything_is_promised_on_it() {
     let metas = [File::Meta(0), File::Meta(1)];
@@ -379,8 +379,8 @@ fn what_kills_left_in_the_cache_is_synced_before_anything_is_promised_on_it() {
     assert!(metas_left > 10, "{metas_left} slots unsynced");
 }
 
-/// What a killed process left in the cache is read, and a footer is written behind it. A power cut at any
-/// step of that must not leave the footer without the frames, since nobody reads them again.
+/// The frames that a killed process left in the page cache are read, and a footer is written after them. A
+/// power cut at any step must not leave the footer without the frames, because they are not scanned again.
 #[test]
 fn a_footer_never_outlives_the_frames_before_it() {
     let mut from_cache = 0;

@@ -1,4 +1,4 @@
-//! Rot, lost files, foreign files: named, never passed over in silence.
+//! Tests that corruption, lost files and foreign files are reported and never silently ignored.
 
 use common::disk::File;
 use common::message::{Announce, Trim};
@@ -110,7 +110,7 @@ fn a_lost_segment_is_missed() {
     }
 }
 
-/// A segment that stays while those behind it are recycled, with its own last frames and footer gone.
+/// A segment stays while later ones are recycled, and then loses its last frames and its footer.
 #[test]
 fn where_a_segment_ends_is_known_when_the_next_one_is_gone() {
     let mut rig = Rig::serving(8);
@@ -186,7 +186,7 @@ fn rot_of_the_last_frame_after_a_clean_shutdown_is_no_torn_tail() {
     rig.settle();
     assert_eq!(rig.halts.remove(0).reason, "stopped");
     let last = *rig.segments().iter().min().unwrap();
-    // The third frame's group starts behind the header and two groups of five pages.
+    // The third frame's group starts after the header and two groups of five pages.
     rig.disk.flip(last, 4096 + 2 * 5 * 4096 + 50);
     rig.restart();
     rig.settle();
@@ -203,7 +203,8 @@ fn an_empty_disk_that_is_full_says_so() {
 #[test]
 fn a_damaged_header_costs_nothing_and_is_reported() {
     let mut rig = filled(8, 5);
-    // Once scanned, and mended since nothing vouches for its first group; once by the footer of that opening.
+    // The first opening scans the segment, and repairs it because nothing vouches for its first group. The
+    // second uses the footer that the first wrote.
     for _ in 0..2 {
         rig.disk.flip(File::Segment(SegmentId(1)), 20);
         rig.notes.clear();

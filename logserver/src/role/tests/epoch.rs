@@ -1,4 +1,4 @@
-//! Locks and recruitments.
+//! Tests of locks and recruitments.
 
 use common::disk::{DiskOp, DiskRequest, File};
 use common::message::{Announce, Confirm, Lock, Locked, Message, Recruit, Trim};
@@ -39,7 +39,7 @@ fn a_lock_covers_everything_accepted_and_ends_the_epoch() {
     rig.sent = answers;
     let expected = Locked { durable: Version(20), known_committed: Version(0) };
     assert_eq!(locked(&mut rig), [expected]);
-    // A repeat, another leader's question, an older epoch.
+    // A repeated lock, and then another leader's lock of an older epoch.
     rig.send(leader(), 2, Lock { generation: Epoch(1) });
     assert_eq!(locked(&mut rig), [expected]);
     rig.send(endpoint(3, Role::Leader), 1, Lock { generation: Epoch(1) });

@@ -1,4 +1,4 @@
-//! Pulls with a filter.
+//! Tests of pulls with a filter.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::message::{Announce, Message, Pull, Pulled};
@@ -88,7 +88,7 @@ fn blocks_without_a_match_are_named_and_stay_behind() {
         }
         assert!(rig.marks.contains(&Mark::BlockLeftOut));
         assert!(!rig.marks.contains(&Mark::SentUnjudged));
-        // Nothing at all: the place moves on.
+        // No record matches, but the watermark advances.
         rig.send(client(), 0, only(3, 0, Filter::new().has_header("none")));
         let nothing = answers(&mut rig).remove(0);
         assert_eq!((nothing.through, nothing.payload.len()), (all.through, 0));

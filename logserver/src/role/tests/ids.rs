@@ -1,4 +1,4 @@
-//! Idempotency ids.
+//! Tests of the lookup, expiry and reload of idempotency ids.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::message::{Announce, FindId, FoundSection, IdFound, Message};

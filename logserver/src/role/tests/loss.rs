@@ -1,4 +1,4 @@
-//! Missing frames and files, and files from an earlier time.
+//! Tests of missing frames, missing files, and files restored from an earlier time.
 
 use bytes::Bytes;
 use common::disk::{DiskOp, DiskOpId, DiskRequest, File, Lane};

@@ -1,4 +1,4 @@
-//! The role on a disk in memory.
+//! Tests of the log server on an in-memory disk.
 
 mod catch_up;
 mod crash;

@@ -1,4 +1,4 @@
-//! Old blocks, whose places are on the disk alone, answer like recent ones.
+//! Tests that blocks indexed only on disk give the same responses as recent blocks.
 
 use std::collections::BTreeMap;
 
@@ -215,7 +215,7 @@ impl Run {
         }
         let (_, next) = self.located(stream, Place::Bytes(kept));
         let left: u64 = blocks.iter().filter(|of| of.base >= next).map(|of| of.bytes).sum();
-        // What is trimmed of a filed segment is reckoned by records.
+        // The trimmed bytes of a segment that is indexed on disk are estimated from record counts.
         assert!(left + 200 >= kept.min(total), "{left} of {total} stay, {kept} were to");
     }
 
@@ -267,7 +267,7 @@ impl Run {
         assert_eq!(found, expected.map(|block| (block.base, block.bytes)));
     }
 
-    /// Lets segments be condensed, one after the other.
+    /// Lets the segments be compacted, one after the other.
     fn compact(&mut self) {
         for _ in 0..20 {
             self.rig.pass_ms(5);
@@ -390,7 +390,7 @@ fn what_is_on_disk_takes_no_memory_for_its_blocks() {
     assert!(resident < blocks as u64 / 2, "{resident} of {blocks}");
 }
 
-/// The leaves of the first segment, and a place in the head of a frame of it.
+/// The file offset of the first segment's first index page.
 fn page_of_first(run: &Run) -> u64 {
     let file = File::Segment(SegmentId(1));
     let bytes = run.rig.disk.peek(file, 0, run.rig.knobs.segment_bytes);

@@ -1,4 +1,4 @@
-//! Pulls at all their limits.
+//! Tests of pulls and their limits.
 
 use common::message::{Announce, Message, Pull, Pulled, Trim};
 use common::{Code, Event, Filter, Mark, RequestId, Role, StreamId, Version};
@@ -159,7 +159,7 @@ fn who_waits_far_behind_hears_of_news_in_many_streams() {
     let streams: Vec<u64> = (100..120).collect();
     rig.knobs.pull_wait_ms_max = 10_000;
     rig.pull(&streams, 10, 1 << 20, 10_000);
-    // Segments are filed behind it, more than are looked through in one go.
+    // Later segments are indexed on disk, more of them than one lookup searches.
     let mut at = 10;
     let is_on_disk = |mark: &&Mark| **mark == Mark::SegmentFiled;
     while rig.marks.iter().filter(is_on_disk).count() < 6 {
@@ -277,7 +277,7 @@ fn many_pulls_read_in_turn() {
 
 /// Pulls stream 17 step by step, each answer as far as `between` lets the disk come before the next pull.
 fn step_by_step(rig: &mut Rig, between: impl Fn(&mut Rig)) -> Vec<Pulled> {
-    // Sealing must be over, because a response ends with a filed segment.
+    // Sealing must be over, because a response ends with a segment that is indexed on disk.
     rig.settle();
     let (mut after, mut all) = (0, Vec::new());
     while after < 600 {
@@ -412,7 +412,7 @@ fn who_is_behind_waits_for_a_turn_while_others_commit() {
     rig.knobs.pull_disk_bytes_per_second = 1 << 20;
     rig.push(1, push(600, 610, &[(18, 1, 10)]));
     rig.settle();
-    // What is in the tail waits for nobody, and what is behind it has one answer now.
+    // Pulls from the tail are not throttled. A lagging consumer gets one response now.
     rig.pull(&[17], 0, 20_000, 0);
     rig.settle();
     let first = answers(&mut rig).remove(0);

@@ -1,4 +1,4 @@
-//! Pushes, acknowledgements, known committed versions.
+//! Tests of pushes, acknowledgements and known committed versions.
 
 use common::message::{Announce, Confirm, Message};
 use common::{Code, Mark, Note, Offset, Version};

@@ -1,4 +1,5 @@
-//! Damaged blocks: asked of another holder, compared, written where they lie, and nothing else touched.
+//! Tests of block repair: a corrupt block is fetched from another replica, compared, and rewritten in place
+//! without changing other data.
 
 use bytes::Bytes;
 use common::disk::{File, PAGE_BYTES};
@@ -17,7 +18,7 @@ fn other() -> Endpoint {
     endpoint(2, Role::LogServer)
 }
 
-/// Serves, with a second holder of every stream; what is pushed leaves the tail at once.
+/// A serving log server with a second replica of every stream. Pushed blocks leave the tail at once.
 fn serving(seed: u64) -> Rig {
     let knobs = Knobs { tail_bytes_max: 1, scrub_bytes_per_second: 0, ..Knobs::small() };
     let mut rig = Rig::with(seed, knobs, MemoryDisk::new(64 << 20));
@@ -56,7 +57,7 @@ fn asked(rig: &mut Rig) -> Vec<(Endpoint, FetchBlock)> {
     fetches.collect()
 }
 
-/// What the other holder has of s17 in the version.
+/// The other replica's block of s17 in the version.
 fn fetched(fetch: &FetchBlock, base: u64, bytes: &Bytes) -> FetchedBlock {
     FetchedBlock {
         number: fetch.number,
@@ -137,7 +138,7 @@ fn another_block_is_not_taken() {
         rig.settle();
     }
     assert_eq!(whole_file(&rig), corrupt);
-    // From somebody who was not asked, and of an old question: not even looked at.
+    // A response from a server that was not asked, and a response to an old request, are both ignored.
     let (_, fetch) = asked(&mut rig).remove(0);
     rig.send(endpoint(3, Role::LogServer), 1, fetched(&fetch, 0, &good));
     let old = FetchBlock { number: fetch.number - 1, ..fetch };
@@ -306,7 +307,7 @@ fn a_trimmed_block_is_not_repaired() {
     assert_eq!(rig.server.status().mends.damaged, 0);
 }
 
-/// A client's trim reached the other holder, which has nothing left to give, and not this one.
+/// A client's trim reached only the other replica, which therefore no longer has the block.
 #[test]
 fn what_the_other_holder_has_trimmed_is_trimmed_here_as_well() {
     let mut rig = filled(13, 30, 8000);

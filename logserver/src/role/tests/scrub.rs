@@ -1,4 +1,4 @@
-//! Reading the log through: all of it, in order, at its pace, and whatever is damaged.
+//! Tests that the scrub reads the whole log in order, keeps to its rate, and finds corrupt blocks.
 
 use std::collections::BTreeSet;
 

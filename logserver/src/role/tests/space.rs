@@ -1,4 +1,4 @@
-//! A full disk, and files on their way through their lives.
+//! Tests of a full disk, and of the lifecycle of segment files.
 
 use common::message::{Announce, LogState, Trim};
 use common::{Knobs, Mark, RequestId, StreamId, Version};
@@ -160,7 +160,7 @@ fn a_full_disk_is_freed_though_commits_are_stuck_behind_it() {
     let durable = rig.server.status().durable.0;
     assert!(durable < version, "{version} has no room");
 
-    // No trim is committed behind what is stuck. The next epoch does without it.
+    // No trim can commit after the stuck frames. The next epoch drops them.
     rig.recruit(2, durable);
     rig.serve(2, durable);
     rig.settle();

@@ -1,4 +1,4 @@
-//! Trims and descriptions.
+//! Tests of `Trim` and `Describe`.
 
 use common::message::{
     Announce, Describe, Locate, Located, Message, Place, StreamState, Trim, Trimmed,
