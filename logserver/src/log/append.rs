@@ -1,4 +1,4 @@
-//! Appending: natural batching, one write a flush.
+//! Appends frames with group commit: each flush is one durable write, and one flush is in flight at a time.
 //!
 //! ```text
 //! accept ...  | flush 1 in flight |           one DiskOp::Write { durable: true }:
@@ -6,8 +6,8 @@
 //! accept         gathers         -> flush 2
 //! ```
 //!
-//! A flush takes what has gathered, up to `flush_bytes_max` and to what the active segment has room for; one
-//! frame always goes. There is no linger: waiting for more only made commits slower.
+//! A flush takes the waiting frames, up to `flush_bytes_max` and to the room in the active segment, but at
+//! least one. It does not linger for more frames, because that only made commits slower.
 
 use bytes::Bytes;
 use common::disk::{DiskOp, File, Lane, padded};
@@ -45,7 +45,7 @@ pub(crate) struct Accepted {
     pub(crate) bases: Vec<Offset>,
 }
 
-/// A flush on its way to the disk.
+/// The flush in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flight {
     last_sequence: Sequence,
@@ -81,7 +81,7 @@ impl Accepted {
 }
 
 impl Log {
-    /// Takes the next version of the chain: its blocks' first offsets. It is durable after a flush.
+    /// Queues the next version of the chain for a flush, and returns the first offset of each of its blocks.
     pub(crate) fn accept(&mut self, mut frame: Accepted) -> Vec<Offset> {
         assert!(self.is_open(), "{} is accepted by a closed log", frame.version);
         assert_eq!(
@@ -108,7 +108,7 @@ impl Log {
         bases
     }
 
-    /// Accepted but not yet flushed, bytes.
+    /// The bytes that are accepted but not yet durable.
     pub(crate) fn unflushed_bytes(&self) -> u64 {
         self.gathering_bytes + self.flight.map_or(0, |flight| flight.bytes)
     }
@@ -140,8 +140,9 @@ impl Log {
         self.write_group(cx, count);
     }
 
-    /// Whether the next frame may take the next segment. The last ones of a full disk are for what makes
-    /// room: changes of retention, and the beginning of an epoch.
+    /// Whether the next frame may start a new segment. The last segments of a full disk are reserved for
+    /// frames that help to free space: retention changes and the start of an epoch. So a frame may use them
+    /// only if all its blocks belong to system streams, and its audit block is small.
     pub(super) fn may_roll(&self, cx: &Cx<'_>) -> bool {
         let mut blocks = self.gathering.iter().take(1).flat_map(|frame| &frame.blocks);
         self.files.has_more_than_kept(cx.knobs.segment_bytes)
@@ -151,8 +152,8 @@ impl Log {
             })
     }
 
-    /// Lets go of frames that a full disk has no segment for, once an epoch begins that would wait for them:
-    /// the version that the log ends at without them. None of them was announced.
+    /// Drops the frames for which a full disk has no segment, because a new epoch would wait for them. None
+    /// of them was announced as durable. Returns the log's new last version, or `None` if no frame was stuck.
     pub(crate) fn drop_stuck(&mut self) -> Option<Version> {
         let is_stuck = self.flight.is_none() && !self.gathering.is_empty();
         if !self.is_open() || !is_stuck || self.files.state != LogState::Full {
@@ -209,7 +210,7 @@ impl Log {
         self.request(cx, Lane::Log, Purpose::Flush, op);
     }
 
-    /// Appends one frame to the group and enters its blocks.
+    /// Appends one frame to the group, and adds its blocks to the index and the tail.
     fn write_frame(
         &mut self,
         data: &mut Payload,
@@ -259,7 +260,7 @@ impl Log {
         self.tail.insert(frame.version, bodies.collect(), tail_bytes_max);
     }
 
-    /// I7: only now, after the barrier, is the flush's last version durable.
+    /// Completes a flush. Its last version counts as durable only now, after the barrier (I7).
     pub(super) fn handle_flushed(&mut self, cx: &mut Cx<'_>) {
         let flight = self.flight.take().expect("one flush was in flight");
         assert!(
@@ -270,7 +271,7 @@ impl Log {
             flight.last_version,
             self.durable
         );
-        // The first flush of a segment lets the one before it go.
+        // The first flush of a segment allows the previous segment to be recycled.
         let active = self.active.and_then(|id| self.segments.get(&id));
         self.may_recycle |= active.is_some_and(|of| of.first_sequence > self.durable_sequence);
         self.durable_sequence = flight.last_sequence;
@@ -281,13 +282,13 @@ impl Log {
     }
 }
 
-/// Where a block came to lie.
+/// The location of a block whose body starts at file offset `at`.
 pub(super) const fn place(header: &FrameHeader, entry: &BlockEntry, at: u64) -> BlockRef {
     BlockRef::new(header.segment, Edition::FIRST, &PageEntry::new(header, entry, at))
 }
 
 impl Segment {
-    /// Counts a frame in that starts at `start`; `epoch_before` is that of the frame before it.
+    /// Records a frame that starts at file offset `start`. `epoch_before` is the epoch of the previous frame.
     pub(super) fn enter_frame(&mut self, header: &FrameHeader, epoch_before: Epoch, start: u64) {
         let expected = self.first_sequence.plus(self.frame_count);
         assert!(
@@ -306,13 +307,13 @@ impl Segment {
         }
     }
 
-    /// Of its frames with this one, which was just entered.
+    /// The latest commit time in this segment, including the frame that `enter_frame` has just recorded.
     pub(super) fn latest_commit_time(&self, header: &FrameHeader) -> WallTime {
         let before = if self.frame_count > 1 { self.last.commit_time } else { WallTime(0) };
         before.max(header.commit_time)
     }
 
-    /// Counts a live block in.
+    /// Records a live block.
     pub(super) fn enter_block(&mut self, stream: StreamId, is_first: IsFirst) {
         self.block_count += 1;
         self.live_streams += u64::from(is_first == IsFirst::Yes);

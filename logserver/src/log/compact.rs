@@ -1,18 +1,20 @@
-//! Condensing: a segment of which little is live is written again without the rest, so that one stream
-//! that is behind does not hold whole segments.
+//! Compacts a segment: rewrites it with only its live blocks, so that one stream whose trim lags does not
+//! retain whole segments.
 //!
 //! ```text
-//! segment-7     | a b c d e f g h |  only c and g are live
-//! walk          frames with live blocks, without the others --> spare-3, durable --> condensed-7
-//! nobody reads  the index goes on with condensed-7, segment-7 becomes a spare
-//! later         only g is live: the same, from condensed-7 to recondensed-7, and back again
+//! `segment-7`   | a b c d e f g h |  only c and g are live
+//! walk          copy the frames with live blocks --> `spare-3`, durable --rename--> `condensed-7`
+//! no readers    the index switches to `condensed-7`, and `segment-7` becomes a spare
+//! later         only g is live: the same, from `condensed-7` to `recondensed-7`, and back again
 //! ```
 //!
-//! A condensed segment is a segment like any other but for the gaps between its frames. It is whole when
-//! it gets its name. If the process dies before the other file is gone, either has all that is live.
+//! A compacted segment has the usual format, except that its frame sequence has gaps. A crash loses nothing:
+//! the new file is complete and durable before it is renamed, and while both files exist, each has all live
+//! blocks.
 //!
-//! One segment is condensed at a time, at most one each `condense_ms`, and only one that has been worth it
-//! for a while: most are about to be trimmed whole. On a full disk a spare gives its room.
+//! One segment is compacted at a time, and at most one every `condense_ms`. A segment must first stay
+//! eligible for a while, because most are about to be trimmed completely. On a full disk, a spare is removed
+//! to make room for the new file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,20 +38,20 @@ use crate::format::time_index::TimeIndex;
 use crate::format::witness::Witness;
 use crate::format::zones::Zones;
 
-/// A segment is condensed when at most one in so many of its bytes is live; again, of those that were.
+/// A segment is eligible when at most 1/`LIVE_SHARE` of its `kept_bytes` is live.
 const LIVE_SHARE: u64 = 4;
-/// What has come down to this share of a segment stays as it is.
+/// A file of at most `segment_bytes / SMALL_SHARE` is not compacted further.
 const SMALL_SHARE: u64 = 64;
 
-/// A segment is condensed when it has been worth it for so many times `condense_ms`.
+/// How long a segment must be eligible before it is compacted, in units of `condense_ms`.
 const PATIENCE: u32 = 10;
-/// One that could not be read whole is tried again after so many.
+/// The additional delay after a segment's live blocks could not all be read, in units of `condense_ms`.
 const REST: u32 = 1000;
 
-/// A smaller segment in the making: bounded by what is live of a segment.
+/// A compacted segment being built in memory. Its size is bounded by the live data of one segment.
 #[derive(Clone, Debug)]
 pub(super) struct Compacting {
-    /// What will follow the header page.
+    /// The bytes after the header page.
     frames: Vec<u8>,
     entries: Vec<PageEntry>,
     zones: Zones,
@@ -57,7 +59,7 @@ pub(super) struct Compacting {
     last_sequence: Sequence,
 }
 
-/// A smaller segment on its way to the disk.
+/// A compacted segment that is encoded, but not in use yet.
 #[derive(Clone, Debug)]
 struct Made {
     segment: SegmentId,
@@ -67,24 +69,24 @@ struct Made {
     frames_end: u64,
     shelf: Shelf,
     times: TimeIndex,
-    /// Until it is written.
+    /// The file's contents, until their write is submitted.
     data: Payload,
-    /// Whether it has its name.
+    /// Whether the file has been renamed to its final name.
     is_there: bool,
 }
 
-/// What is being condensed.
+/// The state of compaction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Compactor {
-    /// Segments that are worth it, and since when; or not before when.
+    /// The eligible segments, each with the time from which `PATIENCE` counts. A failure moves that time.
     thin: BTreeMap<SegmentId, Time>,
     is_walking: bool,
     made: Option<Made>,
-    /// A full disk's spare has made room, and none has come since.
+    /// A spare was removed to make room, and neither a new spare nor a finished compaction has followed.
     has_displaced: bool,
 }
 
-/// A step on the way of a smaller segment.
+/// A disk request that creates, writes or renames the compacted file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CompactOp {
     Create,
@@ -93,14 +95,14 @@ pub(super) enum CompactOp {
 }
 
 impl Compactor {
-    /// A spare has come.
+    /// A spare was added, so one may be removed to make room again.
     pub(super) const fn may_displace(&mut self) {
         self.has_displaced = false;
     }
 }
 
 impl Compacting {
-    /// Takes what is live of a frame.
+    /// Copies the live blocks of a frame.
     pub(super) fn take(
         &mut self,
         frame: &ScannedFrame,
@@ -133,7 +135,8 @@ impl Compacting {
 }
 
 impl Log {
-    /// Begins to condense the segment that is worth it most.
+    /// Starts to compact the segment with the fewest live bytes, among those that have been eligible long
+    /// enough.
     pub(crate) fn handle_compact_timer(&mut self, cx: &mut Cx<'_>) {
         if !matches!(self.phase, Phase::Open) {
             return;
@@ -172,11 +175,11 @@ impl Log {
         self.begin_walk(cx, segment, Goal::Compact(goal));
     }
 
-    /// The frames were read: the smaller segment is laid out, if all is there that must be.
+    /// Encodes the compacted segment after the walk and creates its file, unless a live block is missing.
     pub(super) fn end_compact(&mut self, cx: &mut Cx<'_>, id: SegmentId, goal: Compacting) {
         self.compactor.is_walking = false;
         let Compacting { frames, mut entries, zones, last_sequence, .. } = goal;
-        // Some may have been trimmed since they were read: of a stream the first ones.
+        // The first blocks of a stream may have been trimmed since they were read.
         entries.retain(|entry| entry.version > self.index.trimmed_through(entry.stream));
         entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
         let contents = Contents::of(&entries).ok().filter(|contents| self.has_all(id, contents));
@@ -198,7 +201,8 @@ impl Log {
         let (encoded, index_pages) = (footer.encode(), encode_index_pages(owner, &entries));
         let times = TimeIndex::new(&zones);
         let time_pages = times.encode(owner, last.hash);
-        // Should it be sealed again, its footer may take more: columns are as wide as their numbers.
+        // Reserve the maximum: if the segment is sealed again, its footer may be larger, because the width of
+        // a column depends on its values.
         let (blocks, streams) = (contents.entry_count() as usize, contents.summary_count());
         let footer_end = footer_offset + footer_bytes_max(blocks, streams, 0);
         let file_bytes = footer_end + time_pages.len() as u64 + PAGE_BYTES;
@@ -238,9 +242,9 @@ impl Log {
         self.request(cx, Lane::Background, Purpose::Compact(CompactOp::Create), op);
     }
 
-    /// No room for a smaller segment, which would make room: in a full log a spare gives its own, and gets it
-    /// back from the old file. Another one, or the next segment, stays for what may always be written.
-    /// Whether that was possible.
+    /// Removes a spare of a full log to make room for the compacted file, and retries creating that file.
+    /// Returns whether it could. Freeing the old file later gives the room back. Another spare, or the next
+    /// segment, must remain for the frames that a full log still accepts.
     fn displace_spare(&mut self, cx: &mut Cx<'_>) -> bool {
         let (spares, ready) = (self.files.spare_count() as u64, self.spare_count());
         let is_full = self.files.state == LogState::Full;
@@ -251,13 +255,13 @@ impl Log {
         let made = self.compactor.made.as_ref().expect("a smaller segment is on its way");
         let (spare, file_bytes) = (made.spare, made.file_bytes);
         cx.mark(Mark::SpareDisplaced);
-        // One behind the other, before anybody asks for a spare in its place.
+        // Submit both back to back, so that no request for a new spare takes the freed room.
         self.remove_spares_above(cx, spares - 1);
         self.create_compacted(cx, spare, file_bytes);
         true
     }
 
-    /// Whether a smaller segment lists all that is live of a segment.
+    /// Whether `contents` lists all live blocks of segment `id`.
     fn has_all(&self, id: SegmentId, contents: &Contents) -> bool {
         let shelf = self.segments[&id].shelf.as_ref().expect("a filed segment is sealed");
         shelf.contents.summaries().all(|old| {
@@ -289,7 +293,7 @@ impl Log {
                 let op = DiskOp::Write { file: spare, offset: 0, data, durable: true };
                 self.request(cx, Lane::Background, Purpose::Compact(CompactOp::Write), op);
             }
-            // There is no room for it now; its patience begins anew.
+            // There is no room now. Retry after another `PATIENCE`.
             (CompactOp::Create, Err(DiskError::Full)) => {
                 self.compactor.made = None;
                 self.compactor.thin.insert(id, cx.now);
@@ -304,7 +308,7 @@ impl Log {
         }
     }
 
-    /// Goes on with the smaller segment as soon as nobody reads the other one.
+    /// Switches to the compacted file once the compaction itself is the old file's only reader.
     pub(super) fn swap_compacted(&mut self, cx: &mut Cx<'_>) {
         let is_next = |made: &Made| made.is_there && self.segments[&made.segment].readers == 1;
         if !self.compactor.made.as_ref().is_some_and(is_next) {

@@ -1,14 +1,14 @@
-//! A damaged log: it stays closed and unchanged until the role lets it discard the damaged part.
+//! Discards the damaged part of a log. Until the role allows that, a damaged log stays closed and unchanged.
 //!
 //! ```text
 //! opening --corrupt--> damaged --discard--> remove files, write meta and witness --> opening
-//! open --close_damaged--> closing --the disk is idle--> opening, which stops at the damaged segment
-//! open --discard_all--> closing --the disk is idle, and listed--> as a damaged log of which nothing stays
+//! open --close_damaged--> closing --no request in flight--> opening, which stops at the damaged segment
+//! open --discard_all--> closing --no request in flight, files listed--> discard, with an empty prefix
 //! ```
 //!
-//! The segments before the damage stay, up to the version that they show to be committed. The result is the
-//! log of a server that has been absent since then. After a crash between two steps the log is found damaged
-//! again, or as it was at some earlier time.
+//! The *prefix*, the segments before the damage, is kept through the version that it shows to be committed.
+//! The result equals the log of a server that has been absent since that version. After a crash between two
+//! steps, opening finds either a damaged log again, or an earlier state of the log.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ pub(super) struct Prefix {
     pub(super) known_committed: Version,
 }
 
-/// What opening found.
+/// The damage that opening found, and the part of the log that can be kept.
 #[derive(Clone, Debug)]
 pub(crate) struct Damaged {
     pub(crate) detail: String,
@@ -44,12 +44,13 @@ pub(super) struct Closing {
     steps: VecDeque<DiskOp>,
     /// Opening stops at this segment.
     damaged: Option<SegmentId>,
-    /// All files are to be discarded in this epoch; with the highest meta generation among them.
+    /// Set by `discard_all`: the epoch in which the empty log begins, and the highest meta generation
+    /// written.
     emptied: Option<(Epoch, u64)>,
 }
 
 impl Damaged {
-    /// The version through which the log stays, inclusive.
+    /// The version through which the log is kept, inclusive.
     pub(crate) fn intact_through(&self) -> Version {
         self.prefix.map_or(Version::ZERO, |prefix| prefix.known_committed)
     }
@@ -87,7 +88,7 @@ impl Log {
         self.progress_closing(cx);
     }
 
-    /// Counts all of a damaged log as damaged: whether that is news.
+    /// Marks the prefix of a damaged log as unusable too. Returns whether there was one.
     pub(crate) fn give_up_prefix(&mut self) -> bool {
         let Phase::Damaged(damaged) = &mut self.phase else { return false };
         damaged.prefix.take().is_some()
@@ -137,7 +138,8 @@ impl Log {
         self.meta.truncate(kept, epoch, damaged.intact_through());
         let slots = self.meta.rewrite_after(damaged.meta_generation);
         let mut files = Vec::from(slots);
-        // After a crash, an old witness beside a new meta would claim the discarded log's membership for it.
+        // Without a prefix, write the witness first. Otherwise a crash could leave the old witness beside the
+        // new meta, and the empty log would claim the membership of the discarded one.
         let witness_at = if damaged.prefix.is_none() { 0 } else { files.len() };
         files.insert(witness_at, (File::WITNESS, self.meta.witness().pages(2)));
         for (file, data) in files {

@@ -1,16 +1,20 @@
-//! What is asked of filed blocks: those of sealed segments whose places are on the disk alone.
+//! Answers index queries about blocks that are *indexed on disk*: their locations are only in the index pages
+//! of a sealed segment.
+//!
+//! For each such segment, memory holds a *stream summary* for each stream, and a *fence pointer* for each
+//! index page, which describes the page's first entry.
 //!
 //! ```text
 //! segments   [ g1: contents ][ g2: contents ][ g3: contents ] | [ g4 ][ g5, active ]
-//!              filed: a chapter for each stream, and leaves   |  places in memory: see `index`
-//!                                                             ^ filed through
-//! question -> chapters -> which leaves? -- in the cache --> answer
-//!                               `-- not --> Missing -> Log::look_up -> LogEvent::LookedUp -> asked again
+//!              indexed on disk: summaries and index pages     |  locations in memory: see `index`
+//!                                                             ^ on_disk_through
+//! query -> summaries -> which pages? -- cached --> result
+//!                             `-- not cached --> Missing -> Log::look_up -> LogEvent::LookedUp -> retry
 //! ```
 //!
-//! A question is answered whole or not at all: who hears of [`Missing`] has the leaves read and asks again.
-//! What was read for a question is in the cache when it is asked again, so one reading is always enough.
-//! Filed blocks are committed (see `segments`), so nothing but a trim ever takes one away.
+//! A query returns either its whole result or [`Missing`]. The caller then has the missing pages read, and
+//! retries. One lookup is enough, because the pages that it needs are still cached at the retry. Blocks that
+//! are indexed on disk are committed (see `segments`), so only a trim can remove them.
 
 use core::ops::Range;
 
@@ -24,41 +28,42 @@ use super::segments::{Segment, Shelf};
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, StreamSummary, page_entry};
 use crate::format::rows::bisect;
 
-/// Chapters that are looked for in one go, about.
+/// The approximate limit on the stream summaries that one query searches for.
 pub(super) const LOOKUPS_MAX: usize = if cfg!(test) { 40 } else { 20_000 };
-/// Leaves of a chapter that are read beyond those that an answer needs.
+/// Read-ahead: the index pages of a stream that are read beyond those that a query needs.
 const PAGES_AHEAD: u32 = 16;
 
-/// Leaves that have to be read before a question can be answered: all of one segment.
+/// The index pages that must be read before a query can succeed. All belong to one segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub(crate) struct Missing {
     pub(super) segment: SegmentId,
-    /// Ascending and apart.
+    /// Ascending and disjoint.
     pub(super) index_pages: Vec<Range<u32>>,
-    /// Those that the question needs as well, and that are in memory: they must not make room for the others.
+    /// Cached pages that the query also needs. They are held here so that the new pages cannot evict them.
     pub(super) present: Vec<(u32, Bytes)>,
 }
 
-/// An answer, or what is missing for it.
+/// The result of a query, or the index pages that it lacks.
 pub(crate) type Found<T> = Result<T, Missing>;
 
-/// Filed blocks of some streams, all of one segment.
+/// The blocks of some streams in one segment that is indexed on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Part<Blocks> {
-    /// Of each stream ascending; looked up as they are taken, since an answer has room for few.
+    /// Ascending within each stream. They are decoded lazily, because a response may have room for only a
+    /// few.
     pub(crate) blocks: Vec<(StreamId, Blocks)>,
-    /// Nothing else of the streams is at or below.
+    /// The result is complete for these streams through this version.
     pub(crate) through: Version,
 }
 
 impl Log {
-    /// Blocks at or below are filed.
+    /// Blocks at or below this version are indexed on disk.
     pub(crate) const fn on_disk_through(&self) -> Version {
         self.on_disk.1
     }
 
-    /// The filed segments that hold something above `after`, oldest first.
+    /// The segments that are indexed on disk and end above `after`, oldest first.
     pub(super) fn on_disk_after_it(
         &self,
         after: Version,
@@ -66,7 +71,7 @@ impl Log {
         let last = self.on_disk.0.0 as usize;
         let oldest = self.segments.keys().next().map_or(last, |id| id.0 as usize);
         let from = |id| self.segments.range(SegmentId(id as u64)..=self.on_disk.0);
-        // Their ends ascend. Most ask for what is behind all of them.
+        // Segment ends ascend. Check the last one first, because most queries start after all of them.
         let is_before = |id| from(id).next().is_some_and(|(_, segment)| segment.end <= after);
         let first = if is_before(last) { last + 1 } else { bisect(oldest..last, is_before) };
         let behind = (first <= last).then(|| from(first));
@@ -76,7 +81,8 @@ impl Log {
             .map(|(id, of)| (*id, of, of.shelf.as_ref().expect("a filed segment is sealed")))
     }
 
-    /// What a stream has in filed segments that may hold something above `after`, and is not trimmed.
+    /// The summaries of `stream` that are indexed on disk and have untrimmed blocks above `after`, oldest
+    /// first.
     pub(super) fn summaries_after(
         &self,
         stream: StreamId,
@@ -89,7 +95,8 @@ impl Log {
         })
     }
 
-    /// Whether any of the streams has a filed block above `after`; or there is much to look through.
+    /// Whether any of the streams has a block above `after` that is indexed on disk. Also true if the search
+    /// exceeds `LOOKUPS_MAX`.
     pub(crate) fn has_on_disk_after(&self, streams: &[StreamId], after: Version) -> bool {
         self.on_disk_after_it(after).enumerate().any(|(count, (_, _, shelf))| {
             let is_much = count * streams.len() > LOOKUPS_MAX;
@@ -97,7 +104,8 @@ impl Log {
         })
     }
 
-    /// What streams have in a segment above `after`, and not trimmed; each with where that begins.
+    /// The summaries of `streams` in one segment that have untrimmed blocks above `after`. Each is paired
+    /// with the higher of `after` and the stream's trim.
     fn summaries_of<'a>(
         &'a self,
         shelf: &'a Shelf,
@@ -110,9 +118,9 @@ impl Log {
         summaries.filter(|(after, summary)| summary.last > *after)
     }
 
-    /// Filed blocks of the streams above `after`: of the first segment that has any, about `bytes_max` of
-    /// them; none when there was much to look through. `None` when all blocks above `after` have their places
-    /// in memory.
+    /// About `bytes_max` of the streams' blocks above `after`, from the first segment indexed on disk that
+    /// has any. The part is empty if the search exceeds `LOOKUPS_MAX`. Returns `None` if all their blocks
+    /// above `after` are indexed in memory.
     pub(crate) fn on_disk_after(
         &self,
         streams: &[StreamId],
@@ -136,7 +144,7 @@ impl Log {
         Ok(None)
     }
 
-    /// The blocks of chapters above the version that goes with each, as far as `bytes_max` may reach.
+    /// The blocks of each summary above the version that is paired with it, up to about `bytes_max` in total.
     fn part(
         &self,
         id: SegmentId,
@@ -150,13 +158,13 @@ impl Log {
                 .contents
                 .page_of_last(summary, |fence_pointer| fence_pointer.version <= *after);
             let left = summary.index_pages().end - first;
-            // The first one may end with `after`: two have something behind it.
+            // Take at least two pages: the first may end at `after`, and then only the second has new blocks.
             let share = u128::from(left) * u128::from(bytes_max) / u128::from(bytes.max(1));
             first..first + left.min(2 + u32::try_from(share).unwrap_or(left))
         });
         let windows: Vec<Range<u32>> = windows.collect();
         if self.need(id, windows.iter().cloned()).is_err() {
-            // Whoever reads on will ask for the next ones: one read serves several answers.
+            // Read ahead for a consumer that continues, so that one read serves several responses.
             let wider = windows.iter().zip(summaries).map(|(index_pages, (_, summary))| {
                 index_pages.start..summary.index_pages().end.min(index_pages.end + PAGES_AHEAD)
             });
@@ -167,7 +175,7 @@ impl Log {
         let edition = self.segments[&id].edition;
         for ((after, summary), index_pages) in summaries.iter().zip(windows) {
             let is_cut = index_pages.end < summary.index_pages().end;
-            // What was passed ends in the first leaf, or with it.
+            // The entries at or below `after` end within the first page, or at its end.
             let begin = places_in(summary, index_pages.start..index_pages.start + 1);
             let page = self.index_page(id, shelf, index_pages.start);
             let is_passed = |place| page_entry(page, place as u32).version <= *after;
@@ -184,13 +192,13 @@ impl Log {
         Ok(part)
     }
 
-    /// The block of `stream` in `version`, if it is there and not trimmed.
+    /// The block of `stream` in `version`, if it exists and is not trimmed.
     pub(crate) fn block(&self, stream: StreamId, version: Version) -> Found<Option<BlockRef>> {
         let mut blocks = self.blocks_at(version, &[stream])?;
         Ok(blocks.pop().expect("one was asked for"))
     }
 
-    /// The blocks of some streams in one version, each if it is there and not trimmed.
+    /// For each of `streams`, its block in `version`, if that exists and is not trimmed.
     pub(crate) fn blocks_at(
         &self,
         version: Version,
@@ -224,7 +232,7 @@ impl Log {
         Ok(found.collect())
     }
 
-    /// The entries of a chapter that lie in some leaves, which are in memory.
+    /// The entries of `summary` within `index_pages`, which must be in memory.
     fn entries_in(
         &self,
         id: SegmentId,
@@ -242,7 +250,7 @@ impl Log {
         block.version > self.index.trimmed_through(stream)
     }
 
-    /// Whether it also lies where it was found.
+    /// Whether a block is neither trimmed nor dropped, and is still in the file where it was found.
     pub(crate) fn is_live(&self, stream: StreamId, block: &BlockRef) -> bool {
         self.is_left(stream, block) && self.has_file_of(block)
     }
@@ -253,7 +261,8 @@ impl Log {
         segment.is_some_and(|segment| segment.edition == block.edition)
     }
 
-    /// The first offset that a trim of `stream` through `through` leaves; `None` when it trims nothing.
+    /// The first offset that remains after a trim of `stream` through `through`. `None` if the stream is
+    /// unknown, or already trimmed that far.
     pub(super) fn offset_behind(
         &self,
         stream: StreamId,
@@ -275,8 +284,8 @@ impl Log {
         Ok(Some(last.map_or(begin, |entry| entry.end_offset().max(begin))))
     }
 
-    /// The version of the last block at or below `limit` that lies before the place, and the offset behind
-    /// it. Of filed blocks, [`Place::Bytes`] takes a segment's together.
+    /// The version and end offset of the last block at or below `limit` that lies before the seek target
+    /// `place`. For blocks that are indexed on disk, [`Place::Bytes`] treats those of one segment as a unit.
     pub(crate) fn last_before(
         &self,
         stream: StreamId,
@@ -290,8 +299,10 @@ impl Log {
         }
     }
 
-    /// The last one before the first that has this time or a later one. Where a clock was set back, older
-    /// times come again behind that: by them an hour's retention would take what is a minute old.
+    /// The block before the first one whose commit time is `asked` or later.
+    ///
+    /// The search stops at that first block because older times can follow it, if a clock was set back. Going
+    /// by those, a retention of one hour could trim records that are one minute old.
     fn last_before_time(
         &self,
         stream: StreamId,
@@ -327,7 +338,7 @@ impl Log {
             if summary.end_offset <= asked {
                 return Ok(Some((summary.last, summary.end_offset)));
             }
-            // So one chapter is looked into at most: the one that the place lies in.
+            // Skip these, so that only the summary that contains the offset needs its index pages.
             if summary.base_offset >= asked {
                 continue;
             }
@@ -339,7 +350,7 @@ impl Log {
         Ok(None)
     }
 
-    /// The last block that may go if `kept` bytes of those up to `limit` are to stay.
+    /// The last block that may be trimmed if `kept` bytes of the blocks through `limit` must remain.
     fn behind_excess(
         &self,
         stream: StreamId,
@@ -365,7 +376,7 @@ impl Log {
         last.map(|(version, end_offset, _)| (version, end_offset))
     }
 
-    /// The durable blocks of a segment that are live, in the order of the file.
+    /// The live, durable blocks of a segment, in file order.
     pub(crate) fn blocks_of(&self, id: SegmentId) -> Found<Vec<(StreamId, BlockRef)>> {
         let Some(segment) = self.segments.get(&id) else { return Ok(Vec::new()) };
         let mut blocks = Vec::new();
@@ -403,7 +414,8 @@ impl Log {
         self.segments.get(&id).map(|segment| segment.end)
     }
 
-    /// All leaves of a segment, to be read again; `None` if it has none.
+    /// All index pages of a segment, cached or not, so that the scrub reads them from disk. `None` if the
+    /// segment is not indexed on disk, or has no durable index pages.
     pub(crate) fn all_index_pages(&self, id: SegmentId) -> Option<Missing> {
         let shelf = self.segments.get(&id)?.shelf.as_ref().filter(|_| id <= self.on_disk.0)?;
         let count = shelf.contents.page_count();
@@ -414,7 +426,7 @@ impl Log {
         })
     }
 
-    /// The last entry of a chapter for which `is_before` says yes: it does up to some entry.
+    /// The last entry of `summary` that satisfies `is_before`, which must hold for a prefix of the entries.
     fn last_entry(
         &self,
         id: SegmentId,
@@ -422,8 +434,8 @@ impl Log {
         is_before: impl Fn(&PageEntry) -> bool,
     ) -> Found<Option<PageEntry>> {
         let shelf = self.segments[&id].shelf.as_ref().expect("a filed segment is sealed");
-        // A heading is an entry but for its length. So a leaf may be taken whose first entry is too long
-        // already: then the leaf before it has the answer.
+        // A fence pointer lacks its entry's record count, so assume one record. The page's real first entry
+        // may then fail `is_before`, and the result is in the previous page.
         let index_page = shelf.contents.page_of_last(summary, |fence_pointer| {
             is_before(&PageEntry {
                 stream: summary.stream,
@@ -444,7 +456,7 @@ impl Log {
     }
 }
 
-/// The entries of a chapter that lie in some leaves.
+/// The entry numbers of `summary` that lie within `index_pages`.
 fn places_in(summary: &StreamSummary, index_pages: Range<u32>) -> Range<u32> {
     let size = PAGE_ENTRIES as u32;
     summary.entries.start.max(index_pages.start * size)

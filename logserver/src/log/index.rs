@@ -1,20 +1,20 @@
-//! The stream index: where each block of each stream lies.
+//! The in-memory stream index, which maps the recent blocks of each stream to their locations on disk.
 //!
 //! ```text
 //! stream s17   trimmed through v40, first offset 9
-//!              filed  through v80, offsets .. 31       in sealed segments: see `on_disk`
+//!              indexed on disk through v80, offsets .. 31     in sealed segments: see `disk_index`
 //!              v92 offsets 31..33   segment g7 at 8192
 //!              v97 offsets 33..34   segment g7 at 16384
 //!              next offset 34
 //! ```
 //!
-//! The places of recent blocks are in memory. Once a segment is sealed and its bodies have left the tail, its
-//! blocks are *filed*: their places are on the disk alone, in the segment's leaves. So what a log takes in
-//! memory does not grow with its blocks, but with its streams and segments.
+//! Once a segment is sealed and its bodies have left the tail, its blocks are *indexed on disk*: their
+//! locations are only in the segment's index pages. So a log's memory grows with the number of its streams
+//! and segments, not with the number of its blocks.
 //!
-//! Offsets of a stream are dense over all epochs (I12): a block begins where the one before it ends, the
-//! first one at the trim's first offset. `next_offset` runs ahead of the last block by what is accepted but
-//! has no place on the disk yet.
+//! A stream's offsets have no gaps, across all epochs (I12): each block starts where the previous one ends,
+//! and the first starts at the trim's first offset. `next_offset` also counts the records that are accepted
+//! but have no location on disk yet.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,12 +26,12 @@ use super::Edition;
 use crate::format::contents::{PageEntry, StreamSummary};
 use crate::format::meta::StreamTrim;
 
-/// A block's place and shape.
+/// A block's location and metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BlockRef {
     /// The version it belongs to.
     pub(crate) version: Version,
-    /// When the version was handed out.
+    /// When the sequencer issued the version.
     pub(crate) commit_time: WallTime,
     /// The offset of its first record.
     pub(crate) base_offset: Offset,
@@ -45,12 +45,12 @@ pub(crate) struct BlockRef {
     pub(crate) segment: SegmentId,
     /// Where its body starts in the segment's file.
     pub(crate) at: u64,
-    /// In which of its files.
+    /// Which of the segment's files holds its body.
     pub(crate) edition: Edition,
 }
 
 impl BlockRef {
-    /// A block of a sealed segment, by its entry there.
+    /// The block that an index entry of `segment` describes.
     #[must_use]
     pub(crate) const fn new(segment: SegmentId, edition: Edition, entry: &PageEntry) -> Self {
         Self {
@@ -72,13 +72,13 @@ impl BlockRef {
         self.edition.file(self.segment)
     }
 
-    /// The whole pages of that file which have its body, bytes; the end is exclusive.
+    /// The byte range of the whole pages that hold its body.
     #[must_use]
     pub(crate) const fn pages(&self) -> Range<u64> {
         self.at / PAGE_BYTES * PAGE_BYTES..padded(self.at + self.bytes as u64)
     }
 
-    /// Its entry among those of its segment.
+    /// Its entry for the segment's index pages.
     #[must_use]
     pub(crate) const fn entry(&self, stream: StreamId) -> PageEntry {
         PageEntry {
@@ -93,14 +93,14 @@ impl BlockRef {
         }
     }
 
-    /// The offset behind its last record.
+    /// The offset after its last record.
     #[must_use]
     pub(crate) fn end_offset(&self) -> Offset {
         self.base_offset.plus(u64::from(self.record_count))
     }
 }
 
-/// Why a block can't be where it claims to be (I12).
+/// A block does not start at the offset where its stream ends (I12).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct NotDense {
     /// The stream.
@@ -116,26 +116,26 @@ pub(crate) struct NotDense {
 /// One stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
-    /// Behind what is filed.
+    /// The blocks after those that are indexed on disk.
     blocks: VecDeque<BlockRef>,
-    /// Of `blocks`.
+    /// The total size of `blocks`.
     bytes: u64,
     on_disk: OnDisk,
     next_offset: Offset,
     trimmed_through: Version,
-    /// The offset behind the last trimmed record.
+    /// The offset after the last trimmed record.
     trimmed_offset: Offset,
     last_gone: Version,
 }
 
-/// What is known in memory of a stream's filed blocks.
+/// The totals of a stream's blocks that are indexed on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct OnDisk {
-    /// The last one's version; it may be trimmed by now.
+    /// The version of the last block, which may have been trimmed since.
     pub(crate) last: Version,
-    /// The offset behind its last record.
+    /// The offset after that block's last record.
     pub(crate) end_offset: Offset,
-    /// Bytes of those that are not trimmed, about: records of one segment are taken for equal.
+    /// The untrimmed bytes. This is an estimate: it assumes that the records in one segment have equal sizes.
     bytes: u64,
 }
 
@@ -143,16 +143,16 @@ pub(crate) struct OnDisk {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     streams: BTreeMap<StreamId, Stream>,
-    /// Blocks whose places are in memory.
+    /// The number of blocks that are indexed in memory.
     resident_count: u64,
-    /// Blocks that are filed; of a chapter all or none.
+    /// The number of blocks that are indexed on disk. A summary counts in full until all of it is trimmed.
     on_disk_count: u64,
     /// No stream is trimmed through a later version.
     newest_trim: Version,
 }
 
 impl Index {
-    /// Hands out the next `record_count` offsets of the stream: the first of them.
+    /// Assigns the stream's next `record_count` offsets, and returns the first.
     pub(crate) fn assign(&mut self, stream: StreamId, record_count: u32) -> Offset {
         assert!(record_count > 0, "a block of {stream} has records");
         let entry = self.streams.entry(stream).or_default();
@@ -161,8 +161,8 @@ impl Index {
         base
     }
 
-    /// Enters a block whose offsets were assigned before. Whether it is the stream's first live one in its
-    /// segment.
+    /// Adds a block whose offsets `assign` has returned. Returns whether it is the stream's first live block
+    /// in its segment.
     pub(crate) fn insert(&mut self, stream: StreamId, block: BlockRef) -> IsFirst {
         let entry = self.streams.get_mut(&stream).expect("offsets were assigned before");
         let expected = entry.end_offset();
@@ -182,10 +182,10 @@ impl Index {
         entry.push(block)
     }
 
-    /// Enters a block that was found on the disk. `None`: it is trimmed, and not entered.
+    /// Adds a block that opening found on disk. Returns `None`, and adds nothing, if the block is trimmed.
     ///
     /// # Errors
-    /// [`NotDense`]: something between it and the block before it is missing.
+    /// [`NotDense`] if the block does not start where the stream ends.
     pub(crate) fn restore(
         &mut self,
         stream: StreamId,
@@ -204,11 +204,11 @@ impl Index {
         Ok(Some(entry.push(block)))
     }
 
-    /// Enters what a sealed segment has of a stream, by its footer: how many bytes of it are live, about;
-    /// `None` if none are.
+    /// Adds a stream summary from the footer of a sealed segment. Returns its estimated live bytes, or `None`
+    /// if all of it is trimmed.
     ///
     /// # Errors
-    /// [`NotDense`]: something between it and what was entered before is missing.
+    /// [`NotDense`] if the summary does not continue the stream's offsets.
     pub(crate) fn restore_summary(
         &mut self,
         summary: &StreamSummary,
@@ -241,8 +241,8 @@ impl Index {
         self.newest_trim = self.newest_trim.max(trim.through);
     }
 
-    /// Forgets where the blocks of a chapter lie: they are the stream's first ones, if they are not
-    /// trimmed. How many bytes of it are live, about.
+    /// Removes the blocks of `summary` from memory, and counts them as indexed on disk. Those that are not
+    /// trimmed must be the stream's first in memory. Returns their estimated bytes.
     pub(crate) fn file(&mut self, segment: SegmentId, summary: &StreamSummary) -> u64 {
         let entry = self.streams.get_mut(&summary.stream).expect("a stream with blocks is known");
         let count = entry.blocks.partition_point(|block| block.segment <= segment);
@@ -266,8 +266,8 @@ impl Index {
         entry.add_on_disk(summary)
     }
 
-    /// A trim from `old_first` on leaves of a filed chapter what begins at `first`, or nothing of it: how
-    /// many bytes go.
+    /// Accounts for a trim of `summary`, which is indexed on disk, as the stream's first offset moves from
+    /// `old_first` to `first`. Returns the estimated bytes that this frees.
     pub(crate) fn trim_on_disk(
         &mut self,
         summary: &StreamSummary,
@@ -284,7 +284,7 @@ impl Index {
         gone
     }
 
-    /// A segment lists less than before: how many streams of it are live, and how many bytes.
+    /// Replaces a segment's summaries after a compaction. Returns the numbers of its live streams and bytes.
     pub(crate) fn list_anew(
         &mut self,
         old: impl Iterator<Item = StreamSummary>,
@@ -310,7 +310,8 @@ impl Index {
         (streams, bytes)
     }
 
-    /// The first offset that a trim through `through` leaves, if nothing filed is behind it.
+    /// The first offset that remains after a trim through `through`. The stream must have no block above
+    /// `through` that is indexed on disk.
     pub(crate) fn offset_behind(&self, stream: StreamId, through: Version) -> Offset {
         let Some(entry) = self.streams.get(&stream) else { return Offset::ZERO };
         let count = entry.blocks.partition_point(|block| block.version <= through);
@@ -320,7 +321,7 @@ impl Index {
         }
     }
 
-    /// What [`Stream::last_gone`] will be behind a trim.
+    /// The value that [`Stream::last_gone`] will have after a trim.
     pub(crate) fn last_gone_behind(
         &self,
         stream: StreamId,
@@ -331,14 +332,16 @@ impl Index {
         self.streams.get(&stream).unwrap_or(&unknown).last_gone_behind(through, first_offset)
     }
 
-    /// All streams that anything is known of, ascending.
+    /// All known streams, ascending.
     pub(crate) fn streams(&self) -> impl Iterator<Item = (StreamId, &Stream)> {
         self.streams.iter().map(|(stream, entry)| (*stream, entry))
     }
 
-    /// Forgets what is at or below `through`, so that `first_offset` is the first one left: all that is here,
-    /// where another replica has trimmed more than this one has. Segments in which nothing of the stream is
-    /// left go to `left`; what is filed is [`Index::trim_on_disk`]'s.
+    /// Removes the stream's blocks at or below `through`, so that it starts at `first_offset`. That offset
+    /// may be beyond the stream's end, if another replica has trimmed more than this one holds.
+    ///
+    /// Calls `left` for each segment that loses its last block of the stream. Blocks that are indexed on disk
+    /// need [`Index::trim_on_disk`] instead.
     pub(crate) fn trim(
         &mut self,
         stream: StreamId,
@@ -373,8 +376,8 @@ impl Index {
         }
     }
 
-    /// Forgets all blocks above `version`, and the offsets they had. Segments in which nothing of a stream is
-    /// left go to `left`. Nothing may be accepted without a place.
+    /// Removes all blocks above `version`, and frees their offsets. Calls `left` whenever a segment loses its
+    /// last block of a stream. No accepted block may still be waiting for `insert`.
     pub(crate) fn drop_above(&mut self, version: Version, mut left: impl FnMut(SegmentId)) {
         for (stream, entry) in &mut self.streams {
             while let Some(block) = entry.blocks.pop_back_if(|block| block.version > version) {
@@ -404,7 +407,7 @@ impl Index {
         self.streams.get(&stream)
     }
 
-    /// Through where `stream` is trimmed; zero when it is not, or when this log never held anything of it.
+    /// The version through which `stream` is trimmed; zero if it is untrimmed or unknown.
     #[must_use]
     pub(crate) fn trimmed_through(&self, stream: StreamId) -> Version {
         self.stream(stream).map_or(Version::ZERO, Stream::trimmed_through)
@@ -416,7 +419,7 @@ impl Index {
         self.newest_trim
     }
 
-    /// The block of `stream` in `version`, if its place is in memory.
+    /// The block of `stream` in `version`, if it is indexed in memory.
     #[must_use]
     pub(crate) fn resident(&self, stream: StreamId, version: Version) -> Option<&BlockRef> {
         let blocks = &self.streams.get(&stream)?.blocks;
@@ -430,19 +433,19 @@ impl Index {
         self.streams.len()
     }
 
-    /// How many blocks; of what a stream has in a filed segment all or none.
+    /// The number of blocks. A summary that is indexed on disk counts in full until all of it is trimmed.
     #[must_use]
     pub(crate) const fn block_count(&self) -> u64 {
         self.resident_count + self.on_disk_count
     }
 
-    /// How many blocks have their places in memory.
+    /// The number of blocks that are indexed in memory.
     #[must_use]
     pub(crate) const fn resident_count(&self) -> u64 {
         self.resident_count
     }
 
-    /// The state's ordering chain.
+    /// Asserts that versions ascend, that offsets have no gaps (I12), and that the counters are right.
     pub(crate) fn check(&self) {
         let mut resident_count = 0;
         for (stream, entry) in &self.streams {
@@ -503,7 +506,7 @@ impl Stream {
         live
     }
 
-    /// The offset behind the last block that has a place.
+    /// The offset after the last block that has a location on disk.
     fn end_offset(&self) -> Offset {
         let on_disk = self.on_disk.end_offset.max(self.trimmed_offset);
         self.blocks.back().map_or(on_disk, BlockRef::end_offset)
@@ -515,7 +518,8 @@ impl Stream {
         self.blocks.range(start..)
     }
 
-    /// The last block in memory up to `limit` for which `is_before` says yes: it does up to some block.
+    /// The last block in memory at or below `limit` that satisfies `is_before`, which must hold for a prefix
+    /// of the blocks.
     pub(crate) fn last_before(
         &self,
         limit: Version,
@@ -531,7 +535,8 @@ impl Stream {
         self.blocks.range(start..).take_while(move |block| block.segment == segment)
     }
 
-    /// The version of the last block at or below `through`, and the offset behind it; none if there is none.
+    /// The version and end offset of the last block in memory at or below `through`. Without such a block,
+    /// those of `last_on_disk`.
     #[must_use]
     pub(crate) fn last_through(&self, through: Version) -> Option<(Version, Offset)> {
         let count = self.blocks.partition_point(|block| block.version <= through);
@@ -541,7 +546,7 @@ impl Stream {
         }
     }
 
-    /// The version of the last filed block that is not trimmed, and the offset behind it.
+    /// The version and end offset of the last block that is indexed on disk, unless it is trimmed.
     #[must_use]
     pub(crate) fn last_on_disk(&self) -> Option<(Version, Offset)> {
         let OnDisk { last, end_offset, .. } = self.on_disk;
@@ -560,14 +565,17 @@ impl Stream {
         self.next_offset
     }
 
-    /// The offset of the first record that is left, or that will come next.
+    /// The offset of the first untrimmed record, or of the next record if there is none.
     #[must_use]
     pub(crate) const fn first_offset(&self) -> Offset {
         self.trimmed_offset
     }
 
-    /// The version of the last block that was trimmed, or a later one up to the trim's own: when a part of
-    /// what is filed went, or more than was here. Who has read through here misses nothing.
+    /// An upper bound on the version of the last trimmed block: a consumer that has read through it misses
+    /// nothing.
+    ///
+    /// It is the trim's own version, instead of the block's, if the trim ended among the blocks that are
+    /// indexed on disk, or beyond the end of this replica.
     #[must_use]
     pub(crate) const fn last_gone(&self) -> Version {
         self.last_gone
@@ -575,7 +583,7 @@ impl Stream {
 
     fn last_gone_behind(&self, through: Version, first_offset: Offset) -> Version {
         if first_offset > self.next_offset {
-            // Another replica has trimmed more than there is here.
+            // Another replica has trimmed more than this one holds.
             return through;
         }
         let count = self.blocks.partition_point(|block| block.version <= through);
@@ -584,14 +592,14 @@ impl Stream {
         } else if self.on_disk.last <= through {
             self.last_gone.max(self.on_disk.last)
         } else if first_offset > self.trimmed_offset {
-            // Which of the filed blocks is the last one to go would have to be looked up.
+            // The exact version would need an index lookup, so use the upper bound.
             through
         } else {
             self.last_gone
         }
     }
 
-    /// Bytes of the blocks that are left; of what is filed, about.
+    /// The bytes of the untrimmed blocks; an estimate for those that are indexed on disk.
     #[must_use]
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes + self.on_disk.bytes
@@ -633,7 +641,7 @@ mod tests {
         StreamTrim { stream: S, through, first_offset, last_gone: through }
     }
 
-    /// What the first segment would list of the three blocks.
+    /// The first segment's summary of the three blocks.
     fn summary() -> StreamSummary {
         StreamSummary {
             stream: S,

@@ -1,15 +1,17 @@
-//! Leaves of filed segments: read when a question needs them, and kept for the next ones.
+//! Reads and caches the index pages of segments that are indexed on disk.
+//!
+//! A *lookup* reads the pages that one query lacks. A *run* is a range of pages that one disk request reads.
 //!
 //! ```text
-//! Missing -> look_up -> runs, a few at a time -> all good ------------------> cache -> LogEvent::LookedUp
-//!                                             `-> damaged -> `refile`: made anew from the frames -^
+//! Missing -> look_up -> runs, a few at a time -> all intact ---------------> cache -> LogEvent::LookedUp
+//!                                             `-> damaged -> `reindex` rebuilds them -^
 //! ```
 //!
 //! # Invariants
-//! - nothing is in the cache that was not checked: node, segment, number, checksum
-//! - what has just been read stays until the next reading ends, however small the cache is: so who asked for
-//!   it finds it
-//! - a segment is not recycled while its leaves are being read
+//! - A page that is read enters the cache only after a check of its node, segment, number and checksum.
+//! - The pages of a lookup stay cached until the next lookup ends, however small the cache is. So the retried
+//!   query finds them.
+//! - A segment is not recycled while its index pages are being read.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,19 +26,19 @@ use super::segments::Shelf;
 use super::{Log, LogEvent, Purpose};
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, PageOwner, check_index_page, page_entry};
 
-/// Runs of one reading that are in flight at once.
+/// The most runs of one lookup that are in flight at once.
 const RUNS_IN_FLIGHT_MAX: usize = 2;
-/// Leaves that are read although nobody has asked, where that saves a run.
+/// The most unneeded pages that are read in order to join two runs.
 const GAP_PAGES_MAX: u32 = 4;
 
-/// A reading of leaves.
+/// Identifies a lookup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct LookupId(u64);
 
-/// Leaves that were read, the longest known first.
+/// The cache of index pages, which evicts in insertion order, and the running lookups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IndexPages {
-    /// Each with the reading that it came by.
+    /// Each page with the lookup that last inserted it.
     cached: BTreeMap<(SegmentId, u32), (LookupId, Bytes)>,
     order: VecDeque<(LookupId, (SegmentId, u32))>,
     next: u64,
@@ -46,11 +48,11 @@ pub(super) struct IndexPages {
 #[derive(Clone, Debug)]
 struct Running {
     segment: SegmentId,
-    /// Not asked for yet.
+    /// The runs that are not submitted yet.
     runs: VecDeque<Range<u32>>,
     in_flight: usize,
     pages: Vec<(u32, Bytes)>,
-    /// What is wrong, once something is.
+    /// The first error.
     damage: Option<String>,
 }
 
@@ -59,7 +61,7 @@ impl IndexPages {
         self.cached.get(&(segment, index_page)).map(|(_, page)| page)
     }
 
-    /// Keeps what a reading has brought; what was there before makes room.
+    /// Caches all pages of a lookup, and evicts older pages to make room.
     pub(super) fn keep(
         &mut self,
         id: LookupId,
@@ -81,7 +83,7 @@ impl IndexPages {
         }
     }
 
-    /// The leaves of a segment have others in their place.
+    /// Evicts a segment's pages, because a compaction has replaced them.
     pub(super) fn forget(&mut self, segment: SegmentId) {
         self.cached.retain(|(of, _), _| *of != segment);
     }
@@ -105,7 +107,7 @@ impl IndexPages {
 }
 
 impl Log {
-    /// Whether these leaves of a filed segment are in memory.
+    /// Succeeds if these index pages of `segment` are all in memory. Otherwise returns the missing ones.
     pub(super) fn need(
         &self,
         segment: SegmentId,
@@ -126,12 +128,12 @@ impl Log {
         if missing.index_pages.is_empty() { Ok(()) } else { Err(missing) }
     }
 
-    /// An entry of a filed segment, whose leaf is in memory.
+    /// Entry number `place` of a segment's index. Its page must be in memory.
     pub(super) fn entry(&self, segment: SegmentId, place: u32) -> PageEntry {
         self.entries(segment, place..place + 1).next().expect("one was asked for")
     }
 
-    /// Entries of a filed segment, whose leaves are in memory.
+    /// A range of entries of a segment's index. Their pages must be in memory.
     pub(super) fn entries(
         &self,
         segment: SegmentId,
@@ -147,7 +149,7 @@ impl Log {
         })
     }
 
-    /// A leaf that is in memory.
+    /// An index page, which must be in memory.
     pub(super) fn index_page<'a>(
         &'a self,
         segment: SegmentId,
@@ -160,7 +162,7 @@ impl Log {
         }
     }
 
-    /// Reads what is missing for a question; the answer is [`LogEvent::LookedUp`].
+    /// Starts to read the missing pages. [`LogEvent::LookedUp`] reports the result.
     pub(crate) fn look_up(&mut self, cx: &mut Cx<'_>, missing: Missing) -> LookupId {
         let Missing { segment, index_pages, present } = missing;
         let id = LookupId(self.index_pages.next);
@@ -249,13 +251,13 @@ impl Log {
         }
     }
 
-    /// Whose the leaves of a segment are.
+    /// The identity against which a segment's index pages are checked.
     pub(super) fn page_owner(&self, segment: SegmentId) -> PageOwner {
         let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
         shelf.contents.page_owner(self.node, segment)
     }
 
-    /// Whoever asked may ask again, or hears why that is in vain.
+    /// Ends a lookup: caches the pages if they were intact, and reports `result` to the role.
     pub(super) fn end_lookup(&mut self, cx: &Cx<'_>, id: LookupId, result: Result<(), String>) {
         let running = self.index_pages.running.remove(&id).expect("the reading is running");
         assert_eq!(running.in_flight, 0, "{id:?} still reads");
@@ -267,7 +269,7 @@ impl Log {
         self.events.push(LogEvent::LookedUp { id, segment, result });
     }
 
-    /// What it takes in memory to know where blocks lie, about, bytes.
+    /// The approximate memory use of all indexes, in bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
         let shelves = self.segments.values().filter_map(|segment| segment.shelf.as_ref());
         let listed: usize = shelves.map(|shelf| shelf.contents.memory_bytes()).sum();

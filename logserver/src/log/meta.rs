@@ -1,15 +1,17 @@
-//! The meta slots: what must be persisted beside the log, written in turn.
+//! Persists the meta, which holds the log's locks, epoch starts and trims, in two alternating files (slots).
 //!
 //! ```text
-//! lock, begin_epoch, trim --> wanted --write--> slot of the generation's parity --> persisted
+//! lock, begin_epoch, trim --> state in memory --write--> slot (generation mod 2) --> persisted
 //! ```
 //!
-//! A change counts as persisted once both slots hold it, so that losing either slot loses nothing. When no
-//! other change follows, the same state is written to the other slot.
+//! A *generation* here is the meta's write counter. A change counts as persisted once both slots hold it, so
+//! that losing either slot loses nothing. If no other change follows, the same state is written to the other
+//! slot.
 //!
-//! One write is in flight; changes that come meanwhile share the next. A *ticket* is the generation that will
-//! hold a change: it is persisted once [`MetaSlots::persisted`] has reached it. Trims go through the
-//! background lane, locks and epochs through the log lane: a recovery waits for them.
+//! One write is in flight at a time, and changes made meanwhile share the next. A change's *ticket* is the
+//! first generation that will hold it. The change is persisted once [`MetaSlots::persisted`] reaches its
+//! ticket. Trims use the background lane. Locks and epoch starts use the log lane, because a recovery waits
+//! for them.
 
 use core::ops::Range;
 use std::collections::BTreeMap;
@@ -26,15 +28,16 @@ use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
 use crate::format::witness::Witness;
 
-/// The wanted state and how much of it is persisted.
+/// The meta in memory, and how much of it is persisted.
 #[derive(Clone, Debug)]
 pub(super) struct MetaSlots {
     node: NodeId,
     locked: Epoch,
-    /// Where epochs begin whose older frames may still be on the disk; the last is the latest recruited.
+    /// The epoch starts that may drop older frames which are still on disk. The last is the latest
+    /// recruitment.
     epochs: Vec<EpochStart>,
     trims: BTreeMap<StreamId, StreamTrim>,
-    /// The last frames of segments of which the next one is gone.
+    /// The last frame of each segment whose successor was recycled.
     ends: BTreeMap<SegmentId, Sequence>,
     clean_shutdown: Option<Sequence>,
     pub(super) manifest: Manifest,
@@ -54,10 +57,11 @@ pub(super) struct MetaSlots {
     persisted: u64,
 }
 
-/// A copy of so many bytes goes through the log lane, between two flushes.
+/// The write that copies a change to the second slot uses the log lane, between two flushes, up to this size.
 const COPY_IN_LOG_LANE_BYTES: usize = 64 << 10;
 
-/// Ranges of skipped versions that are kept. Older ones are merged, which only keeps ids longer.
+/// The most ranges of skipped versions that are kept. Older ranges are merged, which only makes idempotency
+/// ids expire later.
 const SKIPPED_MAX: usize = 32;
 
 impl MetaSlots {
@@ -80,7 +84,7 @@ impl MetaSlots {
         }
     }
 
-    /// What was found on the disk.
+    /// Restores the state that opening found on disk.
     pub(super) fn restore(meta: &Meta, manifest: Manifest) -> Self {
         Self {
             manifest,
@@ -122,7 +126,7 @@ impl MetaSlots {
         &self.epochs
     }
 
-    /// Whether a later epoch has dropped what an epoch wrote at a version.
+    /// Whether a later epoch has dropped the frame that `epoch` wrote at `version`.
     pub(super) fn is_dropped(&self, epoch: Epoch, version: Version) -> bool {
         self.epochs.iter().any(|start| start.epoch > epoch && start.previous_version < version)
     }
@@ -136,12 +140,12 @@ impl MetaSlots {
         self.epochs.last().map_or(Epoch::ZERO, |start| start.epoch)
     }
 
-    /// What is durable now.
+    /// A witness of the log's current durable end, and of the persisted meta generation.
     pub(super) const fn witness(&self) -> Witness {
         Witness { node: self.node, meta_generation: self.persisted, ..self.manifest.witness }
     }
 
-    /// Something changed: its ticket.
+    /// Records a change, and returns its ticket.
     pub(super) const fn touch(&mut self, is_urgent: bool) -> u64 {
         self.ticket = self.written + 1;
         if is_urgent {
@@ -158,7 +162,7 @@ impl MetaSlots {
         self.touch(true)
     }
 
-    /// `oldest` is the epoch below which no frame is left, where that is known.
+    /// Records an epoch start. If `oldest` is given, the log has no frame of an epoch below it.
     pub(super) fn begin_epoch(
         &mut self,
         epoch: Epoch,
@@ -170,20 +174,22 @@ impl MetaSlots {
         let oldest = oldest.unwrap_or(self.epoch());
         self.epochs.retain(|start| start.epoch > oldest);
         if oldest > Epoch::ZERO {
-            // Drops all earlier epochs, so that a segment from before a rebuild is recognised.
+            // This start drops all earlier epochs, so that opening recognises a segment from before a
+            // rebuild.
             self.epochs.insert(0, EpochStart { epoch: oldest, previous_version: Version::ZERO });
         }
         self.epochs.push(EpochStart { epoch, previous_version: recovery_version });
         self.start_ticket = self.touch(true);
     }
 
-    /// Whether it is persisted where the latest epoch began, and so what was dropped.
+    /// Whether the latest epoch start is persisted, and with it the fact that some frames were dropped.
     pub(super) const fn knows_starts(&self) -> bool {
         self.persisted >= self.start_ticket
     }
 
-    /// Of two trims of a stream the further one stays: one that was adopted is here before the index has it,
-    /// and its follower may be gone before it comes there.
+    /// Records a trim, and returns its ticket. The further of two trims of a stream wins. The caller may not
+    /// know the further one: an adopted trim reaches the meta before the index, and the catch-up that adopted
+    /// it may end in between.
     fn trim(&mut self, trim: StreamTrim) -> u64 {
         let old = self.trims.get(&trim.stream).copied().unwrap_or(trim);
         if old.through == RELEASED && self.trims.contains_key(&trim.stream) {
@@ -199,12 +205,13 @@ impl MetaSlots {
         self.touch(false)
     }
 
-    /// Where a segment ends of which the next one is gone.
+    /// The last frame of segment `id`, if it was recorded because the next segment was recycled.
     pub(super) fn end_of(&self, id: SegmentId) -> Option<Sequence> {
         self.ends.get(&id).copied()
     }
 
-    /// Says where segments end and which frames are recycled. Other ends are let go with the next change.
+    /// Records the segment ends before gaps, and the ranges of recycled frames. Ends that are merely obsolete
+    /// cause no write, and are removed with the next change.
     pub(super) fn set_gaps(
         &mut self,
         ends: BTreeMap<SegmentId, Sequence>,
@@ -218,7 +225,7 @@ impl MetaSlots {
         }
     }
 
-    /// Whether it is persisted where segments end.
+    /// Whether the last change by `set_gaps` is persisted.
     pub(super) const fn knows_ends(&self) -> bool {
         self.persisted >= self.ends_ticket
     }
@@ -232,7 +239,8 @@ impl MetaSlots {
         self.clean_shutdown = None;
     }
 
-    /// Forgets what concerns frames after the witness, which ends segment `last`; `epoch` begins at `start`.
+    /// Removes all state about frames after the witness, which must be at the end of segment `last`. Then
+    /// begins `epoch` at `start`.
     pub(super) fn truncate(&mut self, last: SegmentId, epoch: Epoch, start: Version) {
         let end = self.manifest.witness;
         assert!(end.epoch <= epoch, "I8: {epoch} truncates frames of {}", end.epoch);
@@ -246,7 +254,7 @@ impl MetaSlots {
         self.clean_shutdown = None;
     }
 
-    /// The content of both slots, numbered after `generation`.
+    /// Encodes both slots, with generations above `generation`.
     pub(super) fn rewrite_after(&mut self, generation: u64) -> [(File, Bytes); 2] {
         self.written = self.written.max(generation);
         [self.next(), self.next()]
@@ -286,36 +294,36 @@ impl MetaSlots {
     }
 }
 
-/// Earlier builds kept the first offset in that place, too: then all up to the trim may have gone, if
-/// anything has.
+/// Corrects a trim from an earlier build, which stored the first offset in the field of `last_gone` too. If
+/// such a trim removed any record, the only safe bound is `through`.
 fn known_gone(trim: &StreamTrim) -> StreamTrim {
     let is_known = trim.first_offset == Offset::ZERO || trim.last_gone.0 != trim.first_offset.0;
     StreamTrim { last_gone: if is_known { trim.last_gone } else { trim.through }, ..*trim }
 }
 
 impl Log {
-    /// The epoch below which everything is refused for good.
+    /// Epochs below this one are permanently refused.
     pub(crate) const fn locked(&self) -> Epoch {
         self.meta.locked()
     }
 
-    /// The generation of the meta that is durable.
+    /// The meta generation that both slots have reached.
     pub(crate) const fn persisted(&self) -> u64 {
         self.meta.persisted()
     }
 
-    /// Locks epochs below `epoch`: the ticket.
+    /// Locks the epochs below `epoch`, and returns the ticket.
     pub(crate) fn persist_lock(&mut self, epoch: Epoch) -> u64 {
         self.meta.lock(epoch)
     }
 
-    /// Says that everything of `stream` at or below `through` may go, once that is persisted: the ticket, and
-    /// the first offset that is left. `None` when there is nothing to trim.
+    /// Starts to persist a trim of `stream` through `through`. Returns the ticket and the first remaining
+    /// offset, or `None` if there is nothing to trim. The blocks may be removed once the ticket is persisted.
     ///
     /// # Errors
-    /// [`Missing`]: nothing is said yet.
+    /// [`Missing`] if index pages must be read first. Nothing has changed then.
     ///
-    /// [`Missing`]: super::filed::Missing
+    /// [`Missing`]: super::disk_index::Missing
     pub(crate) fn persist_trim(
         &mut self,
         stream: StreamId,
@@ -331,7 +339,8 @@ impl Log {
         Ok(first_offset.map(|first| (self.persist_adopted_trim(stream, through, first), first)))
     }
 
-    /// Says that another replica has trimmed `stream` through `through`, so that was committed: the ticket.
+    /// Starts to persist another replica's trim, and returns the ticket. That replica's trim proves that
+    /// `through` is committed.
     pub(crate) fn persist_adopted_trim(
         &mut self,
         stream: StreamId,
@@ -342,12 +351,13 @@ impl Log {
         self.meta.trim(StreamTrim { stream, through, first_offset, last_gone })
     }
 
-    /// The first offset of `stream` by the meta, which may be ahead of the index.
+    /// The first offset of `stream` according to the meta, which may be ahead of the index.
     pub(crate) fn persisted_first_offset(&self, stream: StreamId) -> Offset {
         self.meta.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset)
     }
 
-    /// The latest epoch that this server was recruited for or caught up under, and what it began at.
+    /// The latest epoch in which this server was recruited or caught up, and the version at which it began
+    /// here.
     pub(crate) fn latest_start(&self) -> (Epoch, Version) {
         self.meta
             .epochs()
@@ -355,8 +365,9 @@ impl Log {
             .map_or((Epoch::ZERO, Version::ZERO), |start| (start.epoch, start.previous_version))
     }
 
-    /// Records the versions between this log's `end` and an epoch's first one as skipped; they are persisted
-    /// with its start. A log that was absent does not know which of them were, and so keeps ids longer.
+    /// Records the versions between this log's `end` and the epoch's first version as skipped. They are
+    /// persisted with the epoch start. A log that was absent cannot tell which of them were really skipped,
+    /// so it counts them all, and keeps idempotency ids longer.
     pub(crate) fn note_skipped(&mut self, plan: &EpochPlan, end: Version) {
         let skipped = &mut self.meta.manifest.skipped;
         let start = end.min(plan.recovery_version).plus(1);
@@ -388,7 +399,8 @@ impl Log {
         }
         let (file, data) = meta.next();
         let (generation, data) = (meta.written, Payload::from(data));
-        // A small copy takes less than what is urgent would wait for it behind the files that come and go.
+        // Only one meta write is in flight, so a copy queued after file creations and removals would delay
+        // the next urgent change. A small copy costs less in the log lane.
         let is_short = generation > meta.ticket && data.len() <= COPY_IN_LOG_LANE_BYTES;
         let is_urgent = meta.persisted < meta.urgent_ticket || is_short;
         let lane = if is_urgent { Lane::Log } else { Lane::Background };

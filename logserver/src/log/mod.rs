@@ -1,29 +1,34 @@
-//! The segment log of one node: all streams, all epochs, one frame for each version.
+//! Stores the log of one node in segment files: all streams and all epochs, with one frame for each version.
 //!
 //! ```text
-//! accept --> gathering --flush--> active segment --roll--> sealed --> filed --all trimmed--> spare
-//!               |                     ^                                                        |
-//!               `--> tail (memory)    `--- next segment, prepared ahead <----------------------'
+//! accept --> gathering --flush--> active segment --roll--> sealed --> indexed on disk --all trimmed--> spare
+//!               |                     ^                                                                 |
+//!               `--> tail (memory)    `--- next segment, prepared ahead <-------------------------------'
 //! ```
 //!
-//! - [`append`]: gathering and flushing; one flush is in flight, what comes meanwhile is the next
-//! - [`segments`]: preparing, sealing and recycling files
-//! - [`index`], [`tail`]: where recent blocks lie, on disk and in memory
-//! - [`on_disk`], [`index_pages`]: where all others lie, by what sealed segments list; [`reindex`] when that is
-//!   damaged, [`compact`] when little of a segment is live; both [`walk`] over its frames
+//! A block is *live* until it is trimmed, or dropped by a recovery. A *spare* is a preallocated segment file.
+//! A *lane* is one of the disk driver's two I/O queues: log and background.
+//!
+//! - [`append`]: group commit
+//! - [`segments`]: prepares, seals and recycles segment files
+//! - [`index`], [`tail`]: the locations and the bodies of recent blocks, in memory
+//! - [`disk_index`], [`index_pages`]: the locations of older blocks, from the index pages of sealed segments
+//! - [`reindex`] rebuilds damaged index pages, and [`compact`] rewrites a segment with few live blocks; both
+//!   read its frames through [`walk`]
 //! - [`times`]: which blocks a time-bounded pull can skip
-//! - [`meta`]: locks, epochs and trims, persisted beside the log
-//! - [`open`]: reading all of it back
-//! - [`witness`]: the durable end, outside the active segment; [`discard`]: dropping what is damaged
-//! - [`read`]: bodies of blocks that have left the tail
-//! - [`repair`]: writing a damaged block again, where it lies
+//! - [`meta`]: locks, epochs and trims, persisted beside the log; `trim` applies a persisted trim
+//! - [`open`]: reads and checks the directory at start
+//! - [`witness`]: records the durable end outside the active segment
+//! - [`discard`]: removes the damaged part of a log
+//! - [`read`]: reads the bodies of blocks that have left the tail
+//! - [`repair`]: rewrites a corrupt block in place
 //!
 //! # Invariants
 //! ```text
 //! durable sequence <= written sequence        durable version <= last version        (I7)
 //! the active segment holds the newest frame, or none yet
 //! ```
-//! An error of a write or of a barrier ends the log: nothing is announced after it.
+//! A failed write or barrier halts the log, so that no version is announced as durable after it.
 
 mod append;
 mod compact;
@@ -80,45 +85,45 @@ use walk::{WalkId, Walks};
 use witness::WitnessFile;
 
 // The role uses the other timer numbers.
-/// Tries to make spare segments again.
+/// Retries creating spares after the disk was full.
 pub(crate) const SPARES: Timer = Timer(0);
-/// A segment of which little is live may be written again.
+/// Looks for a segment to compact.
 pub(crate) const COMPACT: Timer = Timer(8);
 /// The witness is due.
 pub(crate) const WITNESS: Timer = Timer(11);
 
-/// What a disk completion led to.
+/// An outcome of a disk completion that the role must handle.
 #[derive(Clone, Debug)]
 pub(crate) enum LogEvent {
-    /// The log is open; its numbers stand.
+    /// The log is open, and its versions and epochs are valid.
     Opened,
     /// The log does not open: see [`Log::damage`].
     Damaged,
-    /// The durable version moved.
+    /// The durable version advanced.
     Flushed,
     /// [`Log::state`] changed.
     StateChanged,
     /// A read is done.
     Read {
-        /// Which one.
+        /// The id that `Log::read` returned.
         id: ReadId,
-        /// The bodies in the order asked; or the blocks that can't be had, ascending by version.
+        /// The bodies in the order requested, or the unreadable blocks, ascending by version.
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     },
-    /// Leaves were read: what was [`disk_index::Missing`] may be asked again.
+    /// An index lookup has ended. After a success, retry the query that returned [`disk_index::Missing`].
     LookedUp {
-        /// Which reading.
+        /// The id that `Log::look_up` returned.
         id: LookupId,
-        /// Of which segment.
+        /// The segment whose index pages were read.
         segment: SegmentId,
-        /// Or why they can't be had.
+        /// An error says why the pages could be neither read nor rebuilt.
         result: Result<(), String>,
     },
-    /// A block was looked at again, or written.
+    /// A block was checked again, or rewritten.
     Repair {
-        /// Which one.
+        /// The id that `Log::look` returned.
         id: RepairId,
-        /// What came of it.
+        /// The result of this step of the repair.
         outcome: RepairOutcome,
     },
 }
@@ -130,15 +135,15 @@ enum Phase {
     Damaged(Box<Damaged>),
     Closing(Closing),
     Open,
-    /// Shutting down: the rest is flushed, then the meta is marked clean.
+    /// Shutting down: the remaining frames are flushed, then the meta is marked clean.
     Stopping {
         marked: Option<u64>,
     },
-    /// Stopped in order, or halted.
+    /// Shut down cleanly, or halted.
     Ended,
 }
 
-/// What a request to the disk was for.
+/// The purpose of a disk request.
 #[derive(Clone, Debug)]
 enum Purpose {
     /// Part of opening.
@@ -161,27 +166,27 @@ enum Purpose {
     Trailer(SegmentId),
     /// A segment becomes a spare.
     Recycle(u32),
-    /// A file goes.
+    /// Removing a file.
     Remove,
-    /// A run of a read.
+    /// One contiguous range of a read.
     Read { id: ReadId, run: usize },
-    /// Looking at a damaged block, or writing it.
+    /// Reading or rewriting the pages of a corrupt block.
     Repair { id: RepairId, op: RepairOp },
-    /// Some leaves of a reading.
+    /// A range of index pages for a lookup.
     IndexPages { id: LookupId, index_pages: Range<u32> },
     /// A segment's time index, or its first page.
     Times { id: SegmentId, bytes: u64 },
     /// Frames of a walk.
     Walk { id: WalkId, bytes: u64 },
-    /// A smaller segment takes shape.
+    /// A step of writing a compacted segment.
     Compact(CompactOp),
-    /// The new leaves of a segment.
+    /// The rebuilt index pages of a segment.
     Refiled(SegmentId),
 }
 
 impl Purpose {
-    /// Whether it leaves the disk as it is. Whoever reads begins anew after each answer, for as long as a
-    /// consumer is behind: an orderly end does not wait for it.
+    /// Whether the request only reads. A clean shutdown does not wait for reads, because each completed read
+    /// starts another for as long as a consumer lags.
     const fn is_read(&self) -> bool {
         matches!(
             self,
@@ -190,14 +195,14 @@ impl Purpose {
     }
 }
 
-/// The newest frame that was given to the disk.
+/// The newest frame that was submitted to the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Tip {
     sequence: Sequence,
     hash: u32,
     epoch: Epoch,
     version: Version,
-    /// The latest of the frames of its segment: a clock may have been set back.
+    /// The maximum over the frames of its segment, because a clock may have been set back.
     commit_time: WallTime,
     known_committed: Version,
 }
@@ -211,9 +216,9 @@ pub(crate) struct Log {
     next_op: u64,
 
     segments: BTreeMap<SegmentId, Segment>,
-    /// Something happened that may let segments go.
+    /// A segment may have become recyclable since the last check.
     may_recycle: bool,
-    /// Some wait until others have gone.
+    /// More segments can be recycled once the pending renames and removals complete.
     recycles_later: bool,
     active: Option<SegmentId>,
     files: Files,
@@ -224,15 +229,15 @@ pub(crate) struct Log {
     tip: Tip,
     durable_sequence: Sequence,
 
-    /// The last version that was accepted; or, at the begin of an epoch, its recovery version.
+    /// The last accepted version or, at the start of an epoch, its recovery version.
     last: Version,
-    /// The last version that is durable, with everything below it.
+    /// All accepted versions through this one are durable.
     durable: Version,
-    /// Known committed, in an epoch that is in the register.
+    /// The known committed version. Only epochs that are published in the register count.
     known_committed: Version,
 
     index: Index,
-    /// The last segment whose blocks are filed, and its last version.
+    /// The last segment that is indexed on disk, and its last version.
     on_disk: (SegmentId, Version),
     index_pages: IndexPages,
     refiles: Refiles,
@@ -244,7 +249,7 @@ pub(crate) struct Log {
     may_rebuild: bool,
     reads: Reads,
     repairs: RepairsOnDisk,
-    /// What this step has led to.
+    /// The events that `handle_disk` returns next.
     events: Vec<LogEvent>,
 }
 
@@ -284,7 +289,7 @@ impl Log {
         }
     }
 
-    /// Takes a completion in; what it led to, in order.
+    /// Handles a disk completion, and returns the resulting events in order.
     pub(crate) fn handle_disk(
         &mut self,
         cx: &mut Cx<'_>,
@@ -351,7 +356,7 @@ impl Log {
         core::mem::take(&mut self.events)
     }
 
-    /// Starts whatever can start now.
+    /// Starts all disk work that is ready to start.
     pub(crate) fn pump(&mut self, cx: &mut Cx<'_>) {
         if !matches!(self.phase, Phase::Open | Phase::Stopping { .. }) {
             return;
@@ -367,7 +372,7 @@ impl Log {
         self.stop(cx);
     }
 
-    /// Flushes the rest, marks the meta clean, then halts with the reason `stopped`.
+    /// Flushes the remaining frames, marks the meta clean, then halts with the reason `stopped`.
     pub(crate) fn shut_down(&mut self, cx: &mut Cx<'_>) {
         match self.phase {
             Phase::Open => self.phase = Phase::Stopping { marked: None },
@@ -386,7 +391,7 @@ impl Log {
             return;
         }
         if !self.gathering.is_empty() {
-            // Without a segment to come, waiting is in vain; none of it was announced.
+            // The full disk will provide no segment for these frames. None was announced as durable.
             if self.files.state == LogState::Full && !is_writing {
                 let count = self.gathering.len();
                 self.end(cx, "stopped", format!("disk full, {count} frames not written"));
@@ -398,7 +403,7 @@ impl Log {
                 *marked = Some(self.meta.mark_clean(self.tip.sequence));
                 self.write_meta(cx);
             }
-            // Background work is waited for, so that nothing is written after the word.
+            // Wait for background writes too, so that nothing is written after the log reports `stopped`.
             Some(ticket) if self.meta.persisted() >= ticket && !is_writing => {
                 assert_eq!(self.durable, self.last, "everything accepted is durable");
                 self.end(cx, "stopped", format!("in order at {}", self.durable));
@@ -416,7 +421,8 @@ impl Log {
         cx.halt(reason, detail);
     }
 
-    /// An error of a write or a barrier: what is on the disk is unknown, so nothing more is announced.
+    /// Halts after a failed write or barrier. The disk's contents are unknown, so nothing more may be
+    /// announced.
     fn fail(&mut self, cx: &mut Cx<'_>, purpose: &Purpose, error: &DiskError) {
         let reason = match purpose {
             Purpose::Flush
@@ -439,12 +445,12 @@ impl Log {
         cx.disk(DiskRequest { id, lane, op });
     }
 
-    /// Whether the log takes frames and questions.
+    /// Whether the log has opened and has not ended yet.
     pub(crate) const fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Stopping { .. })
     }
 
-    /// Whether it accepts nothing more.
+    /// Whether the log is shutting down or has ended.
     pub(crate) const fn is_stopping(&self) -> bool {
         matches!(self.phase, Phase::Stopping { .. } | Phase::Ended)
     }
@@ -471,8 +477,10 @@ impl Log {
         self.tip.epoch.max(self.meta.epoch())
     }
 
-    /// How far the log of a generation's epoch reaches here. An epoch after it, which came to nothing, cut it
-    /// where it began; the latest of them lowest.
+    /// The last version that this log holds of the epoch `generation`.
+    ///
+    /// A later epoch that was never published truncated the log at its own start. If there were several, the
+    /// latest one has the lowest start.
     pub(crate) fn end_of(&self, generation: Epoch) -> Version {
         match self.meta.epochs().last() {
             Some(start) if start.epoch > generation => start.previous_version.min(self.durable),
@@ -492,13 +500,13 @@ impl Log {
         self.files.state
     }
 
-    /// Everything up to `version` is durable on all log servers of an epoch that is in the register.
+    /// Records that all versions through `version` are durable on all log servers of a published epoch.
     pub(crate) fn raise_known_committed(&mut self, version: Version) {
         self.known_committed = self.known_committed.max(version);
     }
 
-    /// Begins an epoch: frames of older ones above `recovery_version` are dropped, here and whenever the log
-    /// is opened again. Whether there were any.
+    /// Begins an epoch, and drops the frames of older epochs above `recovery_version`, both now and whenever
+    /// the log is reopened. Returns whether the log ended above that version.
     pub(crate) fn begin_epoch(&mut self, epoch: Epoch, recovery_version: Version) -> bool {
         assert!(self.is_flushed(), "I8: {epoch} begins while frames are on their way");
         assert!(
@@ -508,7 +516,8 @@ impl Log {
             self.last
         );
         let dropped = self.last > recovery_version;
-        // A segment on its way out may be there again after a crash, with frames that an old start drops.
+        // Keep all epoch starts while a segment is being recycled or removed. It may reappear after a crash,
+        // with frames that only an old epoch start marks as dropped.
         let oldest = if self.leaving_count() > 0 {
             Some(Epoch::ZERO)
         } else {
@@ -521,8 +530,8 @@ impl Log {
         dropped
     }
 
-    /// Nothing of this server's share lies between its last version and `recovery_version`: the epoch goes on
-    /// from there.
+    /// Advances the log's end to `recovery_version` without a frame. The caller knows that this server's
+    /// streams have no block in between.
     pub(crate) fn skip_to(&mut self, recovery_version: Version) {
         assert!(self.is_flushed(), "I7: frames are on their way below {recovery_version}");
         assert!(
@@ -550,7 +559,7 @@ impl Log {
         self.tail.drop_above(version);
     }
 
-    /// The state's ordering chain.
+    /// Asserts the invariants of the log's state.
     pub(crate) fn check(&self) {
         self.tail.check();
         assert!(
@@ -575,7 +584,7 @@ impl Log {
         }
     }
 
-    /// Every block whose place is in memory, and every list.
+    /// Asserts the invariants of the in-memory index, and each segment's count of live streams.
     pub(crate) fn check_index(&self) {
         self.index.check();
         for (id, segment) in &self.segments {
@@ -593,7 +602,7 @@ impl Log {
     }
 }
 
-/// The data of a read that went well.
+/// The data of a successful read.
 fn data(output: DiskOutput) -> Bytes {
     match output {
         DiskOutput::Data(bytes) => bytes,
@@ -601,15 +610,17 @@ fn data(output: DiskOutput) -> Bytes {
     }
 }
 
-/// How often a segment was written again without what was trimmed. Two files take turns; the number tells a
-/// place in the one from a place in what had its name before.
+/// Counts the compactions of a segment.
+///
+/// Compacted editions alternate between two file names. The count distinguishes a location in the current
+/// file from one in an earlier file of the same name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Edition(u16);
 
 impl Edition {
-    /// As it was appended to.
+    /// The original file, to which the frames were appended.
     pub(crate) const FIRST: Self = Self(0);
-    /// What is found on the disk may be a later one of the same name: numbers count from the start.
+    /// The count is not persisted. Opening restarts it at 1 or 2, depending on the file's name.
     const COMPACTED: Self = Self(1);
     const RECONDENSED: Self = Self(2);
 
@@ -625,7 +636,7 @@ impl Edition {
         Self(self.0.checked_add(1).expect("each has at most a quarter of the one before"))
     }
 
-    /// Whether frames may be missing.
+    /// Whether compaction may have left frames out.
     const fn has_gaps(self) -> bool {
         self.0 > 0
     }

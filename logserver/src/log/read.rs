@@ -1,12 +1,13 @@
-//! Bodies of blocks that have left the tail: read from segments, neighbours together, checked one by one.
+//! Reads the bodies of blocks that have left the tail from their segments. Nearby blocks share one disk
+//! request, called a *run*.
 //!
 //! ```text
-//! blocks      [a]  [b][c]            [d]         by place in a segment
-//! runs        |---- pages ----|   |- pages -|    a run is one DiskOp::Read of at most `read_bytes`
+//! blocks      [a]  [b][c]            [d]         by file offset in a segment
+//! runs        |---- pages ----|   |- pages -|    a run is one DiskOp::Read, joined up to `read_bytes`
 //! ```
 //!
-//! A segment is not recycled while a read of it is in flight. Nothing is handed on whose checksum is wrong.
-//! A run that can't be read is read again in halves: one bad sector hides no more than its blocks.
+//! A segment is not recycled while a read of it is in flight. A body is returned only if its checksum
+//! matches. A run that fails is retried in halves, so that a bad sector fails only the blocks in its page.
 
 use core::fmt;
 use core::ops::Range;
@@ -19,21 +20,21 @@ use common::{Cx, SegmentId, StreamId};
 use super::index::BlockRef;
 use super::{Log, LogEvent, Purpose, data};
 
-/// Runs of one read that are in flight at once.
+/// The most runs of one read that are in flight at once.
 const RUNS_IN_FLIGHT_MAX: usize = 4;
-/// Neighbours are read together when no more than this lies between them, bytes.
+/// Blocks share a run if at most this many bytes lie between their pages.
 const GAP_BYTES_MAX: u64 = 16 << 10;
 
-/// A read that was asked for.
+/// Identifies a read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ReadId(u64);
 
-/// A block that can't be had, and why.
+/// A block that is unreadable or corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ReadFailure {
     pub(crate) stream: StreamId,
     pub(crate) block: BlockRef,
-    /// For people.
+    /// The reason, for messages.
     pub(crate) what: String,
 }
 
@@ -55,7 +56,7 @@ struct Running {
     wanted: Vec<(StreamId, BlockRef)>,
     bodies: Vec<Option<Bytes>>,
     runs: Vec<Run>,
-    /// Runs from here on have not been asked for.
+    /// The number of runs that have been submitted.
     asked: usize,
     in_flight: usize,
     failures: Vec<ReadFailure>,
@@ -65,20 +66,20 @@ struct Running {
 struct Run {
     segment: SegmentId,
     file: File,
-    /// Whole pages.
+    /// `start` and `end` are page-aligned file offsets.
     start: u64,
     end: u64,
-    /// Places in `wanted`.
+    /// Indexes into `wanted`.
     members: Vec<usize>,
 }
 
-/// Whether two blocks that follow one another are read together: as [`plan_runs`] has it, but for its limit.
+/// Whether [`plan_runs`] would join two consecutive blocks, ignoring its limit on the size of a run.
 pub(crate) fn is_near(block: &BlockRef, next: &BlockRef) -> bool {
     block.segment == next.segment && next.pages().start <= block.pages().end + GAP_BYTES_MAX
 }
 
-/// Memory that it takes to read a block behind another one, about: whole pages, and all that lies between
-/// near ones.
+/// The approximate extra memory needed to read `block` after `before`: whole pages, including the gap between
+/// the two if they share a run.
 pub(crate) fn read_bytes(before: Option<&BlockRef>, block: &BlockRef) -> u64 {
     let Range { start, end } = block.pages();
     match before {
@@ -87,7 +88,7 @@ pub(crate) fn read_bytes(before: Option<&BlockRef>, block: &BlockRef) -> u64 {
     }
 }
 
-/// Puts blocks together that lie near each other.
+/// Groups nearby blocks into runs.
 fn plan_runs(wanted: &[(StreamId, BlockRef)], run_bytes_max: u64) -> Vec<Run> {
     let mut order: Vec<usize> = (0..wanted.len()).collect();
     order.sort_by_key(|place| (wanted[*place].1.segment, wanted[*place].1.at));
@@ -116,14 +117,14 @@ fn plan_runs(wanted: &[(StreamId, BlockRef)], run_bytes_max: u64) -> Vec<Run> {
 }
 
 impl Log {
-    /// Whether every block is still where it was found. A trim may have let it go since the block was
-    /// looked up, and a read holds only the segments that it still has to read.
+    /// Whether the files of all blocks still exist. A segment may have been recycled or compacted since a
+    /// block was looked up, because a read holds only the segments that it has yet to read.
     pub(crate) fn has_segments_of(&self, blocks: &[(StreamId, BlockRef)]) -> bool {
         blocks.iter().all(|(_, block)| self.has_file_of(block))
     }
 
-    /// Reads the bodies of `wanted`; the answer is a [`LogEvent::Read`]: all of them, or the blocks that
-    /// can't be had, ascending by version.
+    /// Starts to read the bodies of `wanted`. [`LogEvent::Read`] reports all of them, or the unreadable
+    /// blocks, ascending by version.
     pub(crate) fn read(&mut self, cx: &mut Cx<'_>, wanted: Vec<(StreamId, BlockRef)>) -> ReadId {
         assert!(!wanted.is_empty(), "a read of nothing");
         let id = ReadId(self.reads.next);
@@ -189,7 +190,7 @@ impl Log {
 }
 
 impl Running {
-    /// Plans the blocks of a run as two runs: how many there are more.
+    /// Splits the blocks of a run into two new runs. Returns the number of runs added.
     fn split(&mut self, run: usize) -> u32 {
         let members = core::mem::take(&mut self.runs[run].members);
         let (near, far) = members.split_at(members.len() / 2);

@@ -1,13 +1,16 @@
-//! Making the leaves of a sealed segment anew: the disk has lost one, and the frames say the same.
+//! Rebuilds the index pages of a sealed segment from its frames, after a page was found damaged.
 //!
 //! ```text
-//! damaged leaf -> read the frames, one piece after the other -> all leaves -> cache, for who waits
-//!                      `-> damaged, too: who waits is told          `-> written over the old ones
+//! damaged page -> walk the frames -> all index pages -> cache, for the waiting lookups
+//!                      |                    `-> written over the old pages
+//!                      `-> damaged too: the waiting lookups fail
 //! ```
 //!
-//! What was in vain is not tried again for `mend_retry_ms`. Only heads of frames are needed: damaged
-//! bodies are no obstacle. The new leaves are the same bytes at the same place, so a crash in between
-//! harms nothing; and the contents in memory vouch that they are the same.
+//! Only the frame heads are needed, so corrupt bodies do not matter. A failed rebuild is not retried for
+//! `mend_retry_ms`.
+//!
+//! A crash during the write is harmless, because it puts the original bytes at their original offset. To
+//! confirm that, the rebuilt entries are first compared with the footer's contents in memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,16 +24,16 @@ use super::{Log, Purpose};
 use crate::format::contents::{Contents, PageEntry, encode_index_pages};
 use crate::format::scan::ScannedFrame;
 
-/// Segments whose leaves could not be made anew: since when, and why.
+/// The segments whose index could not be rebuilt, with the time and the reason.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refiles {
     failed: BTreeMap<SegmentId, (Time, String)>,
 }
 
-/// New leaves in the making.
+/// An index rebuild in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Reindex {
-    /// Blocks that the segment lists.
+    /// The entries found so far.
     entries: Vec<PageEntry>,
     waiting: Vec<LookupId>,
 }
@@ -40,7 +43,7 @@ impl Reindex {
         !self.waiting.is_empty()
     }
 
-    /// Takes the blocks of a frame that the segment listed when it was sealed: neither trimmed nor dropped.
+    /// Collects those blocks of a frame that the index lists: they were live when the segment was sealed.
     pub(super) fn take(&mut self, contents: &Contents, frame: &ScannedFrame) {
         for (place, entry) in frame.entries.iter().enumerate() {
             let summary = contents.summary(entry.stream);
@@ -52,7 +55,7 @@ impl Reindex {
 }
 
 impl Log {
-    /// Makes the leaves of a segment anew; `id` waits for them.
+    /// Starts or joins a rebuild of the segment's index. Lookup `id` ends with its result.
     pub(super) fn reindex(&mut self, cx: &mut Cx<'_>, segment: SegmentId, id: LookupId) {
         for goal in self.walks.goals(segment) {
             if let Goal::Reindex(reindex) = goal {

@@ -1,27 +1,29 @@
-//! Writing a damaged block again, in the very place where it lies.
+//! Repairs a corrupt block by rewriting it in place.
 //!
 //! ```text
-//! look --> read the block's pages --> sound: the disk has it after all
-//!                                `--> damaged ... mend(body) --> read them again: the same around it?
-//!                                                                    | one durable write of whole pages
-//!                                                                    v
-//!                                                               read them again --> mended
+//! look --> read the block's pages --> intact: nothing to repair
+//!                                `--> corrupt ... repair(body) --> reread: surrounding bytes unchanged?
+//!                                                                      | one durable write of whole pages
+//!                                                                      v
+//!                                                                  read back --> repaired
 //!
 //! pages    | frame head, other blocks | the block ..  | ...  .. the block | other blocks, padding |
-//!            written as they were read, twice the same                      likewise
+//!            written as read, if two reads agree                            likewise
 //! ```
 //!
-//! # Why a crash harms nothing
-//! A page holds frames of one flush group only, and that group is durable: nobody else writes these pages,
-//! for a segment has one mend at a time. The block is damaged, so there is nothing in it to lose. What lies
-//! around it is overwritten with what it holds, and a device writes a sector whole or not at all (as
-//! `open::doubt` relies on, too). An interrupted mend leaves the block damaged, and somebody finds it again.
+//! # Why a crash is harmless
+//! No other write touches these pages: a page holds frames of only one flush, that flush is durable, and a
+//! segment has one repair at a time. The block itself is already corrupt, so it has nothing to lose. The
+//! surrounding bytes are overwritten with their own values, and a device writes a sector completely or not at
+//! all (`open::doubt` relies on that too). An interrupted repair leaves the block corrupt, and a later read
+//! or scrub finds it again.
 //!
-//! # What can't be read
-//! A page that is an error may hold more than the block: frame heads, and other blocks. They are lost
-//! already and become zeros, so that the page can be written at all; other blocks are mended for themselves.
-//! Heads are not brought back. A *sealed* segment needs none, since its footer says what they said. The
-//! active segment is closed first ([`RepairOutcome::Unsealed`]).
+//! # Unreadable pages
+//! A page that fails to read may also hold frame heads and parts of other blocks. Those bytes are already
+//! lost, and are written as zeros so that the page can be written at all. The other blocks get their own
+//! repairs, but frame heads are not restored. A *sealed* segment does not need them, because its footer and
+//! index have the same information. So an unsealed segment must be closed and sealed first
+//! ([`RepairOutcome::Unsealed`]).
 
 use std::collections::BTreeMap;
 
@@ -33,25 +35,25 @@ use super::index::BlockRef;
 use super::segments::Seal;
 use super::{Log, LogEvent, Phase, Purpose};
 
-/// A block that is being looked at or written.
+/// Identifies the repair of one block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct RepairId(u64);
 
-/// What came of a look, or of a mend.
+/// The result of checking or rewriting a block. All but `Damaged` end the repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(crate) enum RepairOutcome {
-    /// Looked at: it reads well. The mend is over.
+    /// The block is intact after all.
     Sound,
-    /// Looked at: it is damaged. [`Log::repair`] or [`Log::drop_repair`] is expected.
+    /// The block is corrupt. The caller must call [`Log::repair`] or [`Log::drop_repair`].
     Damaged,
-    /// Something around it can't be read, and the segment has no footer yet: it gets one soon. The mend is
-    /// over for now.
+    /// A page that the block shares is unreadable, and the segment is not sealed yet. It will be soon, so
+    /// retry later.
     Unsealed,
-    /// Written, and read back. The mend is over.
+    /// The block was written, and read back intact.
     Repaired,
-    /// What lies around it read differently each time, or it still does not read well. The mend is over for
-    /// now.
+    /// The surrounding bytes differed between two reads, the block is still corrupt after the write, or the
+    /// log is shutting down. Retry later.
     Failed,
 }
 
@@ -68,7 +70,7 @@ pub(super) struct RepairsOnDisk {
     running: BTreeMap<RepairId, Running>,
 }
 
-/// What a pass over the block's pages is for.
+/// The purpose of a pass over the block's pages.
 #[derive(Clone, Debug)]
 enum Pass {
     Look,
@@ -84,15 +86,15 @@ struct Running {
     stream: StreamId,
     block: BlockRef,
     pass: Pass,
-    /// The block's pages as far as they were read in this pass; zeros where that was not possible.
+    /// The block's pages as read so far in this pass. Unreadable pages are zeros.
     content: BytesMut,
     /// Reads of this pass in flight.
     in_flight: u64,
     /// Where the next read of this pass begins.
     next: u64,
-    /// Whether an edge of it, with something else in it, can't be read.
+    /// Whether a page that the block shares with other data is unreadable.
     is_edge_lost: bool,
-    /// What lies before and behind the block in its pages, as the first look found it.
+    /// The bytes before and after the block in its pages, as the first pass read them.
     around: Option<(Bytes, Bytes)>,
 }
 
@@ -128,7 +130,7 @@ impl Running {
         self.block.pages().end
     }
 
-    /// Whether something else than the block lies in the page at `offset`.
+    /// Whether the page at `offset` holds bytes outside the block.
     const fn is_shared(&self, offset: u64) -> bool {
         offset < self.block.at || offset + PAGE_BYTES > self.block_end()
     }
@@ -150,8 +152,8 @@ impl Running {
 }
 
 impl Log {
-    /// Looks at a block that could not be read. The answers are [`LogEvent::Repair`]; the segment stays until
-    /// the mend is over.
+    /// Starts a repair by rereading a block whose read failed. [`LogEvent::Repair`] reports each outcome. The
+    /// segment is kept until the repair ends.
     pub(crate) fn look(&mut self, cx: &mut Cx<'_>, stream: StreamId, block: BlockRef) -> RepairId {
         assert!(block.version <= self.durable, "I7: {} is being written", block.version);
         self.hold(block.segment);
@@ -172,7 +174,7 @@ impl Log {
         id
     }
 
-    /// Writes the block, whose body this is.
+    /// Rewrites the block with `body`, which must match its length and checksum.
     pub(crate) fn repair(&mut self, cx: &mut Cx<'_>, id: RepairId, body: Bytes) {
         let repair = &self.repairs.running[&id];
         assert!(matches!(repair.pass, Pass::Idle), "{id:?} is mended once");
@@ -187,14 +189,14 @@ impl Log {
         self.begin_pass(cx, id, Pass::Again(body));
     }
 
-    /// Nobody has its body: the mend is over for now.
+    /// Ends a repair and releases its segment. The role calls this if no replica can supply the body.
     pub(crate) fn drop_repair(&mut self, id: RepairId) {
         let repair = self.repairs.running.remove(&id).expect("a mend is dropped once");
         assert_eq!(repair.in_flight, 0, "{id:?} is under way");
         self.let_go(repair.block.segment);
     }
 
-    /// Mends that hold a segment.
+    /// The number of running repairs, each of which holds a segment.
     pub(crate) fn repair_count(&self) -> usize {
         self.repairs.count()
     }
@@ -208,7 +210,7 @@ impl Log {
         self.read_on(cx, id);
     }
 
-    /// One read at a time; a run that can't be read, page by page.
+    /// Reads the next run of the block's pages, one run at a time. A run that fails is retried page by page.
     fn read_on(&mut self, cx: &mut Cx<'_>, id: RepairId) {
         let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
         assert!(
@@ -323,12 +325,12 @@ impl Log {
         self.events.push(LogEvent::Repair { id, outcome });
     }
 
-    /// A segment with a reader stays.
+    /// Adds a reader to a segment, which prevents recycling the segment or replacing its file.
     pub(super) fn hold(&mut self, segment: SegmentId) {
         self.segments.get_mut(&segment).expect("a segment that is read is there").readers += 1;
     }
 
-    /// A reader of a segment is done with it.
+    /// Removes a reader that `hold` added.
     pub(super) fn let_go(&mut self, segment: SegmentId) {
         let holder = self.segments.get_mut(&segment).expect("a segment with readers stays");
         assert!(holder.readers > 0, "{segment} has no reader");
@@ -340,7 +342,8 @@ impl Log {
         self.segments[&self.repairs.running[&id].block.segment].seal == Seal::Sealed
     }
 
-    /// The log goes on in the next segment with its next flush.
+    /// If the block is in the active segment, closes that segment at the next flush, so that it can be
+    /// sealed.
     fn close_early(&mut self, cx: &mut Cx<'_>, id: RepairId) {
         let segment = self.repairs.running[&id].block.segment;
         if self.active == Some(segment) {

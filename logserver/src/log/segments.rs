@@ -1,19 +1,20 @@
-//! Segment files: prepared ahead, sealed and filed behind, recycled.
+//! Manages the life cycle of segment files: preallocation, sealing and recycling.
 //!
 //! ```text
-//! Create (zeros) --> spare --Rename--> next --> active --> closed --> sealed --> filed --Rename--> spare
-//!                     ^                          roll   committed  footer   left the tail            |
-//!                     `------------------------------------------------------------------------------'
+//! Create (zeros) --> spare --Rename--> next --roll--> active --roll--> closed
+//!                      ^                                                 | committed: write the footer
+//!                      |                                                 v
+//!                      `--Rename-- indexed on disk <--left the tail-- sealed
 //! ```
 //!
-//! A segment is sealed when all that it holds is known to be committed: no epoch ever drops a block that a
-//! footer lists. So what is filed (see `on_disk`) changes by trims alone. One of which little is left is
-//! written again: see `compact`.
+//! A segment is sealed only when all its versions are known to be committed. So no epoch ever drops a block
+//! that a footer lists, and only trims change the blocks that are indexed on disk (see `disk_index`). A
+//! segment with few live blocks is rewritten by `compact`.
 //!
-//! All of it goes through the background lane: a flush waits for a file only when none was ready
-//! ([`Mark::SegmentLate`]). A full disk shows when a spare can't be made. The server then says so at once,
-//! while the files that exist still take what is in flight, and says that it is open again when all spares
-//! are there.
+//! All of this work uses the background lane, so a flush waits for a file only if none was ready
+//! ([`Mark::SegmentLate`]). The log detects a full disk when it cannot create a spare. It reports that at
+//! once, while the existing files still have room for the commits in flight. It reports that it is open again
+//! when it has all its spares.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,29 +38,30 @@ use crate::format::segment::{
 use crate::format::time_index::TimeIndex;
 use crate::format::zones::Zones;
 
-/// How long a full disk is left alone, unless something is recycled.
+/// The delay before retrying to create a spare on a full disk. Removing a file ends it early.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
-/// Spares that are kept for frames without users' blocks, beside the next segment: while one of them fills,
-/// the one before it can go.
+/// The spares, in addition to the next segment, that are reserved for frames without user blocks. With two,
+/// one can be recycled while the other fills.
 const SPARES_KEPT: u64 = 2;
 
-/// Of the two slots of the meta, in the least log: they grow with the streams that were trimmed.
+/// The allowance for both meta slots in the smallest log. They grow with the number of trimmed streams.
 const META_BYTES: u64 = 64 << 10;
 
-/// Bytes that a log needs to take commits: the active segment, the one before it and the one behind it, the
-/// spares without which it counts as full, and the meta.
+/// The disk space that a log needs to accept commits: the previous, active and next segments, the spares
+/// without which it counts as full, and the meta.
 #[must_use]
 pub fn least_bytes(knobs: &Knobs) -> u64 {
     knobs.segment_bytes * (spares_wanted(knobs) + 3) + META_BYTES
 }
 
-/// Spares without which a log makes more, and a full one stays full.
+/// The target number of spares. With fewer, a log creates more, and a full log stays full.
 fn spares_wanted(knobs: &Knobs) -> u64 {
     knobs.spare_segments.max(SPARES_KEPT)
 }
 
-/// Segments that go at once: a trim may free thousands, and a lock must not wait behind all of them.
+/// The most segments that are recycled or removed at once. A trim may free thousands, and a lock must not
+/// wait for all of them.
 const LEAVING_MAX: usize = 8;
 
 /// A segment that holds frames, or the active one.
@@ -69,17 +71,17 @@ pub(super) struct Segment {
     pub(super) file_bytes: u64,
     pub(super) first_sequence: Sequence,
     pub(super) frame_count: u64,
-    /// What the first frame follows.
+    /// The hash, epoch and version of the frame before its first one.
     pub(super) hash_before: u32,
     pub(super) epoch_before: Epoch,
     pub(super) version_before: Version,
-    /// Whether the header page has been given to the disk.
+    /// Whether the header page has been submitted to the disk.
     pub(super) has_header: bool,
-    /// Behind the last frame.
+    /// The file offset after the last frame.
     pub(super) frames_end: u64,
-    /// Where the next group starts: whole pages.
+    /// The page-aligned file offset of the next flush.
     pub(super) at: u64,
-    /// Its last frame; before there is one, the frame that it follows.
+    /// Its last frame or, while it is empty, the frame before it.
     pub(super) last: Tip,
     /// Its last version that no epoch has dropped.
     pub(super) end: Version,
@@ -87,32 +89,32 @@ pub(super) struct Segment {
     pub(super) block_count: usize,
     /// Streams that have a live block here.
     pub(super) live_streams: u64,
-    /// Once it is filed: bytes of the live blocks, about.
+    /// The estimated bytes of its live blocks. Set once it is indexed on disk.
     pub(super) live_bytes: u64,
-    /// What `live_bytes` were when it was condensed last; the whole file if it never was.
+    /// The `live_bytes` after its last compaction, or the file's length if it was never compacted.
     pub(super) kept_bytes: u64,
     pub(super) edition: Edition,
-    /// Reads in flight.
+    /// The reads, lookups, walks and repairs that need its file.
     pub(super) readers: u32,
     pub(super) seal: Seal,
-    /// Is closed as soon as there is a next one, however much room there is.
+    /// Whether to close it as soon as the next segment is ready, even if it has room.
     pub(super) is_closing: bool,
-    /// Streams that were written here; none once it is filed.
+    /// The streams that were written here. Cleared once it is indexed on disk.
     pub(super) streams: BTreeSet<StreamId>,
     /// For the footer.
     pub(super) epoch_starts: Vec<EpochStart>,
-    /// What a sealed segment lists.
+    /// Its index, which is built when it is sealed.
     pub(super) shelf: Option<Shelf>,
     pub(super) times: Times,
 }
 
-/// The contents of a sealed segment, and where its leaves are.
+/// The in-memory part of a sealed segment's index.
 #[derive(Clone, Debug)]
 pub(super) struct Shelf {
     pub(super) contents: Contents,
-    /// Where the leaves begin in the file.
+    /// The file offset of the first index page.
     pub(super) index_pages_at: u64,
-    /// The leaves themselves, until they are durable.
+    /// The index pages, until they are durable.
     pub(super) index_pages: Option<Bytes>,
 }
 
@@ -120,7 +122,7 @@ pub(super) struct Shelf {
 pub(super) enum Seal {
     /// Takes frames, or waits for its footer.
     Unsealed,
-    /// The footer is on its way.
+    /// The footer is being written.
     Sealing,
     /// The footer is durable.
     Sealed,
@@ -134,25 +136,26 @@ enum Next {
     Ready(SegmentId),
 }
 
-/// The files that are no part of the log yet, or no more.
+/// The files that hold no frames of the log: the spares and the next segment.
 #[derive(Clone, Debug)]
 pub(super) struct Files {
     next: Next,
     spares: BTreeSet<u32>,
-    /// The spare that is being made.
+    /// The spare that is being created.
     creating: Option<u32>,
-    /// Spares that are becoming ready by recycling.
+    /// The spares that old segments are being renamed to.
     recycling: BTreeSet<u32>,
     spare_number: u32,
-    /// The next id for a segment. No file holds anything under it or a higher one: the newest segment of the
-    /// log stays, and what is newer and no part of the log is not made a spare (`Opening::used`).
+    /// The next segment id. No file holds data under this id or a higher one: the log's newest segment is
+    /// never recycled, and a newer file with such data is removed instead of becoming a spare
+    /// (`Opening::used`).
     next_id: SegmentId,
     pub(super) state: LogState,
-    /// What could still be created, as far as is known.
+    /// The free disk space, as last reported.
     pub(super) free_bytes: u64,
-    /// Creating waits for the timer.
+    /// The disk was full, and the next attempt to create a spare waits for the timer.
     is_waiting: bool,
-    /// The lack of a next segment was marked.
+    /// `Mark::SegmentLate` was already recorded for the current wait.
     is_late: bool,
 }
 
@@ -183,7 +186,7 @@ impl Files {
         }
     }
 
-    /// A file was created.
+    /// Records the free space that a file creation reported.
     pub(super) fn note_free(&mut self, output: &DiskOutput) {
         if let DiskOutput::Created { free_bytes } = output {
             self.free_bytes = *free_bytes;
@@ -213,7 +216,7 @@ impl Files {
         self.spares.len()
     }
 
-    /// Whether there are, or could be, as many spares as are kept.
+    /// Whether `SPARES_KEPT` spares exist, or fit into the free space.
     pub(super) fn has_more_than_kept(&self, segment_bytes: u64) -> bool {
         self.spares.len() as u64 + self.free_bytes / segment_bytes >= SPARES_KEPT
     }
@@ -267,7 +270,7 @@ impl Segment {
         }
     }
 
-    /// The footer's content, but for epoch starts.
+    /// The footer's content, without epoch starts.
     pub(super) const fn footer(
         &self,
         node: NodeId,
@@ -292,14 +295,14 @@ impl Segment {
         }
     }
 
-    /// The file that it is kept in.
+    /// The segment's current file.
     pub(super) const fn file(&self, id: SegmentId) -> File {
         self.edition.file(id)
     }
 
     /// Whether `group_bytes` (whole pages) with `blocks` more blocks leave room for footer and trailer.
     pub(super) fn has_room(&self, group_bytes: u64, blocks: usize) -> bool {
-        // A group could begin an epoch with every frame, though it never does.
+        // In theory every frame of a group could begin an epoch, though in practice that never happens.
         const EPOCH_STARTS_SPARE: usize = 16;
         let starts = self.epoch_starts.len() + EPOCH_STARTS_SPARE;
         let streams = self.streams.len() + blocks;
@@ -310,14 +313,14 @@ impl Segment {
     }
 }
 
-/// Whether an empty segment of `file_bytes` has room for a frame of `blocks` whose bodies are `bytes`
-/// together.
+/// Whether an empty segment of `file_bytes` has room for a frame of `blocks` blocks, whose bodies total
+/// `bytes`.
 pub(crate) fn fits_segment(file_bytes: u64, blocks: usize, bytes: u64) -> bool {
     let frame = head_bytes(blocks) as u64 + bytes;
     Segment::new(file_bytes, &Tip::default()).has_room(padded(frame), blocks)
 }
 
-/// A stream has nothing left in a segment.
+/// Records that one stream has lost its last live block in segment `id`.
 pub(super) fn release(segments: &mut BTreeMap<SegmentId, Segment>, id: SegmentId) {
     let segment = segments.get_mut(&id).expect("a block lies in a segment");
     assert!(segment.live_streams > 0, "{id} has no stream to release");
@@ -325,7 +328,7 @@ pub(super) fn release(segments: &mut BTreeMap<SegmentId, Segment>, id: SegmentId
 }
 
 impl Log {
-    /// Goes on in the next segment. `false` when there is none yet.
+    /// Makes the next segment the active one. Returns `false` if none is ready, or if `may_roll` forbids it.
     pub(super) fn roll(&mut self, cx: &mut Cx<'_>) -> bool {
         let ready = match self.files.next {
             Next::Ready(id) if self.may_roll(cx) => Some(id),
@@ -352,10 +355,10 @@ impl Log {
         true
     }
 
-    /// Seals the segments from `from` on that take no frame any more and hold nothing that may be dropped. In
-    /// order: a sealed one says that all before it is committed as well.
+    /// Seals the closed segments from `from` on whose versions are all committed. It seals them in order,
+    /// because opening takes a sealed segment as proof that all earlier ones are committed too.
     pub(super) fn seal_closed(&mut self, cx: &mut Cx<'_>, from: SegmentId) {
-        // A footer does not list what was dropped: whoever finds it must know that it was (I9).
+        // A footer omits dropped blocks, so the epoch start that dropped them must be persisted first (I9).
         if !self.meta.knows_starts() {
             return;
         }
@@ -370,12 +373,12 @@ impl Log {
         }
     }
 
-    /// The last version of the newest segment that no epoch has dropped: a segment without frames ends there.
+    /// The newest segment's last version that no epoch has dropped. A new, empty segment has the same `end`.
     pub(super) fn end_before(&self) -> Version {
         self.segments.values().next_back().map_or(Version::ZERO, |last| last.end)
     }
 
-    /// Lists what a segment holds, by what the index knows in memory.
+    /// Builds a segment's summaries and index pages from the in-memory index.
     pub(super) fn shelve(&mut self, id: SegmentId) {
         let segment = self.segments.get_mut(&id).expect("a segment that is sealed exists");
         assert!(segment.shelf.is_none(), "{id} is listed once");
@@ -391,7 +394,7 @@ impl Log {
         segment.shelf = Some(Shelf { contents, index_pages_at: 0, index_pages });
     }
 
-    /// Writes the footer and the leaves of a segment whose frames are all durable, and committed.
+    /// Writes the footer, indexes and trailer of a segment whose frames are all durable and committed.
     pub(super) fn seal(&mut self, cx: &mut Cx<'_>, id: SegmentId) {
         if self.segments[&id].shelf.is_none() {
             self.shelve(id);
@@ -403,7 +406,7 @@ impl Log {
         segment.seal = Seal::Sealing;
         let mut epoch_starts = core::mem::take(&mut segment.epoch_starts);
         if segment.edition.has_gaps() {
-            // It has no room for them.
+            // A compacted segment has no room for them.
             epoch_starts.clear();
         }
         let contents = segment.shelf.as_ref().expect("it was just listed").contents.clone();
@@ -443,11 +446,11 @@ impl Log {
         segment.shelf.as_mut().expect("it was listed").index_pages = None;
     }
 
-    /// Lets the places of blocks leave memory that are listed in a sealed segment and have left the tail.
+    /// Switches sealed segments to their index on disk, in order, once their blocks have left the tail.
     pub(super) fn file_sealed(&mut self, cx: &mut Cx<'_>) {
         while let Some((id, segment)) = self.segments.range(self.on_disk.0.plus(1)..).next() {
-            // Only filed segments are made smaller, and into a full log comes nothing that would push them
-            // out of the tail.
+            // Compaction needs a segment to be indexed on disk, and a full log gets no new blocks that would
+            // push the old ones out of the tail.
             if segment.seal == Seal::Sealed && self.files.state == LogState::Full {
                 self.tail.drop_through(segment.end);
             }
@@ -460,7 +463,7 @@ impl Log {
         }
     }
 
-    /// Takes the blocks of a segment out of the index in memory: its list has them.
+    /// Removes a segment's blocks from the in-memory index. Queries use its index pages from now on.
     pub(super) fn file(&mut self, id: SegmentId) {
         assert!(id > self.on_disk.0, "{id} is filed after {}", self.on_disk.0);
         let segment = self.segments.get_mut(&id).expect("a segment that is filed exists");
@@ -472,7 +475,7 @@ impl Log {
         self.on_disk = (id, self.on_disk.1.max(segment.end));
     }
 
-    /// Makes spares, and the next segment out of one.
+    /// Renames a spare to be the next segment, and creates a spare if there are too few.
     pub(super) fn prepare_segments(&mut self, cx: &mut Cx<'_>) {
         if self.is_stopping() && self.gathering.is_empty() {
             return;
@@ -536,12 +539,12 @@ impl Log {
         }
     }
 
-    /// Tries to make spares again.
+    /// Allows another attempt to create a spare.
     pub(crate) fn handle_spares_timer(&mut self, _cx: &mut Cx<'_>) {
         self.files.is_waiting = false;
     }
 
-    /// A spare has come; a full log opens again when all of them are there.
+    /// Handles a new spare. A full log opens again once it has all its spares.
     fn has_space(&mut self, cx: &mut Cx<'_>) {
         self.compactor.may_displace();
         let is_stocked = self.files.spares.len() as u64 >= spares_wanted(cx.knobs);
@@ -554,23 +557,24 @@ impl Log {
         }
     }
 
-    /// Lets segments go whose blocks are all trimmed or dropped.
+    /// Recycles the segments whose blocks are all trimmed or dropped.
     pub(super) fn recycle(&mut self, cx: &mut Cx<'_>) {
-        // I13: trims, and epoch starts that dropped blocks, are persisted before segments go. A block counts
-        // as trimmed only once its trim is. Newer trims, which may never pause, are not waited for.
+        // I13: a segment may go only after the trims and epoch starts that emptied it are persisted. Epoch
+        // starts are checked here. Trims need no check, because a block counts as trimmed only once its trim
+        // is persisted. Waiting for newer trims too could take forever, since they may never pause.
         if !self.may_recycle || !matches!(self.phase, Phase::Open) || !self.meta.knows_starts() {
             return;
         }
         self.may_recycle = false;
-        // The segment of the newest durable frame stays: the chain goes on from there after a restart. A
-        // flush in flight may have begun the one after it, and may be torn.
+        // Keep the segment of the newest durable frame, because the chain continues from it after a restart.
+        // A flush in flight may have started a later segment, but that flush may be torn.
         let durable = self.durable_sequence;
         let mut from_last = self.segments.iter().rev();
         let newest = from_last.find(|(_, segment)| segment.first_sequence <= durable);
         let Some((newest, _)) = newest else { return };
         let newest = *newest;
-        // An empty segment need not be sealed first. Sealing waits for a commit, and on a full disk the next
-        // commit may need the segment that an interrupted recovery has used.
+        // A segment without live blocks need not be sealed first. Sealing waits for a commit, and on a full
+        // disk that commit may need the segment that an interrupted recovery has used.
         let goes = |segment: &Segment| {
             (segment.live_streams == 0 || cx.has_bug(InjectedBug::RecycleLive))
                 && segment.readers == 0
@@ -594,7 +598,8 @@ impl Log {
                 return;
             }
         }
-        // Where the ones in front of a hole end, persisted before there is a hole: their footers may be lost.
+        // Before creating a gap, persist where the segment before it ends. Opening needs that end if the
+        // segment's footer is lost.
         let stays = |id: SegmentId| self.segments.contains_key(&id) && !gone.contains(&id);
         let ends = self.segments.range(..newest);
         let ends = ends.filter(|(id, _)| stays(**id) && !stays(id.plus(1)));
@@ -618,7 +623,7 @@ impl Log {
         }
     }
 
-    /// The frames that are missing before and between the segments that stay.
+    /// The ranges of frames that are missing before and between the segments that `stays` selects.
     pub(super) fn gaps(&self, stays: impl Fn(SegmentId) -> bool) -> Vec<Range<Sequence>> {
         let (mut gaps, mut next) = (Vec::new(), Sequence(1));
         for (_, segment) in self.segments.iter().filter(|(id, _)| stays(**id)) {
@@ -630,14 +635,14 @@ impl Log {
         gaps
     }
 
-    /// Segments on their way out.
+    /// The number of files that are being recycled or removed.
     pub(super) fn leaving_count(&self) -> usize {
         let is_leaving =
             |purpose: &&Purpose| matches!(purpose, Purpose::Recycle(_) | Purpose::Remove);
         self.ops.values().filter(is_leaving).count()
     }
 
-    /// A segment has gone, or is a spare: the next ones may follow when all of them have.
+    /// Handles a completed recycling or removal. The next batch may start when none is pending.
     pub(super) fn handle_left(&mut self) {
         if self.recycles_later && self.leaving_count() == 0 {
             self.recycles_later = false;
@@ -645,7 +650,7 @@ impl Log {
         }
     }
 
-    /// Makes a file that no frame is needed of a spare, or removes it when there are enough.
+    /// Turns an obsolete file into a spare. Removes it instead if there are enough, or if its size is wrong.
     pub(super) fn retire(&mut self, cx: &mut Cx<'_>, file: File, file_bytes: u64) {
         let kept = self.files.spares.len() + self.files.recycling.len();
         let is_wanted = (kept as u64) < cx.knobs.spare_segments + cx.knobs.spare_segments_max;
@@ -659,15 +664,15 @@ impl Log {
         }
     }
 
-    /// Removes a file that no frame is needed of.
+    /// Removes an obsolete file.
     pub(super) fn remove_segment(&mut self, cx: &mut Cx<'_>, file: File) {
         let op = DiskOp::Remove { file };
         self.request(cx, Lane::Background, Purpose::Remove, op);
-        // Its space may be what a spare was missing.
+        // The freed space may be enough for a spare.
         self.files.is_waiting = false;
     }
 
-    /// Removes spares that are more than were ever wanted.
+    /// Removes spares until at most `count_max` remain.
     pub(super) fn remove_spares_above(&mut self, cx: &mut Cx<'_>, count_max: u64) {
         while self.files.spares.len() as u64 > count_max {
             let number = self.files.spares.pop_last().expect("there is more than one");

@@ -1,6 +1,8 @@
-//! The tail: bodies of recent blocks, so that consumers that keep up are served without a read or a copy.
+//! Caches the bodies of recent blocks, so that consumers that keep up are served without a disk read or a
+//! copy.
 //!
-//! Bounded by bytes; the oldest versions go first. A version is either here whole or not at all.
+//! This *tail* is bounded in bytes, and evicts the oldest versions first. It holds all blocks of a version or
+//! none.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +44,7 @@ impl Tail {
         }
     }
 
-    /// A block's body, if it is still here.
+    /// A block's body, if it is still cached.
     #[must_use]
     pub(crate) fn body(&self, stream: StreamId, version: Version) -> Option<&Payload> {
         let frame = self.frames.get(&version)?;
@@ -50,7 +52,7 @@ impl Tail {
         Some(&frame.blocks[place].1)
     }
 
-    /// The first version that is here.
+    /// The oldest cached version.
     pub(crate) fn first(&self) -> Option<Version> {
         self.frames.first_key_value().map(|(version, _)| *version)
     }
@@ -75,7 +77,7 @@ impl Tail {
         self.bytes
     }
 
-    /// The bytes add up.
+    /// Asserts that the byte count is right.
     pub(crate) fn check(&self) {
         let bytes: u64 = self.frames.values().map(|frame| frame.bytes).sum();
         assert_eq!(bytes, self.bytes, "the tail counts its bytes");

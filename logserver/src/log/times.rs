@@ -14,11 +14,11 @@ use crate::format::segment::{SegmentError, trailer_offset};
 use crate::format::time_index::TimeIndex;
 use crate::format::zones::{ZoneRow, Zones};
 
-/// What is known of a segment's times.
+/// A segment's time index.
 #[derive(Clone, Debug)]
 pub(super) enum Times {
     Unknown,
-    /// Has every block of an unsealed segment.
+    /// Covers every block of an unsealed segment.
     Building(Zones),
     Sealed(TimeIndex),
 }
@@ -53,7 +53,7 @@ impl Log {
             });
             let runs = Vec::from_iter(runs);
             if let Some(after) = runs.iter().map(|(_, run)| run.0).min() {
-                // Until the next stream joins or leaves.
+                // The result ends where the set of matching streams next changes.
                 let changes =
                     runs.iter().map(|(_, run)| if run.0 == after { run.1 } else { run.0 });
                 let through = changes.fold(segment.end, Version::min);
@@ -69,7 +69,7 @@ impl Log {
         Candidates { streams: Vec::new(), after, through: Version::MAX }
     }
 
-    /// Loads the stored indexes of the segments after this one.
+    /// Loads, one by one, the stored time indexes of the segments after `after`.
     pub(crate) fn load_times(&mut self, cx: &mut Cx<'_>, after: SegmentId) {
         let next = self.segments.range(after.plus(1)..).find(|(id, segment)| {
             matches!(segment.times, Times::Unknown) && self.times_extent(**id).1 > 0
@@ -130,7 +130,7 @@ impl Times {
         zones
     }
 
-    /// The room for the index after `blocks` more blocks.
+    /// The most bytes that the index needs on disk after `blocks` more blocks.
     pub(super) const fn bytes_max(&self, blocks: usize) -> u64 {
         match self {
             Self::Building(zones) => TimeIndex::bytes_max(zones.rows_max(blocks)),

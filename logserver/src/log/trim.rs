@@ -1,13 +1,15 @@
-//! What a persisted trim lets go (I13).
+//! Applies a persisted trim to the index and the segments (I13).
 
 use common::{Offset, StreamId, Version};
 
 use super::{Log, segments};
 
 impl Log {
-    /// Forgets the blocks of `stream` at or below `through`, which is persisted, so that `first_offset` is
-    /// the first one left: whether the trim moved. Where another replica has trimmed more than there is
-    /// here, the stream goes on behind that. Segments go when nothing else is needed of them.
+    /// Removes the blocks of `stream` at or below `through`, so that it starts at `first_offset`. The trim
+    /// must be persisted already. Returns whether the stream's trim advanced.
+    ///
+    /// If another replica has trimmed more than this one holds, the stream continues at `first_offset`.
+    /// Segments without live blocks are recycled later.
     pub(crate) fn trim(
         &mut self,
         stream: StreamId,
@@ -20,7 +22,7 @@ impl Log {
         }
         let old_first =
             self.index.stream(stream).map_or(Offset::ZERO, |entry| entry.first_offset());
-        // Of the last one a part may stay.
+        // The last of these summaries may be trimmed only in part.
         let summaries = self.summaries_after(stream, before);
         let summaries: Vec<_> = summaries
             .take_while(|(_, _, summary)| summary.base_offset < first_offset)
@@ -46,7 +48,7 @@ impl Log {
         self.segments.len()
     }
 
-    /// How many spares are ready.
+    /// How many spares are ready, including the next segment.
     pub(crate) fn spare_count(&self) -> usize {
         self.files.spare_count() + usize::from(self.files.next_is_ready())
     }

@@ -1,12 +1,13 @@
-//! Walks: the frames of a sealed segment are read again, one piece after the other.
+//! Reads all frames of a sealed segment in order, for an index rebuild or a compaction. This is called a
+//! *walk*.
 //!
 //! ```text
 //! begin_walk -> read -> frames -> read -> .. -> the last frame, or damage -> end of the walk
-//!                         `-> `refile`: their heads make damaged leaves anew
-//!                         `-> `condense`: what is live of them makes a smaller segment
+//!                         `-> `reindex`: rebuilds the index pages from the frame heads
+//!                         `-> `compact`: copies the live blocks into a smaller segment
 //! ```
 //!
-//! One read is in flight at a time. A segment stays until its walk is over.
+//! A walk has one read in flight at a time. The segment is kept until the walk ends.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use super::reindex::Reindex;
 use super::{Log, Purpose};
 use crate::format::scan::{ScanStart, ScannedFrame, Scanner};
 
-/// A walk under way.
+/// Identifies a walk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct WalkId(u64);
 
@@ -38,7 +39,7 @@ struct Walk {
     goal: Goal,
 }
 
-/// What the frames are for.
+/// The consumer of a walk's frames.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
     Reindex(Reindex),
@@ -46,7 +47,7 @@ pub(super) enum Goal {
 }
 
 impl Walks {
-    /// What is being made of a segment's frames.
+    /// The goals of the running walks over `segment`.
     pub(super) fn goals(&mut self, segment: SegmentId) -> impl Iterator<Item = &mut Goal> {
         let walks = self.running.values_mut().filter(move |walk| walk.segment == segment);
         walks.map(|walk| &mut walk.goal)
@@ -103,7 +104,7 @@ impl Log {
         bytes: u64,
         result: Result<Bytes, DiskError>,
     ) {
-        // One bad sector must hide no more than its page; it is found by halves.
+        // Halve a failed read down to one page, so that a bad sector costs only that page.
         if result.is_err() && bytes > PAGE_BYTES {
             return self.walk_on(cx, id, (bytes / 2).next_multiple_of(PAGE_BYTES));
         }

@@ -1,4 +1,4 @@
-//! Keeps the file `witness` close to the durable end, off the commit path.
+//! Records the log's durable end in the file `witness`, off the commit path.
 //!
 //! Damage to the last frames of a log looks like a torn write. The witness tells the two apart for every
 //! frame that is older than [`INTERVAL`] plus the wait in the background lane.
@@ -11,13 +11,13 @@ use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Version, WallTime};
 use super::{Log, Phase, Purpose, WITNESS};
 use crate::format::witness::Witness;
 
-/// From a change to the write that records it.
+/// The delay between a change and the write that records it.
 const INTERVAL: Duration = Duration::from_millis(400);
 
 /// The state of the file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WitnessFile {
-    /// The newest record given to the disk.
+    /// The newest record submitted to the disk.
     pub(super) written: Witness,
     /// The page that holds it. The next write goes to the other, so that a torn write leaves this one.
     pub(super) page: u64,
@@ -45,7 +45,7 @@ impl Log {
         self.request(cx, Lane::Background, Purpose::Witness, op);
     }
 
-    /// Everything that was given to the disk is durable.
+    /// Moves the in-memory witness to the newest submitted frame, which must be durable.
     pub(super) const fn witness_tip(&mut self) {
         let witness = &mut self.meta.manifest.witness;
         witness.sequence = self.tip.sequence;
@@ -54,13 +54,13 @@ impl Log {
         witness.known_committed = self.known_committed;
     }
 
-    /// What the witness knows to be committed, unless it has frames of `epoch` or a later one.
+    /// The witness's known committed version, or zero if its last frame is of `epoch` or a later one.
     pub(crate) fn committed_before(&self, epoch: Epoch) -> Version {
         let witness = &self.meta.manifest.witness;
         if witness.epoch < epoch { witness.known_committed } else { Version::ZERO }
     }
 
-    /// The register lists this log in `generation`.
+    /// Records that the register lists this log in `generation`.
     pub(crate) fn note_member_of(&mut self, generation: Epoch) {
         let witness = &mut self.meta.manifest.witness;
         witness.member_of = witness.member_of.max(generation);
@@ -74,7 +74,7 @@ impl Log {
         self.meta.manifest.witness.served_at = now;
     }
 
-    /// Wall-clock time since this log last served an epoch, of which `generation` is the newest.
+    /// The wall-clock time since this log last served. Frames of epochs after `generation` do not count.
     pub(crate) fn downtime_us(&self, now: WallTime, generation: Epoch) -> u64 {
         // The last frame may be newer than the witness.
         let last_commit = if self.tip.epoch <= generation { self.tip.commit_time.0 } else { 0 };
@@ -87,8 +87,8 @@ impl Log {
     /// Whether this log, a member of `generation`, proves that a later one was published.
     pub(crate) fn knows_generation_after(&self, generation: Epoch) -> bool {
         let (epoch, start) = self.latest_start();
-        // The witness may not have the latest epoch yet. An unpublished one commits nothing, and has blocks
-        // only from copying, which ends below its first version.
+        // The witness may not name the latest epoch yet, so also look for commits in it. An unpublished epoch
+        // commits nothing. Its only blocks are copied ones, which lie below its first version.
         let has_commits = || {
             let first = start.plus(FENCE_JUMP_VERSIONS);
             let mut streams = self.index.streams();

@@ -8,10 +8,11 @@ use common::catalog::{Catalog, Entry, StreamDefinition};
 use common::record::{Record, Section, decode_records, sections};
 use common::retention::Change;
 
-/// Ids reserved for lost definitions of streams that left no other trace.
+/// The most ids that are reserved for lost definitions of streams that left no other trace.
 const RESERVED_MAX: u64 = 1 << 20;
 
-/// Applies a catalog block, or nothing of it if a record is invalid or contradicts an earlier one.
+/// Applies a catalog block and returns `true`. Applies none of it if a record is invalid or contradicts an
+/// earlier one.
 pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
     let Some(records) = records(body) else { return false };
     let fits = |entry: Entry| {
@@ -30,7 +31,7 @@ pub(super) fn retained_streams(body: &Bytes) -> Vec<StreamId> {
     records.iter().flat_map(Change::from_record).map(|change| change.stream).collect()
 }
 
-/// Defines the `seen` streams that lack a name, and at least `lost_count` streams in all.
+/// Defines the `seen` streams that lack a name, and at least `lost_count` streams in all. Returns their ids.
 pub(super) fn define_missing(
     catalog: &mut Catalog,
     seen: impl Iterator<Item = StreamId>,

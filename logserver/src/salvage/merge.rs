@@ -1,4 +1,4 @@
-//! Merges the blocks of several replicas by version, preferring an intact copy of each.
+//! Merges the blocks of several replicas by version, taking each block from a replica that has it intact.
 
 use std::collections::BTreeMap;
 use std::{io, slice};

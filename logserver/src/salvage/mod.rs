@@ -1,10 +1,12 @@
-//! Offline salvage: reads what is intact in damaged logs and writes new logs from it.
+//! Salvages damaged logs offline: reads their intact data, and writes new logs from it.
 //!
 //! ```text
 //! Survey::read    one directory: epochs, versions, trims, unreadable ranges
 //! Salvage::plan   all replicas, merged by version: holes, trims, the catalog
 //! Salvage::write  the same merge again, into a new directory for each log server
 //! ```
+//!
+//! A *hole* is a range of a stream's records that no replica has intact.
 //!
 //! Source directories are only read. Memory holds one segment per log and a few numbers per stream. All new
 //! logs come from one plan, so their offsets agree. [`RestoredLog`] writes a log from a backup instead.

@@ -1,4 +1,4 @@
-//! Decides what each stream keeps, and writes it.
+//! Decides which records of each stream a salvage keeps, and writes them to new logs.
 //!
 //! | stream | after a hole |
 //! |---|---|
@@ -26,7 +26,7 @@ const UNKNOWN_HISTORY_VERSIONS: u64 = 1 << 48;
 /// No log reaches this version; it leaves room for every addition here.
 const VERSION_MAX: Version = Version(1 << 62);
 
-/// What can be saved from the replicas of a log.
+/// The plan of a salvage: the records that can be saved from the replicas of a log.
 #[derive(Debug)]
 pub struct Salvage<'a> {
     logs: Vec<&'a Survey>,
@@ -37,7 +37,7 @@ pub struct Salvage<'a> {
     rejected: BTreeSet<Version>,
 }
 
-/// What a stream is known to lose.
+/// The known losses of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct StreamLoss {
@@ -47,7 +47,7 @@ pub struct StreamLoss {
     pub name: Option<String>,
     /// Whether the original name is lost.
     pub is_renamed: bool,
-    /// Records without an intact copy.
+    /// Records that no replica has intact.
     pub lost: Vec<Range<Offset>>,
     /// Intact records before a hole, which remain only in the old directories.
     pub left_behind: Vec<Range<Offset>>,
@@ -181,7 +181,8 @@ impl<'a> Salvage<'a> {
         };
         self.copy(&mut append)?;
 
-        // The next recovery skips versions for the time since `served_at`, which covers a lost tail.
+        // The next recovery skips versions for the time since `served_at`. New versions then lie above those
+        // of any lost tail.
         let time = logs().map(|log| log.commit_time).max().unwrap_or_default();
         let served_at = logs().map(|log| log.served_at).max().filter(|at| *at != WallTime(0));
         let served_at = served_at.unwrap_or(time);
@@ -231,7 +232,7 @@ impl<'a> Salvage<'a> {
         (stream.last_version, stream.kept.end) = (version, block.end_offset());
     }
 
-    /// Passes on the blocks that are kept.
+    /// Merges the logs again, and passes the kept blocks of each version to `append`.
     fn copy(
         &self,
         mut append: impl FnMut(Version, WallTime, Vec<Block>) -> io::Result<()>,
@@ -268,7 +269,8 @@ impl<'a> Salvage<'a> {
 }
 
 impl Stream {
-    /// The records up to `next`, of versions up to `through`, are lost.
+    /// Marks the records before offset `next`, in versions through `through`, as lost. A user stream is also
+    /// trimmed through them.
     fn lose(&mut self, id: StreamId, through: Version, next: Offset) {
         if self.kept.end < next {
             let adjacent = self.lost.pop_if(|last| last.end == self.kept.end);

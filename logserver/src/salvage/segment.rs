@@ -1,4 +1,4 @@
-//! Finds the frames and blocks of one segment file, also after damage.
+//! Finds the frames and blocks of one segment file, even if it is damaged.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
@@ -15,7 +15,7 @@ use crate::format::frame::{FrameError, FrameHeader, head_bytes, parse_head, pars
 use crate::format::segment::{Footer, SegmentHeader, Trailer};
 
 const PAGE: usize = PAGE_BYTES as usize;
-/// Bytes read of one file, in case its length is corrupt.
+/// The most bytes that are read of one file, in case its length is corrupt.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 
 /// The file that holds a segment.
@@ -25,11 +25,12 @@ pub(super) struct SegmentFile {
     id: SegmentId,
     pub(super) header: Option<SegmentHeader>,
     pub(super) is_compacted: bool,
-    /// Where a later segment starts. Frames from here on were truncated as a torn tail.
+    /// The first frame of the next segment with an intact header. Frames from there on are a truncated torn
+    /// tail.
     end: Sequence,
 }
 
-/// What can be read of a segment.
+/// The readable parts of a segment.
 #[derive(Default)]
 pub(super) struct Segment {
     pub(super) bytes: Bytes,
@@ -99,7 +100,8 @@ impl SegmentFile {
 }
 
 impl Segment {
-    /// The blocks of the frames, then those of the index, which no later epoch can have dropped.
+    /// The blocks of the frames, each with its epoch, then those of the index. The latter get `Epoch::MAX`,
+    /// because indexed blocks are committed and no later epoch can have dropped them.
     pub(super) fn blocks(&self) -> impl Iterator<Item = (Epoch, &PageEntry)> {
         let framed = self.frames.iter().flat_map(|(header, blocks)| {
             blocks.iter().flatten().map(|block| (header.epoch, block))

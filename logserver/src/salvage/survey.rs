@@ -1,4 +1,5 @@
-//! Reads a whole log directory and collects what it proves, whether or not it opens.
+//! Reads a whole log directory, even one that does not open, and collects its epochs, versions, trims and
+//! damage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,7 @@ use crate::open_read_only;
 /// The state of one log directory.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    /// Whose log it is.
+    /// The node that owns the log.
     pub node: NodeId,
     /// Why a log server would not open it.
     pub halt: Option<Halt>,
@@ -32,7 +33,7 @@ pub struct Survey {
     pub last: Version,
     /// The highest version that the segments show to be committed.
     pub known_committed: Version,
-    /// The same according to the witness, which outlives lost segments.
+    /// The highest committed version according to the witness, which survives the loss of segments.
     pub witness_committed: Version,
     /// The epoch of the last frame that the witness records.
     pub witness_epoch: Epoch,
@@ -53,7 +54,7 @@ pub struct Survey {
     pub(super) segment_bytes: u64,
     pub(super) files: Vec<SegmentFile>,
     pub(super) trims: Vec<StreamTrim>,
-    /// Streams that have moved to other logs: what is left of them here does not count.
+    /// Streams that have moved to other logs. Their remaining blocks in this log are ignored.
     pub released: Vec<StreamId>,
     /// The last version and end offset of each stream according to the footers.
     pub(super) sealed_ends: BTreeMap<StreamId, (Version, Offset)>,
@@ -66,7 +67,7 @@ struct Walk {
     sequence: Sequence,
     version: Version,
     first_versions: BTreeMap<Epoch, Version>,
-    /// The last epoch whose recovery transaction was passed.
+    /// The last epoch whose recovery transaction has been read.
     proven: Epoch,
     /// The epoch of each frame that is corrupt or follows a gap, and the last version before the damage.
     breaks: Vec<(Epoch, Version)>,
@@ -118,7 +119,7 @@ impl Survey {
         self.starts.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Whether a later epoch dropped what `epoch` wrote at `version`.
+    /// Whether a later epoch dropped the frame that `epoch` wrote at `version`.
     pub(super) fn is_dropped(&self, epoch: Epoch, version: Version) -> bool {
         self.starts.range(epoch..).any(|(later, start)| *later > epoch && *start < version)
     }
@@ -170,7 +171,8 @@ impl Survey {
             self.commit_time = self.commit_time.max(header.commit_time);
             self.known_committed = self.known_committed.max(header.known_committed);
             self.starts.entry(epoch).or_insert(previous);
-            // Copies are never empty and precede the recovery transaction, which is. Clients write the rest.
+            // An epoch's frames are copied ones, which are never empty, then the empty recovery transaction.
+            // Blocks after that come from clients, so they prove that the epoch was published.
             if header.block_count == 0 {
                 walk.proven = epoch;
             } else if walk.proven == epoch {
@@ -209,7 +211,8 @@ impl Survey {
         }
     }
 
-    /// Frame `next` follows version `previous`.
+    /// Advances the pass to frame `next`, which follows version `previous`. Records any gap before it as
+    /// unreadable, unless it was recycled.
     fn skip_to(&mut self, walk: &mut Walk, next: Sequence, epoch: Epoch, previous: Version) {
         let gap = Sequence(walk.sequence.0.saturating_add(1))..next;
         if !gap.is_empty() && !walk.manifest.is_recycled(gap) && walk.version < previous {
@@ -240,7 +243,7 @@ impl Survey {
         }
         let latest = self.epoch();
         for (epoch, start) in &self.starts {
-            // A later epoch drops all frames of an unpublished one.
+            // A later epoch drops all frames of an unpublished one, so a surviving frame proves publication.
             let is_published = if *epoch < latest {
                 walk.first_versions.get(epoch).is_some_and(|first| !self.is_dropped(*epoch, *first))
             } else {

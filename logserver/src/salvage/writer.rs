@@ -33,13 +33,13 @@ pub(super) struct Writer<'a> {
     target: &'a Target,
     epoch: Epoch,
     segment_bytes: u64,
-    /// Of the current segment, as are the next four.
+    /// This field and the next four describe the current segment.
     header: SegmentHeader,
     frames: Vec<u8>,
     entries: Vec<PageEntry>,
     zones: Zones,
     commit_time: WallTime,
-    /// Of the last frame, as are the next two.
+    /// This field and the next two describe the last frame.
     sequence: Sequence,
     hash: u32,
     version: Version,
@@ -134,7 +134,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Leaves the log as after a clean shutdown.
+    /// Seals the last segment, and writes the meta and the witness as a clean shutdown would.
     pub(super) fn finish(mut self, trims: Vec<StreamTrim>, served_at: WallTime) -> io::Result<()> {
         self.seal()?;
         let witness = Witness { served_at, ..self.witness() };

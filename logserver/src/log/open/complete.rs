@@ -1,4 +1,4 @@
-//! Whether the files of a log belong together and none is missing.
+//! Checks that the files of a log belong together, and that none is missing.
 //!
 //! Checksums cannot show that a file was deleted, or replaced by an older copy. So each kind of file is
 //! checked against the others:
@@ -21,7 +21,7 @@ use crate::format::Flaw;
 use crate::format::witness::Witness;
 
 impl Log {
-    /// Takes one page of the file `witness`.
+    /// Decodes one page of the file `witness`, and keeps the newer record.
     pub(super) fn take_witness(&mut self, page: u64, bytes: &[u8]) -> Judged<()> {
         match Witness::decode(bytes) {
             Ok(witness) if witness.node != self.node => {
@@ -38,14 +38,15 @@ impl Log {
         }
     }
 
-    /// Runs when the edges of all segments are known, so that an unknown format is reported first.
+    /// Checks that the meta is intact and not outdated. Runs after all headers and trailers are read, so that
+    /// an unknown format is reported first.
     pub(super) fn judge_meta(&mut self) -> Judged<()> {
         let opening = self.opening();
         let in_file = opening.witness.map(|(witness, _)| witness).unwrap_or_default();
         opening.meta_generation_min = opening.meta_generation_min.max(in_file.meta_generation);
         let (needed, flaw) = (opening.meta_generation_min, opening.meta_flaw.take());
         let witness = &mut self.meta.manifest.witness;
-        // The log must reach both: after a rebuild, the later witness may have the lower end.
+        // The log must reach both witnesses. After a rebuild, the later one may have the lower end.
         *witness = Witness {
             sequence: witness.sequence.max(in_file.sequence),
             epoch: witness.epoch.max(in_file.epoch),
@@ -68,7 +69,7 @@ impl Log {
         Ok(())
     }
 
-    /// Segment `id` follows the frames in `gap`, which no file holds.
+    /// Checks that the frames in `gap`, which are missing before segment `id`, were recycled.
     pub(super) fn judge_gap(&mut self, id: SegmentId, gap: Range<Sequence>) -> Judged<()> {
         let is_recycled = if self.opening().has_manifest {
             self.meta.manifest.is_recycled(gap.clone())
@@ -86,7 +87,7 @@ impl Log {
         ))
     }
 
-    /// All segments are read.
+    /// Checks, after all segments are read, that the log has not lost its end.
     pub(super) fn judge_end(&mut self) -> Judged<()> {
         let (witness, tip) = (self.meta.witness(), self.tip);
         if tip.sequence < witness.sequence || tip.epoch < witness.epoch {
@@ -116,7 +117,8 @@ impl Log {
         Ok(())
     }
 
-    /// Makes the newest page durable before the other is overwritten. A new file claims nothing yet.
+    /// Makes the newest witness page durable, before the other one is overwritten. Without an intact page,
+    /// writes an empty witness.
     pub(super) fn sync_witness(&mut self, cx: &mut Cx<'_>) {
         let found = self.opening().witness;
         let (witness, page) =

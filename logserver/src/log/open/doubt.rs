@@ -1,25 +1,29 @@
-//! What was read may not be durable: it is written again before anything is promised on it.
+//! Rewrites the data that opening has read but that may not be durable, before the log relies on it.
 //!
-//! A process may die between its write and its barrier, and it may die after a barrier that *failed*, before
-//! it hears so. A disk then reads back what it will lose, and no barrier of ours brings that back: after a
-//! failed one only a new write counts. So a barrier alone proves nothing here. What a later fact vouches for,
-//! one that was only written after a barrier had succeeded, needs no more:
+//! A process may die between a write and its barrier. It may also die after a barrier *failed*, before it
+//! learns of the failure. In both cases reads can return data that a power loss would destroy. After a failed
+//! barrier, another barrier does not save that data; only a new write does. So data is *in doubt*, and is
+//! written again, unless later data proves that it is durable, by having been written only after a successful
+//! barrier:
 //!
 //! ```text
-//! frames of a segment that another one follows      the first group of that one
-//! frames of the last segment,
-//!        known committed                            this server announced them durable (I7)
-//!        sealed                                     the footer; if only a cache has it, they are read again
-//!        anything else                              nobody: written again, then a barrier, then the footer
-//! the footer of a segment that another one follows  nobody; without it the frames are read again
-//! the newest meta slot                              nobody: written again, before the other is overwritten
-//! what else the meta slots held                     was vouched for when the newest was written
+//! data                             proof that it is durable
+//! frames of an earlier segment     the first flush of the next segment
+//! frames of the last segment
+//!     known committed              this server announced them as durable (I7)
+//!     sealed                       the footer; if a power loss destroys it, the frames are scanned again
+//!     all others                   none: rewrite them, then a barrier, and only then the footer
+//! footer of an earlier segment     none needed: without it, the frames are scanned again
+//! the newest meta slot             none: rewrite it before the other slot is overwritten
+//! the older meta slot              the newest slot, which was written after it was durable
 //! ```
 //!
-//! A trailer says that the frames before it are durable: the next opening reads none of them. Footer and
-//! frames under one barrier would not do, since of what a failed barrier loses the trailer may be what is
-//! left. The same bytes at the same place can't harm what was durable, whenever the power goes: a device
-//! writes a sector whole or not at all (an NVMe device promises at least one block).
+//! The frames need their own barrier before the footer. A trailer asserts that the frames before it are
+//! durable, so the next opening reads none of them. If both shared one barrier and it failed, the trailer
+//! might survive without the frames.
+//!
+//! A power loss during the rewrite cannot harm durable data. The same bytes go to the same offsets, and a
+//! device writes a sector completely or not at all (NVMe promises that for at least one block).
 
 use std::collections::VecDeque;
 
@@ -31,15 +35,15 @@ use super::{Log, OpenOp};
 use crate::format::segment::SEGMENT_HEADER_BYTES;
 use crate::log::segments::Seal;
 
-/// The frames of the segment that was read last, in order, that nothing vouches for yet. Bounded by the
-/// segment's size: a frame takes at least its header.
+/// The version and file offset of each frame in doubt in the segment that was read last, in order. The
+/// segment's size bounds their number, because each frame takes at least a header.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InDoubt {
     frames: VecDeque<(Version, u64)>,
 }
 
 impl InDoubt {
-    /// Another segment begins, or this one has a footer.
+    /// Clears all doubt, because a later segment has begun, or this one is sealed or compacted.
     pub(super) fn clear(&mut self) {
         self.frames.clear();
     }
@@ -50,12 +54,12 @@ impl InDoubt {
         self.frames.push_back((version, offset));
     }
 
-    /// Everything through `version` is known committed.
+    /// Removes the frames through `known_committed`, which are proven durable.
     pub(super) fn vouch(&mut self, known_committed: Version) {
         while self.frames.pop_front_if(|(version, _)| *version <= known_committed).is_some() {}
     }
 
-    /// The page that the first frame in doubt begins on.
+    /// The file offset of the page in which the first frame in doubt begins.
     fn begin(&self) -> Option<u64> {
         self.frames.front().map(|(_, offset)| offset - offset % PAGE_BYTES)
     }
@@ -73,7 +77,7 @@ impl Log {
             let is_unsealed = segment.seal == Seal::Unsealed;
             let header = segment.header(self.node, id).encode();
             match self.opening().in_doubt.begin().filter(|_| is_unsealed) {
-                // A segment's header came with its first group.
+                // The header was written with the segment's first flush, so it is in doubt too.
                 Some(begin) if begin <= SEGMENT_HEADER_BYTES => {
                     let op = OpenOp::WriteAgain { id, next: begin, end };
                     self.write_again(cx, self.segments[&id].file(id), 0, header, op);
@@ -91,7 +95,7 @@ impl Log {
         self.read_page(cx, OpenOp::ReadAgain { id, offset, end }, id, offset, bytes);
     }
 
-    /// Takes a piece of what is in doubt.
+    /// Writes back a piece of the frames in doubt that has just been read.
     pub(super) fn take_again(
         &mut self,
         cx: &mut Cx<'_>,
@@ -112,7 +116,7 @@ impl Log {
         );
     }
 
-    /// A piece is written: the next one, or the barrier.
+    /// After a piece is written, reads the next one, or issues the barrier if none is left.
     pub(super) fn after_again(&mut self, cx: &mut Cx<'_>, id: SegmentId, next: u64, end: u64) {
         if next < end { self.read_again(cx, id, next, end) } else { self.barrier(cx, id) }
     }

@@ -1,16 +1,20 @@
-//! Opening: everything that the directory holds, read back and judged.
+//! Opens the log: reads the directory, checks it, and makes everything that it found durable.
+//!
+//! The *edges* of a segment are its header and trailer pages. Data is *in doubt* if it reads back, but may
+//! not be durable (see `doubt`).
 //!
 //! ```text
 //! List -> meta slots -> edges and footers, several at once -> each segment in order: footer, or scan
-//!      -> what is in doubt, again -> barriers -> footers and meta, durable -> open
+//!      -> rewrite the data in doubt -> barriers -> footers and meta, durable -> open
 //! ```
 //!
-//! - A segment goes on from the one before: by sequence and hash, unless segments between were recycled.
-//! - A torn tail is cut where the next segment, or nothing, goes on; the log always continues in a new
-//!   segment, so that what was cut can't become valid again.
-//! - Any other damage, and anything missing (see `complete`), leaves the log closed: it is rebuilt from other
-//!   replicas, or the node halts with `corrupt_log`. Nothing is written before every check has passed.
-//! - Blocks that a later epoch dropped, by its start in the meta, are passed over.
+//! - Each segment must continue the previous one in sequence and hash, unless segments between them were
+//!   recycled.
+//! - A torn tail is truncated if the next segment continues from that point, or if there is none. The log
+//!   always continues in a new segment, so that truncated frames cannot become valid again.
+//! - Any other damage, or any missing data (see `complete`), leaves the log closed. It is then rebuilt from
+//!   other replicas, or the node halts with `corrupt_log`. Nothing is written before every check has passed.
+//! - Blocks are skipped if the start of a later epoch, as recorded in the meta, dropped them.
 
 mod complete;
 mod doubt;
@@ -53,13 +57,13 @@ pub(super) enum OpenOp {
         offset: u64,
         bytes: u64,
     },
-    /// What is in doubt of a segment, through `end`.
+    /// Reads one piece of the frames in doubt, which end at file offset `end`.
     ReadAgain {
         id: SegmentId,
         offset: u64,
         end: u64,
     },
-    /// The same, written through `next`.
+    /// Writes that piece back. The next piece starts at `next`.
     WriteAgain {
         id: SegmentId,
         next: u64,
@@ -68,11 +72,11 @@ pub(super) enum OpenOp {
     Barrier,
 }
 
-/// How far opening has come.
+/// The progress of opening.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Opening {
     in_flight: usize,
-    /// With their lengths.
+    /// The directory's files and their lengths.
     files: BTreeMap<File, u64>,
     meta_slots: [Bytes; 2],
     /// Why neither slot can be used.
@@ -83,38 +87,38 @@ pub(super) struct Opening {
     meta_generation_min: u64,
     /// The newest record in the file `witness`, and its page.
     witness: Option<(Witness, u64)>,
-    /// What a rebuild would keep.
+    /// The part of the log that a rebuild would keep.
     prefix: Option<Prefix>,
     /// A segment that was found unreadable while the log was open.
     unreadable: Option<SegmentId>,
-    /// Segments whose edges are to be read.
+    /// The segments whose edges have yet to be read.
     edges: VecDeque<SegmentId>,
     found: BTreeMap<SegmentId, Found>,
-    /// Files that condensed ones have taken the place of.
+    /// Files that a compacted file has replaced.
     superseded: Vec<File>,
-    /// The segment that is being read: those below are done.
+    /// The segment that is being read. All earlier ones are done.
     current: Option<SegmentId>,
     scan: Option<Scan>,
     torn_frames: u64,
-    /// Files that are no part of the log and yet hold something under their own id.
+    /// Segment files that are not part of the log, but hold a header or a torn frame with their own id.
     used: BTreeSet<SegmentId>,
     in_doubt: InDoubt,
-    /// A torn end that the next segment must agree with.
+    /// A torn tail, which the start of the next segment must confirm.
     torn: Option<(SegmentId, String)>,
     /// The meta generation that must be durable before the log is open.
     ticket: Option<u64>,
 }
 
-/// What the edges of a segment's file say.
+/// A segment file, with its edges and footer as far as they are read.
 #[derive(Clone, Debug, Default)]
 struct Found {
     file_bytes: u64,
     edition: Edition,
     header: Option<SegmentHeader>,
-    /// Of a condensed segment: the last frame in its file.
+    /// For a compacted segment, the last frame in its file.
     last_frame: Option<Sequence>,
     trailer: Option<Trailer>,
-    /// What the trailer points to, if it could be read.
+    /// The footer that the trailer points to, if it could be read.
     footer: Option<Bytes>,
 }
 
@@ -129,7 +133,7 @@ struct Scan {
     scanner: Scanner,
     next_offset: u64,
     fed: u64,
-    /// Chunks that came early; `None`: unreadable.
+    /// Chunks that were read out of order, by file offset. `None` marks an unreadable one.
     early: BTreeMap<u64, (u64, Option<Bytes>)>,
 }
 
@@ -231,7 +235,7 @@ impl Log {
                 Err(Damage { reason: "fsync_failed", detail: format!("{op:?}: {error}") })
             }
             (OpenOp::ReadMeta(slot), result) => {
-                // One that can't be read is damaged like any other, and not blank.
+                // An unreadable slot must count as damaged, not as never written.
                 let found = result.map_or(Bytes::from_static(b"unreadable"), data);
                 self.opening().meta_slots[usize::from(slot)] = found;
                 self.after_meta_files(cx)
@@ -284,8 +288,8 @@ impl Log {
         self.after_meta_files(cx)
     }
 
-    /// Condensed ones come behind the others: what one takes the place of does not count any more. Of two,
-    /// each has all that is live.
+    /// Records a segment file. Compacted files are listed after the originals, and supersede them. If both
+    /// compacted files exist, either will do, because each has all live blocks.
     fn find_segment(&mut self, id: SegmentId, edition: Edition, file_bytes: u64) {
         self.files.found_id(id);
         let found = Found { file_bytes, edition, ..Found::default() };
@@ -346,7 +350,7 @@ impl Log {
             let found = self.tip.sequence;
             return corrupt(format!("the log was closed in order at {last} and ends at {found}"));
         }
-        // An epoch that recruited this server and left no frame.
+        // The latest epoch recruited this server but left no frame, so the log ends where that epoch began.
         let latest = self.meta.epochs().last().copied();
         if let Some(start) = latest.filter(|start| start.epoch > self.tip.epoch) {
             self.last = start.previous_version;
@@ -375,8 +379,8 @@ impl Log {
         }
     }
 
-    /// Writes the footers that are missing of what is known to be committed, and the next meta generation,
-    /// which also says that the log may change.
+    /// Seals the committed segments that lack a footer, and writes the next meta generation. That write also
+    /// clears the mark of a clean shutdown, because the log may change from now on.
     fn after_barriers(&mut self, cx: &mut Cx<'_>) {
         if self.opening().in_flight > 0 {
             return;
@@ -388,7 +392,7 @@ impl Log {
         self.write_meta(cx);
     }
 
-    /// Opens once everything that was found is durable.
+    /// Finishes opening once the meta and all new footers are durable.
     pub(super) fn after_sync(&mut self, cx: &mut Cx<'_>) {
         let Phase::Opening(opening) = &self.phase else { return };
         let is_persisted = opening.ticket.is_some_and(|ticket| self.meta.persisted() >= ticket);
@@ -406,8 +410,8 @@ impl Log {
             if self.segments.contains_key(id) {
                 continue;
             }
-            // The id will be given out again when no higher one is left. What the file holds under it would
-            // then count, if the file became that very segment.
+            // A used file must not become a spare. Its id is assigned again if no higher one remains, and if
+            // the spare then got that id, its stale contents would look valid.
             if opening.used.contains(id) {
                 self.remove_segment(cx, found.file(*id));
             } else {
@@ -423,7 +427,7 @@ impl Log {
             self.remove_segment(cx, *file);
         }
         self.remove_spares_above(cx, cx.knobs.spare_segments + cx.knobs.spare_segments_max);
-        // A crash may have come between a release and its note.
+        // Repeat the notes of released streams: a crash may have come between a release and its note.
         for trim in self.meta.trims().filter(|trim| trim.through == RELEASED) {
             let (stream, first_offset) = (trim.stream, trim.first_offset);
             cx.note(Note::Trimmed { stream, through: RELEASED, first_offset });

@@ -13,7 +13,7 @@ use common::{
 
 use super::Log;
 
-/// What a log server would find in a directory.
+/// The state that a log server would find in a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LogSummary {

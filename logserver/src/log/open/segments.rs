@@ -1,9 +1,9 @@
-//! Segments, read one after the other: by their footer, or frame by frame.
+//! Restores the segments in order while the log opens: each from its footer, or else by scanning its frames.
 //!
 //! ```text
-//! edges: first and last page of every file, and what the last one points to, several at once
-//! then in order:  trailer good --> footer good --> its entries
-//!                       `---------------`--------> scan, and judge the end
+//! edges: the header and trailer of every file, and the footer that the trailer points to, several at once
+//! then in order:  trailer intact --> footer intact --> restore its stream summaries
+//!                       `-----------------`----------> otherwise scan the frames, and check how they end
 //! ```
 
 use std::collections::BTreeMap;
@@ -47,7 +47,8 @@ impl Log {
         self.next_segment(cx)
     }
 
-    /// `None` for a damaged or old page; damage where one is another node's.
+    /// Checks that a decoded page belongs to this segment. Returns `None` for a damaged or stale page, and
+    /// fails for another node's page or an unknown format.
     fn own<T>(
         &mut self,
         id: SegmentId,
@@ -67,7 +68,7 @@ impl Log {
         }
     }
 
-    /// The witness in a header or trailer page of this log.
+    /// Returns the witness in a header or trailer page, and records the meta generation that it requires.
     fn take_embedded(&mut self, page: &[u8]) -> Option<Witness> {
         let witness = Witness::embedded(page)?;
         let least = &mut self.opening().meta_generation_min;
@@ -123,7 +124,7 @@ impl Log {
         self.read_edges(cx)
     }
 
-    /// Enters the segments whose footers are good, up to one that has to be scanned.
+    /// Restores segments from their footers until one has to be scanned, or all are done.
     pub(super) fn next_segment(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
         loop {
             let last_segment = self.segments.keys().next_back().copied().unwrap_or_default();
@@ -137,7 +138,7 @@ impl Log {
                 return self.after_segments(cx);
             };
             opening.current = Some(id);
-            // Its removal was interrupted, or an old copy has come back.
+            // Skip a recycled segment. Its removal was interrupted, or an old copy of the file was restored.
             let first = found.header.map(|header| header.first_sequence);
             if first.is_some_and(|first| self.meta.manifest.is_recycled(first..first.plus(1))) {
                 continue;
@@ -161,7 +162,7 @@ impl Log {
         }
     }
 
-    /// Whether a segment that starts with `sequence` can follow what was read so far.
+    /// Checks that segment `id`, which starts with frame `sequence`, can follow the frames read so far.
     fn judge_follows(
         &mut self,
         cx: &Cx<'_>,
@@ -207,7 +208,7 @@ impl Log {
         }
     }
 
-    /// The footer of a segment, if it is whole and its own.
+    /// The footer of a segment, if it is intact and matches the segment, its trailer and the meta.
     fn footer_of(&mut self, id: SegmentId, found: &Found) -> Judged<Option<Footer>> {
         let (Some(trailer), Some(bytes)) = (found.trailer, &found.footer) else { return Ok(None) };
         let node = self.node;
@@ -221,8 +222,8 @@ impl Log {
         Ok(footer.filter(is_own))
     }
 
-    /// A damaged header of a segment that is used otherwise costs no data, but somebody should look at the
-    /// disk.
+    /// Warns of a damaged header in an otherwise usable segment. No data is lost, but an operator should
+    /// check the disk.
     fn warn_of_header(&mut self, cx: &mut Cx<'_>, id: SegmentId) {
         if self.opening().found[&id].header.is_none() {
             let detail = format!("the header of segment {id} is damaged; its frames are whole");
@@ -276,14 +277,15 @@ impl Log {
         }
         self.segments.insert(id, segment);
         self.on_disk = (id, self.on_disk.1.max(footer.end));
-        // Its own frames are too old to say so: it was sealed when they were.
+        // Sealing proves that all its versions are committed. Its frames were written too early to record
+        // that.
         self.known_committed = self.known_committed.max(footer.end);
         self.opening().in_doubt.clear();
         self.enter_tip(id, last)
     }
 
-    /// What was scanned lies in front of a sealed segment: so all of it is committed, and is filed like that
-    /// one. Its footer is written again when everything has been read.
+    /// Treats the scanned segments before a sealed one as indexed on disk. Segments are sealed in order, so
+    /// they are committed too. Their footers are rewritten after all segments have been read.
     fn file_scanned(&mut self) {
         let scanned: Vec<SegmentId> =
             self.segments.range(self.on_disk.0.plus(1)..).map(|(id, _)| *id).collect();
@@ -311,8 +313,8 @@ impl Log {
         Ok(())
     }
 
-    /// Enters a block of a frame of `epoch`, unless a later epoch dropped it: then its neighbours may be
-    /// gone.
+    /// Adds a block of a frame of `epoch` to the index, unless a later epoch dropped it. The offsets of a
+    /// dropped block cannot be checked, because its neighbours may be gone.
     fn restore_block(
         &mut self,
         id: SegmentId,
@@ -368,7 +370,7 @@ impl Log {
         self.read_chunks(cx, id)
     }
 
-    /// What is known to have been durable of a segment, by what comes after it.
+    /// The frame through which segment `id` must have been durable, according to later segments and the meta.
     fn durable_at_least(&mut self, id: SegmentId) -> Sequence {
         let clean = self.meta.clean_shutdown();
         let end = self.meta.end_of(id);
@@ -380,14 +382,14 @@ impl Log {
             (_, Some((later, header)), _) if later == id.plus(1) => {
                 header.first_sequence.minus_saturating(1)
             }
-            // Segments between were recycled, and before that its end was persisted.
+            // The segments in between were recycled, and this segment's end was persisted before that.
             (_, Some(_), Some(end)) => end,
-            // This one had a frame, or the later one would begin where it does.
+            // This segment had a frame. Otherwise the later one would start with the same sequence.
             (Some(own), Some((_, header)), None) if header.first_sequence > own.first_sequence => {
                 own.first_sequence
             }
             (_, Some(_), None) => Sequence::ZERO,
-            // The mark of a clean shutdown speaks of the log's last frame; later files may be unused ones.
+            // A clean shutdown recorded the log's last frame. Any later files may be unused.
             (_, None, _) => clean.unwrap_or_default(),
         }
     }
@@ -421,7 +423,8 @@ impl Log {
         bytes: u64,
         result: Result<Bytes, DiskError>,
     ) -> Judged<()> {
-        // One bad sector must hide no more than its page: what lies behind it may prove that it was durable.
+        // Retry page by page, so that a bad sector costs only its page. A frame after it may prove that the
+        // lost page was durable.
         if result.is_err() && bytes > PAGE_BYTES {
             for at in (offset..offset + bytes).step_by(PAGE_BYTES as usize) {
                 let op = OpenOp::ReadChunk { id, offset: at, bytes: PAGE_BYTES };
@@ -463,7 +466,7 @@ impl Log {
             segment.has_header = true;
             segment.edition = found.edition;
             segment.times = Times::Building(Zones::new(cx.knobs.segment_bytes));
-            // The first frames of a condensed one may be gone.
+            // Compaction may have removed the first frames, so prefer the header's sequence.
             let first = found.header.map_or(header.sequence, |header| header.first_sequence);
             segment.first_sequence = first;
             segment.end = self.end_before();
@@ -517,7 +520,7 @@ impl Log {
             // Without a header nothing else shows that the file was truncated.
             return corrupt(format!("segment {id} is too short for the footer of its frames"));
         }
-        // The next segment follows what a condensed one had at first.
+        // The next segment continues from the last frame that this one had before compaction.
         let compacted = self.opening().found[&id].header.and_then(|header| header.condensed);
         if let Some(end) = compacted.filter(|_| has_frames) {
             (self.tip.sequence, self.tip.hash) = (end.sequence, end.hash);
@@ -537,7 +540,7 @@ impl Log {
                 cx.note(Note::Warning { code: "torn_tail", detail: detail.clone() });
                 let opening = self.opening();
                 opening.torn_frames += frames_cut;
-                // A file without a whole frame is no part of the log.
+                // A file without a complete frame is not part of the log.
                 if has_frames {
                     opening.torn = Some((id, detail));
                 }
@@ -546,7 +549,8 @@ impl Log {
         }
         self.next_segment(cx)
     }
-    /// A condensed segment was complete and committed before it got its name, so it has no torn tail.
+    /// Checks that a scanned compacted segment has all its frames. It was complete and committed before it
+    /// was renamed, so it cannot have a torn tail.
     fn finish_compacted(&mut self, id: SegmentId, end: &ScanEnd) -> Judged<()> {
         let Found { header, last_frame, .. } = *self.listed(id);
         let is_complete = self.segments.contains_key(&id)
@@ -563,7 +567,7 @@ impl Log {
         Ok(())
     }
 
-    /// Records are missing in front of what a segment has.
+    /// Reports that records of a stream are missing before those in segment `id`.
     fn missing(&mut self, id: SegmentId, hole: &NotDense) -> Judged<()> {
         // Any earlier segment may be the one that lacks them.
         self.opening().prefix = None;
