@@ -1,9 +1,9 @@
-//! Latency of durable overwrites of one page: through the driver, and by `pwrite` and `fdatasync` in a loop.
+//! Measures the latency of durable one-page overwrites, through the driver and with `pwrite` and `fdatasync`.
 //!
 //! ```text
 //! cargo run --release -p logserver --example flush -- DIR
 //! ```
-//! Both run in turns in the same minute, and only their ratio means anything.
+//! The two methods alternate within one run. Only their ratio is meaningful.
 #![expect(clippy::print_stdout, reason = "it prints a measurement")]
 #![expect(clippy::disallowed_types, reason = "it measures time")]
 

@@ -1,4 +1,4 @@
-//! The driver as its server sees it: open, submit, drain, drop.
+//! The driver's public interface: open, submit, drain and drop.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use super::shared::{OUTSTANDING_MAX, Shared};
 
 pub use super::handoff::Waker;
 
-/// Why a request was not taken. Both are errors of the server, not of its disk.
+/// Why a request was refused. Both cases are faults of the server, not of its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum SubmitError {
-    /// More than [`OUTSTANDING_MAX`] requests are outstanding.
+    /// [`OUTSTANDING_MAX`] requests are already outstanding.
     #[error("more than {OUTSTANDING_MAX} disk requests are outstanding")]
     Full,
     /// A thread of the driver has panicked.
@@ -31,39 +31,38 @@ pub enum SubmitError {
     Dead,
 }
 
-/// What a driver has done since it was opened.
+/// A driver's counters since it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DriverStats {
     /// Barriers: flushes of the device's cache, one for each group of durable writes.
     pub flushes: u64,
-    /// Requests to write that went well.
+    /// Successful write requests.
     pub writes: u64,
     /// Bytes written by them, the padding included, and the zeros of new files.
     pub bytes_written: u64,
-    /// Requests to read.
+    /// Read requests.
     pub reads: u64,
-    /// Bytes that they asked for and got.
+    /// Bytes that they read.
     pub bytes_read: u64,
-    /// The part of the log lane: what commits cost.
+    /// The log queue's part of the writes, which shows the cost of commits.
     pub log: LogLaneStats,
 }
 
-/// What the log lane has done since the driver was opened. Zero-filling and whatever else is done in the
-/// background is not in it.
+/// The log queue's counters since the driver was opened. They exclude zero-filling and other background work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogLaneStats {
     /// Barriers.
     pub flushes: u64,
-    /// Writes to the kernel: a request of neighbours' bytes is one of at most 1 MiB.
+    /// Writes issued to the kernel. Adjacent requests are merged into writes of at most 4 MiB.
     pub kernel_writes: u64,
     /// Bytes written by them, the padding included.
     pub bytes_written: u64,
 }
 
-/// A log directory, open. Requests go in by [`Driver::submit`]; the waker says when to call
+/// An open log directory. [`Driver::submit`] queues requests, and the waker signals when to call
 /// [`Driver::drain`].
 ///
-/// Dropping it waits until everything submitted has been carried out.
+/// Dropping it waits until all submitted requests have been executed.
 pub struct Driver {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -77,12 +76,12 @@ impl fmt::Debug for Driver {
 }
 
 impl Driver {
-    /// Opens a log directory, which is made if it does not exist, and starts the threads of its driver.
+    /// Opens a log directory, creating it if necessary, and starts the driver's threads.
     ///
     /// `waker` is called by those threads after each batch of completions, and once if one of them dies.
     ///
     /// # Errors
-    /// When the directory is in use, or the system refuses what is needed.
+    /// The directory is in use, or a system call fails.
     pub fn open(directory: &Path, options: &Options, waker: Waker) -> Result<Self, OpenError> {
         let opened = Directory::open(directory, options)?;
         let direct = opened.is_direct();
@@ -108,16 +107,16 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Whether one more request would be taken, for whoever is the only one to submit.
+    /// Whether one more request would be accepted. Reliable only if a single thread submits.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.shared.outstanding.load(Ordering::Acquire) < OUTSTANDING_MAX
     }
 
-    /// Hands a request to the disk; its completion will be among those of a later [`Driver::drain`].
+    /// Queues a request. A later [`Driver::drain`] returns its completion.
     ///
     /// # Errors
-    /// The request was not taken; see [`SubmitError`].
+    /// The request was refused; see [`SubmitError`].
     pub fn submit(&self, request: DiskRequest) -> Result<(), SubmitError> {
         if !self.is_alive() {
             return Err(SubmitError::Dead);
@@ -147,14 +146,14 @@ impl Driver {
         }
     }
 
-    /// Whether [`Driver::drain`] would find something.
+    /// Whether [`Driver::drain`] would return a completion.
     #[must_use]
     pub fn has_completions(&self) -> bool {
         !self.shared.outbox.is_empty()
     }
 
-    /// Whether all threads still run. Once `false`, what is outstanding may never complete: the server must
-    /// halt the role.
+    /// Whether all threads are still running. Once this is `false`, outstanding requests may never complete,
+    /// so the server must halt the role.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         !self.shared.dead.load(Ordering::Acquire)
@@ -166,13 +165,13 @@ impl Driver {
         self.shared.waiting_for_space.load(Ordering::Relaxed) > 0
     }
 
-    /// What the driver runs on.
+    /// The engine and barrier in use.
     #[must_use]
     pub const fn info(&self) -> &DriverInfo {
         &self.info
     }
 
-    /// What it has done so far.
+    /// The current counters.
     #[must_use]
     pub fn stats(&self) -> DriverStats {
         let counters = &self.shared.counters;
@@ -191,13 +190,13 @@ impl Driver {
         }
     }
 
-    /// Puts another open file in a file's place, for tests of failures.
+    /// Replaces the descriptor of `file` with `fd`, so that tests can inject failures.
     #[cfg(test)]
     pub(super) fn bug(&self, file: common::disk::File, fd: std::os::fd::OwnedFd) {
         self.shared.directory.bug(file, fd);
     }
 
-    /// The ring belongs to the thread that makes it, so the log thread chooses and reports.
+    /// Only the thread that creates a ring may use it, so the log thread chooses the engine and reports back.
     fn start_log_thread(&mut self, options: &Options) -> Result<DriverInfo, OpenError> {
         let (report, reported) = sync_channel(1);
         let options = options.clone();
@@ -219,7 +218,7 @@ impl Driver {
                 probe,
                 reason: format!("{engine_reason}; {barrier_reason}"),
             };
-            // Nobody listens when the opener has gone; then the inbox is closed too.
+            // The send fails only if the opening thread is gone, and then the inbox is closed too.
             let _ = report.send(Ok(info));
             LogThread::new(Arc::clone(shared), engine, barrier).run();
         })?;
@@ -260,7 +259,7 @@ impl Drop for Driver {
     }
 }
 
-/// Tells the server when a thread panics.
+/// Marks the driver as dead and wakes the server if its thread panics.
 struct Obituary<'a>(&'a Shared);
 
 impl Drop for Obituary<'_> {

@@ -1,6 +1,7 @@
-//! The background thread: what may take long. And, without a ring, the thread that reads.
+//! The background thread, which does slow operations, and the read thread, which exists only without
+//! io_uring.
 //!
-//! Both take one request after the other, and sleep while there is none.
+//! Both execute one request at a time, and sleep while their inbox is empty.
 
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use super::shared::Shared;
 use super::space::{change_names, when_space_allows};
 use super::staging::{Staging, Write};
 
-/// Nobody waits for what is written here: a small staging area will do.
+/// These writes are not on the commit path, so a small staging area is enough.
 const STAGING_BYTES: usize = 1 << 20;
 
-/// Carries the background lane out, in order.
+/// Executes the background queue in order.
 pub(super) fn run(shared: &Arc<Shared>) {
     let mut staging = Staging::new(STAGING_BYTES);
     serve(shared, &shared.background, |request| match request.op {
@@ -28,7 +29,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
     });
 }
 
-/// Carries reads out, for an engine that can't do so beside its writes.
+/// Executes reads for the plain engine, which cannot read while it writes.
 pub(super) fn run_reads(shared: &Arc<Shared>) {
     serve(shared, &shared.reads, |request| read_one(shared, &request));
 }
@@ -81,7 +82,7 @@ fn write_one(
     handle.note_written(end);
     if durable {
         handle.barrier().map_err(|error| directory.fail("fdatasync", file, error))?;
-        // A barrier of the other lane may have failed meanwhile, and have taken the error.
+        // A barrier of the log queue may have failed meanwhile and consumed the kernel's error report (D3).
         directory.check_sound()?;
     }
     shared.counters.count_writes(1, bytes, durable);

@@ -1,8 +1,8 @@
-//! Memory for reads; large ones get huge pages, used again.
+//! Buffers for reads. Large reads use huge pages from a pool.
 //!
-//! Fresh memory has to be zeroed before the kernel overwrites all of it, and small pages are looked up and
-//! passed to the device one by one: together more than half of what the log thread did for a consumer that
-//! catches up.
+//! Fresh memory must be zeroed although the kernel then overwrites all of it, and small pages are looked up
+//! and passed to the device one by one. Without the pool, these two costs are more than half of the log
+//! thread's work for a consumer that is catching up.
 
 use common::{Lent, Pool};
 use zerocopy::{FromBytes, FromZeros as _, Immutable, IntoBytes};
@@ -10,12 +10,13 @@ use zerocopy::{FromBytes, FromZeros as _, Immutable, IntoBytes};
 use super::ring::advise_huge;
 use super::staging::Pages;
 
-/// Bytes of a buffer that is kept.
+/// The size of a pooled buffer.
 const BUFFER_BYTES: usize = 2 << 20;
-/// What needs less gets fresh memory of its own size, and so does what needs more than a buffer has. Who
-/// holds a part of a read holds all of its memory, and limits count the bytes that were asked for.
+/// Reads below this size, or above [`BUFFER_BYTES`], get fresh memory of their own size. A slice of a read
+/// keeps the whole buffer alive while memory limits count only the requested bytes, so small reads must not
+/// hold large buffers.
 const KEPT_BYTES_MIN: usize = BUFFER_BYTES / 2;
-/// Buffers that are kept while nobody uses them.
+/// The most unused buffers that the pool keeps.
 const IDLE_MAX: usize = 8;
 
 #[derive(FromBytes, IntoBytes, Immutable)]
@@ -26,10 +27,10 @@ const _: () = assert!(align_of::<HugePage>() == size_of::<HugePage>(), "the kern
 
 pub(super) struct Buffers(Pool<Vec<HugePage>>);
 
-/// Memory for one read. What was read there before may still be in it.
+/// Memory for one read. It may still hold the data of an earlier read.
 pub(super) enum Buffer {
     Own(Pages),
-    /// One page, in a vector because a fresh one can't be made on the stack.
+    /// One huge page. It is in a vector because it is too large to construct on the stack.
     Kept(Lent<Vec<HugePage>>),
 }
 
@@ -40,7 +41,7 @@ impl Default for Buffers {
 }
 
 impl Buffers {
-    /// At least so many bytes.
+    /// Returns a buffer of at least `bytes`.
     pub(super) fn take(&self, bytes: usize) -> Buffer {
         let buffer = match bytes {
             KEPT_BYTES_MIN..=BUFFER_BYTES => Buffer::Kept(self.0.take(fresh)),
@@ -54,7 +55,7 @@ impl Buffers {
 
 fn fresh() -> Vec<HugePage> {
     let mut page = Vec::with_capacity(1);
-    // Before the first touch: that is when the kernel chooses.
+    // The kernel chooses the page size at the first access, so the advice must come first.
     advise_huge(page.spare_capacity_mut());
     HugePage::extend_vec_zeroed(&mut page, 1).expect("there is room for one");
     page

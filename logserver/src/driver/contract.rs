@@ -6,8 +6,8 @@
 //!     (case.run)(&mut disk);
 //! }
 //! ```
-//! A case panics where the disk breaks the contract. It knows nothing of time, and gives the disk no more
-//! than [`IN_FLIGHT_MAX`] requests at a time.
+//! A case panics if the disk violates the contract. Cases do not depend on timing, and keep at most
+//! [`IN_FLIGHT_MAX`] requests outstanding.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,30 +22,30 @@ use common::{Payload, Prng, SegmentId};
 
 use super::api::{Driver, Waker};
 
-/// The quota that the disk of a case must have; it must be empty.
+/// The quota that the disk under test must have. The disk must also be empty at the start of a case.
 pub const QUOTA_BYTES: u64 = 16 << 20;
 
-/// Requests that a case leaves unanswered at a time.
+/// The most requests that a case keeps outstanding.
 const IN_FLIGHT_MAX: usize = 32;
 
 /// A disk under test.
 pub trait Disk {
-    /// Takes a request.
+    /// Queues a request.
     fn submit(&mut self, request: DiskRequest);
-    /// The next completion; there is a request to come from.
+    /// Waits for the next completion. Called only while a request is outstanding.
     fn wait(&mut self) -> DiskCompletion;
 }
 
-/// A part of the contract.
+/// One test of the contract.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
-    /// What it says.
+    /// The rule that it tests.
     pub name: &'static str,
-    /// Panics where the disk does otherwise.
+    /// Panics if the disk violates the rule.
     pub run: fn(&mut dyn Disk),
 }
 
-/// The whole contract.
+/// All tests of the contract.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     fn case(name: &'static str, run: fn(&mut dyn Disk)) -> Case {
@@ -70,7 +70,7 @@ pub fn cases() -> Vec<Case> {
     ]
 }
 
-/// Gives requests numbers and waits for single answers.
+/// Assigns request ids and waits for single completions.
 struct Probe<'a> {
     disk: &'a mut dyn Disk,
     next: u64,
@@ -137,7 +137,7 @@ const fn segment(id: u64) -> File {
     File::Segment(SegmentId(id))
 }
 
-/// Bytes that tell their place.
+/// Nonzero bytes that depend on their offset, so that misplaced data is detected.
 fn pattern(seed: u64, len: usize) -> Vec<u8> {
     (0..len as u64).map(|at| (at / 509 + at + seed * 37) as u8 | 1).collect()
 }
@@ -363,8 +363,8 @@ fn unaligned(disk: &mut dyn Disk) {
     probe.write(file, 0, &pattern(1, 100));
 }
 
-/// Four files, each kept to one lane so that the order of its writes is known. Reads of one file run beside
-/// writes of the others.
+/// Uses four files. Each is written through only one queue, so the order of its writes is known. Reads of one
+/// file run concurrently with writes to the others.
 fn interleaved(disk: &mut dyn Disk) {
     const REQUESTS: u64 = 600;
     let mut model = Model::new(disk);
@@ -388,11 +388,11 @@ fn interleaved(disk: &mut dyn Disk) {
     model.settle(0);
 }
 
-/// Files in memory beside those of the disk, and what the answers to come must be.
+/// An in-memory model of the disk's files, with the expected results of the outstanding requests.
 struct Model<'a> {
     probe: Probe<'a>,
     files: Vec<Vec<u8>>,
-    /// For each request its file, and for a read what it must bring.
+    /// For each request its file, and for a read the expected data.
     pending: BTreeMap<DiskOpId, (u64, Option<Bytes>)>,
 }
 
@@ -460,7 +460,7 @@ pub struct DriverDisk {
 }
 
 impl DriverDisk {
-    /// The waker of the calling thread, which must be the one that waits.
+    /// A waker for the calling thread, which must also be the thread that waits.
     #[must_use]
     pub fn waker() -> Waker {
         let thread = thread::current();

@@ -1,17 +1,17 @@
-//! The directory of a disk: its lock, its open files, and what changes names or space.
+//! Manages the log directory: its lock, its open files, and listing, creating, renaming and removing files.
 //!
 //! ```text
 //!  dir/                      flock on the directory itself
 //!  |- segment-<id>  --+
 //!  |- spare-<number> -+----> handles: File -> Arc<Handle>   opened once, shared by all threads
 //!  |- meta-<slot>   --+
-//!  `- creating-<name>        half made; swept at open
+//!  `- creating-<name>        incomplete; removed at open
 //! ```
-//! A file is made under another name and gets its own when its zeros are durable, so neither a crash nor a
-//! full disk leaves half a file behind, nor harms the file that it was to replace.
+//! A file is created under a temporary name and renamed once it is durable. A crash or a full disk therefore
+//! leaves no partial file under a real name, and does not damage the file that was to be replaced.
 //!
-//! The table of handles is locked for a lookup, an open, a rename or an unlink: never for a barrier, and
-//! never for the last close of a removed file, which is where a disk that discards takes its time.
+//! The table of handles is locked for a lookup, an open, a rename or an unlink. It is never locked for a
+//! barrier, or for the last close of a removed file, which is slow on a disk that discards freed blocks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,16 +28,16 @@ use super::options::{OpenError, Options};
 use super::staging::Pages;
 use super::zero_fill::ZeroFill;
 
-/// Open files at a time; an unused one makes room.
+/// With this many open files, opening another one closes an unused one.
 const HANDLES_MAX: usize = 256;
 
-/// Bytes of zeros in one write: small enough that a flush of the log lane does not wait long behind it.
+/// The size of one write of zeros. It is small, so that a flush of the log queue does not wait long for it.
 const ZEROS_BYTES: usize = 256 << 10;
 
-/// The start of the name of a file that is being made.
+/// The name prefix of a file that is being created.
 const CREATING: &str = "creating-";
 
-/// A file that is removed as soon as it is open: to try things out on.
+/// The name of the file for start-up probes. It is unlinked as soon as it is open.
 const SCRATCH: &str = "scratch";
 
 /// An open file.
@@ -46,11 +46,11 @@ pub(super) struct Handle {
     fd: OwnedFd,
     /// Length in bytes. Only a meta file's grows.
     length: AtomicU64,
-    /// Counts the writes that ended without a barrier of their own, from `unknown` on.
+    /// `unknown` plus the number of completed writes that were not their own barrier.
     written: AtomicU64,
-    /// 1 when somebody before us may have written to it without a barrier.
+    /// 1 if the file existed before it was opened, and so may have unflushed writes; otherwise 0.
     unknown: u64,
-    /// How many of them a barrier has covered.
+    /// The highest value of `written` that a barrier has covered.
     flushed: AtomicU64,
 }
 
@@ -71,24 +71,25 @@ impl Handle {
         self.length.load(Ordering::Acquire)
     }
 
-    /// Takes note of a write that has ended, before anybody is told.
+    /// Records a completed write. Must be called before its completion is published.
     pub(super) fn note_written(&self, end: u64) {
         self.length.fetch_max(end, Ordering::AcqRel);
         self.written.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Takes note of a write that was its own barrier.
+    /// Records a completed write that was its own barrier.
     pub(super) fn note_written_durably(&self, end: u64) {
         self.length.fetch_max(end, Ordering::AcqRel);
     }
 
-    /// Whether a write has ended that no barrier covers.
+    /// Whether the file may have completed writes that no barrier has covered.
     pub(super) fn is_dirty(&self) -> bool {
         self.written.load(Ordering::Acquire) != self.flushed.load(Ordering::Acquire)
     }
 
-    /// Whether it may be closed: whoever opens it again knows as much. A write of ours that no barrier has
-    /// covered would be forgotten.
+    /// Whether the handle may be closed: it has no unflushed write of its own, which closing would forget.
+    /// Possible unflushed writes from before it was opened do not matter, because a new handle assumes them
+    /// too.
     fn may_close(&self) -> bool {
         self.written.load(Ordering::Acquire) == self.unknown || !self.is_dirty()
     }
@@ -101,7 +102,7 @@ impl Handle {
         Ok(())
     }
 
-    /// Where a write of `bytes` at `offset` ends, if it may be done.
+    /// Checks that a write is aligned, and within the file unless that is a meta file. Returns its end.
     pub(super) fn admit_write(
         &self,
         file: File,
@@ -122,7 +123,7 @@ impl Handle {
         }
     }
 
-    /// How many of `bytes` at `offset` there are to read.
+    /// Checks a read's alignment and size. Returns how many of its bytes lie within the file.
     pub(super) fn admit_read(
         &self,
         file: File,
@@ -142,7 +143,7 @@ impl Handle {
     }
 }
 
-/// Bytes of one read.
+/// The largest read.
 const READ_BYTES_MAX: u64 = 256 << 20;
 
 impl AsFd for Handle {
@@ -155,12 +156,12 @@ const fn is_aligned(bytes: u64) -> bool {
     bytes.is_multiple_of(PAGE_BYTES)
 }
 
-/// [`DiskError::Io`] out of a call's name, its file and its error.
+/// Builds a [`DiskError::Io`] from a call's name, its file and its error.
 pub(super) fn io_error(call: &str, file: File, error: impl Into<io::Error>) -> DiskError {
     DiskError::Io { detail: format!("{call} of {}: {}", file.name(), error.into()) }
 }
 
-/// The same for a call that changes nothing when there is no space.
+/// Like `io_error`, but reports a lack of space as `Full`. For calls that then change nothing.
 fn full_or_io_error(call: &str, file: File, errno: Errno) -> DiskError {
     if is_no_space(errno) { DiskError::Full } else { io_error(call, file, errno) }
 }
@@ -184,7 +185,7 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Makes the directory if need be, locks it, sweeps what a crash left, and makes its names durable.
+    /// Creates the directory if necessary, locks it, removes incomplete files, and makes its entries durable.
     pub(super) fn open(path: &Path, options: &Options) -> Result<Self, OpenError> {
         let failed = |call| move |error: io::Error| OpenError::Io { call, source: error };
         common::durable::create_dir_all(path).map_err(failed("create the directory"))?;
@@ -213,12 +214,12 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Whether reads and writes go past the page cache.
+    /// Whether reads and writes bypass the page cache.
     pub(super) const fn is_direct(&self) -> bool {
         self.direct
     }
 
-    /// Carries out what is neither a read nor a write.
+    /// Executes a list, create, rename or remove operation.
     pub(super) fn carry_out(&self, op: &DiskOp) -> Result<DiskOutput, DiskError> {
         match *op {
             DiskOp::List => self.list(),
@@ -231,12 +232,13 @@ impl Directory {
         }
     }
 
-    /// The open file.
+    /// Returns the file's handle, opening the file if necessary.
     pub(super) fn handle(&self, file: File) -> Result<Arc<Handle>, DiskError> {
         self.handle_in(&mut self.lock(), file)
     }
 
-    /// Latches the first failure of a write or of a barrier (D3) and makes it an answer.
+    /// Records the first failure of a write or barrier permanently (D3), and returns this failure as an
+    /// error.
     pub(super) fn fail(&self, call: &str, file: File, error: io::Error) -> DiskError {
         let error = io_error(call, file, error);
         if self.failure.set(error.to_string()).is_ok() {
@@ -245,7 +247,7 @@ impl Directory {
         error
     }
 
-    /// The same for a write. One that finds no space may be repeated, and latches nothing.
+    /// Like `fail`, for a write. A lack of space is not recorded, because the write may be retried.
     pub(super) fn fail_write(&self, file: File, error: io::Error) -> DiskError {
         if Errno::from_io_error(&error).is_some_and(is_no_space) {
             return DiskError::Full;
@@ -253,19 +255,19 @@ impl Directory {
         self.fail("write", file, error)
     }
 
-    /// Latches that a call was given up for lack of space.
+    /// Records a permanent failure because a call was abandoned for lack of space.
     pub(super) fn fail_for_lack_of_space(&self) {
         self.failure.get_or_init(|| DiskError::Full.to_string());
     }
 
-    /// An error once a write or a barrier has failed (D3).
+    /// Returns an error if a write or a barrier has ever failed (D3).
     pub(super) fn check_sound(&self) -> Result<(), DiskError> {
         self.failure.get().map_or(Ok(()), |first| {
             Err(DiskError::Io { detail: format!("refused after an earlier failure: {first}") })
         })
     }
 
-    /// A nameless file of written zeros that vanishes with its handle.
+    /// Creates an unlinked file filled with zeros, which disappears with its handle.
     pub(super) fn scratch(&self, bytes: u64) -> io::Result<Handle> {
         let fd = self.open_file(SCRATCH, OFlags::CREATE | OFlags::TRUNC, self.direct)?;
         rustix::fs::unlinkat(&self.fd, SCRATCH, AtFlags::empty())?;
@@ -310,12 +312,12 @@ impl Directory {
         Ok(rustix::fs::openat(&self.fd, name, flags, Mode::RUSR | Mode::WUSR | Mode::RGRP)?)
     }
 
-    /// Whether the file system takes a file and a write with O_DIRECT.
+    /// Whether the file system supports opening and writing a file with `O_DIRECT`.
     fn takes_direct(&self) -> bool {
         let Ok(fd) = self.open_file(SCRATCH, OFlags::CREATE | OFlags::TRUNC, true) else {
             return false;
         };
-        // A scratch file that stays is truncated and used again.
+        // If the unlink fails, the next use truncates the file.
         let _ = rustix::fs::unlinkat(&self.fd, SCRATCH, AtFlags::empty());
         write_zeros(&fd, PAGE_BYTES, |_| {}).is_ok()
     }
@@ -334,7 +336,7 @@ impl Directory {
                     let bytes = u64::try_from(stat.st_size).expect("a length is not negative");
                     entries.push((name.to_owned(), bytes));
                 }
-                // Removed meanwhile by the other lane.
+                // The other queue's thread has removed it meanwhile.
                 Err(Errno::NOENT) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -342,7 +344,7 @@ impl Directory {
         Ok(entries)
     }
 
-    /// Removes what a crash left half made.
+    /// Removes the incomplete and scratch files that a crash has left.
     fn sweep(&self) -> io::Result<()> {
         for (name, bytes) in self.entries()? {
             if name.strip_prefix(CREATING).and_then(File::parse).is_some() || name == SCRATCH {
@@ -369,7 +371,7 @@ impl Directory {
         Ok(DiskOutput::Listing { files, free_bytes })
     }
 
-    /// What may still be created, in whole pages, when `replaced_bytes` go in exchange.
+    /// The bytes available for a new file, in whole pages, if it replaces a file of `replaced_bytes`.
     fn free_bytes(&self, entries: &[(String, u64)], replaced_bytes: u64) -> io::Result<u64> {
         let stat = rustix::fs::fstatvfs(&self.fd)?;
         let space = (stat.f_bavail * stat.f_frsize).saturating_sub(self.reserve_free_bytes);
@@ -417,17 +419,17 @@ impl Directory {
         Ok(DiskOutput::Created { free_bytes })
     }
 
-    /// A file of durable zeros.
+    /// Creates a durable file that reads as zeros.
     fn make(&self, file: File, name: &str, bytes: u64) -> io::Result<Handle> {
         let fd = self.open_file(name, OFlags::CREATE | OFlags::TRUNC, self.direct)?;
         let is_allocated = bytes == 0
             || match rustix::fs::fallocate(&fd, FallocateFlags::empty(), 0, bytes) {
                 Ok(()) => true,
-                // Some file systems know nothing of it; the zeros allocate as well.
+                // Some file systems do not support `fallocate`. Writing zeros allocates the space too.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => false,
                 Err(errno) => return Err(errno.into()),
             };
-        // Other files get small writes for as long as the node runs.
+        // Only segments may skip the zeros. Other files get small writes for as long as the node runs.
         let is_segment = matches!(file, File::Spare(_));
         if !is_allocated || !is_segment || self.zero_fill.is_wanted() {
             write_zeros(&fd, bytes, |written| {
@@ -435,7 +437,8 @@ impl Directory {
             })?;
         }
         if let Err(errno) = rustix::io::retry_on_intr(|| rustix::fs::fsync(&fd)) {
-            // At once: the flush may have dropped what another lane is about to call durable (D3).
+            // Record the failure at once: this flush may have dropped data that the other queue is about to
+            // report as durable (D3).
             if !is_no_space(errno) {
                 let _latched = self.fail("fsync", file, errno.into());
             }
@@ -462,7 +465,8 @@ impl Directory {
     fn remove(&self, file: File) -> Result<DiskOutput, DiskError> {
         let removed = {
             let mut handles = self.lock();
-            // Held open over the unlink, which is then only a change of names. A damaged file may not open.
+            // Keep the file open, so that the unlink under the lock only removes the name and frees no
+            // blocks. A damaged file may fail to open, and is removed anyway.
             let handle = match self.handle_in(&mut handles, file) {
                 Err(missing @ DiskError::NotFound(_)) => return Err(missing),
                 opened => opened.ok(),
@@ -483,7 +487,7 @@ impl Directory {
         }
     }
 
-    /// Puts another open file in a file's place, for tests of failures.
+    /// Replaces the descriptor of `file` with `fd`, so that tests can inject failures.
     #[cfg(test)]
     pub(super) fn bug(&self, file: File, fd: OwnedFd) {
         let handle = Handle::new(fd, false).expect("an open file has a length");
@@ -491,7 +495,7 @@ impl Directory {
     }
 }
 
-/// Closes an open file that nobody uses, when there are too many.
+/// If too many files are open, closes one that is unused and has no unflushed write of its own.
 fn make_room(handles: &mut BTreeMap<File, Arc<Handle>>) {
     if handles.len() < HANDLES_MAX {
         return;
@@ -595,7 +599,7 @@ mod tests {
         let dirty = Arc::downgrade(&dirty);
         for id in 1..HANDLES_MAX as u64 + 10 {
             std::fs::write(path.path().join(segment(id).name()), []).unwrap();
-            // Most are only read: nobody has ever flushed them.
+            // Most files are only read, and so are never flushed.
             let handle = directory.handle(segment(id)).unwrap();
             if id.is_multiple_of(10) {
                 handle.note_written(PAGE_BYTES);

@@ -1,12 +1,13 @@
-//! Which engine and which barrier: asked for, probed, or fallen back to.
+//! Chooses the I/O engine and the barrier, from the options, a start-up probe or a fallback.
 //!
-//! | barrier | a durable write is | right where |
+//! | barrier | a durable write is | best when |
 //! |---|---|---|
 //! | [`Barrier::InlineFdatasync`] | write, then a blocking `fdatasync` on the log thread | the device has a volatile cache and no forced unit access |
 //! | [`Barrier::Dsync`] | one write with `RWF_DSYNC` | the device writes through, or has forced unit access |
 //!
-//! `Dsync` serves only a group that is one run of a file without earlier unflushed writes: with forced unit
-//! access such a write says nothing about the others, so everything else takes the barrier (D2).
+//! `Dsync` is used only for a group that is one contiguous run, in a file without earlier unflushed writes.
+//! With forced unit access, such a write does not make other writes durable. All other groups therefore use
+//! `fdatasync` (D2).
 
 use std::fmt;
 use std::io;
@@ -26,41 +27,41 @@ use super::staging::{RUN_BYTES_MAX, Staging, Write};
 /// Trials of each barrier at start-up.
 const PROBE_TRIALS: usize = 16;
 
-/// The probe ends early after this time: every start pays for it, and a busy machine can not be measured well
-/// anyway.
+/// The probe's time limit. Probing delays every start, and a busy host cannot be measured well anyway.
 const PROBE_TIME_MAX: Duration = Duration::from_millis(50);
 
-/// Trials of each barrier below which the probe says nothing.
+/// With fewer trials of each barrier, the probe gives no result.
 const PROBE_TRIALS_MIN: usize = 3;
 
-/// Written round and round by the probe.
+/// The size of the scratch file, which the probe overwrites cyclically.
 const PROBE_FILE_PAGES: u64 = 64;
 
-/// `Dsync` must take less than this share of the other, in percent, to be chosen. Forced unit access saves a
-/// whole round trip; less than that is noise, and `Dsync` suffers more from a busy machine.
+/// `Dsync` is chosen only if it takes less than this percentage of the time of `fdatasync`. Forced unit
+/// access saves a whole round trip to the device, so a smaller gain is noise. `Dsync` also suffers more on a
+/// busy host.
 const DSYNC_SHARE_MAX_PERCENT: u128 = 70;
 
-/// What the start-up probe measured: the medians of durable writes of one page.
+/// The start-up probe's result: the median latency of a durable one-page write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProbeResult {
-    /// Of [`Barrier::InlineFdatasync`].
+    /// With [`Barrier::InlineFdatasync`].
     pub inline_fdatasync: Duration,
-    /// Of [`Barrier::Dsync`].
+    /// With [`Barrier::Dsync`].
     pub dsync: Duration,
 }
 
-/// What a driver runs on, for the log and the status page.
+/// The engine and barrier that a driver uses, for logging and the status page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DriverInfo {
-    /// The engine of the log lane.
+    /// The engine of the log queue.
     pub engine: EngineKind,
-    /// The barrier of the log lane.
+    /// The barrier of the log queue.
     pub barrier: Barrier,
-    /// Whether reads and writes go past the page cache (`O_DIRECT`).
+    /// Whether reads and writes bypass the page cache (`O_DIRECT`).
     pub direct: bool,
     /// The probe's numbers, when there was a probe.
     pub probe: Option<ProbeResult>,
-    /// Why this engine and this barrier, for people.
+    /// A human-readable reason for the choice of engine and barrier.
     pub reason: String,
 }
 
@@ -78,7 +79,8 @@ pub(super) enum Engine {
 }
 
 impl Engine {
-    /// The engine that was asked for, or the ring if the system gives one. To be called by the log thread.
+    /// Creates the `wanted` engine. The default is io_uring, with plain system calls as the fallback. Must be
+    /// called on the log thread.
     pub(super) fn choose(
         wanted: Option<EngineKind>,
         ring: impl FnOnce() -> io::Result<Ring>,
@@ -107,7 +109,7 @@ impl Engine {
         }
     }
 
-    /// Writes a group; with `dsync` each write is its own barrier. How many writes the kernel got.
+    /// Writes a group and returns the number of kernel writes. With `dsync`, each write is its own barrier.
     pub(super) fn write(
         &mut self,
         handle: &Handle,
@@ -120,7 +122,7 @@ impl Engine {
         }
     }
 
-    /// Whether a read may be started. Plain ones end where they start.
+    /// Whether a read may be started. Plain reads are synchronous, so they need no slot.
     pub(super) fn has_room_for_read(&self) -> bool {
         match self {
             Self::Ring(ring) => ring.has_room_for_read(),
@@ -135,7 +137,7 @@ impl Engine {
         }
     }
 
-    /// Sleeps until the signal is raised, or a read gets on. May return for no reason.
+    /// Sleeps until the signal is raised or a read makes progress. May return spuriously.
     pub(super) fn wait(&mut self, signal: &WakeSignal) -> io::Result<()> {
         match self {
             Self::Ring(ring) => ring.wait(signal),
@@ -147,7 +149,7 @@ impl Engine {
     }
 }
 
-/// The barrier that was asked for, or the faster one; with what the probe measured and why.
+/// Returns the configured barrier, or else the faster one, with the probe's result and the reason.
 pub(super) fn choose_barrier(
     options: &Options,
     engine: &mut Engine,

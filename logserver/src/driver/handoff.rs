@@ -1,4 +1,4 @@
-//! Work into a thread that may be asleep, and results out of it.
+//! Queues that pass requests to a thread that may be asleep, and results back, without losing a wake-up (D6).
 //!
 //! ```text
 //!  producer                          consumer thread
@@ -7,16 +7,16 @@
 //!    was it true? raise signal         yes: wait for the signal
 //!                                    swap(sleeping, false)
 //! ```
-//! Every access to `sleeping` is a read-modify-write that acquires and releases, so they have one order, and
-//! each sees what was done before the earlier ones. A producer before the consumer's `true`: the consumer
-//! sees its item. A producer after it: the producer sees the `true`, and raises the signal.
+//! Every access to `sleeping` is a read-modify-write with acquire and release ordering. The accesses
+//! therefore have a total order, and each sees all writes that preceded the earlier ones. If the producer's
+//! swap comes before the consumer's swap to `true`, the consumer sees the item and does not wait. If it comes
+//! after, the producer reads `true` and raises the signal.
 //!
-//! The signal is sticky: raised before the wait, it ends the wait at once. Raised for a consumer that had
-//! already found the work, it costs one more look at an empty queue.
+//! The signal is *sticky*: if it is raised before the wait, the wait returns at once. If the consumer has
+//! already found the item, the signal only costs one more check of an empty queue.
 //!
-//! On the way out there is no flag: the waker is called once a batch, after the batch is in the queue, and
-//! must itself be sticky (tokio's `Notify`, a thread's unpark token are). The reader drains until the queue
-//! is empty before it waits.
+//! Results need no flag. The waker is called once per batch, after the batch is in the queue, and must itself
+//! be sticky, like tokio's `Notify` or a thread's unpark token. The reader drains the queue before it waits.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl Doorbell {
         }
     }
 
-    /// Calls `wait` unless there is work. `wait` returns after it has consumed the signal, or earlier.
+    /// Calls `wait` unless there is work. `wait` may return before it has consumed the signal.
     fn sleep(&self, idle: impl FnOnce() -> bool, wait: impl FnOnce(&Signal)) {
         self.sleeping.swap(true, Ordering::AcqRel);
         if idle() {
@@ -92,7 +92,7 @@ impl<T> Inbox<T> {
         self.bell.ring();
     }
 
-    /// To be asked before the last look at the queue: closed and then empty means that all is done.
+    /// Call this before the last check of the queue. Closed and then empty proves that no item is left.
     pub(super) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
@@ -114,7 +114,7 @@ impl<T> Outbox<T> {
         Self { queue: ArrayQueue::new(capacity), waker }
     }
 
-    /// Hands a batch over and wakes its reader once.
+    /// Queues a batch and wakes the reader once.
     ///
     /// # Panics
     /// When the queue is full, which D4 excludes.
@@ -162,7 +162,7 @@ mod primitives {
 
     impl Signal {
         pub(super) fn new() -> io::Result<Self> {
-            // Blocking: a ring's poll waits all the same, and a plain thread waits by reading.
+            // The eventfd is blocking, so that a thread can wait by reading it. A ring can still poll it.
             Ok(Self(eventfd(0, EventfdFlags::CLOEXEC)?))
         }
 
@@ -191,7 +191,7 @@ mod primitives {
     }
 }
 
-/// The same, made of what loom can explore.
+/// The same primitives, built from types that loom can model.
 #[cfg(loom)]
 mod primitives {
     use std::collections::VecDeque;
@@ -263,7 +263,7 @@ mod loom_tests {
 
     use super::*;
 
-    /// Preemptions in one execution: the known lost wake-ups need two.
+    /// The most preemptions in one execution. The known lost wake-ups need two.
     const PREEMPTIONS_MAX: usize = 5;
 
     fn explore(run: impl Fn() + Sync + Send + 'static) {
@@ -272,7 +272,7 @@ mod loom_tests {
         builder.check(run);
     }
 
-    /// The consumer of all tests: pops until it has seen `wanted` items, asleep in between.
+    /// The consumer of these tests: pops `wanted` items, and sleeps while the queue is empty.
     fn consume(inbox: &Inbox<u32>, wanted: usize) -> Vec<u32> {
         let mut seen = Vec::new();
         while seen.len() < wanted {
@@ -340,7 +340,7 @@ mod loom_tests {
         });
     }
 
-    /// Requests in, completions out through a sticky waker: the whole way round.
+    /// Tests the round trip: requests go in, and completions come back through a sticky waker.
     #[test]
     fn loom_a_completion_is_never_left_without_a_wake_up() {
         explore(|| {
@@ -379,7 +379,7 @@ mod loom_tests {
         });
     }
 
-    /// Proves that the tests above bite: a consumer that looks first and then says that it sleeps.
+    /// Shows that loom detects a lost wake-up: this consumer checks the queue before it sets `sleeping`.
     #[test]
     #[should_panic(expected = "deadlock")]
     fn loom_finds_the_lost_wake_up_of_a_wrong_order() {

@@ -1,16 +1,16 @@
-//! The log thread: takes what is queued, writes it group by group, and lets reads run in between.
+//! The log thread: writes the queued requests in groups that share a barrier, and runs reads between groups.
 //!
 //! ```text
 //!  inbox:   W a0  W a1  R b  W a2  W c0  rename  W d0
 //!           \_______________/   |      |        |
-//!  group 1: a0 a1 a2, a barrier |      |        |      neighbours, same file, in order: D1
+//!  group 1: a0 a1 a2, a barrier |      |        |      consecutive, same file, in order: D1
 //!  group 2:                    c0, a barrier    |
 //!  alone:                           rename      |
 //!  group 3:                                    d0, a barrier
 //!  reads:   b goes to the ring after group 1
 //! ```
-//! While a group is on its way to the disk, the next one gathers in the inbox: no lingering, one flush at a
-//! time.
+//! This is group commit: while one group is being flushed, the next one accumulates in the inbox. The thread
+//! never waits for more writes, and runs one flush at a time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,10 +27,10 @@ use super::shared::Shared;
 use super::space::{change_names, when_space_allows};
 use super::staging::{RUN_BYTES_MAX, Write};
 
-/// Writes that share a barrier.
+/// The most writes in a group.
 const GROUP_WRITES_MAX: usize = 64;
 
-/// Bytes that share a barrier, unless the first write alone has more.
+/// The most bytes in a group, unless its first write alone has more.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
 
 /// The state of the log thread.
@@ -38,13 +38,13 @@ pub(super) struct LogThread {
     shared: Arc<Shared>,
     engine: Engine,
     barrier: Barrier,
-    /// Writes and changes of names, in order.
+    /// All requests other than reads, in submission order.
     waiting: VecDeque<DiskRequest>,
     reads: VecDeque<DiskRequest>,
     done: Vec<DiskCompletion>,
 }
 
-/// Neighbours in the queue that go to one file and share a barrier.
+/// Consecutive writes of the queue that go to one file and share a barrier.
 #[derive(Debug)]
 struct Group {
     writes: Vec<Write>,
@@ -64,7 +64,7 @@ impl LogThread {
         }
     }
 
-    /// Runs until the inbox is closed and everything has been answered.
+    /// Runs until the inbox is closed and every request has completed.
     pub(super) fn run(mut self) {
         loop {
             let closed = self.shared.log.is_closed();
@@ -84,7 +84,7 @@ impl LogThread {
         }
     }
 
-    /// Empties the inbox, which is bounded. Reads leave the order here.
+    /// Empties the inbox, which is bounded. Reads go to their own queue, so they are not ordered with writes.
     fn take(&mut self) {
         while let Some(request) = self.shared.log.pop() {
             match request.op {
@@ -94,7 +94,7 @@ impl LogThread {
         }
     }
 
-    /// One group, or one change of names. Whether there was anything to do.
+    /// Executes one group of writes or one directory operation. Returns `false` if nothing was waiting.
     fn carry_out_next(&mut self) -> bool {
         let Some(DiskRequest { id, op, .. }) = self.waiting.pop_front() else { return false };
         match op {
@@ -148,7 +148,7 @@ impl LogThread {
             handle.barrier().map_err(|error| directory.fail("fdatasync", file, error))?;
         }
         if group.durable {
-            // A barrier of the other lane may have failed meanwhile, and have taken the error (D3).
+            // A background barrier may have failed meanwhile and consumed the kernel's error report (D3).
             directory.check_sound()?;
         }
         let bytes = group.writes.iter().map(Write::padded_bytes).sum();
@@ -158,14 +158,14 @@ impl LogThread {
         Ok(())
     }
 
-    /// Keeps consumers going while a write waits.
+    /// Serves reads while a write waits for space, so that consumers are not blocked.
     fn serve_reads(&mut self) {
         self.take();
         self.advance_reads();
         self.shared.outbox.publish(&mut self.done);
     }
 
-    /// Starts what reads there is room for and picks up what has finished.
+    /// Starts queued reads while there are free slots, and collects the completed ones.
     fn advance_reads(&mut self) {
         while self.engine.has_room_for_read()
             && let Some(request) = self.reads.pop_front()
@@ -202,7 +202,7 @@ impl LogThread {
         self.done.push(DiskCompletion { id, result });
     }
 
-    /// Sleeps until there is work, or a read has got on (D6).
+    /// Sleeps until there is work or a read makes progress (D6).
     fn rest(&mut self) {
         let mut waited = Ok(());
         self.shared.log.sleep(|signal| waited = self.engine.wait(signal));
@@ -210,8 +210,8 @@ impl LogThread {
     }
 }
 
-/// A ring that can't be entered any more: nothing can be answered, so the thread ends loudly. The driver then
-/// refuses everything (see `Driver::is_alive`).
+/// Panics if entering the ring has failed, because its requests can then never complete. The driver then
+/// refuses all requests (see `Driver::is_alive`).
 fn stay_alive(outcome: io::Result<()>, what: &str) {
     if let Err(error) = outcome {
         panic!("can't {what} the ring: {error}");
@@ -227,8 +227,8 @@ impl Group {
     }
 }
 
-/// Takes the writes behind `first` that may share its barrier: of the same file, admitted, each behind the
-/// one before (D1).
+/// Builds a group from `first` and the writes after it in the queue. Each must be a valid write to the same
+/// file, and start at or after the end of the previous one (D1).
 fn gather(
     waiting: &mut VecDeque<DiskRequest>,
     file: File,
@@ -281,7 +281,7 @@ mod tests {
         }
     }
 
-    /// The ids of the groups that a queue falls into.
+    /// The request ids of each group that the queue is split into.
     fn groups(requests: impl IntoIterator<Item = DiskRequest>) -> Vec<Vec<u64>> {
         let path = tempfile::tempdir().unwrap();
         let directory = Directory::open(path.path(), &Options::default()).unwrap();
@@ -311,7 +311,7 @@ mod tests {
             write(0, a, 0, 1, true),
             write(1, a, 1, 2, false),
             write(2, a, 9, 1, true),
-            write(3, a, 9, 1, true), // the same place again
+            write(3, a, 9, 1, true), // the same offset again
             write(4, b, 10, 1, true),
             list,
             write(6, a, 11, 1, true),

@@ -1,9 +1,14 @@
-//! The disk of a log server: one directory of files behind [`common::disk`], driven by io_uring.
+//! The disk driver of a log server. It implements [`common::disk`] on one directory, with io_uring if
+//! available.
+//!
+//! Requests arrive in two queues (`Lane`). The *log queue* is on the commit path, and the *background queue*
+//! takes slow work, such as preparing and sealing segments. A *barrier* makes writes durable, by `fdatasync`
+//! or `RWF_DSYNC`. A *group* is a run of writes that share one barrier.
 //!
 //! ```text
 //!            submit                         drain
 //!  server loop -----+                  +-------------> server loop
-//!                   |                  |   waker, once a batch
+//!                   |                  |   waker, once per batch
 //!    writes, reads  v                  |
 //!      log inbox -----> log thread ----+---> outbox (bounded)
 //!                       ring, barrier  |
@@ -14,30 +19,34 @@
 //!  log thread: take -> write group -> barrier -> publish -> reads -> reap -> publish -> sleep
 //! ```
 //!
-//! | module | what it holds |
+//! | module | purpose |
 //! |---|---|
-//! | `api` | [`Driver`]: opens, submits, drains, shuts down |
-//! | `handoff` | the queues, and the doorbell of a sleeping thread (loom-tested) |
-//! | `log` | the log thread: order, groups, barriers |
+//! | `api` | [`Driver`]: open, submit, drain, shut down |
+//! | `options` | the options and errors of opening |
+//! | `shared` | the state that the threads share |
+//! | `handoff` | the queues, and waking a sleeping thread (tested with loom) |
+//! | `log` | the log thread: ordering, groups, barriers |
 //! | `background` | the background thread and the read thread |
-//! | `engine` | which engine and which barrier: choice, fallback, start-up probe |
+//! | `engine` | chooses the engine and the barrier: fallback, start-up probe |
 //! | `ring` | io_uring; the only `unsafe` of the crate |
 //! | `plain` | pread, pwrite, fdatasync |
 //! | `directory` | lock, open files, creation, quota |
-//! | `zero_fill` | whether a new segment is filled with zeros |
-//! | `buffers` | memory for reads, large pieces used again |
-//! | `staging` | aligned memory, and the copy from a payload into it |
+//! | `space` | retries calls that fail because the file system is full |
+//! | `zero_fill` | decides whether a new segment is filled with zeros |
+//! | `buffers` | memory for reads; large buffers are reused |
+//! | `staging` | aligned memory for writes, and copying payloads into it |
+//! | `contract` | tests that every implementation of the disk must pass |
 //!
 //! # Invariants
-//! * D1: the writes of the log lane reach the kernel in the order of submission; a group that shares a
-//!   barrier holds neighbours in that order, of one file, which do not overlap.
-//! * D2: a durable write completes after a barrier that began after its last byte had been written, and so
-//!   after a barrier over everything that the file was given before (I7).
-//! * D3: after a failed write or barrier no write of any lane is answered with success again.
-//! * D4: what is outstanding (submitted, and not yet drained) never exceeds [`OUTSTANDING_MAX`]; therefore no
-//!   queue inside is ever full.
-//! * D5: a buffer that the kernel may touch belongs to the ring until its completion has been reaped.
-//! * D6: a thread sleeps only when nothing waits for it; whoever adds work later wakes it.
+//! * D1: Writes of the log queue reach the kernel in submission order. The writes of a group are consecutive
+//!   in that order, go to one file and do not overlap.
+//! * D2: A durable write completes after a barrier that began after its last byte was written. All earlier
+//!   writes to that file are then durable too (I7).
+//! * D3: After a failed write or barrier, no write of either queue reports success.
+//! * D4: At most [`OUTSTANDING_MAX`] requests are outstanding (submitted and not yet drained), so no internal
+//!   queue overflows.
+//! * D5: A buffer that the kernel may access belongs to the ring until its completion has been reaped.
+//! * D6: A thread sleeps only when it has no pending work, and a thread that adds work later wakes it.
 #![cfg_attr(
     not(loom),
     expect(
@@ -88,7 +97,7 @@ pub use options::{Barrier, EngineKind, OpenError, Options};
 #[cfg(not(loom))]
 pub use shared::OUTSTANDING_MAX;
 
-/// The contract suite of the disk seam: for the driver, and for every other implementation.
+/// The contract tests of the disk interface, for the driver and for every other implementation.
 #[cfg(all(not(loom), any(test, feature = "testing")))]
 pub mod testing {
     pub use super::contract::{Case, Disk, DriverDisk, QUOTA_BYTES, cases};

@@ -8,22 +8,22 @@ use thiserror::Error;
 /// How to open a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The engine; `None` takes the ring where the system allows it, otherwise plain files.
+    /// The engine. `None` chooses io_uring if the system allows it, and plain system calls otherwise.
     pub engine: Option<EngineKind>,
     /// The barrier; `None` measures both at start-up.
     pub barrier: Option<Barrier>,
-    /// Go through the page cache even where the file system takes `O_DIRECT`.
+    /// Use the page cache even if the file system supports `O_DIRECT`.
     pub buffered: bool,
-    /// Bytes that all files together may have; `None` leaves it to the file system.
+    /// The limit on the total size of the log's files. With `None`, only the file system limits it.
     pub quota_bytes: Option<u64>,
-    /// Bytes of the file system that are left to others.
+    /// Free bytes of the file system that the log must leave unused.
     pub reserve_free_bytes: u64,
 }
 
 /// Why a directory could not be opened.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// Another process has it open, or another driver of this one.
+    /// Another process, or another driver in this process, has it open.
     #[error("the log directory {} is in use by another process", directory.display())]
     Locked {
         /// The directory.
@@ -32,14 +32,14 @@ pub enum OpenError {
     /// A system call failed.
     #[error("can't {call}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         call: &'static str,
-        /// The system's answer.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// How bytes get to the files.
+/// How the driver issues reads and writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EngineKind {
     /// `io_uring`.

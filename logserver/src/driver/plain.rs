@@ -1,4 +1,4 @@
-//! Reads and writes by system calls: the engine of machines that refuse io_uring, and of the background lane.
+//! Reads and writes with blocking system calls, for the background queue and for hosts without io_uring.
 
 use std::io::{self, IoSlice};
 
@@ -9,7 +9,7 @@ use rustix::io::ReadWriteFlags;
 use super::directory::{Directory, Handle, io_error};
 use super::staging::{Feed, Pages, RUN_BYTES_MAX, Run, Staging, Write};
 
-/// Writes a group, one run after the other; with `dsync` each is its own barrier. How many writes it took.
+/// Writes a group run by run and returns the number of kernel writes. With `dsync`, each is its own barrier.
 pub(super) fn write(
     staging: &mut Staging,
     handle: &Handle,
@@ -26,7 +26,7 @@ pub(super) fn write(
     Ok(kernel_writes)
 }
 
-/// Writes one run. How many writes it took.
+/// Writes one run and returns the number of kernel writes.
 pub(super) fn write_run(
     staging: &Staging,
     run: Run,
@@ -47,7 +47,7 @@ pub(super) fn write_run(
     Ok(kernel_writes)
 }
 
-/// Reads what there is of `bytes` at `offset`.
+/// Reads `bytes` at `offset`, or fewer at the end of the file.
 pub(super) fn read(
     directory: &Directory,
     file: File,

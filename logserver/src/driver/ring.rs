@@ -1,5 +1,5 @@
-//! io_uring: writes out of one registered buffer, reads into buffers of their own, and a poll of the
-//! doorbell.
+//! The io_uring engine. It writes from one registered buffer, reads into a separate buffer for each request,
+//! and polls the wake-up signal of the log thread's inbox (the *doorbell*).
 //!
 //! ```text
 //!  user data of an entry:   63      56 55      48 47                 0
@@ -7,16 +7,17 @@
 //! ```
 //! The slot of a write is the index of its run.
 //!
-//! The ring belongs to the thread that made it. Writes are waited for, and small ones don't go through it;
-//! reads go on meanwhile and are picked up whenever the ring is entered.
+//! Only the thread that created the ring may use it. Writes block that thread, and small ones bypass the
+//! ring. Reads are asynchronous: they are split into *pieces*, whose completions are reaped whenever the
+//! thread enters the ring.
 //!
-//! # Why the kernel's view of our memory is sound (D5)
-//! * The staging area and the buffers of reads live in vectors of pages that are never resized: their memory
-//!   stays where it is when the owner moves.
-//! * The staging area is changed only by [`Ring::write`], which returns only when every write has been
-//!   reaped; after an error in between, the ring is broken and never writes again.
+//! # Why the kernel's access to this memory is sound (D5)
+//! * The staging area and the read buffers are vectors of pages that are never resized, so their memory keeps
+//!   its address when the owner moves.
+//! * Only [`Ring::write`] changes the staging area, and it returns only after every write has been reaped. If
+//!   entering the ring fails before that, the ring is marked as broken and never writes again.
 //! * A read's buffer leaves its slot only when none of its pieces is outstanding.
-//! * Dropping the ring waits for everything outstanding, and leaks the memory if it can't.
+//! * Dropping the ring waits for all outstanding reads and writes, and leaks their memory if the wait fails.
 #![expect(unsafe_code, reason = "the kernel reads and writes memory behind the compiler's back")]
 
 use std::io::{self, IoSlice};
@@ -45,27 +46,29 @@ pub(super) const READS_MAX: usize = 8;
 /// Pieces of one read in flight.
 const READ_PIECES_MAX: usize = 2;
 
-/// Bytes of a piece. One larger than a read is an entry and a wake less.
+/// The largest piece of a read. A read that fits in one piece saves a ring entry and a wake-up.
 const READ_PIECE_BYTES: usize = 2 << 20;
 
-/// Bytes of a piece while others write, one at a time: a device serves one request after the other, and a
-/// flush behind a whole read waited for all of it. Twice what they write, where that is more: reads get on
-/// between two groups alone, and whoever is behind must come nearer.
+/// The piece size while the log is being written, when only one piece is in flight at a time. A device serves
+/// requests in turn, so a flush after a large read would wait for all of it.
+///
+/// Pieces grow to twice the size of the last group, up to [`READ_PIECE_BYTES`]. Reads advance only between
+/// groups, and a lagging consumer must read faster than the log grows.
 const SHARED_PIECE_BYTES: usize = 128 << 10;
-/// Others count as writing for so long after a write.
+/// The log counts as being written for this long after a write.
 const SHARED_FOR: Duration = Duration::from_millis(20);
 
-/// Bytes of the registered buffer that writes go out of.
+/// The size of the staging area, which is the registered buffer for writes.
 const STAGING_BYTES: usize = 8 << 20;
 
-/// One run of up to so many bytes is written by a system call of its own, which wakes the thread when the
-/// device is done. An entry of the ring is completed by a kernel worker first: a good part of such a write.
+/// A single run of up to this size is written by a system call, which wakes the thread as soon as the device
+/// is done. A ring entry is first completed by a kernel worker, which adds much to the time of a small write.
 const CALL_BYTES_MAX: usize = 64 << 10;
 
 /// Entries of the submission queue; the completion queue has twice as many.
 const ENTRIES: usize = 64;
 
-/// Refusals of an entry to the ring in a row (no memory, queue full) before it counts as failed.
+/// Entering the ring fails after this many consecutive transient errors (interrupted, no memory, queue full).
 const ENTER_RETRIES_MAX: u32 = 10_000;
 
 const _: () = assert!(
@@ -86,17 +89,17 @@ pub(super) struct Ring {
     #[cfg(test)]
     entry_bytes_max: u32,
     broken: bool,
-    /// When, and how many bytes.
+    /// The start time and the bytes of the last group.
     last_write: Option<(Instant, u64)>,
     reads: [Option<ReadJob>; READS_MAX],
-    /// The slot whose turn it is to read.
+    /// The slot whose read is submitted first next time, for round-robin order.
     next_read: usize,
     buffers: Buffers,
     finished: Vec<DiskCompletion>,
     bell: Bell,
 }
 
-/// Where the poll of the doorbell's signal is.
+/// The state of the ring's poll on the doorbell's signal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bell {
     Idle,
@@ -105,7 +108,7 @@ enum Bell {
     Rang,
 }
 
-/// A read: pieces of it go to the kernel one after the other, at most [`READ_PIECES_MAX`] at a time.
+/// A read in progress. Its pieces are submitted in order, at most [`READ_PIECES_MAX`] at a time.
 struct ReadJob {
     id: DiskOpId,
     file: File,
@@ -113,8 +116,8 @@ struct ReadJob {
     offset: u64,
     wanted: usize,
     buffer: Buffer,
-    /// Start and length of the buffer's pages that are read into, taken once: the buffer is not referred to
-    /// while the kernel writes to it.
+    /// The address and length of the pages to read into. They are computed once, so that no reference to the
+    /// buffer exists while the kernel writes to it.
     memory: (*mut u8, usize),
     submitted: usize,
     outstanding: usize,
@@ -146,7 +149,8 @@ impl ReadJob {
         }
     }
 
-    /// The next piece of so many bytes at most: where in the buffer, bytes to ask for, bytes to expect.
+    /// The next piece of at most `bytes_max`: its offset in the buffer, the bytes to request, and the bytes
+    /// to expect, which are fewer at the end of the file.
     fn next_piece(&self, bytes_max: usize) -> Option<(usize, usize, usize)> {
         let (_, whole) = self.memory;
         if self.submitted == whole || self.outstanding == READ_PIECES_MAX || self.error.is_some() {
@@ -221,8 +225,8 @@ impl Ring {
         })
     }
 
-    /// Writes a group and returns when all of it has been written; with `dsync` each write is its own
-    /// barrier. How many writes the kernel got.
+    /// Writes a group, waits for all of it, and returns the number of kernel writes. With `dsync`, each write
+    /// is its own barrier.
     pub(super) fn write(
         &mut self,
         handle: &Handle,
@@ -274,7 +278,7 @@ impl Ring {
         self.reads.iter().any(Option::is_some)
     }
 
-    /// Starts a read of `wanted` bytes at `offset`; they must be there. There must be room.
+    /// Starts a read of `wanted` bytes at `offset`. The file must have those bytes, and a slot must be free.
     pub(super) fn start_read(
         &mut self,
         id: DiskOpId,
@@ -289,7 +293,7 @@ impl Ring {
         self.reads[slot] = Some(ReadJob::new(id, (file, handle), offset, wanted, buffer));
     }
 
-    /// Brings reads forward without waiting, and moves the finished ones out.
+    /// Submits and reaps pieces of reads without waiting, and moves completed reads to `finished`.
     pub(super) fn advance_reads(&mut self, finished: &mut Vec<DiskCompletion>) -> io::Result<()> {
         if self.reads_outstanding() {
             self.push_reads();
@@ -300,10 +304,10 @@ impl Ring {
         Ok(())
     }
 
-    /// Waits until the signal is raised or a read has got further. May return for no reason.
+    /// Waits until the signal is raised or a read makes progress. May return spuriously.
     pub(super) fn wait(&mut self, signal: &WakeSignal) -> io::Result<()> {
         if self.bell == Bell::Idle && !self.reads_outstanding() && self.finished.is_empty() {
-            // Nothing but the signal is waited for, and by itself it wakes sooner than through the ring.
+            // Only the signal can end the wait, and waiting on it directly wakes faster than the ring does.
             signal.wait();
             return Ok(());
         }
@@ -320,8 +324,8 @@ impl Ring {
             self.enter(1)?;
             self.reap();
         }
-        // Whoever consumes the signal must look at its queue before it waits again: the signal may have been
-        // raised for something that came in after the last look.
+        // Return after consuming the signal, so that the caller checks its inbox before it waits again. The
+        // signal may be for a request that arrived after the last check.
         if self.bell == Bell::Rang {
             signal.wait();
             self.bell = Bell::Idle;
@@ -384,8 +388,9 @@ impl Ring {
     }
 
     fn push(&mut self, entry: &squeue::Entry) {
-        // SAFETY: the memory behind the entry belongs to `self` and outlives it (module header); the file is
-        // kept open by the caller of `write`, by the job of a read, by the inbox of the bell.
+        // SAFETY: the memory that the entry points to belongs to `self` and outlives the operation (see the
+        // module header). The descriptor is kept open by the caller of `write`, by the `ReadJob`, or for the
+        // doorbell by the inbox.
         let pushed = unsafe { self.ring.submission().push(entry) };
         pushed.expect("the queue holds all that can be in flight, by the assertion at ENTRIES");
     }
@@ -497,10 +502,10 @@ fn set_up() -> io::Result<IoUring> {
     IoUring::new(entries)
 }
 
-/// Asks for huge pages behind memory that nobody has touched yet. Without them everything works, only slower.
+/// Requests huge pages for memory that has not been accessed yet. A refusal only costs speed.
 pub(super) fn advise_huge<T>(memory: &mut [MaybeUninit<T>]) {
     let (start, bytes) = (memory.as_mut_ptr(), size_of_val(memory));
-    // SAFETY: the advice says how the kernel may back these pages, and leaves alone what is in them.
+    // SAFETY: the advice only affects how the kernel backs these pages, and does not change their contents.
     let advised = unsafe { madvise(start.cast(), bytes, Advice::LinuxHugepage) };
     if let Err(error) = advised {
         tracing::debug!(%error, "no huge pages for reads");
@@ -510,8 +515,8 @@ pub(super) fn advise_huge<T>(memory: &mut [MaybeUninit<T>]) {
 /// Pins the staging area once instead of with each write. A limit on locked memory may forbid it.
 fn register(ring: &IoUring, staging: &Staging) -> bool {
     let slice = IoSlice::new(staging.memory());
-    // SAFETY: an `IoSlice` has the layout of an `iovec`, as its documentation promises; the slice lives to
-    // the end of the call, the memory that it names as long as the ring.
+    // SAFETY: `IoSlice` is documented to have the layout of an `iovec`. The slice lives until the end of the
+    // call, and the memory that it points to lives as long as the ring.
     let registered = unsafe {
         let buffers = std::slice::from_raw_parts((&raw const slice).cast(), 1);
         ring.submitter().register_buffers(buffers)

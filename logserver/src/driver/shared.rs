@@ -8,10 +8,11 @@ use common::disk::{DiskCompletion, DiskRequest};
 use super::directory::Directory;
 use super::handoff::{Inbox, Outbox, Waker};
 
-/// Requests that may be submitted and not yet drained. The role keeps far fewer in flight, but for a moment.
+/// The most requests that may be submitted and not yet drained (D4). Apart from brief peaks, the log server
+/// keeps far fewer in flight.
 pub const OUTSTANDING_MAX: usize = 1024;
 
-/// [`DriverStats`](super::DriverStats) as they grow.
+/// The live counters for [`DriverStats`](super::DriverStats).
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) flushes: AtomicU64,
@@ -31,7 +32,7 @@ impl Counters {
         self.flushes.fetch_add(u64::from(durable), Ordering::Relaxed);
     }
 
-    /// A group of the log lane, beside [`Counters::count_writes`].
+    /// Counts a group of the log queue, in addition to [`Counters::count_writes`].
     pub(super) fn count_group(&self, kernel_writes: u64, bytes: u64, durable: bool) {
         self.log_kernel_writes.fetch_add(kernel_writes, Ordering::Relaxed);
         self.log_bytes_written.fetch_add(bytes, Ordering::Relaxed);
@@ -44,7 +45,7 @@ impl Counters {
     }
 }
 
-/// What the threads of a driver share with its face.
+/// The state that the driver's threads share with its `Driver` handle.
 pub(super) struct Shared {
     pub(super) directory: Directory,
     pub(super) log: Inbox<DiskRequest>,
@@ -54,7 +55,7 @@ pub(super) struct Shared {
     pub(super) counters: Counters,
     pub(super) outstanding: AtomicUsize,
     pub(super) dead: AtomicBool,
-    /// Threads that repeat a call until there is space for it.
+    /// The number of threads that are retrying a call for lack of space.
     pub(super) waiting_for_space: AtomicUsize,
 }
 

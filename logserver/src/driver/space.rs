@@ -34,13 +34,14 @@ pub(super) fn when_space_allows<T>(
     }
     shared.waiting_for_space.fetch_sub(1, Ordering::Relaxed);
     if matches!(result, Err(DiskError::Full)) {
-        // No queued write may succeed behind the one that is given up (D3).
+        // No later write may succeed once this one is abandoned (D3).
         shared.directory.fail_for_lack_of_space();
     }
     result
 }
 
-/// Carries out what is neither a read nor a write. The log itself handles a new file that finds no space.
+/// Executes a directory operation and waits for space if necessary. `Create` does not wait, because the log
+/// handles its `Full` error.
 pub(super) fn change_names(shared: &Shared, op: &DiskOp) -> Result<DiskOutput, DiskError> {
     match op {
         DiskOp::Create { .. } => shared.directory.carry_out(op),

@@ -1,4 +1,4 @@
-//! Aligned memory, and the one copy from a payload into it.
+//! Copies write payloads, once, into page-aligned memory: the *staging area*.
 //!
 //! ```text
 //!  writes (same file, in order)      staging                        file
@@ -6,18 +6,18 @@
 //!  [offset 8192, 100 bytes] ----->   [100 | zeros to 4096 ]
 //!  [offset 65536, 4096 bytes] --->   [4096                ]  run 1: offset 65536, 4096 bytes
 //! ```
-//! Neighbours in the file become one run, up to [`RUN_BYTES_MAX`]. What does not fit is written in a later
-//! round of the same feed.
+//! Writes that are adjacent in the file become one *run* of up to [`RUN_BYTES_MAX`]. Data that does not fit
+//! in the staging area is copied and written in a later round of the same `Feed`.
 
 use bytes::Buf as _;
 use common::Payload;
 use common::disk::{DiskOpId, PAGE_BYTES, padded};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
-/// Bytes of one write to the kernel: most groups are one, however the device splits it.
+/// The largest write to the kernel. Most groups fit in one, although the device may split it.
 pub(super) const RUN_BYTES_MAX: usize = 4 << 20;
 
-/// Runs in one round: the ring has that many entries to spare.
+/// The most runs in one round. The ring has room for this many write entries.
 pub(super) const RUNS_MAX: usize = 32;
 
 const PAGE: usize = PAGE_BYTES as usize;
@@ -54,7 +54,7 @@ impl AsRef<[u8]> for Pages {
     }
 }
 
-/// A write that waits for its turn.
+/// A queued write.
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) id: DiskOpId,
@@ -68,7 +68,7 @@ impl Write {
         padded(self.data.len() as u64)
     }
 
-    /// First offset behind it.
+    /// The file offset after the write and its padding.
     pub(super) const fn end(&self) -> u64 {
         self.offset + self.padded_bytes()
     }
@@ -77,15 +77,15 @@ impl Write {
 /// Consecutive bytes of the staging area that go to consecutive bytes of the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
-    /// Where in the staging area.
+    /// The offset in the staging area.
     pub(super) start: usize,
-    /// How much; whole pages.
+    /// The length, in whole pages.
     pub(super) bytes: usize,
-    /// Where in the file.
+    /// The offset in the file.
     pub(super) offset: u64,
 }
 
-/// The aligned memory that writes go out of.
+/// The aligned memory that the kernel writes from.
 pub(super) struct Staging {
     pages: Pages,
     used: usize,
@@ -114,8 +114,8 @@ impl Staging {
         &self.pages.bytes()[run.start..run.start + run.bytes]
     }
 
-    /// The run to put bytes for `offset` into and the room that it has: the last one when `offset` continues
-    /// it, otherwise a new one.
+    /// Returns how many bytes for `offset` fit in the last run, after starting a new run if `offset` cannot
+    /// extend it. Returns 0 if this round is full.
     fn room(&mut self, offset: u64) -> usize {
         let left = self.memory().len() - self.used;
         if let Some(last) = self.runs.last()
@@ -155,7 +155,7 @@ impl Staging {
     }
 }
 
-/// A place in a payload.
+/// A read position in a payload.
 struct Cursor<'a> {
     payload: &'a Payload,
     piece: usize,
@@ -167,7 +167,7 @@ impl Cursor<'_> {
         self.piece == self.payload.pieces().len()
     }
 
-    /// Fills `target` as far as there is something, and returns how far that was.
+    /// Copies as many bytes as possible into `target`, and returns their number.
     fn copy_to(&mut self, target: &mut [u8]) -> usize {
         let mut copied = 0;
         while copied < target.len() && !self.is_at_end() {
@@ -185,7 +185,7 @@ impl Cursor<'_> {
     }
 }
 
-/// Brings writes into a staging area, round by round.
+/// Copies writes into a staging area, in as many rounds as they need.
 pub(super) struct Feed<'a> {
     writes: &'a [Write],
     current: usize,
@@ -198,7 +198,7 @@ impl<'a> Feed<'a> {
         Self { writes, current: 0, covered: 0, cursor: None }
     }
 
-    /// Fills the staging area anew. `false` when there is nothing left to write.
+    /// Refills the staging area. Returns `false` if there is nothing left to write.
     pub(super) fn fill(&mut self, staging: &mut Staging) -> bool {
         staging.used = 0;
         staging.runs.clear();
@@ -258,8 +258,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whatever the sizes and however small the staging area: the file ends up the same as by writing
-        /// one after the other.
+        /// For any sizes of writes and staging area, the file is the same as after writing them one by one.
         #[test]
         fn rounds_of_runs_write_the_same_file(
             sizes in prop::collection::vec((0u64..3, 0usize..40_000), 1..40),

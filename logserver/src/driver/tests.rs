@@ -1,4 +1,4 @@
-//! The contract over all engines and barriers, and what only the driver promises.
+//! Runs the disk contract on all engines and barriers, and tests the driver's own guarantees.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -223,7 +223,7 @@ fn a_spare_made_during_large_flushes_is_reserved_and_reads_as_zeros_without_writ
     }
 }
 
-/// D3: after a failed write, nothing is written any more, on no lane; what is there can still be read.
+/// D3: after a failed write, neither queue writes any more, but existing data can still be read.
 #[test]
 fn a_failed_write_ends_all_writing() {
     for options in both_engines() {

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(super) const LARGE_FLUSH_BYTES: u64 = 128 << 10;
 /// The mean covers about this many flushes.
 const WINDOW_FLUSHES: u64 = 32;
-/// What one flush counts at most, so that a single large transaction decides nothing.
+/// The cap on one flush's sample, so that a single large transaction cannot turn zero-filling off.
 const SAMPLE_BYTES_MAX: u64 = 4 * LARGE_FLUSH_BYTES;
 
-/// The moving mean of the log lane's flushes. Only the log thread changes it.
+/// The moving mean of the log queue's flush sizes. Only the log thread changes it.
 #[derive(Debug, Default)]
 pub(super) struct ZeroFill {
     mean_bytes: AtomicU64,

@@ -1,11 +1,14 @@
-//! What a sealed segment holds, by stream: a little that stays in memory, and leaves that are read when
-//! somebody asks.
+//! The block index of a sealed segment: a small part that stays in memory, and pages that are read on demand.
+//!
+//! An *index page* has one entry for each block, ordered by stream and then version. The *contents* are
+//! stored in the footer and stay in memory. They have a *summary* of each stream, and for each index page a
+//! *fence pointer*, which describes the page's first entry.
 //!
 //! ```text
-//! chapters   s16 blocks 0..90, through v80 ..   s17 blocks 90..95 ..     one row a stream    in the footer
-//! headings   leaf 0 begins with v10 ..   leaf 1 with v70 ..              one row a leaf      in the footer
+//! summaries       s16 blocks 0..90, through v80 ..   s17 blocks 90..95 ..    one row per stream
+//! fence pointers  page 0 begins with v10 ..   page 1 with v70 ..             one row per index page
 //!
-//! leaf       | head (40) | entries (52 each) |    a page; entries by stream, then version    behind it
+//! index page      | head (40) | entries (52 each) |                          one page, after the footer
 //! ```
 //!
 //! ```text
@@ -15,24 +18,24 @@
 //!   4   4  checksum         over 8..4096      8   8  version
 //!   8   2  format version   FORMAT           16   8  commit time
 //!  10   2  entries          count            24   8  base offset     of the first record
-//!  12   4  number           of the leaf      32   8  offset          of the body in the file
+//!  12   4  number           of the page      32   8  offset          of the body in the file
 //!  16   8  node                              40   4  record count
 //!  24   8  segment                           44   4  bytes           of the body
 //!  32   4  contents         checksum          48   4  checksum        of the body
 //!  36   4  zero
 //!
-//! chapter: stream | entries up to its end | last version | end offset | records | bytes      see `rows`
-//! heading: version | commit time | base offset: of a leaf's first entry
+//! summary:       stream | cumulative entry count | last version | end offset | records | bytes   see `rows`
+//! fence pointer: version | commit time | base offset, of an index page's first entry
 //! ```
 //!
-//! A heading's commit time is the latest one of its stream's entries so far: where a clock was set back, it
-//! still says that nothing before the leaf is later.
+//! A fence pointer's commit time is the maximum over its stream's entries so far. Even if a clock was set
+//! back, no earlier entry of that stream in the segment has a later time.
 //!
-//! A leaf names the contents that it belongs to: a segment may be sealed again after a crash, when less of
-//! it is live, and what an earlier sealing left in the file must not count.
+//! Each index page stores the checksum of its contents. After a crash, a segment may be sealed again with
+//! fewer live blocks, and the checksum rejects the pages that the earlier sealing left in the file.
 //!
-//! Only what was live when the segment was sealed is listed. A stream's offsets are dense over its chapter
-//! (I12), whatever is trimmed of it later.
+//! The index lists only the blocks that were live when the segment was sealed. Later trims do not change it,
+//! so the offsets that a stream's summary covers have no gaps (I12).
 
 use core::ops::Range;
 
@@ -52,12 +55,12 @@ pub use crate::released::contents::*;
 const INDEX_PAGE_MAGIC: [u8; 4] = *b"MRLF";
 const INDEX_PAGE_HEAD_BYTES: usize = size_of::<RawIndexPage>();
 const ENTRY_BYTES: usize = size_of::<RawEntry>();
-/// Entries of a leaf; only the last one has fewer.
+/// The entries in an index page. Only a segment's last page may have fewer.
 pub const PAGE_ENTRIES: usize = (PAGE_BYTES as usize - INDEX_PAGE_HEAD_BYTES) / ENTRY_BYTES;
 
 const _: () = assert!(INDEX_PAGE_HEAD_BYTES == 40 && ENTRY_BYTES == 52, "as drawn above");
 
-// Columns of a chapter.
+// The columns of a stream summary.
 const STREAM: usize = 0;
 const ENTRIES_END: usize = 1;
 const LAST: usize = 2;
@@ -65,18 +68,18 @@ const END_OFFSET: usize = 3;
 const RECORDS: usize = 4;
 const BYTES: usize = 5;
 
-/// A block of a sealed segment.
+/// An entry of an index page, which describes one block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PageEntry {
     /// The stream.
     pub stream: StreamId,
     /// The frame's version.
     pub version: Version,
-    /// When the version was handed out.
+    /// When the sequencer issued the version.
     pub commit_time: WallTime,
     /// The offset of its first record.
     pub base_offset: Offset,
-    /// How many records.
+    /// The number of records.
     pub record_count: u32,
     /// Where the body lies in the file, in bytes.
     pub offset: u64,
@@ -86,44 +89,44 @@ pub struct PageEntry {
     pub checksum: u32,
 }
 
-/// What one stream has in a sealed segment.
+/// Summarises one stream's blocks in a sealed segment.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct StreamSummary {
     /// The stream.
     pub stream: StreamId,
-    /// Which entries of the segment are its blocks.
+    /// The range of the segment's index entries that belong to the stream.
     pub entries: Range<u32>,
-    /// The version of the last one.
+    /// The version of its last block.
     pub last: Version,
     /// The offset of its first record.
     pub base_offset: Offset,
-    /// The offset behind its last record.
+    /// The offset after its last record.
     pub end_offset: Offset,
     /// Bytes of its bodies.
     pub bytes: u64,
 }
 
-/// The first entry of a leaf.
+/// Describes the first entry of an index page, so that a lookup can choose the page without reading it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct FencePointer {
     /// Its version.
     pub version: Version,
-    /// The latest commit time of its stream in the segment up to it.
+    /// The latest commit time of its stream in the segment, up to and including this entry.
     pub commit_time: WallTime,
     /// Its first offset.
     pub base_offset: Offset,
 }
 
-/// What stays in memory of a sealed segment.
+/// The part of a sealed segment's index that stays in memory.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Contents {
     summaries: Rows<6>,
     fence_pointers: Rows<3>,
-    /// Of both.
+    /// Covers both tables.
     checksum: u32,
 }
 
-/// Whose a leaf is.
+/// Identifies the node, segment and sealing that an index page belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PageOwner {
     /// The node.
@@ -134,20 +137,20 @@ pub struct PageOwner {
     pub contents: u32,
 }
 
-/// How many leaves so many entries take.
+/// The number of index pages for `entries` entries.
 #[must_use]
 pub const fn page_count(entries: usize) -> usize {
     entries.div_ceil(PAGE_ENTRIES)
 }
 
-/// Bytes of the contents of a segment with so many blocks of so many streams, at most; without the leaves.
+/// An upper bound of the encoded contents for these numbers of blocks and streams, without the index pages.
 #[must_use]
 pub const fn contents_bytes_max(entries: usize, streams: usize) -> usize {
     Rows::<6>::bytes_max(streams) + Rows::<3>::bytes_max(page_count(entries))
 }
 
 impl PageEntry {
-    /// A block by its frame; the body lies at `offset` in the file.
+    /// The entry for a block of the frame with `header`. The body is at `offset` in the file.
     #[must_use]
     pub const fn new(header: &FrameHeader, entry: &BlockEntry, offset: u64) -> Self {
         Self {
@@ -162,7 +165,7 @@ impl PageEntry {
         }
     }
 
-    /// The offset behind its last record.
+    /// The offset after its last record.
     #[must_use]
     pub fn end_offset(&self) -> Offset {
         self.base_offset.plus(u64::from(self.record_count))
@@ -170,7 +173,7 @@ impl PageEntry {
 }
 
 impl StreamSummary {
-    /// How many bytes the records from `first` on have of it, about: those of a block are taken for equal.
+    /// Estimates the bytes of the records from offset `first` on, assuming that all have the same size.
     #[must_use]
     pub fn bytes_from(&self, first: Offset) -> u64 {
         let all = self.end_offset.since(self.base_offset);
@@ -179,7 +182,7 @@ impl StreamSummary {
         u64::try_from(share).expect("a share of the bytes")
     }
 
-    /// The leaves that hold its entries.
+    /// The numbers of the index pages that hold its entries.
     #[must_use]
     pub const fn index_pages(&self) -> Range<u32> {
         let index_page = PAGE_ENTRIES as u32;
@@ -188,7 +191,8 @@ impl StreamSummary {
 }
 
 impl Contents {
-    /// Of the entries of a segment, by stream, then by version.
+    /// Builds the contents from a segment's entries, ordered by stream and then version. Panics if they are
+    /// out of order or a stream's offsets have a gap (I12).
     #[must_use]
     pub fn new(entries: &[PageEntry]) -> Self {
         match Self::of(entries) {
@@ -197,10 +201,10 @@ impl Contents {
         }
     }
 
-    /// The same for entries of doubtful origin.
+    /// Like [`Contents::new`], for entries that may be invalid.
     ///
     /// # Errors
-    /// The first entry that can't stand where it does.
+    /// The first entry that is out of order or does not continue its stream's offsets.
     pub fn of(entries: &[PageEntry]) -> Result<Self, PageEntry> {
         let mut summaries: Vec<[u64; 6]> = Vec::new();
         let mut fence_pointers: Vec<[u64; 3]> = Vec::new();
@@ -236,13 +240,13 @@ impl Contents {
         Self { summaries, fence_pointers, checksum }
     }
 
-    /// Of all that it says.
+    /// The checksum of the summaries and fence pointers.
     #[must_use]
     pub const fn checksum(&self) -> u32 {
         self.checksum
     }
 
-    /// Whose the leaves are that belong to it.
+    /// The owner that the index pages of these contents must name.
     #[must_use]
     pub const fn page_owner(&self, node: NodeId, segment: SegmentId) -> PageOwner {
         PageOwner { node, segment, contents: self.checksum }
@@ -265,19 +269,19 @@ impl Contents {
         (contents.entry_count() as usize == entries).then_some(contents)
     }
 
-    /// How many blocks there are.
+    /// The number of blocks.
     #[must_use]
     pub fn entry_count(&self) -> u32 {
         self.summaries.len().checked_sub(1).map_or(0, |last| self.entries_end(last))
     }
 
-    /// How many leaves there are.
+    /// The number of index pages.
     #[must_use]
     pub const fn page_count(&self) -> u32 {
         self.fence_pointers.len() as u32
     }
 
-    /// How many streams there are.
+    /// The number of streams.
     #[must_use]
     pub const fn summary_count(&self) -> usize {
         self.summaries.len()
@@ -300,7 +304,7 @@ impl Contents {
         }
     }
 
-    /// What a stream has here.
+    /// The stream's summary, if it has blocks in this segment.
     #[must_use]
     pub fn summary(&self, stream: StreamId) -> Option<StreamSummary> {
         let row = self.summaries.partition_point(STREAM, |other| other < stream.0);
@@ -308,13 +312,13 @@ impl Contents {
         is_here.then(|| self.summary_at(row))
     }
 
-    /// All chapters, ascending by stream.
+    /// All stream summaries, ascending by stream.
     pub fn summaries(&self) -> impl ExactSizeIterator<Item = StreamSummary> + '_ {
         (0..self.summaries.len()).map(|row| self.summary_at(row))
     }
 
-    /// The leaf of a chapter that has its last entry for which `is_before` says yes, if there is any; it says
-    /// yes up to some entry and no from there on.
+    /// The index page with the stream's last entry that satisfies `is_before`, or the stream's first page if
+    /// no entry does. `is_before` must be true for a prefix of the stream's entries and false for the rest.
     #[must_use]
     pub fn page_of_last(
         &self,
@@ -322,7 +326,7 @@ impl Contents {
         is_before: impl Fn(FencePointer) -> bool,
     ) -> u32 {
         let Range { start, end } = summary.index_pages();
-        // The first leaf may begin with another stream.
+        // Skip the first page's fence pointer, which may describe another stream.
         let index_pages = start as usize + 1..end as usize;
         bisect(index_pages, |index_page| is_before(self.fence_pointer(index_page))) as u32 - 1
     }
@@ -336,14 +340,14 @@ impl Contents {
         }
     }
 
-    /// What it takes in memory, bytes.
+    /// Its size in memory, in bytes.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         self.summaries.memory_bytes() + self.fence_pointers.memory_bytes()
     }
 }
 
-/// The leaves of a segment's entries, one page each.
+/// Encodes a segment's entries as index pages.
 #[must_use]
 pub fn encode_index_pages(owner: PageOwner, entries: &[PageEntry]) -> Bytes {
     let mut pages = Vec::with_capacity(page_count(entries.len()) * PAGE_BYTES as usize);
@@ -370,10 +374,10 @@ pub fn encode_index_pages(owner: PageOwner, entries: &[PageEntry]) -> Bytes {
     pages.into()
 }
 
-/// Whether a page is leaf `number` of its owner, and whole.
+/// Checks that `page` is intact and is index page `number` of `owner`.
 ///
 /// # Errors
-/// [`SegmentError`]: what it is instead.
+/// [`SegmentError`] if the page is damaged, has another owner or has another number.
 pub fn check_index_page(page: &[u8], owner: PageOwner, number: u32) -> Result<(), SegmentError> {
     let PageOwner { node, segment, contents } = owner;
     check(page, PAGE_BYTES as usize, INDEX_PAGE_MAGIC, FORMAT)?;
@@ -389,7 +393,7 @@ pub fn check_index_page(page: &[u8], owner: PageOwner, number: u32) -> Result<()
     is_it.then_some(()).ok_or(SegmentError::Contradiction { what: "another leaf" })
 }
 
-/// Entry `place` of its segment, out of the checked leaf that has it.
+/// Reads the segment's entry number `place` from the index page that holds it, which must have been checked.
 #[must_use]
 pub fn page_entry(page: &[u8], place: u32) -> PageEntry {
     let at = INDEX_PAGE_HEAD_BYTES + place as usize % PAGE_ENTRIES * ENTRY_BYTES;

@@ -1,4 +1,4 @@
-//! Contents and leaves against the entries that they were made of.
+//! Tests contents and index pages against the entries that they were built from.
 
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ proptest! {
             let last = of_stream.last().unwrap();
             prop_assert_eq!((summary.last, summary.end_offset), (last.version, last.end_offset()));
             prop_assert_eq!(summary.bytes, 50 * of_stream.len() as u64);
-            // The last one at or below a version, if there is any, is in the leaf that is named.
+            // The last entry at or below a version, if there is one, is in the returned index page.
             let index_page = contents.page_of_last(&summary, |first| first.version.0 <= asked);
             prop_assert!(summary.index_pages().contains(&index_page));
             if let Some(found) = of_stream.iter().rposition(|entry| entry.version.0 <= asked) {

@@ -1,11 +1,11 @@
-//! What all structures of a log directory have in common: the first twelve bytes.
+//! Checks the prefix that all structures of a log directory share: magic word, checksum and format version.
 //!
 //! ```text
 //! off size field
 //!   0   4  magic
-//!   4   4  checksum        crc32c from byte 8 up to the end that the structure names
+//!   4   4  checksum        crc32c from byte 8 to the end of the structure
 //!   8   2  format version
-//!  10   2  zero
+//!  10   2  zero            except in a meta slot and an index page
 //! ```
 
 use thiserror::Error;
@@ -14,38 +14,38 @@ use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
 /// The first byte that the checksum covers.
 pub(super) const CHECKED_FROM: usize = 8;
 
-/// Why bytes are not the structure that should be there.
+/// Why bytes are not the expected structure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Error)]
 pub enum Flaw {
-    /// There are too few bytes: not written yet, or cut off.
+    /// There are too few bytes: the structure is not written yet, or is truncated.
     #[error("{have} of {need} bytes")]
     Short {
-        /// Bytes there are.
+        /// The available bytes.
         have: usize,
-        /// Bytes there should be.
+        /// The expected bytes.
         need: usize,
     },
     /// Nothing was ever written here.
     #[error("only zeros")]
     Blank,
-    /// Something else lies here.
+    /// The bytes start with another magic word.
     #[error("the magic word is {found:08x}")]
     Magic {
-        /// What was found, first byte highest.
+        /// The first four bytes, read as big-endian.
         found: u32,
     },
     /// The bytes are damaged.
     #[error("checksum {stored:08x}, computed {computed:08x}")]
     Checksum {
-        /// As written.
+        /// The stored checksum.
         stored: u32,
-        /// Of the bytes.
+        /// The checksum of the bytes that were read.
         computed: u32,
     },
     /// Intact, and written by another release.
     #[error("format version {found} is unknown")]
     Format {
-        /// What was found.
+        /// The format version in the structure.
         found: u16,
     },
 }

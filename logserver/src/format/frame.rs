@@ -1,4 +1,4 @@
-//! A frame: the bytes of one version.
+//! Encodes and parses a frame, which stores one version's blocks in a log.
 //!
 //! ```text
 //! frame = header (128) | block table (block count * 40) | bodies, one after the other
@@ -26,9 +26,10 @@
 //!  96  32  zero             readers ignore it; a new meaning takes a new format version
 //! ```
 //!
-//! The header checksum covers the body checksum, that covers the table, the table covers each body: so the
-//! header checksum stands for the whole frame and is its *hash* in the chain. An entry names its frame and
-//! has a checksum of its own, so that a frame with a rotten header can still say which streams it held.
+//! The header checksum covers the body checksum, which covers the table, which covers each body. The header
+//! checksum therefore depends on the whole frame, and serves as its *hash* in the chain. Each table entry has
+//! its frame's sequence and a checksum of its own, so the streams of a frame can be identified even if the
+//! header is corrupt.
 
 use bytes::Bytes;
 use common::{Epoch, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
@@ -51,16 +52,16 @@ const ENTRY_CHECKED_BYTES: usize = 36;
 const _: () = assert!(FRAME_HEADER_BYTES == 128, "as drawn above");
 const _: () = assert!(BLOCK_ENTRY_BYTES == 40, "as drawn above");
 
-/// What a frame says of itself.
+/// The decoded header of a frame.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct FrameHeader {
-    /// The segment that it was written for; another one's is a leftover of a recycled file.
+    /// The segment that it was written to. A frame with another id is left over in a recycled file.
     pub segment: SegmentId,
-    /// Its place in the node's log.
+    /// The frame's number in the node's log.
     pub sequence: Sequence,
     /// [`header_hash`] of the frame before; 0 for the first frame of a log.
     pub previous_hash: u32,
-    /// The highest sequence whose flush had completed when this frame's flush was issued: below `sequence`.
+    /// The highest sequence whose flush had completed when this frame's flush was issued. Below `sequence`.
     pub durable_sequence: Sequence,
     /// The epoch that it was pushed in.
     pub epoch: Epoch,
@@ -68,24 +69,24 @@ pub struct FrameHeader {
     pub previous_version: Version,
     /// Its version.
     pub version: Version,
-    /// When the version was handed out.
+    /// When the sequencer issued the version.
     pub commit_time: WallTime,
-    /// Known durable on all log servers of the epoch, inclusive; by the push's account.
+    /// The known committed version that the push reported: durable on all log servers of the epoch.
     pub known_committed: Version,
-    /// Entries of its block table.
+    /// The number of entries in its block table.
     pub block_count: u32,
     /// Header, table and bodies, without padding: [`frame_bytes`].
     pub frame_bytes: u64,
 }
 
-/// A block's place in a frame: an entry of the block table.
+/// An entry of a frame's block table, which describes one block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct BlockEntry {
     /// The stream.
     pub stream: StreamId,
     /// The offset of its first record.
     pub base_offset: Offset,
-    /// How many records.
+    /// The number of records.
     pub record_count: u32,
     /// Bytes of its body.
     pub bytes: u32,
@@ -93,7 +94,7 @@ pub struct BlockEntry {
     pub checksum: u32,
 }
 
-/// Why bytes are no good frame.
+/// Why bytes are not a valid frame.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum FrameError {
     /// The header isn't there, or is damaged.
@@ -102,66 +103,66 @@ pub enum FrameError {
     /// A sector can't be read.
     #[error("a sector is unreadable")]
     Unreadable,
-    /// The frame ends behind the place where frames must end.
+    /// The frame extends past the space for frames in its segment.
     #[error("{frame_bytes} bytes do not fit")]
     TooLong {
-        /// By its header.
+        /// The length according to the header.
         frame_bytes: u64,
     },
-    /// A good header whose fields contradict each other.
+    /// The header is intact, but its fields contradict each other.
     #[error("the header contradicts itself: {what}")]
     Header {
         /// Which fields.
         what: &'static str,
     },
-    /// The table doesn't fit the header's checksum.
+    /// The table does not match the checksum in the header.
     #[error("table checksum {stored:08x}, computed {computed:08x}")]
     TableChecksum {
-        /// As written.
+        /// The stored checksum.
         stored: u32,
-        /// Of the bytes.
+        /// The checksum of the bytes that were read.
         computed: u32,
     },
-    /// A good table with an entry that is wrong.
+    /// The table's checksum matches, but an entry is invalid.
     #[error("table entry {index}: {what}")]
     Entry {
-        /// Its place in the table.
+        /// The entry's index in the table.
         index: usize,
         /// What is wrong.
         what: &'static str,
     },
-    /// A body is cut off.
+    /// A body is truncated.
     #[error("body of {stream}: {have} of {need} bytes")]
     ShortBody {
-        /// Whose body.
+        /// The block's stream.
         stream: StreamId,
-        /// Bytes there are.
+        /// The available bytes.
         have: usize,
-        /// Bytes there should be.
+        /// The expected bytes.
         need: usize,
     },
-    /// A body doesn't fit its checksum.
+    /// A body does not match its checksum.
     #[error("body of {stream}: checksum {stored:08x}, computed {computed:08x}")]
     Body {
-        /// Whose body.
+        /// The block's stream.
         stream: StreamId,
-        /// As written.
+        /// The stored checksum.
         stored: u32,
-        /// Of the bytes.
+        /// The checksum of the bytes that were read.
         computed: u32,
     },
-    /// A good frame of another segment: a leftover, or a misdirected write.
+    /// An intact frame of another segment: left over in a recycled file, or a misdirected write.
     #[error("a frame of segment {found}")]
     OtherSegment {
-        /// Whose.
+        /// The segment id in the frame.
         found: SegmentId,
     },
-    /// A good frame that isn't the next one.
+    /// An intact frame that does not continue the chain.
     #[error("frame {found} after {previous_hash:08x} is not the next of the chain")]
     Chain {
         /// Its sequence.
         found: Sequence,
-        /// The hash that it follows.
+        /// The previous hash in its header.
         previous_hash: u32,
     },
 }
@@ -172,23 +173,23 @@ pub const fn head_bytes(block_count: usize) -> usize {
     FRAME_HEADER_BYTES + block_count * BLOCK_ENTRY_BYTES
 }
 
-/// Bytes of a frame with these blocks: what [`FrameHeader::frame_bytes`] has to be.
+/// The length of a frame with these blocks. [`FrameHeader::frame_bytes`] must equal it.
 #[must_use]
 pub fn frame_bytes(entries: &[BlockEntry]) -> u64 {
     let bodies: u64 = entries.iter().map(|entry| u64::from(entry.bytes)).sum();
     head_bytes(entries.len()) as u64 + bodies
 }
 
-/// The frame's place in the chain: the header checksum of encoded bytes that start with a header.
+/// The hash of the encoded frame at the start of `head`, which is its header checksum.
 #[must_use]
 pub fn header_hash(head: &[u8]) -> u32 {
     let raw: &RawHeader = read(head).expect("a whole frame header");
     raw.header_checksum.get()
 }
 
-/// Header and table; the bodies follow as they are, in the entries' order.
+/// Encodes the header and the table. The caller appends the bodies unchanged, in the order of `entries`.
 ///
-/// A header that contradicts itself or its table stops the process: nobody could read the frame.
+/// Panics if the header contradicts itself or the entries, because such a frame could not be read back.
 #[must_use]
 pub fn encode_head(header: &FrameHeader, entries: &[BlockEntry]) -> Bytes {
     assert_eq!(header.block_count as usize, entries.len(), "{} counts its blocks", header.sequence);
@@ -210,7 +211,7 @@ pub fn encode_head(header: &FrameHeader, entries: &[BlockEntry]) -> Bytes {
     head.into()
 }
 
-/// Reads a header alone. `head` starts with it and may be longer.
+/// Parses only the header. `head` starts with it and may be longer.
 ///
 /// # Errors
 /// [`FrameError`] when the bytes are too few, damaged, foreign, or contradict themselves.
@@ -218,7 +219,7 @@ pub fn parse_header(head: &[u8]) -> Result<FrameHeader, FrameError> {
     RawHeader::checked(head).map(|(_, header)| header)
 }
 
-/// Reads header and table. `head` starts with them and may be longer; the bodies are not looked at.
+/// Parses the header and the table. `head` starts with them and may be longer. Does not check the bodies.
 ///
 /// # Errors
 /// [`FrameError`]; [`Flaw::Short`] says how many bytes are needed.
@@ -248,7 +249,7 @@ pub fn parse_head(head: &[u8]) -> Result<(FrameHeader, Vec<BlockEntry>), FrameEr
     Ok((header, entries))
 }
 
-/// Reads one entry of the table of frame `sequence`, header or not; `None` unless it is good.
+/// Parses one table entry without the header. `None` unless it is intact and belongs to frame `sequence`.
 #[must_use]
 pub fn parse_entry(entry: &[u8], sequence: Sequence) -> Option<BlockEntry> {
     let raw: &RawEntry = read(entry)?;
@@ -277,7 +278,7 @@ pub fn verify_body(entry: &BlockEntry, body: &[u8]) -> Result<(), FrameError> {
     Err(FrameError::Body { stream: entry.stream, stored: entry.checksum, computed })
 }
 
-/// Checks all bodies of a frame; `bodies` are its bytes behind the table.
+/// Checks all bodies of a frame. `bodies` are the frame's bytes after the table.
 ///
 /// # Errors
 /// [`FrameError::ShortBody`] or [`FrameError::Body`] for the first one that is wrong.
@@ -293,7 +294,8 @@ pub fn verify_bodies(entries: &[BlockEntry], bodies: &[u8]) -> Result<(), FrameE
     Ok(())
 }
 
-/// Whether bad bytes were once the header of frame `sequence` in `segment`: two of three marks are left.
+/// Whether invalid bytes look like a damaged header of frame `sequence` in `segment`: at least two of the
+/// magic word, the segment id and the sequence match.
 pub(super) fn resembles(head: &[u8], segment: SegmentId, sequence: Sequence) -> bool {
     let Some(raw) = read::<RawHeader>(head) else { return false };
     let marks =
@@ -316,7 +318,7 @@ fn misplaced(entries: &[BlockEntry]) -> Option<(usize, &'static str)> {
 }
 
 impl FrameHeader {
-    /// What no header may say, whatever its table.
+    /// Describes a contradiction between the header's own fields, if there is one.
     fn contradiction(&self) -> Option<&'static str> {
         if self.sequence == Sequence::MAX {
             Some("no sequence can follow")
@@ -487,7 +489,7 @@ mod tests {
         assert_eq!(header_hash(&head), crc32c::crc32c(&head[8..128]));
     }
 
-    /// Header, table, entry.
+    /// The checksums of the header, the table and the entry.
     const GOLDEN_CHECKSUMS: [u32; 3] = [0x669d_418e, 0x4867_4bc7, 0xc714_14c4];
 
     #[test]

@@ -1,4 +1,5 @@
-//! The manifest: what meta format 2 appends to format 1, to tell whether the log is complete.
+//! The manifest, which meta format 2 appends to format 1. It lets a log server check that no frame is
+//! missing.
 //!
 //! ```text
 //! manifest = witness (80) | u64 count of recycled ranges | recycled (16 each) | skipped (16 each)
@@ -16,7 +17,7 @@ use super::witness::{WITNESS_BYTES, Witness};
 pub struct Manifest {
     /// The durable end when the slot was written.
     pub witness: Witness,
-    /// Frames of recycled segments, ascending. Persisted before the files go.
+    /// The frames of recycled segments, ascending. Persisted before the files are recycled.
     pub recycled: Vec<Range<Sequence>>,
     /// Versions that recoveries may have skipped, ascending. They do not age idempotency ids.
     pub skipped: Vec<Range<Version>>,

@@ -1,4 +1,7 @@
-//! The little that isn't in the log: two slots, written in turn.
+//! Encodes and decodes the meta: the lock, epochs and trims that a log server keeps outside its log.
+//!
+//! The meta has two files, called *slots*, which are written alternately. Its *generation* counts the writes,
+//! and is unrelated to a generation of log servers.
 //!
 //! ```text
 //! meta-0: generation 6        meta-1: generation 7        the next write: generation 8 to meta-0
@@ -24,10 +27,13 @@
 //! Format 1 has no manifest. Every later format keeps the first 16 bytes, so that a build can tell a newer
 //! slot from a damaged one.
 //!
-//! A torn write damages only the older slot, so the newest good one is what was last made durable. Trims go
-//! here before the data goes (I13); an epoch is locked here before a lock is answered (I8). Where a segment
-//! stays while the one behind it goes, nothing on the disk but its footer would say where it ends, so that is
-//! written here before the other one goes.
+//! A write replaces the older slot, so a torn write cannot damage the newer one, and the newest intact slot
+//! has the last durable state. These actions depend on the meta:
+//!
+//! - A trim is persisted before its data is removed (I13).
+//! - A lock is persisted before the log server responds to it (I8).
+//! - A segment's end is persisted before the segment after it is recycled. Otherwise only the footer, which
+//!   may get damaged, would record where the remaining segment ends.
 
 use bytes::Bytes;
 use common::disk::padded;
@@ -45,8 +51,8 @@ pub const FORMAT: u16 = 1;
 /// The format version of a slot with a manifest, which log servers write.
 pub const FORMAT_WITH_MANIFEST: u16 = 2;
 
-/// The `through` of a stream that has moved to other log servers. Such an entry says nothing about how far
-/// the stream is trimmed, and must not reach another log.
+/// The `through` of a stream that has moved to other log servers. Such an entry does not say how far the
+/// stream is trimmed, and must not be copied to another log.
 pub const RELEASED: Version = Version::MAX;
 
 const MAGIC: [u8; 4] = *b"MRMT";
@@ -58,22 +64,22 @@ const END_BYTES: usize = size_of::<RawEnd>();
 
 const _: () = assert!(HEAD_BYTES == 80 && TRIM_BYTES == 32 && END_BYTES == 16, "as drawn above");
 
-/// What a log server must remember besides its log.
+/// The state that a log server persists outside its log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Meta {
     /// Counts the writes, from 1; its parity is the slot's number.
     pub generation: u64,
-    /// Whose log this is.
+    /// The node that owns the log.
     pub node: NodeId,
-    /// Pushes of older epochs are refused for good.
+    /// Pushes of older epochs are refused permanently.
     pub locked: Epoch,
     /// The epochs that this server was recruited for and still holds, ascending; the last one is the latest.
     pub epochs: Vec<EpochStart>,
-    /// What has been trimmed, by stream, ascending.
+    /// The trim of each trimmed stream, ascending by stream.
     pub trims: Vec<StreamTrim>,
-    /// Where segments end of which the next one is gone, ascending.
+    /// The ends of the segments whose successor has been recycled, ascending by segment.
     pub ends: Vec<SegmentEnd>,
-    /// The log's last sequence, when it was shut down in order and nothing was written since.
+    /// The log's last sequence, if it was shut down cleanly and nothing has been written since.
     pub clean_shutdown: Option<Sequence>,
 }
 
@@ -82,12 +88,12 @@ pub struct Meta {
 pub struct StreamTrim {
     /// The stream.
     pub stream: StreamId,
-    /// Everything up to this version may go, inclusive.
+    /// Blocks through this version may be removed.
     pub through: Version,
     /// The first offset that is left.
     pub first_offset: Offset,
-    /// The last block that went is at or below this version, which may be below `through`: whoever has read
-    /// through here misses nothing.
+    /// The last removed block is at or below this version, which may be below `through`. A consumer that has
+    /// read through `last_gone` has missed nothing.
     pub last_gone: Version,
 }
 
@@ -106,7 +112,7 @@ pub enum MetaError {
     /// It isn't there, or is damaged.
     #[error("{0}")]
     Flaw(#[from] Flaw),
-    /// A good one whose fields contradict each other.
+    /// It is intact, but its fields contradict each other.
     #[error("contradicts itself: {what}")]
     Contradiction {
         /// Which fields.
@@ -114,23 +120,23 @@ pub enum MetaError {
     },
 }
 
-/// What two slots say together.
+/// The result of comparing the two slots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum MetaChoice {
     /// Nothing was ever written.
     Fresh,
-    /// One slot is blank, the other damaged: the first write of all was torn. Fresh if there are no segments,
-    /// corrupt otherwise.
+    /// One slot is blank and the other is damaged. Without segments, the very first write was torn and the
+    /// directory is fresh. With segments, the meta is corrupt.
     FirstTorn {
         /// What is wrong with the damaged one.
         flaw: MetaError,
     },
-    /// The newest good slot.
+    /// At least one slot is intact.
     Found {
-        /// What it says.
+        /// The contents of the newest intact slot.
         meta: Meta,
-        /// The other slot is damaged: a torn write that was never acknowledged, or rot.
+        /// Set if the other slot is damaged, by corruption or by a torn write that was never acknowledged.
         other: Option<MetaError>,
     },
     /// Both slots are damaged.
@@ -155,13 +161,13 @@ impl Meta {
 
     /// The slot's bytes in whole pages, in format 1.
     ///
-    /// Lists that aren't ascending stop the process.
+    /// Panics if a list is not ascending or the generation is 0.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.encode_as(FORMAT, &[])
     }
 
-    /// The same in format 2.
+    /// Like [`Meta::encode`], but in format 2, with a manifest.
     #[must_use]
     pub fn encode_with(&self, manifest: &Manifest) -> Bytes {
         self.encode_as(FORMAT_WITH_MANIFEST, &manifest.encode())
@@ -213,7 +219,7 @@ impl Meta {
         Self::decode_with_manifest(bytes).map(|(meta, _)| meta)
     }
 
-    /// The same, and the manifest if the slot has one.
+    /// Decodes a slot, and its manifest if it has one.
     ///
     /// # Errors
     /// As [`Meta::decode`].
@@ -284,7 +290,7 @@ impl Meta {
     }
 }
 
-/// Judges two slots; an absent file is an empty slice.
+/// Chooses the newest intact slot. Pass an empty slice for a missing file.
 pub fn choose(slot0: &[u8], slot1: &[u8]) -> MetaChoice {
     let blank = |slot: &[u8]| slot.iter().all(|byte| *byte == 0);
     match (Meta::decode(slot0), Meta::decode(slot1)) {
@@ -431,7 +437,7 @@ mod tests {
     }
 
     const GOLDEN_CHECKSUM: u32 = 0xecc3_45cb;
-    /// Of the same slot without ends: as it was before there were any.
+    /// The checksum of the same slot with an empty list of ends.
     const ENDLESS_CHECKSUM: u32 = 0xfec5_5c2c;
 
     #[test]

@@ -1,4 +1,4 @@
-//! The bytes of a log directory, as pure code: encoding, decoding and judging, never a disk operation.
+//! The on-disk format of a log directory: encoding, decoding and validation. Only `inspect` does I/O.
 //!
 //! ```text
 //! segment-<id>                                                              meta-0, meta-1
@@ -9,22 +9,23 @@
 //!   segment   frame                               segment         segment      meta
 //! ```
 //!
-//! All numbers are little-endian, all checksums crc32c, every structure starts with a magic word and a format
-//! version. Each submodule draws its own bytes.
+//! All numbers are little-endian and all checksums are crc32c. Every structure starts with a magic word and
+//! has a format version. Each submodule documents its own layout.
 //!
-//! - [`frame`]: one version, the unit of the chain
-//! - [`segment`]: what stands around the frames of a file
-//! - [`contents`]: which blocks a sealed segment holds, and [`rows`], how that is packed
+//! - [`frame`]: the blocks of one version; frames form a hash chain
+//! - [`segment`]: the header, footer and trailer of a segment file
+//! - [`contents`]: the block index of a sealed segment; [`rows`]: the compact tables that it uses
 //! - `time_index`, `zones`: the event times and commit times of those blocks
-//! - [`meta`]: the little that isn't in the log
+//! - [`meta`]: the state that is kept outside the log: lock, epochs and trims
 //! - [`manifest`], [`witness`]: which frames the log must have
-//! - [`scan`]: tells the end of a log from a torn tail and both from rot
-//! - [`inspect`]: offline reading of a directory, for people; the only part that opens files
+//! - [`scan`]: reads a segment and distinguishes a clean end, a torn tail and corruption
+//! - [`inspect`]: offline reports and checks for operators
+//! - `flaw`: the prefix that all structures share; `window`: the scanner's buffer; `sample`: test segments
 //!
 //! # Invariants
-//! 1. A frame's hash covers its header, the header covers the block table, the table covers each body, and
-//!    the next frame holds the hash: one good frame vouches for all before it.
-//! 2. No decoder trusts a length before its checksum and its bounds have been checked; none panics.
+//! 1. A frame's hash covers its header, the header covers the block table, and the table covers each body.
+//!    The next frame stores that hash, so an intact frame determines the contents of all earlier frames.
+//! 2. No decoder trusts a length before its checksum and its bounds have been checked, and no decoder panics.
 
 pub mod contents;
 mod flaw;

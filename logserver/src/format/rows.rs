@@ -1,10 +1,12 @@
-//! Rows of numbers, each column as wide as its largest number needs: what is kept in memory of a sealed
-//! segment, in the very bytes that lie on the disk.
+//! A compact table of numbers, used for the parts of a sealed segment's index that stay in memory.
+//!
+//! Each column stores its minimum, the *base*, once. Rows store the difference from it, in as few bytes as
+//! the column's largest difference needs. The rows have the same bytes in memory and on disk.
 //!
 //! ```text
 //! | base u64 of each column | width u8 of each column, zeros up to whole 8 bytes | rows, one after the other |
 //!
-//! row: base + number of `width` bytes, little-endian, for each column
+//! row: for each column, the number minus the base, in `width` bytes, little-endian
 //! ```
 
 use core::ops::Range;
@@ -24,7 +26,7 @@ pub struct Rows<const N: usize> {
 struct Column {
     /// The smallest number.
     base: u64,
-    /// Bytes of what is above.
+    /// The bytes that store a number's difference from `base`.
     width: usize,
     /// Where it begins in a row.
     at: usize,
@@ -34,7 +36,7 @@ impl<const N: usize> Rows<N> {
     /// Bytes in front of the rows.
     const HEAD_BYTES: usize = N * 8 + N.next_multiple_of(8);
 
-    /// Bytes of so many rows, at most.
+    /// An upper bound of the encoded size of `count` rows.
     #[must_use]
     pub const fn bytes_max(count: usize) -> usize {
         Self::HEAD_BYTES + count * N * 8
@@ -79,7 +81,8 @@ impl<const N: usize> Rows<N> {
         to.extend_from_slice(&self.rows);
     }
 
-    /// Reads `count` rows that `bytes` begin with, without a copy; `None`: they are none.
+    /// Decodes `count` rows at the start of `bytes`, without a copy. `None` if they are truncated or
+    /// malformed.
     #[must_use]
     pub fn decode(bytes: &Bytes, count: usize) -> Option<Self> {
         let (bases, widths) = bytes.get(..Self::HEAD_BYTES)?.split_at(N * 8);
@@ -99,7 +102,7 @@ impl<const N: usize> Rows<N> {
         Some(Self { columns, row_bytes, count, rows })
     }
 
-    /// Of all numbers; `before` is the checksum of what comes before.
+    /// Extends the checksum `before` with the bases and the rows.
     #[must_use]
     pub fn checksum(&self, before: u32) -> u32 {
         let bases = self.columns.iter().map(|column| column.base);
@@ -107,7 +110,7 @@ impl<const N: usize> Rows<N> {
         crc32c::crc32c_append(head, &self.rows)
     }
 
-    /// How many rows.
+    /// The number of rows.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.count
@@ -135,20 +138,21 @@ impl<const N: usize> Rows<N> {
         core::array::from_fn(|column| self.number(row, column))
     }
 
-    /// How many rows come before the first one whose number of `column`, which ascends, is not `below`.
+    /// The number of leading rows whose value in `column` satisfies `below`. The column must be ascending.
     #[must_use]
     pub fn partition_point(&self, column: usize, below: impl Fn(u64) -> bool) -> usize {
         bisect(0..self.count, |row| below(self.number(row, column)))
     }
 
-    /// What it takes in memory.
+    /// Its size in memory, in bytes.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.rows.len()
     }
 }
 
-/// The first place for which `is_before` says no, or the end: it says yes up to some place.
+/// Binary search: the first index for which `is_before` is false, or the end of the range. `is_before` must
+/// be true for a prefix of the range and false for the rest.
 pub(crate) fn bisect(places: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     let Range { start: mut low, end: mut high } = places;
     while low < high {

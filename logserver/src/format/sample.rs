@@ -11,10 +11,10 @@ use super::segment::{EpochStart, Footer, SegmentHeader, trailer_offset};
 
 pub(crate) const NODE: NodeId = NodeId(7);
 
-/// One block to be: a stream and a body.
+/// A block to write: its stream id and its body.
 pub(crate) type Block = (u64, Vec<u8>);
 
-/// A frame that was built, and where.
+/// A frame that was built, with its file offset.
 #[derive(Clone, Debug)]
 pub(crate) struct Built {
     pub(crate) offset: u64,
@@ -30,7 +30,7 @@ impl Built {
     }
 }
 
-/// A segment in the making.
+/// A segment file that is being built in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
     pub(crate) header: SegmentHeader,
@@ -75,7 +75,7 @@ impl Image {
         }
     }
 
-    /// The segment that goes on where this one stops.
+    /// The next segment, which continues this one's chain.
     pub(crate) fn next(&self, segment: u64) -> Self {
         let header = SegmentHeader {
             segment: SegmentId(segment),
@@ -155,7 +155,7 @@ impl Image {
         entry
     }
 
-    /// The next frame follows `recovery_version`, and these streams go on at these offsets.
+    /// Starts an epoch after `recovery_version`. `offsets` has pairs of a stream and its next offset.
     pub(crate) fn begin_epoch(
         &mut self,
         epoch: u64,
@@ -212,7 +212,7 @@ impl Image {
         entries
     }
 
-    /// Writes leaves behind the footer.
+    /// Writes the index pages after the footer.
     pub(crate) fn put_index_pages(&mut self, entries: &[PageEntry]) {
         let contents = self.footer().contents.checksum();
         let owner = PageOwner { node: NODE, segment: self.header.segment, contents };
@@ -276,7 +276,7 @@ pub(crate) fn body(len: usize, seed: u8) -> Vec<u8> {
     (0..len).map(|i| (i as u8).wrapping_mul(31).wrapping_add(seed) | 1).collect()
 }
 
-/// The image with `bytes` as its file, in chunks of `chunk` bytes.
+/// Splits a file's `bytes` into chunks of `chunk` bytes.
 pub(crate) fn chunks(bytes: &[u8], chunk: usize) -> impl Iterator<Item = Bytes> {
     let file = Bytes::copy_from_slice(bytes);
     (0..file.len()).step_by(chunk).map(move |at| file.slice(at..file.len().min(at + chunk)))

@@ -1,26 +1,28 @@
-//! Reads the frames of one segment in order and judges its end.
+//! Reads the frames of one segment in order, and classifies its end as clean, torn or corrupt.
 //!
 //! ```text
 //!  feed, hole --> | page 0 | chain of frames ......... | X  ?  probe  probe  probe ... |
 //!                                                        ^ first bad frame
 //! ```
 //!
-//! A crash tears only what no flush had covered, so whether a bad frame *X* is a torn tail or rot is decided
-//! by whether X had ever been durable. Three things prove that it had been:
-//! - a later frame of the same segment whose header is good and says `durable_sequence >= X`
-//! - the caller's `durable_at_least >= X`: from a clean shutdown, a footer, or a later segment
+//! A crash can tear only writes that no flush has covered. The first bad frame *X* is therefore corrupt if it
+//! was ever durable, and is otherwise a torn tail. Either of these proves that X was durable:
 //!
-//! Therefore the scanner never stops at the first bad place: it probes all pages behind it, and wherever a
-//! later good header leads. Leftovers of a recycled file carry another segment's id and prove nothing. A
-//! single node can't tell the last frame torn from the last frame rotten when nothing proves it durable; that
-//! end is [`ScanEnd::Torn`], and other replicas know better.
+//! - A later frame of the same segment has an intact header with `durable_sequence >= X`.
+//! - The caller passes `durable_at_least >= X`, known from a clean shutdown, a footer or a later segment.
 //!
-//! A frame is yielded only when all of it is good: header, chain, table, bodies. A damaged segment header
-//! alone loses nothing, as the caller knows the chain: see [`Scanner::header`].
+//! To find such a frame, the scanner continues past X. It looks for a header at each later page boundary, and
+//! at the end of each frame that it finds. Frames left over in a recycled file have another segment's id and
+//! prove nothing. Without a proof, one node cannot distinguish a torn last frame from a corrupt one. The
+//! scanner then reports [`ScanEnd::Torn`], and only the other replicas can show that the frame was committed.
+//!
+//! A frame is yielded only if its header, its link in the chain, its table and its bodies are all valid. A
+//! damaged segment header alone loses no data, because the caller supplies the start of the chain; see
+//! [`Scanner::header`].
 //!
 //! # Invariants
 //! 1. The yielded frames are a gapless chain from the start that was given.
-//! 2. What is yielded, and the end, depend on the bytes alone, not on how they were cut into pieces.
+//! 2. The yielded frames and the end depend only on the bytes, not on how they were split into pieces.
 
 use core::fmt;
 
@@ -36,17 +38,18 @@ use super::frame::{
 use super::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader, trailer_offset};
 use super::window::{Peek, Piece, Window};
 
-/// Bad entries in a row after which a damaged table has surely ended: more than a page holds.
+/// After this many consecutive bad entries, a damaged table is taken to have ended. They span more than a
+/// page.
 const ENTRY_MISSES_MAX: u32 = 128;
-/// Streams that a report for people lists.
+/// The most streams that a corruption report prints.
 const LISTED_STREAMS_MAX: usize = 16;
 
 const _: () = assert!(ENTRY_MISSES_MAX as u64 * BLOCK_ENTRY_BYTES as u64 > PAGE_BYTES);
 
-/// What is known before a segment is read.
+/// The caller's knowledge of a segment before the scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScanStart {
-    /// Whose log it is.
+    /// The node that owns the log.
     pub node: NodeId,
     /// The segment.
     pub segment: SegmentId,
@@ -60,16 +63,17 @@ pub struct ScanStart {
     pub epoch: Epoch,
     /// The version of the frame before that.
     pub previous_version: Version,
-    /// Frames of this segment up to this sequence are known to have been durable; [`Sequence::ZERO`] when
-    /// nothing is known. From a footer, the first sequence of a later segment less one, or the mark of a
-    /// clean shutdown.
+    /// This segment's frames through this sequence are known to have been durable; [`Sequence::ZERO`] if
+    /// nothing is known. It comes from a footer, a clean shutdown, or a later segment's first sequence minus
+    /// one.
     pub durable_at_least: Sequence,
-    /// Whether frames may be missing: those that a condensed segment has lost. The others still form a chain.
+    /// Whether sequences may be missing, as in a compacted segment. The remaining frames still form a hash
+    /// chain.
     pub has_gaps: bool,
 }
 
 impl From<&SegmentHeader> for ScanStart {
-    /// For the first segment of a directory, which nothing but its header tells about.
+    /// Takes the start of the chain from the segment's own header, with no knowledge of durability.
     fn from(header: &SegmentHeader) -> Self {
         Self {
             node: header.node,
@@ -85,19 +89,19 @@ impl From<&SegmentHeader> for ScanStart {
     }
 }
 
-/// A good frame.
+/// A frame that has passed the scanner's checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScannedFrame {
     /// Where it starts in the file.
     pub offset: u64,
-    /// Its header's checksum, which the next frame holds.
+    /// Its header checksum, which the next frame stores.
     pub hash: u32,
     /// Its header.
     pub header: FrameHeader,
     /// Its block table.
     pub entries: Vec<BlockEntry>,
-    /// The bodies, one for each entry; they share the bytes that were fed, unless they lie across two pieces.
-    /// None from a scanner [`Scanner::of_heads`].
+    /// The bodies, one for each entry. They reference the bytes that were fed, unless they span pieces. Empty
+    /// if the scanner was made by [`Scanner::of_heads`].
     pub bodies: Vec<Bytes>,
 }
 
@@ -110,13 +114,13 @@ impl ScannedFrame {
         self.offset + frame::head_bytes(self.entries.len()) as u64 + bodies
     }
 
-    /// Block `index`, whose entry in the block table this is, as a leaf has it.
+    /// The index page entry for block `index`, whose entry in the block table is `entry`.
     #[must_use]
     pub fn page_entry(&self, index: usize, entry: &BlockEntry) -> PageEntry {
         PageEntry::new(&self.header, entry, self.body_offset(index))
     }
 
-    /// Behind its last byte, in the file.
+    /// The file offset after its last byte.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.offset + self.header.frame_bytes
@@ -130,7 +134,7 @@ pub enum HeaderState {
     Unread,
     /// As expected.
     Good(SegmentHeader),
-    /// Damaged, never written, or another one's. With frames behind it, that is rot which costs no data.
+    /// Damaged, never written, or not the expected header. If frames follow, this corruption loses no data.
     Bad(SegmentError),
     /// Its page can't be read.
     Unreadable,
@@ -140,22 +144,21 @@ pub enum HeaderState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum ScanEnd {
-    /// Behind the last good frame there is no sign of another one of this segment.
+    /// There is no trace of a further frame of this segment after the last valid one.
     Whole {
-        /// Where the next flush group would go: whole pages; 0 when the segment's header isn't written
-        /// either.
+        /// The page-aligned offset for the next flush group; 0 if the segment header is not written either.
         next_offset: u64,
     },
-    /// Frames that were never durable, as far as this file can tell, are damaged: the log ends before them.
+    /// The last frames are damaged, and nothing proves that they were durable. The log ends before them.
     Torn {
         /// Where the first of them starts in the file.
         offset: u64,
         /// Its sequence.
         sequence: Sequence,
-        /// How many there were, as far as can be seen; at least 1.
+        /// The number of lost frames, as far as the scan can tell; at least 1.
         frames_cut: u64,
     },
-    /// A frame that had been durable is damaged: repair it from a replica, never go on without it.
+    /// A frame that was durable is corrupt. It must be repaired from a replica, and never skipped.
     Rot(RotReport),
 }
 
@@ -168,13 +171,13 @@ pub struct RotReport {
     pub offset: u64,
     /// The frame.
     pub sequence: Sequence,
-    /// The next good frame, when there is one: all before it, from `sequence` on, are lost or unchecked.
+    /// The next frame with an intact header, if any. Frames from `sequence` up to it are lost or unchecked.
     pub next_good: Option<Sequence>,
     /// The last version before the damage.
     pub after: Version,
-    /// The last damaged version, inclusive, when a neighbour or the frame itself tells.
+    /// The last damaged version, if the frame's own header or the next intact header gives it.
     pub through: Option<Version>,
-    /// The frame's epoch by itself, or by its next good neighbour, or by the frame before.
+    /// The epoch in the frame's own header, else in the next intact header, else of the previous frame.
     pub epoch: Epoch,
     /// The streams with a block in the frame, as far as its table can be read; ascending.
     pub streams: Vec<StreamId>,
@@ -211,19 +214,19 @@ impl fmt::Display for RotReport {
     }
 }
 
-/// Reads one segment; sans I/O.
+/// Scans one segment. It does no I/O: the caller feeds it the file's bytes.
 #[derive(Clone, Debug)]
 pub struct Scanner {
     start: ScanStart,
     window: Window,
     header: HeaderState,
-    /// The next frame's sequence, and what it follows.
+    /// The next frame's sequence. The three fields after it describe the previous frame.
     sequence: Sequence,
     previous_hash: u32,
     epoch: Epoch,
     version: Version,
     state: State,
-    /// Bodies are neither checked nor given out.
+    /// Bodies are neither checked nor returned.
     heads_only: bool,
     /// Nothing more will be fed.
     finished: bool,
@@ -231,9 +234,9 @@ pub struct Scanner {
 
 #[derive(Clone, Debug)]
 enum State {
-    /// The next good frame starts here, or at the next page.
+    /// The next frame starts at `at`, or after padding at the next page boundary.
     Chain { at: u64 },
-    /// The chain is broken: looking for proof that it once went on.
+    /// A frame is bad. The scanner is looking for later frames that prove that it was durable.
     Broken(Broken),
 }
 
@@ -242,30 +245,30 @@ struct Broken {
     /// Where the bad frame should start.
     at: u64,
     what: FrameError,
-    /// The bad frame's header, when it is good.
+    /// The bad frame's header, if it is intact.
     header: Option<FrameHeader>,
-    /// Something of the bad frame is there.
+    /// Whether there is a trace of the bad frame: its header is intact, recognisable or unreadable.
     sign: bool,
     salvage: Salvage,
     /// Where to look for later frames next.
     probe: u64,
-    /// Only padding may be damaged: the next frame may still start here.
+    /// The next page boundary, where the chain may continue if the bad bytes were only padding.
     resume_at: Option<u64>,
-    /// The first later frame whose header is good.
+    /// The first later frame whose header is intact.
     next_good: Option<FrameHeader>,
     /// The highest sequence of a later frame.
     last_seen: Sequence,
-    /// A later frame says that the bad one had been durable.
+    /// A later frame's `durable_sequence` proves that the bad frame was durable.
     proven: bool,
 }
 
-/// Reads the streams out of a table whose header, or part of it, is bad.
+/// Recovers the stream ids from the block table of a bad frame, entry by entry.
 #[derive(Clone, Debug)]
 struct Salvage {
     streams: Vec<StreamId>,
-    /// The next entry's place; `None` when done.
+    /// The file offset of the next entry; `None` when done.
     at: Option<u64>,
-    /// Entries left, by the header; unknown without one.
+    /// The number of remaining entries; `None` if the frame's header is not intact.
     left: Option<u32>,
     misses: u32,
 }
@@ -277,7 +280,7 @@ enum Attempt {
 }
 
 impl Scanner {
-    /// A scanner that wants the file from its first byte on.
+    /// A scanner that must be fed the file from its first byte.
     #[must_use]
     pub fn new(start: ScanStart) -> Self {
         assert!(start.sequence > Sequence::ZERO, "sequences count from 1");
@@ -296,20 +299,20 @@ impl Scanner {
         }
     }
 
-    /// A scanner that cares for what frames say and not for their bodies: these may be damaged.
+    /// A scanner that checks only headers and block tables, so it accepts frames with damaged bodies.
     #[must_use]
     pub fn of_heads(start: ScanStart) -> Self {
         Self { heads_only: true, ..Self::new(start) }
     }
 
-    /// The next bytes of the file, in whole pages; yields the frames that they complete.
+    /// Takes the next bytes of the file, in whole pages, and returns the frames that they complete.
     pub fn feed(&mut self, data: Bytes) -> Vec<ScannedFrame> {
         assert!((data.len() as u64).is_multiple_of(PAGE_BYTES), "{} bytes fed", data.len());
         self.window.push(Piece { bytes: data.len() as u64, data: Some(data) });
         self.advance()
     }
 
-    /// The next bytes of the file can't be read; whole pages.
+    /// Records that the next `bytes` of the file, in whole pages, are unreadable.
     pub fn hole(&mut self, bytes: u64) -> Vec<ScannedFrame> {
         assert!(bytes.is_multiple_of(PAGE_BYTES), "a hole of {bytes} bytes");
         self.window.push(Piece { bytes, data: None });
@@ -328,13 +331,14 @@ impl Scanner {
         &self.header
     }
 
-    /// The next frame's sequence and the hash that it must follow.
+    /// The next frame's sequence and the previous hash that it must have.
     #[must_use]
     pub const fn chain(&self) -> (Sequence, u32) {
         (self.sequence, self.previous_hash)
     }
 
-    /// Whether the end is known, so that the rest of the file need not be fed: only after proven rot.
+    /// Whether the rest of the file need not be fed. This holds only after a later frame has proven
+    /// corruption.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         match &self.state {
@@ -358,7 +362,7 @@ impl Scanner {
         }
     }
 
-    /// Judges. What was not fed counts as missing.
+    /// Classifies the end of the segment. Bytes that were not fed count as missing.
     pub fn finish(mut self) -> ScanEnd {
         self.finished = true;
         let late = self.advance();
@@ -366,7 +370,7 @@ impl Scanner {
         let State::Broken(broken) = self.state else { unreachable!("a file ends the chain") };
         let is_torn =
             broken.sign || broken.next_good.is_some() || !broken.salvage.streams.is_empty();
-        // A segment with gaps may end before the last sequence that was durable.
+        // A compacted segment may lack its last durable frames, so only a trace of damage counts there.
         let was_durable =
             self.start.durable_at_least >= self.sequence && (is_torn || !self.start.has_gaps);
         if broken.proven || was_durable {

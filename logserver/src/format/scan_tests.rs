@@ -1,4 +1,4 @@
-//! The scanner on whole, torn and rotten segments.
+//! Tests the scanner on intact, torn and corrupt segments.
 
 use proptest::prelude::*;
 
@@ -48,7 +48,7 @@ fn scan(image: &Image, bytes: &[u8]) -> (Vec<ScannedFrame>, ScanEnd) {
     scan_from(start(image), bytes, bytes.len().max(PAGE))
 }
 
-/// What was yielded are the first `count` frames as they were built.
+/// Checks that the scan yielded the first `count` frames as they were built.
 #[track_caller]
 fn assert_frames(image: &Image, frames: &[ScannedFrame], count: usize) {
     assert_eq!(frames.len(), count);
@@ -134,7 +134,7 @@ fn assert_last_group_torn(image: &Image, bytes: &[u8], at: usize, case: &str) {
     if !at.is_multiple_of(7) {
         return;
     }
-    // Proof from outside turns the same bytes into rot; proof of the frames that are there does not.
+    // The same bytes are corrupt if the bad frame is known to be durable, but not if only earlier ones are.
     let proven = ScanStart { durable_at_least: next, ..start(image) };
     let ScanEnd::Rot(report) = scan_from(proven, bytes, bytes.len()).1 else {
         panic!("{case} at {at}: {next} was durable")

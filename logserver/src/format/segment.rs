@@ -1,15 +1,15 @@
-//! What stands around the frames of a segment: header, footer, trailer.
+//! Encodes and decodes the header, footer and trailer of a segment file.
 //!
 //! ```text
-//! 0        4096                        frames end, padded           last page
-//! | header | flush group | flush group | footer | leaves ... | unused | trailer |
-//!                                        ^ at whole pages               | points back
-//!                                        `------------------------------'
+//! 0        4096                frames end, padded                                   last page
+//! | header | flush group | ... | footer | index pages ... | time index | unused | trailer |
+//!                              ^ on a page boundary                               | points back
+//!                              `--------------------------------------------------'
 //! ```
 //!
-//! The header goes out in the write of the segment's first flush group. A segment is *sealed* by a footer and
-//! then a trailer; one without a trailer is read by scanning. Every structure is followed by zeros up to
-//! whole pages.
+//! The header is written together with the segment's first flush group. Writing the footer and then the
+//! trailer *seals* a segment. A segment without a trailer is read by scanning. Every structure is padded with
+//! zeros to whole pages.
 //!
 //! ```text
 //! header                                    trailer
@@ -26,11 +26,11 @@
 //!  40   8  first sequence
 //!  48   8  epoch            at the start     epoch start
 //!  56   8  previous version                   0   8  epoch
-//!  64   8  last sequence    of a condensed    8   8  previous version: its recovery version
+//!  64   8  last sequence    of a compacted    8   8  previous version: its recovery version
 //!  72   4  last hash        segment
-//!  76   4  condensed        1, else 0
+//!  76   4  compacted        1, else 0
 //!
-//! footer = head (128) | epoch starts (16 each) | chapters | headings      see `contents`
+//! footer = head (128) | epoch starts (16 each) | stream summaries | fence pointers      see `contents`
 //! off size field
 //!   0   4  magic            "MRFT"           56   8  last sequence
 //!   4   4  checksum         over 8..end      64   8  last version
@@ -38,18 +38,19 @@
 //!  10   2  zero                              80   8  last known committed
 //!  12   4  last hash                         88   8  last commit time
 //!  16   8  node                              96   4  epoch starts     count
-//!  24   8  segment                          100   4  entries          in the leaves
-//!  32   8  footer bytes     without padding 104   4  chapters         count
+//!  24   8  segment                          100   4  entries          in the index pages
+//!  32   8  footer bytes     without padding 104   4  summaries        count
 //!  40   8  frames end       in the file     108   4  zero
-//!  48   8  first sequence                   112   8  end              its last version that counts
+//!  48   8  first sequence                   112   8  end              last version that no epoch dropped
 //!                                           120   8  zero
 //! ```
 //!
-//! A *condensed* segment is written again without what was trimmed: frames keep their headers but for length,
-//! count and hash, and those that have lost all blocks are missing. Its header says how it ended before.
+//! A *compacted* segment has been rewritten without its trimmed blocks. Its frames keep their headers except
+//! for length, block count and hashes, and frames that have lost all their blocks are omitted. The segment
+//! header records the original last frame, because the next segment's chain continues from that frame.
 //!
-//! A footer lists the blocks that were live when it was written, and it is written only when all of them are
-//! known to be committed: so no later epoch drops a block that is listed.
+//! A footer lists the blocks that were live when it was written. It is written only when all of them are
+//! known to be committed, so no later recovery drops a listed block.
 
 use bytes::Bytes;
 use common::disk::{PAGE_BYTES, padded};
@@ -81,10 +82,10 @@ const TRAILER_FIELD_BYTES: usize = size_of::<RawTrailer>();
 const _: () = assert!(HEADER_BYTES == 80 && TRAILER_FIELD_BYTES == 48, "as drawn above");
 const _: () = assert!(FOOTER_HEAD_BYTES == 128 && EPOCH_START_BYTES == 16, "as drawn above");
 
-/// The first page of a segment: what its first frame follows.
+/// The first page of a segment. It identifies the segment and links it to the preceding frame of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct SegmentHeader {
-    /// Whose log this is.
+    /// The node that owns the log.
     pub node: NodeId,
     /// Its id.
     pub segment: SegmentId,
@@ -98,11 +99,11 @@ pub struct SegmentHeader {
     pub epoch: Epoch,
     /// The version of the frame before that.
     pub previous_version: Version,
-    /// How the segment ended before it was condensed, if it was.
+    /// For a compacted segment, its last frame before compaction.
     pub condensed: Option<CompactedEnd>,
 }
 
-/// The last frame that a condensed segment had at first: the next segment follows it.
+/// The original last frame of a compacted segment. The next segment's chain continues from it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct CompactedEnd {
     /// Its sequence.
@@ -116,30 +117,31 @@ pub struct CompactedEnd {
 pub struct EpochStart {
     /// The epoch.
     pub epoch: Epoch,
-    /// What its first version follows: the recovery version of the epoch before.
+    /// The version before the epoch's first: the recovery version at which the previous epoch ended.
     pub previous_version: Version,
 }
 
-/// What a sealed segment was, and what it holds.
+/// Describes the frames of a sealed segment and indexes its blocks.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Footer {
-    /// Whose log this is.
+    /// The node that owns the log.
     pub node: NodeId,
     /// The segment's id.
     pub segment: SegmentId,
-    /// Behind the last frame, without padding; [`SEGMENT_HEADER_BYTES`] when there are no frames.
+    /// The file offset after the last frame, without padding; [`SEGMENT_HEADER_BYTES`] if there are no
+    /// frames.
     pub frames_end: u64,
     /// The sequence of the first frame.
     pub first_sequence: Sequence,
     /// The sequence of the last frame; one below `first_sequence` when there are no frames.
     pub last_sequence: Sequence,
-    /// The hash of the last frame: what the next segment's first frame follows.
+    /// The hash of the last frame, which the next segment's first frame stores as its previous hash.
     pub last_hash: u32,
     /// The last frame's version.
     pub last_version: Version,
     /// The last frame's epoch.
     pub last_epoch: Epoch,
-    /// The last frame's word on what is known committed, inclusive.
+    /// The known committed version in the last frame.
     pub last_known_committed: Version,
     /// The latest commit time of its frames.
     pub last_commit_time: WallTime,
@@ -147,18 +149,18 @@ pub struct Footer {
     pub end: Version,
     /// The epochs whose first frame lies in this segment, ascending.
     pub epoch_starts: Vec<EpochStart>,
-    /// What it holds.
+    /// The stream summaries and fence pointers.
     pub contents: Contents,
 }
 
 /// The last page of a sealed segment.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Trailer {
-    /// Whose log this is.
+    /// The node that owns the log.
     pub node: NodeId,
     /// The segment's id.
     pub segment: SegmentId,
-    /// Where the footer lies in the file; whole pages.
+    /// The file offset of the footer, on a page boundary.
     pub footer_offset: u64,
     /// Bytes of the footer, without padding.
     pub footer_bytes: u64,
@@ -166,42 +168,41 @@ pub struct Trailer {
     pub footer_checksum: u32,
 }
 
-/// Why a structure around the frames is unusable.
+/// Why a segment's header, footer, trailer or index is unusable.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SegmentError {
     /// It isn't there, or is damaged.
     #[error("{0}")]
     Flaw(#[from] Flaw),
-    /// A good one whose fields contradict each other.
+    /// It is intact, but its fields contradict each other.
     #[error("contradicts itself: {what}")]
     Contradiction {
         /// Which fields.
         what: &'static str,
     },
-    /// A good one of another segment: a leftover of a recycled file, or a misdirected write.
+    /// It is intact, but of another segment: left over in a recycled file, or a misdirected write.
     #[error("of segment {found}")]
     OtherSegment {
-        /// Whose.
+        /// The segment id that was found.
         found: SegmentId,
     },
-    /// A good one of another node: a foreign file.
+    /// It is intact, but the file belongs to another node.
     #[error("of node {found}")]
     OtherNode {
-        /// Whose.
+        /// The node id that was found.
         found: NodeId,
     },
-    /// A good one that follows another frame than the log's last.
+    /// The header is intact, but does not continue from the log's last frame.
     #[error("follows frame {found} with hash {previous_hash:08x}, not the log's last")]
     Chain {
-        /// The sequence before its first.
+        /// The sequence before the segment's first frame.
         found: Sequence,
-        /// Its hash.
+        /// The hash that the header gives for that frame.
         previous_hash: u32,
     },
 }
 
-/// Room to keep behind the frames for the footer and the leaves of so many blocks of so many streams: bytes,
-/// in whole pages.
+/// The bytes to reserve after the frames for the footer and the index pages, in whole pages.
 #[must_use]
 pub const fn footer_bytes_max(blocks: usize, streams: usize, epoch_starts: usize) -> u64 {
     let contents = contents_bytes_max(blocks, streams);
@@ -209,7 +210,7 @@ pub const fn footer_bytes_max(blocks: usize, streams: usize, epoch_starts: usize
     padded(footer as u64) + page_count(blocks) as u64 * PAGE_BYTES
 }
 
-/// Where the trailer lies in a file of `segment_bytes`; frames and footer end there at the latest.
+/// The offset of the trailer in a file of `segment_bytes`. Frames and footer must end at or before it.
 #[must_use]
 pub fn trailer_offset(segment_bytes: u64) -> u64 {
     assert!(segment_bytes.is_multiple_of(PAGE_BYTES), "{segment_bytes} bytes are no whole pages");
@@ -221,7 +222,7 @@ pub fn trailer_offset(segment_bytes: u64) -> u64 {
 }
 
 impl SegmentHeader {
-    /// The page, complete.
+    /// Encodes the header as one page.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let end = self.condensed.unwrap_or(CompactedEnd { sequence: Sequence::ZERO, hash: 0 });
@@ -244,11 +245,10 @@ impl SegmentHeader {
         sealed_pages(raw.as_bytes().to_vec())
     }
 
-    /// Reads the page.
+    /// Decodes the header page. Does not check which node and segment it belongs to.
     ///
     /// # Errors
-    /// [`SegmentError::Flaw`] or [`SegmentError::Contradiction`]; whether it is the expected one is not
-    /// asked.
+    /// [`SegmentError::Flaw`] or [`SegmentError::Contradiction`].
     pub fn decode(page: &[u8]) -> Result<Self, SegmentError> {
         check(page, HEADER_BYTES, HEADER_MAGIC, FORMAT)?;
         let raw: &RawSegmentHeader = read(page).expect("the check has seen a whole header");
@@ -285,7 +285,7 @@ impl SegmentHeader {
 }
 
 impl Footer {
-    /// The footer in whole pages; the leaves follow.
+    /// Encodes the footer in whole pages, without the index pages that follow it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         assert_eq!(self.contradiction(), None, "footer of {}", self.segment);
@@ -329,16 +329,16 @@ impl Footer {
         FOOTER_HEAD_BYTES + starts + self.contents.encoded_bytes()
     }
 
-    /// Reads a footer; `bytes` start with it and may be longer. The contents share them.
+    /// Decodes the footer at the start of `bytes`, which the contents then reference without a copy. Does not
+    /// check which node and segment it belongs to.
     ///
     /// # Errors
-    /// [`SegmentError::Flaw`] or [`SegmentError::Contradiction`]; whether it is the expected one is not
-    /// asked.
+    /// [`SegmentError::Flaw`] or [`SegmentError::Contradiction`].
     pub fn decode(bytes: &Bytes) -> Result<Self, SegmentError> {
         let Some(raw) = read::<RawFooter>(bytes) else {
             return Err(Flaw::Short { have: bytes.len(), need: FOOTER_HEAD_BYTES }.into());
         };
-        // Not the magic word: what the length says means nothing then.
+        // Without the magic word, the length field is meaningless.
         let is_one = raw.magic == FOOTER_MAGIC;
         let claimed = usize::try_from(raw.footer_bytes.get()).unwrap_or(usize::MAX);
         let bare = if is_one { claimed.max(FOOTER_HEAD_BYTES) } else { FOOTER_HEAD_BYTES };
@@ -380,7 +380,7 @@ impl Footer {
         }
     }
 
-    /// Where the leaves begin in the file, behind a footer at `footer_offset`.
+    /// The file offset of the first index page, if the footer is at `footer_offset`.
     #[must_use]
     pub fn index_pages_offset(&self, footer_offset: u64) -> u64 {
         footer_offset + padded(self.encoded_bytes() as u64)
@@ -423,7 +423,7 @@ impl Footer {
 }
 
 impl Trailer {
-    /// The page, complete.
+    /// Encodes the trailer as one page.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let raw = RawTrailer {
@@ -440,11 +440,10 @@ impl Trailer {
         sealed_pages(raw.as_bytes().to_vec())
     }
 
-    /// Reads the last page of a segment of `segment_bytes`.
+    /// Decodes the last page of a file of `segment_bytes`. Does not check its node and segment.
     ///
     /// # Errors
-    /// [`SegmentError::Flaw`] (a segment that isn't sealed) or [`SegmentError::Contradiction`]; whether it is
-    /// the expected one is not asked.
+    /// [`SegmentError::Flaw`] (as for an unsealed segment) or [`SegmentError::Contradiction`].
     pub fn decode(page: &[u8], segment_bytes: u64) -> Result<Self, SegmentError> {
         check(page, TRAILER_FIELD_BYTES, TRAILER_MAGIC, FORMAT)?;
         let raw: &RawTrailer = read(page).expect("the check has seen a whole trailer");

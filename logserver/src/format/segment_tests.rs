@@ -1,4 +1,4 @@
-//! Headers, footers and trailers of segments.
+//! Tests the headers, footers and trailers of segments.
 
 use common::{Offset, StreamId, WallTime};
 use proptest::prelude::*;
@@ -109,13 +109,13 @@ fn the_bytes_of_a_footer_are_frozen() {
         &[1, 0, 0, 0, 2, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0],
         &[0x12, 0x11, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
         &[12, 0, 0, 0, 0, 0, 0, 0, 0x0f, 0x0c, 0, 0, 0, 0, 0, 0],
-        // Chapters: bases, widths, rows.
+        // Stream summaries: bases, widths, rows.
         &[20, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0],
         &[0x12, 0x11, 0, 0, 0, 0, 0, 0, 0x19, 0x15, 0, 0, 0, 0, 0, 0],
         &[3, 0, 0, 0, 0, 0, 0, 0, 0x10, 0, 0, 0, 0, 0, 0, 0],
         &[1, 1, 0, 0, 0, 1, 0, 0],
         &[0, 0, 0, 1, 1, 0x10],
-        // Headings.
+        // Fence pointers.
         &[0x12, 0x11, 0, 0, 0, 0, 0, 0, 0x14, 0x13, 0, 0, 0, 0, 0, 0],
         &[0x16, 0x15, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
     ];

@@ -7,14 +7,15 @@
 //!   0   4  magic            "MRTI"           20   4  last hash       of the segment
 //!   4   4  checksum         over 8..length   24   8  node
 //!   8   2  format version   FORMAT           32   8  segment
-//!  10   2  zero                              40   4  contents        checksum, as in a leaf
+//!  10   2  zero                              40   4  contents        checksum, as in an index page
 //!  12   4  length           without padding  44   4  zero
 //!  16   4  rows             count
 //!
 //! row: stream | last version | commit time: minimum, width | event time: minimum, width
 //! ```
 //!
-//! Nothing points to it and nothing depends on it. A segment without a valid one is scanned.
+//! The index is optional, and no other structure points to it. If a segment has no valid time index,
+//! time-bounded pulls scan the segment.
 
 use bytes::Bytes;
 use common::disk::padded;
@@ -59,7 +60,8 @@ impl TimeIndex {
         padded((HEAD_BYTES + Rows::<6>::bytes_max(row_count)) as u64)
     }
 
-    /// Whole pages. `last_hash` covers all frames, so a leftover index never passes for other records.
+    /// Encodes the index in whole pages. `last_hash` depends on all frames of the segment, so an index that
+    /// is left over from other records is never accepted.
     pub(crate) fn encode(&self, owner: PageOwner, last_hash: u32) -> Bytes {
         let head = RawHead {
             magic: MAGIC,
@@ -94,7 +96,7 @@ impl TimeIndex {
         Ok(Some(Self::of_rows(rows)))
     }
 
-    /// Whether the range meets the minimum and maximum of the whole segment.
+    /// Whether `range` overlaps the interval from the segment's minimum time to its maximum.
     pub(crate) fn overlaps(&self, range: TimeRange) -> bool {
         self.bounds.is_some_and(|bounds| bounds.overlaps(range))
     }

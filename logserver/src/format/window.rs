@@ -1,4 +1,4 @@
-//! A file that is seen piece by piece, with pieces that can't be read: the scanner's view of it.
+//! The scanner's buffer: a sliding window over a file that arrives in pieces, some of them unreadable.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 pub(super) struct Window {
     /// Where the first piece starts in the file.
     start: u64,
-    /// Behind the last piece.
+    /// The file offset after the last piece.
     pub(super) end: u64,
     pieces: VecDeque<Piece>,
 }
@@ -63,7 +63,7 @@ impl Window {
         Peek::Data(copied.freeze())
     }
 
-    /// What there is from `at` on.
+    /// The bytes from `at` to the end of the window. Empty if any of them is unreadable.
     pub(super) fn rest(&self, at: u64) -> Bytes {
         match self.peek(at.min(self.end), self.end.saturating_sub(at)) {
             Peek::Data(rest) => rest,

@@ -1,4 +1,5 @@
-//! The witness: a record of how far the log was durable, kept outside the active segment.
+//! The witness: a record of how far the log was durable. It is kept outside the active segment, so that
+//! opening the log can detect lost writes.
 //!
 //! ```text
 //! off size field                              off size field
@@ -15,7 +16,7 @@
 //! | the two pages of the file `witness`, written in turn | a lost tail, rolled-back meta slots |
 //! | each meta slot | segments that are older than the meta |
 //! | a trailer page, at [`EMBEDDED_AT`] | a meta without the trims that the footer relies on |
-//! | a condensed segment's header page, at [`EMBEDDED_AT`] | the same; `sequence` is the last frame of the file |
+//! | a compacted segment's header page, at [`EMBEDDED_AT`] | the same; `sequence` is the last frame of the file |
 
 use bytes::Bytes;
 use common::disk::PAGE_BYTES;
@@ -35,10 +36,10 @@ pub const EMBEDDED_AT: usize = 128;
 const MAGIC: [u8; 4] = *b"MRWT";
 const _: () = assert!(WITNESS_BYTES == 80 && EMBEDDED_AT + WITNESS_BYTES <= 512);
 
-/// What was durable at one moment. Of two witnesses of one log the later compares greater.
+/// The durable state of a log at one moment. Of two witnesses of one log, the later compares greater.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Witness {
-    /// Whose log this is.
+    /// The node that owns the log.
     pub node: NodeId,
     /// Both meta slots had reached this generation.
     pub meta_generation: u64,
@@ -52,12 +53,12 @@ pub struct Witness {
     pub member_of: Epoch,
     /// When the log last served an epoch; zero if it never has.
     pub served_at: WallTime,
-    /// What the log knew to be committed when the frame became durable.
+    /// The log's known committed version when the frame became durable.
     pub known_committed: Version,
 }
 
 impl Witness {
-    /// The bytes drawn above.
+    /// Encodes the witness in the layout of the module header.
     #[must_use]
     pub fn encode(&self) -> [u8; WITNESS_BYTES] {
         let mut bytes: [u8; WITNESS_BYTES] = zerocopy::transmute!(RawWitness {
@@ -81,7 +82,7 @@ impl Witness {
     /// Reads the witness at the start of `bytes`.
     ///
     /// # Errors
-    /// Why there is none.
+    /// `bytes` do not start with an intact witness of a known format.
     pub fn decode(bytes: &[u8]) -> Result<Self, Flaw> {
         check(bytes, WITNESS_BYTES, MAGIC, FORMAT)?;
         let raw = read::<RawWitness>(bytes).expect("the length was checked");

@@ -1,8 +1,8 @@
 //! Builds a segment's [time index](super::time_index) while its blocks are written or scanned.
 //!
-//! A *zone* is a run of consecutive blocks of one stream. It has one interval of commit
-//! times and up to [`INTERVALS_MAX`] of event times. A single minimum and maximum would not do: a backfill
-//! shares its blocks with live writers, so every block would span from the old data to the present.
+//! A *zone* is a run of consecutive blocks of one stream. It has one interval of commit times and up to
+//! [`INTERVALS_MAX`] of event times. One interval of event times would not be enough: a backfill shares its
+//! blocks with live writers, so every block would span from the old data to the present.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use common::{StreamId, TimeKind, TimeRange, Version, WallTime};
 use super::frame::FrameHeader;
 use super::scan::ScannedFrame;
 
-/// A zone ends when it has this share of a segment's bytes, or [`ZONE_BLOCKS_MAX`] blocks.
+/// A zone ends when it has a segment's bytes divided by this number, or [`ZONE_BLOCKS_MAX`] blocks.
 const ZONES_PER_SEGMENT: u64 = 256;
 const ZONE_BLOCKS_MAX: u32 = 128;
 const INTERVALS_MAX: usize = 3;
@@ -84,8 +84,8 @@ impl Zones {
     /// The stream's last zone, extended to `version`.
     fn zone_for(&mut self, stream: StreamId, version: Version) -> &mut Zone {
         let zones = self.streams.entry(stream).or_default();
-        // Versions go back only after a recovery has dropped them. Of the zones that reach this far, only
-        // the first can still have a block.
+        // Versions go back only after a recovery has dropped them. Of the zones that end at or above
+        // `version`, only the first can still have a live block, so the others are removed.
         while matches!(&zones[..], [.., before, _] if before.last >= version) {
             self.row_count -= zones.pop().map_or(0, |zone| zone.events.len());
         }

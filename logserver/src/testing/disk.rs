@@ -1,11 +1,11 @@
-//! A disk in memory: volatile until a barrier, torn by a crash.
+//! An in-memory disk for tests. Writes are volatile until a barrier, and a crash may lose or tear them.
 //!
 //! ```text
-//! request --> lane log --------.
-//!             lane background --+--> complete(prng): one of the fronts, or any read
-//!             reads -----------'
-//! page:  durable | written, written, ...       a barrier makes the last one durable
-//!        crash:  one of them, or a mix of sectors of the last two
+//! request --> log queue ---------.
+//!             background queue --+--> complete(prng): the front of either queue, or any read
+//!             reads -------------'
+//! page:  durable | written, written, ...       a barrier makes the last write durable
+//!        crash:  any one of them, or a mix of sectors of the durable page and the last write
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,9 +22,10 @@ const SECTOR: usize = 512;
 #[derive(Clone, Debug, Default)]
 struct FileState {
     durable: Vec<u8>,
-    /// By page: what was written since the last barrier.
+    /// For each page, the writes since the last barrier.
     written: BTreeMap<usize, Vec<Bytes>>,
-    /// Pages of those that a failed barrier gave up: only a new write makes them durable.
+    /// The written pages that a failed barrier has dropped. Later barriers skip them until they are
+    /// rewritten.
     given_up: BTreeSet<usize>,
 }
 
@@ -36,7 +37,7 @@ pub struct MemoryDisk {
     background_lane: VecDeque<DiskRequest>,
     reads: Vec<DiskRequest>,
     capacity_bytes: u64,
-    /// The write of that many requests from now fails.
+    /// The number of writes that still succeed before writes start to fail.
     fail_write_in: Option<u64>,
     /// Pages that can't be read.
     unreadable: BTreeSet<(File, u64)>,
@@ -57,17 +58,17 @@ impl MemoryDisk {
         }
     }
 
-    /// Changes how much room there is.
+    /// Changes the capacity.
     pub const fn set_capacity(&mut self, capacity_bytes: u64) {
         self.capacity_bytes = capacity_bytes;
     }
 
-    /// Lets the write after `count` more ones fail.
+    /// Lets `count` more writes succeed. All later ones fail, until a crash.
     pub const fn fail_write_in(&mut self, count: u64) {
         self.fail_write_in = Some(count);
     }
 
-    /// Takes a request.
+    /// Queues a request.
     pub fn request(&mut self, request: DiskRequest) {
         match (&request.op, request.lane) {
             (DiskOp::Read { .. } | DiskOp::List, _) => self.reads.push(request),
@@ -76,19 +77,19 @@ impl MemoryDisk {
         }
     }
 
-    /// Whether nothing waits.
+    /// Whether no request is queued.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.log_lane.is_empty() && self.background_lane.is_empty() && self.reads.is_empty()
     }
 
-    /// Requests that wait on the log lane.
+    /// The number of requests in the log queue.
     #[must_use]
     pub fn log_lane_len(&self) -> usize {
         self.log_lane.len()
     }
 
-    /// Carries out one of the requests that may be next.
+    /// Executes a random one of the requests that the contract allows to be next.
     pub fn complete(&mut self, prng: &mut Prng) -> Option<DiskCompletion> {
         let lanes = [!self.log_lane.is_empty(), !self.background_lane.is_empty()];
         let lane_count = lanes.iter().filter(|lane| **lane).count();
@@ -107,7 +108,7 @@ impl MemoryDisk {
         Some(DiskCompletion { id: request.id, result: self.carry_out(request.op) })
     }
 
-    /// Carries out the next request of the log lane, however long the background lane waits.
+    /// Executes the next request of the log queue, ahead of any other queued request.
     pub fn complete_log_lane(&mut self) -> Option<DiskCompletion> {
         let request = self.log_lane.pop_front()?;
         Some(DiskCompletion { id: request.id, result: self.carry_out(request.op) })
@@ -155,7 +156,7 @@ impl MemoryDisk {
                 let can_grow = matches!(file, File::Meta(_));
                 let state = self.files.get_mut(&file).ok_or(DiskError::NotFound(file))?;
                 state.write(offset, &data.contiguous(), can_grow);
-                // A bad sector that is written is another one from then on.
+                // Writing a bad sector remaps it, so it is readable again.
                 let end = (offset + data.len() as u64).div_ceil(PAGE_BYTES);
                 for page in offset / PAGE_BYTES..end {
                     self.unreadable.remove(&(file, page));
@@ -173,19 +174,21 @@ impl MemoryDisk {
         self.capacity_bytes.saturating_sub(used)
     }
 
-    /// The asker is gone, the power is not: nothing that waits is carried out.
+    /// Drops all queued requests, as when the process exits. Unsynced writes stay, because the power is still
+    /// on.
     pub fn forget(&mut self) {
         self.log_lane.clear();
         self.background_lane.clear();
         self.reads.clear();
     }
 
-    /// The asker dies: what waits is carried out in part or not at all, and nothing is synced by it.
+    /// Simulates a killed process. Queued requests are executed in part or not at all, and no write is
+    /// synced.
     pub fn kill(&mut self, prng: &mut Prng) {
         for lane in
             [core::mem::take(&mut self.log_lane), core::mem::take(&mut self.background_lane)]
         {
-            // Only the front of a lane can have begun.
+            // Only the first request of each queue can have started.
             if let Some(request) = lane.into_iter().next()
                 && prng.chance(2, 3)
             {
@@ -195,7 +198,7 @@ impl MemoryDisk {
         self.reads.clear();
     }
 
-    /// The write at the front of the log lane is carried out, its barrier fails, and nobody hears so.
+    /// Executes the write at the front of the log queue, fails its barrier, and delivers no completion.
     pub fn fail_barrier_unheard(&mut self) {
         let request = self.log_lane.pop_front().expect("a write waits");
         let DiskOp::Write { file, offset, data, durable: true } = request.op else {
@@ -206,7 +209,7 @@ impl MemoryDisk {
         state.given_up = state.written.keys().copied().collect();
     }
 
-    /// A power cut: also, what was not synced is kept, lost or torn page by page.
+    /// Simulates a power cut: kills the process, then keeps, loses or tears each unsynced page.
     pub fn crash(&mut self, prng: &mut Prng) {
         self.kill(prng);
         self.fail_write_in = None;
@@ -238,26 +241,26 @@ impl MemoryDisk {
         self.files.iter().map(|(file, state)| (*file, state.len()))
     }
 
-    /// Whether a power cut could take something of the file.
+    /// Whether the file has writes that a power cut could lose.
     #[must_use]
     pub fn is_unsynced(&self, file: File) -> bool {
         self.files.get(&file).is_some_and(|state| !state.written.is_empty())
     }
 
-    /// What a reader would find.
+    /// The bytes that a read would return.
     #[must_use]
     pub fn peek(&self, file: File, offset: u64, bytes: u64) -> Bytes {
         self.files[&file].read(offset, bytes)
     }
 
-    /// Rot: changes one durable byte.
+    /// Injects corruption: changes one durable byte.
     pub fn flip(&mut self, file: File, at: u64) {
         let state = self.files.get_mut(&file).expect("the file exists");
         assert!(state.written.is_empty(), "{file:?} is not synced");
         state.durable[at as usize] ^= 0x5a;
     }
 
-    /// Rot: a page as if it had never been written.
+    /// Injects corruption: zeroes a page, as if it had never been written.
     pub fn blank(&mut self, file: File, page: u64) {
         let state = self.files.get_mut(&file).expect("the file exists");
         assert!(state.written.is_empty(), "{file:?} is not synced");
@@ -265,12 +268,12 @@ impl MemoryDisk {
         state.durable[begin..begin + PAGE_BYTES as usize].fill(0);
     }
 
-    /// A latent error: a page of the file can't be read.
+    /// Injects a latent sector error: reads of the page fail.
     pub fn spoil(&mut self, file: File, page: u64) {
         self.unreadable.insert((file, page));
     }
 
-    /// Somebody removed the file.
+    /// Deletes the file without the log server's knowledge.
     pub fn lose(&mut self, file: File) {
         self.files.remove(&file).expect("the file exists");
     }

@@ -1,5 +1,5 @@
-//! For tests: a disk in memory that keeps the letter of the contract in [`common::disk`] and nothing more,
-//! and a rig that drives one log server on it.
+//! Test support: an in-memory disk that guarantees only what the contract in [`common::disk`] requires, and a
+//! rig that drives one log server on it.
 
 mod disk;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Drives one log server on a disk in memory.
+//! A test rig that drives one log server on an in-memory disk.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::LogServer;
 use crate::role::{AHEAD, NEWS};
 
 pub(crate) const NODE: NodeId = NodeId(1);
-/// Far enough between recovery version and first version for any plan.
+/// The distance from the recovery version to an epoch's first version, large enough for any plan.
 pub(crate) const JUMP: u64 = common::FENCE_JUMP_VERSIONS;
 
 pub(crate) fn endpoint(node: u64, role: Role) -> Endpoint {
@@ -51,13 +51,13 @@ pub(crate) struct Rig {
     /// The other log server of the epochs, if there is one.
     pub(crate) other: Option<Endpoint>,
     timers: BTreeMap<Timer, Time>,
-    /// How many were asked; the number of the last one.
+    /// The number of pulls sent, which is also the last pull's request id.
     pulls: u64,
 }
 
 impl Rig {
     pub(crate) fn new(seed: u64) -> Self {
-        // Time passes only where a test says so: nothing may wait for it unasked.
+        // Time advances only when a test asks for it, so pulls must not be throttled.
         let knobs = Knobs { pull_disk_bytes_per_second: 0, ..Knobs::small() };
         Self::with(seed, knobs, MemoryDisk::new(64 << 20))
     }
@@ -132,7 +132,7 @@ impl Rig {
         }
     }
 
-    /// One event; what is to follow at once does.
+    /// Delivers one event, then fires the `NEWS` and `AHEAD` timers while they are due.
     pub(crate) fn event(&mut self, event: Event) {
         self.run(|server, cx| server.step(cx, event));
         for timer in [NEWS, AHEAD] {
@@ -147,7 +147,7 @@ impl Rig {
         self.event(Event::Message { from, epoch: Epoch(epoch), message: message.into() });
     }
 
-    /// Lets the disk answer one request; `false` when none waits.
+    /// Completes one disk request. Returns `false` if none is queued.
     pub(crate) fn disk_step(&mut self) -> bool {
         let mut prng = self.prng.clone();
         let completion = self.disk.complete(&mut prng);
@@ -157,7 +157,7 @@ impl Rig {
         true
     }
 
-    /// Lets the disk answer everything.
+    /// Completes disk requests until the disk is idle.
     pub(crate) fn settle(&mut self) {
         let mut steps = 0;
         while self.disk_step() {
@@ -169,7 +169,7 @@ impl Rig {
         }
     }
 
-    /// Lets time pass and the timers that are due fire.
+    /// Advances the clock and fires the timers that are due.
     pub(crate) fn pass_ms(&mut self, ms: u64) {
         self.now = Time(self.now.0 + ms * 1_000_000);
         let due: Vec<Timer> = self
@@ -185,7 +185,7 @@ impl Rig {
         }
     }
 
-    /// A power cut and a new life on the same disk; opening is not finished.
+    /// Cuts the power and starts a new incarnation on the same disk. The log is not open yet on return.
     pub(crate) fn crash(&mut self) {
         let mut prng = self.prng.clone();
         self.disk.crash(&mut prng);
@@ -201,7 +201,7 @@ impl Rig {
         self.restart();
     }
 
-    /// A new life on the disk as it is.
+    /// Starts a new incarnation on the disk as it is.
     pub(crate) fn restart(&mut self) {
         self.me.incarnation = Incarnation(self.me.incarnation.0 + 1);
         self.server = LogServer::new(NODE);
@@ -258,7 +258,7 @@ impl Rig {
         self.send(client(), 0, Pull { request, streams, after, bytes_max, wait_ms, want, filter });
     }
 
-    /// Pulls everything of the streams above `after`, in one answer.
+    /// Pulls all versions of the streams above `after`, in one response.
     pub(crate) fn pulled(&mut self, streams: &[u64], after: u64) -> Pulled {
         self.sent.clear();
         self.pull(streams, after, u32::MAX, 0);
@@ -266,7 +266,7 @@ impl Rig {
         self.last_pulled()
     }
 
-    /// The last answer to a pull; nothing that was sent stays.
+    /// The last response to a pull. Clears all sent messages.
     pub(crate) fn last_pulled(&mut self) -> Pulled {
         let pulled = self.take_sent(|message| match message {
             Message::Pulled(pulled) => Some(pulled),
@@ -338,7 +338,7 @@ pub(crate) fn push_of(previous: u64, version: u64, bodies: Vec<(u64, u32, Bytes)
     }
 }
 
-/// The versions in an answer.
+/// The versions in a response.
 pub(crate) fn versions(pulled: &Pulled) -> Vec<u64> {
     pulled.versions.iter().map(|version| version.version.0).collect()
 }

@@ -1,15 +1,15 @@
-//! Offline reading of a log directory, for people: plain files, plain reads, nothing is changed.
+//! Reports on a log directory for operators. It uses ordinary file reads and changes nothing.
 //!
 //! ```text
-//! inspect  what is there: meta, segments, how much of them is still needed
-//! frames   every good frame, in the order of the log
-//! streams  what there is of each stream
-//! records  every record of a stream, or of all
-//! verify   everything that can be checked, and what is wrong
+//! inspect  the meta, the segments, and how much of each is still live
+//! frames   every valid frame, in log order
+//! streams  totals for each stream
+//! records  every record of one stream, or of all streams
+//! verify   runs all checks and lists the problems
 //! ```
 //!
-//! It may run beside a live node: a tail that moves is no finding, and a segment that goes while it is read
-//! is skipped.
+//! It may run while the node is running: a growing tail is not reported as damage, and a segment that
+//! disappears during the run is skipped.
 
 mod streams;
 mod verify;
@@ -30,18 +30,18 @@ pub use verify::{Finding, FindingKind, verify};
 pub use walk::Seal;
 use walk::{Directory, SegmentFile, SegmentReader};
 
-/// A log directory.
+/// The report on a log directory.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The node that it belongs to, where anything tells.
+    /// The node that owns it, if the meta or a segment header names one.
     pub node: Option<NodeId>,
     /// The meta slots.
     pub meta: MetaChoice,
     /// The segments in the order of the log.
     pub segments: Vec<SegmentReport>,
-    /// Files that are ready to become segments: names and lengths in bytes.
+    /// The names and lengths in bytes of the preallocated segment files.
     pub spares: Vec<(String, u64)>,
-    /// Names that no log server gives.
+    /// File names that a log server does not use.
     pub foreign: Vec<String>,
 }
 
@@ -56,20 +56,20 @@ pub struct SegmentReport {
     pub header: Result<SegmentHeader, SegmentError>,
     /// Whether it is sealed.
     pub seal: Seal,
-    /// How it ends; `None` when it can't hold a frame or has gone while it was read.
+    /// How it ends; `None` if the file is too short for a frame or has disappeared.
     pub end: Option<ScanEnd>,
-    /// What its good frames hold.
+    /// The totals of its valid frames.
     pub frames: FrameTotals,
 }
 
-/// What a number of frames hold together.
+/// Totals over a run of frames.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct FrameTotals {
-    /// How many frames.
+    /// The number of frames.
     pub frame_count: u64,
-    /// How many blocks.
+    /// The number of blocks.
     pub block_count: u64,
-    /// How many records.
+    /// The number of records.
     pub record_count: u64,
     /// The first and the last frame.
     pub sequences: Option<(Sequence, Sequence)>,
@@ -87,7 +87,7 @@ pub struct FrameTotals {
     pub live_bytes: u64,
 }
 
-/// A record and its place.
+/// A record and its location in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordLine {
     /// The segment.
@@ -96,18 +96,18 @@ pub struct RecordLine {
     pub epoch: Epoch,
     /// Its transaction.
     pub position: Position,
-    /// When its version was handed out.
+    /// When the sequencer issued its version.
     pub commit_time: WallTime,
     /// The stream.
     pub stream: StreamId,
     /// Its offset in the stream.
     pub offset: Offset,
-    /// What was appended.
+    /// The record itself.
     pub record: Record,
 }
 
 impl SegmentReport {
-    /// The share of the bodies' bytes that no trim covers, 0 to 1; 0 without bodies.
+    /// The fraction of body bytes that no trim covers, from 0 to 1; 0 without bodies.
     #[must_use]
     pub fn live_ratio(&self) -> f64 {
         match self.frames.body_bytes {
@@ -137,7 +137,7 @@ impl FrameTotals {
     }
 }
 
-/// First and last, with one more.
+/// Extends a pair (first, last) with a new last value.
 fn widen<T: Copy>(span: Option<(T, T)>, last: T) -> Option<(T, T)> {
     Some((span.map_or(last, |(first, _)| first), last))
 }
@@ -155,7 +155,7 @@ fn meta_of(directory: &Directory) -> Option<&Meta> {
     }
 }
 
-/// Reads the whole directory and sums up.
+/// Reads the whole directory and summarises it.
 ///
 /// # Errors
 /// When the directory or a file in it can't be opened; damage is part of the report.
@@ -185,8 +185,8 @@ pub fn inspect(path: &Path) -> io::Result<Report> {
     })
 }
 
-/// Visits every good frame in the order of the log, or those of one segment, until the visitor breaks. Damage
-/// ends a segment early: [`inspect()`] and [`verify()`] say where.
+/// Visits every valid frame in log order, or only those of one segment, until the visitor breaks. The rest of
+/// a segment is skipped after damage, which [`inspect()`] and [`verify()`] report.
 ///
 /// # Errors
 /// When the directory or a file in it can't be opened.
@@ -213,11 +213,11 @@ pub fn frames(
 }
 
 /// Visits every record of a stream, or of all streams, in the order of the log, until the visitor breaks.
-/// Records above a recovery version are in the log too: their offsets come again in the next epoch.
+/// This includes records that a recovery has dropped, so an offset may appear again in the next epoch.
 ///
 /// # Errors
 /// When the directory or a file in it can't be opened, and [`io::ErrorKind::InvalidData`] for a block whose
-/// checksum is right and whose records are not.
+/// checksum matches but whose records cannot be parsed.
 pub fn records(
     path: &Path,
     only: Option<StreamId>,

@@ -1,4 +1,4 @@
-//! What there is of each stream, over all segments.
+//! Totals for each stream, over all segments.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,22 +13,22 @@ use super::walk::Directory;
 use super::{frames, is_trimmed, meta_of, widen};
 use crate::format::scan::ScannedFrame;
 
-/// One stream.
+/// The totals of one stream.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct StreamReport {
-    /// The name, if its definition is in the log.
+    /// The name, if its catalog record is in this log.
     pub name: Option<String>,
-    /// How many segments hold blocks of it.
+    /// The number of segments with blocks of the stream.
     pub segment_count: u64,
-    /// How many blocks.
+    /// The number of blocks.
     pub block_count: u64,
-    /// How many records.
+    /// The number of records.
     pub record_count: u64,
     /// Bytes of bodies.
     pub body_bytes: u64,
     /// Bytes of bodies that no trim covers.
     pub live_bytes: u64,
-    /// The first record that is here and the one behind the last.
+    /// The offset of the first record in this log, and the offset after the last.
     pub offsets: Option<(Offset, Offset)>,
     /// The first and the last version with a block of it.
     pub versions: Option<(Version, Version)>,
@@ -40,7 +40,7 @@ pub struct StreamReport {
 }
 
 impl StreamReport {
-    /// The share of the bodies' bytes that no trim covers, 0 to 1; 0 without bodies.
+    /// The fraction of body bytes that no trim covers, from 0 to 1; 0 without bodies.
     #[must_use]
     pub fn live_ratio(&self) -> f64 {
         match self.body_bytes {
@@ -50,7 +50,8 @@ impl StreamReport {
     }
 }
 
-/// Sums every stream up. Records above a recovery version count, too: they are in the log.
+/// Computes the totals of every stream. They include records that a recovery has dropped but the log still
+/// has.
 ///
 /// # Errors
 /// When the directory or a file in it can't be opened.
@@ -90,7 +91,7 @@ pub fn streams(path: &Path) -> io::Result<BTreeMap<StreamId, StreamReport>> {
     Ok(reports)
 }
 
-/// The names that a frame gives. What is no definition is for `verify` to find.
+/// The stream names in a frame's catalog records. Records that cannot be parsed are skipped.
 fn definitions(frame: &ScannedFrame) -> Vec<(StreamId, String)> {
     let blocks = frame.entries.iter().zip(&frame.bodies);
     let of_catalog = blocks.filter(|(entry, _)| entry.stream == StreamId::CATALOG);

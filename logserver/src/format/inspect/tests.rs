@@ -1,4 +1,4 @@
-//! Offline inspection of good and damaged directories.
+//! Tests offline inspection of intact and damaged directories.
 
 use std::fs;
 

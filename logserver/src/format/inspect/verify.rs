@@ -1,9 +1,9 @@
 //! Checks everything in a log directory that can be checked without other nodes.
 //!
-//! - meta: both slots
-//! - each segment: header, every frame, footer against frames
-//! - across segments: the chain of hashes, epochs, versions
-//! - each stream: dense offsets, as many records as counted, nothing left below its trim
+//! - the meta: both slots
+//! - each segment: the header, every frame, and the footer and index pages against the frames
+//! - across segments: the hash chain and the order of epochs and versions
+//! - each stream: no gaps in offsets, correct record counts, and no live block below its trim's first offset
 //! - everything that opening the log checks: missing files, and the end against the witness
 
 use core::fmt;
@@ -24,15 +24,15 @@ use crate::format::scan::{ScanEnd, ScannedFrame};
 use crate::format::segment::{EpochStart, Footer, SegmentError};
 use crate::format::witness::Witness;
 
-/// A live node changes its directory while it is read: only what every pass finds is a finding.
+/// A running node changes its files during a pass, so a problem is reported only if every pass finds it.
 const PASSES_MAX: usize = 3;
 
-/// What is wrong.
+/// The kind of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum FindingKind {
     /// A meta slot is damaged.
     Meta,
-    /// A file has a length that no log server gives.
+    /// A file has a length that a log server would not have given it.
     Length,
     /// A segment's header is damaged, or another node's.
     Header,
@@ -50,14 +50,14 @@ pub enum FindingKind {
     Footer,
 }
 
-/// Something wrong, and where.
+/// A problem, and the file that has it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Finding {
     /// The file's name.
     pub file: String,
-    /// What kind.
+    /// The kind of problem.
     pub kind: FindingKind,
-    /// For people.
+    /// A human-readable description.
     pub detail: String,
 }
 
@@ -123,17 +123,17 @@ fn pass(path: &Path) -> io::Result<Vec<Finding>> {
 /// One pass over a directory.
 struct Check<'a> {
     directory: &'a Directory,
-    /// What is being read.
+    /// The name of the file that new findings refer to.
     file: String,
     findings: Vec<Finding>,
-    /// Where epochs begin, by the frames and by the meta slots.
+    /// The version after which each epoch begins, from the frames and the meta.
     epochs: BTreeMap<Epoch, Version>,
     blocks: BTreeMap<StreamId, Vec<Block>>,
     /// The segment that was read last.
     before: SegmentId,
     /// Blocks that their sealed segments do not list.
     unlisted: Vec<(SegmentId, StreamId, Version)>,
-    /// Where the log is interrupted: what follows can't be held against it.
+    /// Segments whose scan stopped at corruption. Offsets are not compared across them.
     corrupt: BTreeSet<SegmentId>,
 }
 
@@ -213,7 +213,7 @@ impl<'a> Check<'a> {
             Err(error) if has_frames => {
                 self.find(FindingKind::Header, format!("{error}; its frames are good"));
             }
-            // A prepared file, or a leftover of a recycled one: nothing was ever written to this segment.
+            // A preallocated or recycled file: nothing has been written for this segment yet.
             Err(SegmentError::Flaw(Flaw::Blank) | SegmentError::OtherSegment { .. }) => {}
             Err(_) if is_last => {}
             Err(error) => self.find(FindingKind::Header, error.to_string()),
@@ -231,7 +231,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Reads a segment's frames; whether there were any.
+    /// Checks a segment's frames and seal. Returns whether it has any valid frames.
     fn segment(
         &mut self,
         file: &SegmentFile,
@@ -272,7 +272,7 @@ impl<'a> Check<'a> {
                 self.find(FindingKind::Rot, report.to_string());
             }
             (_, Seal::Sealed(found)) => {
-                // The footer of a condensed segment speaks of frames that are gone.
+                // The footer of a compacted segment describes frames that may have been removed.
                 if !file.is_compacted() {
                     self.footer(found, &footer);
                 }
@@ -286,7 +286,7 @@ impl<'a> Check<'a> {
         Ok(has_frames)
     }
 
-    /// Whether it was noted where a segment ends, because the ones behind it were recycled.
+    /// Whether the meta records that segment `behind` ends at `tip`. A gap after it is then due to recycling.
     fn is_hole(&self, behind: SegmentId, tip: Tip) -> bool {
         let ends = meta_of(self.directory).map(|meta| meta.ends.as_slice()).unwrap_or_default();
         let end = ends.iter().find(|end| end.segment == behind);
@@ -295,8 +295,8 @@ impl<'a> Check<'a> {
 
     fn frame(&mut self, file: &SegmentFile, frame: &ScannedFrame, before: Tip) {
         let header = &frame.header;
-        // A log that catches up skips the versions that hold nothing of its share, and a new epoch may copy
-        // versions again that it has dropped.
+        // Forward jumps are allowed: a log that catches up skips the versions without blocks of its streams.
+        // Versions may go back between epochs, because a new epoch may copy dropped versions again.
         if header.epoch < before.epoch {
             let detail = format!("{} of {} after {}", header.sequence, header.epoch, before.epoch);
             self.find(FindingKind::Order, detail);
@@ -313,7 +313,7 @@ impl<'a> Check<'a> {
             let detail = format!("{sequence} has {version} after {}", before.version);
             self.find(FindingKind::Order, detail);
         }
-        // The first frames of a condensed segment may be gone.
+        // Compaction may have removed an epoch's first frames.
         if header.epoch > before.epoch && !file.is_compacted() {
             let start = self.epochs.entry(header.epoch).or_insert(header.previous_version);
             if *start > header.previous_version {
@@ -361,7 +361,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Compares what a sealed segment lists with its frames.
+    /// Compares a sealed segment's index with its frames.
     fn index_pages(
         &mut self,
         segment: SegmentId,
@@ -385,7 +385,8 @@ impl<'a> Check<'a> {
         self.unlisted.extend(built.into_keys().map(|(stream, version)| (segment, stream, version)));
     }
 
-    /// What a segment does not list was trimmed or dropped when it was sealed.
+    /// Checks that each block that is missing from its segment's index is trimmed, or was dropped by a
+    /// recovery.
     fn unlisted(&mut self) {
         for (segment, stream, version) in core::mem::take(&mut self.unlisted) {
             let trims = meta_of(self.directory).map(|meta| meta.trims.as_slice());
@@ -402,7 +403,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Checks I12 for what survived: versions above a recovery version do not count.
+    /// Checks that offsets have no gaps (I12), ignoring the blocks that a recovery has dropped.
     fn offsets(&mut self) {
         let trims = meta_of(self.directory).map(|meta| meta.trims.as_slice()).unwrap_or_default();
         let blocks = core::mem::take(&mut self.blocks);
@@ -418,7 +419,7 @@ impl<'a> Check<'a> {
                 if self.is_lost(&block) {
                     continue;
                 }
-                // Of what is trimmed some may be gone.
+                // Trimmed blocks may already be removed, so gaps among them are allowed.
                 if trim.is_some_and(|trim| block.version <= trim.through) {
                     before = None;
                     continue;
@@ -427,7 +428,7 @@ impl<'a> Check<'a> {
                 let base = block.base_offset.0;
                 let Block { epoch, version, .. } = block;
                 if let Some((last_epoch, next)) = before {
-                    // A server that was away for an epoch, or got the stream anew, starts higher.
+                    // A server that missed an epoch, or was assigned the stream again, resumes higher.
                     let is_dense = if epoch == last_epoch { base == next } else { base >= next };
                     if !is_dense {
                         let detail =
@@ -448,14 +449,14 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Whether a later epoch began below the block's version.
+    /// Whether a recovery has dropped the block: a later epoch began below its version.
     fn is_lost(&self, block: &Block) -> bool {
         let mut later = self.epochs.range(Epoch(block.epoch.0.saturating_add(1))..);
         later.any(|(_, previous_version)| *previous_version < block.version)
     }
 }
 
-/// What the footer of the frames should say.
+/// Computes the expected footer from a segment's frames.
 struct FooterBuilder {
     first: Tip,
     tip: Tip,

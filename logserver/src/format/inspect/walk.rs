@@ -1,4 +1,4 @@
-//! Reading of the files: what there is, and the frames of one segment after the other.
+//! Lists the files of a log directory, and reads the frames of each segment.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -32,13 +32,13 @@ pub(super) struct Directory {
     pub(super) meta: MetaChoice,
     /// In the order of the log.
     pub(super) segments: Vec<SegmentFile>,
-    /// Names and lengths.
+    /// The names and lengths of the preallocated segment files.
     pub(super) spares: Vec<(String, u64)>,
-    /// Names that no log server gives.
+    /// File names that a log server does not use.
     pub(super) foreign: Vec<String>,
 }
 
-/// A segment's file without its frames.
+/// A segment file's name, header and seal.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentFile {
     pub(super) name: File,
@@ -46,9 +46,9 @@ pub(super) struct SegmentFile {
     pub(super) file_bytes: u64,
     pub(super) header: Result<SegmentHeader, SegmentError>,
     pub(super) seal: Seal,
-    /// Where the leaves begin, if it is sealed.
+    /// The file offset of the first index page, if the segment is sealed.
     pub(super) index_pages_offset: u64,
-    /// Frames up to here were durable, by the footer, by the next segments or by a clean shutdown.
+    /// Frames through this sequence were durable, as shown by the footer, the meta or a later segment.
     pub(super) durable_at_least: Sequence,
 }
 
@@ -57,28 +57,28 @@ impl SegmentFile {
         matches!(self.name, File::Compacted(_) | File::Recondensed(_))
     }
 
-    /// What the next segment follows, once this one was read up to `tip`.
+    /// The tip that the next segment continues from, once this one has been read up to `tip`.
     pub(super) fn end(&self, tip: Tip) -> Tip {
         let compacted = self.header.as_ref().ok().and_then(|header| header.condensed);
         compacted.map_or(tip, |end| Tip { sequence: end.sequence.plus(1), hash: end.hash, ..tip })
     }
 }
 
-/// What the last page of a segment leads to.
+/// Whether a segment is sealed, according to its last page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seal {
-    /// No trailer: frames may still come, or the node stopped before it could seal.
+    /// No trailer: the segment is still being written, or the node stopped before sealing it.
     Open,
-    /// A good footer.
+    /// The trailer and the footer are valid.
     Sealed(Footer),
     /// A trailer or a footer that is damaged or belongs elsewhere.
     Damaged(SegmentError),
 }
 
-/// What the next frame of the log follows.
+/// The end of the chain so far: the last frame's hash, epoch and version, and the next sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Tip {
-    /// The next one's.
+    /// The next frame's sequence.
     pub(super) sequence: Sequence,
     pub(super) hash: u32,
     pub(super) epoch: Epoch,
@@ -115,7 +115,7 @@ impl Directory {
                 None => directory.foreign.push(name),
             }
         }
-        // A condensed segment counts, and what it takes the place of does not.
+        // Keep one file per segment id: a compacted file supersedes the original.
         directory.segments.sort_by_key(|file| (file.segment, Reverse(file.name)));
         directory.segments.dedup_by_key(|file| file.segment);
         directory.spares.sort();
@@ -124,7 +124,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// The node that the log belongs to, where anything tells.
+    /// The node that owns the log, if the meta or a segment header names one.
     pub(super) fn node(&self) -> Option<NodeId> {
         let by_meta = match &self.meta {
             MetaChoice::Found { meta, .. } => Some(meta.node),
@@ -159,18 +159,19 @@ impl Directory {
         Ok(())
     }
 
-    /// A later segment was begun after the frames of the earlier ones were durable.
+    /// Sets `durable_at_least` for the segments without a valid footer. A later segment is started only after
+    /// the frames of the earlier ones are durable, so its header proves that they were.
     fn spread_proof(&mut self) {
         let (mut later, ends) = match &self.meta {
             MetaChoice::Found { meta, .. } => (meta.clean_shutdown, &meta.ends[..]),
             _ => (None, &[][..]),
         };
         let end_of = |id| ends.iter().find(|end| end.segment == id).map(|end| end.last_sequence);
-        // Prepared segments, without a header yet.
+        // True while the loop is still in the preallocated segments at the end, which have no header yet.
         let mut is_behind_log = true;
         for file in self.segments.iter_mut().rev() {
-            // A footer knows the last frame; a segment without it ends where the next one begins.
-            // Where that is gone the meta knows.
+            // A segment without a footer ends where the next one begins. If the next one has been recycled,
+            // the meta records the end.
             let last = end_of(file.segment).or(later);
             if let (Seal::Open | Seal::Damaged(_), Some(last)) = (&file.seal, last) {
                 file.durable_at_least = last;
@@ -183,7 +184,7 @@ impl Directory {
         }
     }
 
-    /// Starts to read a segment; `None` when it has gone meanwhile, or can't hold a frame.
+    /// Starts to read a segment. `None` if the file has disappeared or is too short for a frame.
     pub(super) fn read(
         &self,
         file: &SegmentFile,
@@ -209,7 +210,7 @@ impl Directory {
         }))
     }
 
-    /// What a segment follows: by its header, by the segments before, or by its first frame.
+    /// Finds the start of a segment's chain: from its header, else from `tip`, else from its first frame.
     fn start(
         &self,
         file: &SegmentFile,
@@ -255,12 +256,12 @@ pub(super) struct SegmentReader {
     file_bytes: u64,
     scanner: Scanner,
     ready: VecDeque<ScannedFrame>,
-    /// Behind the last frame that was given out.
+    /// The tip after the last frame that was returned.
     pub(super) tip: Tip,
 }
 
 impl SegmentReader {
-    /// The next good frame.
+    /// The next valid frame.
     pub(super) fn next_frame(&mut self) -> Option<ScannedFrame> {
         while self.ready.is_empty() && self.feed() {}
         let frame = self.ready.pop_front()?;
@@ -293,7 +294,7 @@ impl SegmentReader {
         Ok(entries)
     }
 
-    /// How it ends, once all frames have been given out.
+    /// Scans the rest of the file and classifies the segment's end.
     pub(super) fn finish(mut self) -> ScanEnd {
         while self.feed() {}
         self.scanner.finish()
@@ -313,7 +314,7 @@ impl SegmentReader {
         true
     }
 
-    /// Finds out which pages can't be read.
+    /// Retries a failed read page by page, to find the unreadable pages.
     fn feed_by_page(&mut self, at: u64, bytes: u64) {
         for at in (at..at + bytes).step_by(PAGE_BYTES as usize) {
             let mut page = vec![0; PAGE_BYTES as usize];
@@ -342,7 +343,7 @@ fn slot(directory: &Path, number: u8) -> io::Result<Vec<u8>> {
     }
 }
 
-/// One page; nothing when it can't be read.
+/// Reads one page. The result is empty if the read fails.
 fn read_page(file: &fs::File, at: u64) -> Bytes {
     read_at(file, at, PAGE_BYTES)
 }
@@ -352,7 +353,7 @@ fn read_at(file: &fs::File, at: u64, bytes: u64) -> Bytes {
     file.read_exact_at(&mut buffer, at).map(|()| buffer.into()).unwrap_or_default()
 }
 
-/// How a segment is sealed, and where its leaves begin.
+/// Reads a segment's seal, and the file offset of its first index page.
 fn read_seal(file: &fs::File, segment: SegmentId, file_bytes: u64) -> (Seal, u64) {
     if !file_bytes.is_multiple_of(PAGE_BYTES) || file_bytes < FILE_BYTES_MIN {
         return (Seal::Open, 0);
