@@ -1,16 +1,15 @@
-//! What a pull yields: whole versions, their blocks still encoded.
+//! The results of a pull: whole versions, whose blocks are still encoded.
 //!
 //! ```text
 //! Batch v17 --+-- Block s16 offsets 40..43   sections of transactions 0 and 2 of the batch
 //!             `-- Block s20 offsets 7..8     section of transaction 2
 //! ```
 //!
-//! Checksums, section counts and offsets are checked when a block comes in; records are decoded when somebody
-//! looks at them.
+//! Checksums, section counts and offsets are checked before delivery. Records are decoded on access.
 //!
-//! With a filter some blocks come without their records, since none is wanted, and [`Block::records`] leaves
-//! out what is not wanted of the others. Every block is there all the same: offsets stay dense (I12).
-//! Only a time range skips blocks altogether.
+//! With a filter, a block without a match may arrive without its records, and [`Block::records`] filters the
+//! other blocks. Every block is still listed, so offsets stay consecutive (I12). Only a time range skips
+//! blocks.
 
 use std::sync::Arc;
 
@@ -21,19 +20,19 @@ use common::{Code, Filter, Offset, Position, StreamId, Version, WallTime};
 
 use crate::Error;
 
-/// All blocks of one version, of the streams that were asked for.
+/// The blocks of the pulled streams in one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     /// The version.
     pub version: Version,
-    /// When it was handed out.
+    /// The sequencer's wall clock when it issued the version.
     pub commit_time: WallTime,
     /// By stream, ascending; each stream once.
     pub blocks: Vec<Block>,
 }
 
 impl Batch {
-    /// All records that are wanted, in the order of their positions, those of one transaction by stream.
+    /// The records that match the filter, ordered by position, then by stream and offset.
     ///
     /// # Errors
     /// [`Error::Corrupt`] when a record does not fit the layout.
@@ -105,9 +104,9 @@ pub struct Block {
     pub version: Version,
     /// The offset of the first record.
     pub base_offset: Offset,
-    /// How many records, wanted or not.
+    /// The number of records, including those that the filter rejects.
     pub record_count: u32,
-    /// Empty when the log server has left them out.
+    /// Empty if the log server has omitted the records, and in a raw pull.
     sections: Vec<Section>,
     /// The body and its checksum, in a raw pull.
     raw: Option<(Bytes, u32)>,
@@ -115,14 +114,14 @@ pub struct Block {
     filter: Arc<Filter>,
 }
 
-/// A record with its places.
+/// A record with its stream, offset and position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivered {
     /// The stream.
     pub stream: StreamId,
-    /// The record's place in its stream.
+    /// The record's number in its stream.
     pub offset: Offset,
-    /// Its transaction's place among all transactions.
+    /// The position of its transaction in the commit order.
     pub position: Position,
     /// The record.
     pub record: Record,
@@ -188,14 +187,14 @@ impl Block {
         self.raw.as_ref().map(|(body, checksum)| (body, *checksum))
     }
 
-    /// The offset behind the last record.
+    /// The offset after the last record.
     #[must_use]
     pub fn end_offset(&self) -> Offset {
         self.base_offset.plus(u64::from(self.record_count))
     }
 
-    /// The transactions' parts as they came, still encoded, each with the offset of its first record. A
-    /// filter leaves out all of them or none: what they hold may not be wanted.
+    /// The encoded sections, one per transaction, each with the offset of its first record. A filter omits
+    /// all of a block's sections or none, so they may contain records that do not match.
     pub fn sections(&self) -> impl Iterator<Item = (Offset, &Section)> {
         let mut next = self.base_offset;
         self.sections.iter().map(move |section| {
@@ -205,7 +204,7 @@ impl Block {
         })
     }
 
-    /// Decodes the records, and gives those that the pull's filter wants.
+    /// Decodes the records, and returns those that match the pull's filter.
     ///
     /// # Errors
     /// [`Error::Corrupt`] when a record does not fit the layout.

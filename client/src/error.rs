@@ -1,25 +1,25 @@
-//! Errors by what the reader should do.
+//! The client's errors, classified by what the caller should do next.
 
 use common::{Class, Code, Refusal};
 use thiserror::Error as ThisError;
 
-/// Why a call did not do what was asked. Whatever it is but [`Error::Unknown`], a commit that ends with it
-/// has not committed and never will.
+/// The reason why a call failed. A commit that ends with any variant except [`Error::Unknown`] has not
+/// committed and never will.
 #[derive(Clone, Debug, PartialEq, Eq, ThisError)]
 #[must_use]
 pub enum Error {
-    /// Do the same again, with fresh reads where there were any.
+    /// Retry the call. A transaction with reads must read again first.
     #[error("{refusal}")]
     Retry {
-        /// Why.
+        /// The reason.
         refusal: Refusal,
-        /// Indexes of the read ranges that conflicted, when the transaction asked for a report.
+        /// Indexes of the read ranges that conflicted, when the transaction requested a report.
         conflicts: Vec<u32>,
     },
     /// Change the request: the same one fails again.
     #[error("{0}")]
     FixRequest(Refusal),
-    /// Wait until somebody has acted or a recovery has ended, then do the same again.
+    /// Retry after an operator has acted or a recovery has ended.
     #[error("{0}")]
     Wait(Refusal),
     /// Data is damaged: an operator must look.
@@ -28,14 +28,15 @@ pub enum Error {
     /// A bug in Millrace.
     #[error("{0}")]
     Internal(Refusal),
-    /// The commit may or may not have happened: it carried no idempotency id, or the cluster has forgotten
-    /// the id.
+    /// The commit may or may not have happened: it had no idempotency id, the id may have expired, its lookup
+    /// failed, or the client was closed. A stream deletion also ends this way if it has committed, but not
+    /// every proxy has confirmed that it refuses writes.
     #[error("the outcome is unknown: {0}")]
     Unknown(Refusal),
 }
 
 impl Error {
-    /// An error of a code's own class.
+    /// Creates the variant that matches the code's class.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         Refusal::new(code, detail).into()
     }
@@ -59,7 +60,7 @@ impl Error {
         self.refusal().code()
     }
 
-    /// Whether the same call may succeed later. Never for an unknown outcome: doing it again could do it
+    /// Whether the same call may succeed later. False for an unknown outcome, because a retry could commit
     /// twice.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
@@ -72,7 +73,7 @@ impl From<Refusal> for Error {
         match refusal.code().class() {
             Class::Retry => Self::Retry { refusal, conflicts: Vec::new() },
             Class::FixRequest => Self::FixRequest(refusal),
-            // The session looks for the newer epoch by itself: for the caller it is only a matter of time.
+            // The session finds the newer epoch by itself, so the caller only has to wait.
             Class::Wait | Class::Fenced => Self::Wait(refusal),
             Class::Corrupt => Self::Corrupt(refusal),
             Class::Internal => Self::Internal(refusal),

@@ -63,7 +63,7 @@ impl SessionHandle {
         (Self(sender), jobs)
     }
 
-    /// Starts any call of the session, and waits for its answer.
+    /// Starts any call of the session, and waits for its result.
     pub async fn call(
         &self,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
@@ -294,7 +294,7 @@ impl SessionHandle {
         &self,
         work: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> + Send + 'static,
     ) {
-        // The job's sender is dropped with it, which tells the caller.
+        // If the queue is closed, the job and its sender are dropped, which wakes the caller.
         let _closed = self.0.unbounded_send(Job(Box::new(work)));
     }
 }

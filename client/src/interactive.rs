@@ -1,14 +1,15 @@
 //! Interactive transactions: reads through a view at one version, with the transaction's own writes on top.
 //!
 //! ```text
-//!  read(key) --> own writes? --yes--> that, nothing recorded
+//!  read(key) --> own writes? --yes--> the written value; no read is recorded
 //!                     | no
 //!                     v
 //!                view at the read version, and a read of the key's conflict key
 //! ```
 //!
-//! What was read is recorded as conflict keys, what is written as records and conflict keys; so the commit
-//! succeeds only if nobody has changed what was seen, ranges with keys that were not there included.
+//! Reads are recorded as read conflict ranges, and writes as records and write conflict keys. The commit
+//! therefore fails if another transaction has declared a write to a key that was read, or to an absent key in
+//! a scanned range.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ impl ReadTransaction {
         Self { read_version, written: BTreeMap::new(), transaction }
     }
 
-    /// The version that is read at.
+    /// The version at which the transaction reads.
     #[must_use]
     pub const fn read_version(&self) -> Version {
         self.read_version
@@ -87,26 +88,26 @@ impl ReadTransaction {
         Ok(merged.into_iter().collect())
     }
 
-    /// Gives a key a value.
+    /// Sets a key's value.
     pub fn put(&mut self, stream: StreamId, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
         self.transaction.put(stream, key.clone(), value.clone());
         self.written.insert((stream, key), Some(value));
     }
 
-    /// Ends a key.
+    /// Deletes a key.
     pub fn delete(&mut self, stream: StreamId, key: impl Into<Bytes>) {
         let key = key.into();
         self.transaction.delete(stream, key.clone());
         self.written.insert((stream, key), None);
     }
 
-    /// Everything else that a transaction can do: appends, keys of one's own, an idempotency id.
+    /// The underlying transaction, for appends, other conflict keys or an idempotency id.
     pub const fn transaction(&mut self) -> &mut Transaction {
         &mut self.transaction
     }
 
-    /// What there is to commit.
+    /// Returns the transaction to commit.
     #[must_use]
     pub fn finish(self) -> Transaction {
         self.transaction

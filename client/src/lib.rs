@@ -1,23 +1,32 @@
-//! The client: transactions, exactly-once retries, pulls, views.
+//! The client library: commits transactions exactly once, pulls streams and maintains views.
 //!
 //! ```text
 //!  application --> Transaction, ReadTransaction --.            .--> View <-- Batch --.
 //!                                                 v            |                     |
-//!  shell (async face, simulator) --calls--> [ session::Session ] --> Completion -----'
-//!                                 --events-->   |  one sync machine: finds the cluster, sends,
+//!  shell (async client, sim)     --calls--> [ session::Session ] --> Completion -----'
+//!                                 --events-->   |  one state machine: finds the cluster, sends,
 //!                                 <-outputs--   |  retries, resolves unknown outcomes, pulls
 //! ```
 //!
-//! [`session::Session`] is a machine like the roles: no clock, no sockets, no threads. The simulator runs
-//! it as it is; the feature `face` puts it on a tokio runtime behind an async API.
+//! [`session::Session`] is a state machine like the server roles: it has no clock, sockets or threads. A
+//! *shell* does its I/O. The simulator is one shell; the feature `face` adds the async client, which runs on
+//! tokio.
 //!
-//! What a caller may rely on:
+//! A caller can rely on three guarantees:
 //!
-//! 1. `commit` says committed or not committed, exactly once (I16), whatever breaks in between; only
-//!    [`Transaction::at_most_once`] can end in [`Error::Unknown`].
-//! 2. A pull yields whole versions in order, without gap or duplicate over reconnects and epochs; offsets are
-//!    dense for each stream (I12), and what is not is an [`Error::Corrupt`].
-//! 3. Every error says what to do about it ([`Error`]).
+//! 1. A transaction commits at most once (I16). `commit` reports whether it did, also across lost connections
+//!    and recoveries, unless it returns [`Error::Unknown`].
+//! 2. A pull yields whole versions in order, without gaps or duplicates across reconnects and epochs. Each
+//!    stream's offsets are consecutive (I12); a violation is an [`Error::Corrupt`].
+//! 3. The variant of an [`Error`] tells the caller what to do about it.
+//!
+//! After `Unknown` the transaction may have committed. A commit ends that way if:
+//!
+//! - it was sent without an idempotency id ([`Transaction::at_most_once`]), and no verdict arrived;
+//! - the client was closed before it knew the outcome;
+//! - the lookup of the outcome failed: the fence or the id lookup was refused as invalid, or the lookup kept
+//!   finding corrupt replicas or got an unexpected response;
+//! - the id may have expired on the log servers during the call (`id_life_versions`, `ids_max`).
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "face")]

@@ -1,7 +1,8 @@
-//! Building a transaction.
+//! Builds a transaction and lays it out as a commit request.
 //!
-//! Records are encoded as they are added, so sealing copies nothing. Conflict keys are the application's
-//! own, below `ff`; keyed records can add theirs, laid out so that they sort by stream, then by key:
+//! Records are encoded as they are added, so sealing copies nothing. The application chooses its conflict
+//! keys, which must sort below `ff`. Keyed records can add conflict keys too, which sort by stream and then
+//! by key:
 //!
 //! ```text
 //! 's' <stream id, 8 bytes big-endian> <key>
@@ -28,21 +29,21 @@ fn end_key(stream: StreamId) -> Vec<u8> {
     [END, &stream.0.to_be_bytes()].concat()
 }
 
-/// Whose idempotency id a transaction carries.
+/// The source of a transaction's idempotency id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) enum IdChoice {
-    /// The session draws one.
+    /// The session generates a random id.
     #[default]
     Session,
-    /// The caller's, perhaps used before.
+    /// The caller's id, which may have been used before.
     Caller(IdempotencyId),
-    /// The caller's, and the caller knows that it has never been used.
+    /// The caller's id, which the caller guarantees to be unused.
     CallerFresh(IdempotencyId),
-    /// None: an unknown outcome stays unknown.
+    /// No id, so an unknown outcome cannot be resolved.
     None,
 }
 
-/// What to commit: what was read at which version, what is written, and the records.
+/// A transaction to commit: its read version, its read and write conflict ranges, and its records.
 ///
 /// A transaction without reads is *blind*: it never conflicts and is never too old.
 #[derive(Clone, Debug, Default)]
@@ -77,7 +78,7 @@ impl Repeat {
 #[derive(Clone, Debug, Default)]
 struct Records {
     count: u32,
-    /// Records of [`Transaction::append_encoded`], and what was encoded before them.
+    /// The buffers from [`Transaction::append_encoded`], each preceded by the records encoded before it.
     pieces: Vec<Bytes>,
     tail: BytesMut,
 }
@@ -89,31 +90,31 @@ impl Transaction {
         Self::default()
     }
 
-    /// The snapshot that the reads were made at. Needed as soon as there are reads.
+    /// Sets the version at which the reads were made. Required if there are reads.
     pub const fn read_version(&mut self, version: Version) -> &mut Self {
         self.read_version = Some(version);
         self
     }
 
-    /// A range that was read, half-open.
+    /// Declares a read of the half-open range `begin..end`.
     pub fn read(&mut self, begin: &[u8], end: &[u8]) -> &mut Self {
         self.reads.push(begin, Some(end));
         self
     }
 
-    /// A key that was read.
+    /// Declares a read of one key.
     pub fn read_point(&mut self, key: &[u8]) -> &mut Self {
         self.reads.push(key, None);
         self
     }
 
-    /// A range that is written, half-open.
+    /// Declares a write of the half-open range `begin..end`.
     pub fn write(&mut self, begin: &[u8], end: &[u8]) -> &mut Self {
         self.writes.push(begin, Some(end));
         self
     }
 
-    /// A key that is written.
+    /// Declares a write of one key.
     pub fn write_point(&mut self, key: &[u8]) -> &mut Self {
         self.writes.push(key, None);
         self
@@ -130,8 +131,8 @@ impl Transaction {
         self.write_point(&end_key(stream))
     }
 
-    /// From here on, [`Transaction::put`] and [`Transaction::delete`] also write the
-    /// [`conflict_key`] of what they change.
+    /// Makes later calls of [`Transaction::put`] and [`Transaction::delete`] also declare a write of their
+    /// key's [`conflict_key`].
     pub const fn conflict_on_keys(&mut self) -> &mut Self {
         self.conflict_on_keys = true;
         self
@@ -142,7 +143,7 @@ impl Transaction {
         self.record(stream, &Record::append(value))
     }
 
-    /// Gives a key of a stream a value.
+    /// Adds a put, which sets the value of a key in a stream.
     pub fn put(
         &mut self,
         stream: StreamId,
@@ -153,7 +154,7 @@ impl Transaction {
         self.touch(stream, &record.key).record(stream, &record)
     }
 
-    /// Ends a key of a stream.
+    /// Adds a delete, which removes a key from a stream.
     pub fn delete(&mut self, stream: StreamId, key: impl Into<Bytes>) -> &mut Self {
         let record = Record::delete(key);
         self.touch(stream, &record.key).record(stream, &record)
@@ -195,7 +196,7 @@ impl Transaction {
         self
     }
 
-    /// The transaction's name: a principal commits at most once under it (I16) for `id_life_versions`. A
+    /// Sets the idempotency id. A principal commits at most once under it (I16) for `id_life_versions`. A
     /// repeat that writes to other streams fails with [`Code::IdReused`]. The id is looked up before the
     /// commit, which costs a round trip; see [`Transaction::fresh_idempotency_id`].
     pub const fn idempotency_id(&mut self, id: IdempotencyId) -> &mut Self {
@@ -203,7 +204,7 @@ impl Transaction {
         self
     }
 
-    /// The transaction's name, of which the caller knows that no commit has used it before.
+    /// Sets an idempotency id that the caller knows to be unused, which saves the lookup.
     pub const fn fresh_idempotency_id(&mut self, id: IdempotencyId) -> &mut Self {
         self.id = IdChoice::CallerFresh(id);
         self
@@ -214,13 +215,13 @@ impl Transaction {
         self.repeat.insert(Repeat::default()).clone()
     }
 
-    /// No idempotency id: cheaper for the log, but a broken connection leaves [`Error::Unknown`].
+    /// Omits the idempotency id. This is cheaper for the log, but a lost response ends in [`Error::Unknown`].
     pub const fn at_most_once(&mut self) -> &mut Self {
         self.id = IdChoice::None;
         self
     }
 
-    /// Asks which read ranges conflicted.
+    /// Requests the indexes of the conflicting read ranges, if the commit conflicts.
     pub const fn report_conflicts(&mut self) -> &mut Self {
         self.report_conflicts = true;
         self
@@ -248,8 +249,8 @@ impl Transaction {
                 "a transaction with reads needs a read version",
             ));
         }
-        // The proxy adds reads to what the system itself keeps in streams: what was decided at the read
-        // version must not be committed at a later one.
+        // The proxy adds read ranges to writes of system streams. Those writes were decided at the read
+        // version, so the session must not replace it with a later one.
         let is_of_system = self.sections.keys().any(|stream| stream.is_system());
         let pinned = !self.reads.bounds.is_empty() || is_of_system;
         let mut request = CommitRequest {
@@ -292,18 +293,18 @@ impl Transaction {
     }
 }
 
-/// A checked transaction, laid out as a request without numbers.
+/// A validated transaction, laid out as a request without request numbers.
 #[derive(Clone, Debug)]
 pub(crate) struct Sealed {
     pub(crate) request: CommitRequest,
     pub(crate) id: IdChoice,
     pub(crate) repeat: Option<Repeat>,
-    /// Whether the read version is the caller's: something was read at it.
+    /// Whether the session must keep the read version: the transaction has reads or writes a system stream.
     pub(crate) pinned: bool,
     pub(crate) bytes: u64,
 }
 
-/// Ranges as they come: one arena, and the length of each begin and end.
+/// Ranges in insertion order: one buffer of keys, and the length of each range's begin and end.
 #[derive(Clone, Debug, Default)]
 struct KeyList {
     arena: Vec<u8>,
@@ -317,7 +318,7 @@ impl KeyList {
         self.bounds.push((begin.len(), end.map(<[u8]>::len)));
     }
 
-    /// Inverted ranges pass here and are refused by the check of the whole request.
+    /// Does not reject inverted ranges; the validation of the whole request does.
     fn seal(&self) -> Ranges {
         let mut rest: &[u8] = &self.arena;
         Ranges::from_ranges(self.bounds.iter().map(|(begin_bytes, end_bytes)| {

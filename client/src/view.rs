@@ -1,10 +1,10 @@
-//! Key-value state of streams by version, as the log tells it.
+//! Folds the records of streams into a key-value state that can be read at several versions.
 //!
 //! ```text
 //!  pruned below          through
 //!       |  versions that can be read  |
 //!  -----[=============================]----> versions
-//!  (stream, key) -> [(v3, value), (v7, none), (v9, value)]     newest at or below the asked one counts
+//!  (stream, key) -> [(v3, value), (v7, none), (v9, value)]     a read gets the newest at or below it
 //! ```
 //!
 //! The view applies puts, deletes, and the partial puts and truncates of [`crate::row`]. It ignores other
@@ -30,7 +30,7 @@ const VALUE_OVERHEAD_BYTES: usize = 96;
 pub struct View {
     /// Each key's values, by version ascending; `None` is a delete.
     values: BTreeMap<Key, Vec<(Version, Option<Bytes>)>>,
-    /// What changed when, in order: what pruning has to look at.
+    /// The version and key of each change, in order. Pruning visits only these.
     changes: VecDeque<(Version, Key)>,
     through: Version,
     pruned_below: Version,
@@ -104,7 +104,7 @@ impl View {
         self.bytes
     }
 
-    /// Takes in what a pull yielded: its batches, then its progress mark.
+    /// Applies the result of a pull: its batches, then its watermark.
     ///
     /// # Errors
     /// [`Error::Corrupt`] when a record does not fit the layout; the view then ends before that version.
@@ -114,10 +114,10 @@ impl View {
         Ok(())
     }
 
-    /// Takes a batch in. Batches come in version order; one that is known already passes by.
+    /// Applies a batch. Batches must come in version order; a batch at or below `through` is ignored.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] when a record does not fit the layout; nothing of the batch is taken in.
+    /// [`Error::Corrupt`] when a record does not fit the layout; nothing of the batch is applied.
     pub fn apply(&mut self, batch: &Batch) -> Result<(), Error> {
         if batch.version <= self.through {
             return Ok(());
@@ -208,7 +208,7 @@ impl View {
         }
     }
 
-    /// Nothing else is at or below `through`.
+    /// Records a watermark: the view has all records through `through`.
     pub fn advance(&mut self, through: Version) {
         self.through = self.through.max(through);
         assert!(self.pruned_below <= self.through, "{} > {}", self.pruned_below, self.through);
@@ -259,7 +259,7 @@ impl View {
         Ok(())
     }
 
-    /// Nobody reads below `below` any more; at most up to [`View::through`].
+    /// Drops the values that only reads below `below` would need. `below` is capped at [`View::through`].
     pub fn prune(&mut self, below: Version) {
         let below = below.min(self.through);
         self.pruned_below = self.pruned_below.max(below);

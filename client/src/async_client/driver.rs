@@ -1,4 +1,5 @@
-//! The task that runs the session: commands and events in, frames and answers out.
+//! The task that runs the session: it passes in commands and transport events, and sends out frames and
+//! results.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +21,9 @@ use super::{COMMANDS_MAX, Command, ConnectOptions, Ended, Lane, Pull, Reply};
 use crate::handle::{Job, Jobs, Responder};
 use crate::session::{CallId, Session};
 
-/// Commands and events that are taken in one go.
+/// The most commands or events that one loop iteration takes.
 const TAKEN_MAX: usize = 256;
-/// How long the end waits for frames that are on their way.
+/// How long shutdown waits for unsent frames.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
 
 pub(super) struct Inputs {
@@ -41,14 +42,14 @@ struct Driver {
     out: Vec<Output>,
     alarm: Option<(Timer, Instant)>,
     calls: BTreeMap<CallId, Reply>,
-    /// Those of them that wait for news as long as it takes.
+    /// The pulls among `calls`. They can wait indefinitely, so they do not keep a closing client open.
     pulls: BTreeSet<CallId>,
     /// Calls of session handles. They do not keep a closing client open.
     responders: BTreeMap<CallId, Responder>,
     last_call: u64,
     first: Option<oneshot::Sender<Result<(), String>>>,
     is_closing: bool,
-    /// Whether the addresses that nodes tell are dialed.
+    /// Whether to dial the addresses that views list.
     discovers: bool,
 }
 
@@ -96,8 +97,8 @@ pub(super) async fn run(
     endpoint.wait_idle(DRAIN_DEADLINE).await;
 }
 
-/// Bytes that may wait in each lane of a connection: all commits that may be under way, with their headers,
-/// and a frame of anything else. What finds no room is lost, and found missing only after a timeout.
+/// The send queue limit for each stream of a connection: all commits that may be in flight, with their
+/// headers, and one other frame. A message that does not fit is dropped, and only a timeout detects that.
 fn queue_bytes_max(knobs: &Knobs) -> usize {
     let bytes = usize::try_from(knobs.proxy_bytes_max.saturating_mul(5) / 4).unwrap_or(usize::MAX);
     bytes.saturating_add(FRAME_BYTES_MAX)
@@ -128,7 +129,7 @@ impl Driver {
                     events.drain(..).for_each(|event| self.handle_quic(event));
                 }
                 Some(ended) = inputs.ends.recv() => {
-                    // What was submitted to a lane before it was dropped is there already, and counts.
+                    // Commits submitted before the lane was dropped are queued. Start them first.
                     if !self.is_closing {
                         let taken = core::iter::from_fn(|| inputs.commands.try_recv().ok());
                         taken.take(COMMANDS_MAX).for_each(|command| self.handle_command(command));
@@ -145,7 +146,7 @@ impl Driver {
                 }
                 () = &mut given_up, if self.first.is_some() => {
                     let first = self.first.take().expect("the branch's condition");
-                    // Nobody waits any more when the caller has dropped its future.
+                    // The send fails only if the caller has dropped its future.
                     let _ = first.send(Err(self.links.failures()));
                     return;
                 }
@@ -163,7 +164,7 @@ impl Driver {
         }
     }
 
-    /// Whether nobody waits for an answer any more, but for news.
+    /// Whether no caller waits for a result any more, apart from pulls.
     fn is_idle(&self) -> bool {
         self.calls.iter().all(|(call, reply)| reply.is_closed() || self.pulls.contains(call))
     }
@@ -207,7 +208,7 @@ impl Driver {
         for done in self.session.drain() {
             self.pulls.remove(&done.call);
             if let Some(reply) = self.calls.remove(&done.call) {
-                // Whoever has dropped its future does not want to know.
+                // The send fails only if the caller has dropped its future.
                 let _ = reply.send(done.result);
             } else if let Some(responder) = self.responders.remove(&done.call) {
                 responder.respond(done.result);
@@ -267,7 +268,7 @@ impl Driver {
         }
         self.drive(|session, cx| session.step(cx, Event::Message { from, epoch, message }));
         if is_view && let Some(first) = self.first.take() {
-            // Nobody waits any more when the caller has dropped its future.
+            // The send fails only if the caller has dropped its future.
             let _ = first.send(Ok(()));
         }
     }
@@ -316,7 +317,7 @@ impl Driver {
             }
             Command::OpenPuller(from, client, reply) => {
                 let opened = self.drive(|session, cx| session.open_puller(cx, *from));
-                // Nobody waits any more when the caller has dropped its future.
+                // The send fails only if the caller has dropped its future.
                 let _ = reply.send(opened.map(|puller| Pull::new(client, puller)));
             }
             Command::OpenLane(client, reply) => {

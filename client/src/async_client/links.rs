@@ -1,15 +1,15 @@
-//! Connections: one for each address that leads to a node, dialled again when it breaks.
+//! Keeps one connection for each node address, and dials it again when it breaks.
 //!
 //! ```text
 //!  idle --dial--> dialling --lanes open--> greeting --Hello--> linked to n1
 //!   ^                |                        |                  |
-//!   '--- after a while, longer each time -----'------------------'--- closed
+//!   '--- after a growing backoff -------------'------------------'--- closed
 //!                                             '--> shadow: another address has linked n1 later
 //! ```
 //!
-//! Each connection has an incarnation of its own. A node takes only the newest one of a client, so an address
-//! whose node is linked through another stays quiet until that link breaks. Nodes tell the addresses of the
-//! whole cluster with each view.
+//! Each connection is a new incarnation of the client, and a node accepts only a client's newest one. So an
+//! address whose node is linked through another address (a *shadow*) is not dialled until that link breaks.
+//! Every view lists the addresses of the whole cluster.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -20,9 +20,9 @@ use common::transport::{CloseCode, Connection, ConnectionId, Lane, QuicEndpoint,
 use common::wire::{self, CLIENT_PROTOCOL, Envelope, PROTOCOL_MIN, WireError};
 use common::{Backoff, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Prng, Role};
 
-/// Waiting between dials, ms, at most.
+/// The longest backoff between dials, in ms.
 const DIAL_BACKOFF_MS_MAX: u64 = 2000;
-/// Addresses, with those that nodes have told.
+/// Discovery adds no address once there are this many, including the given ones.
 const ADDRESSES_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ enum State {
 struct Slot {
     address: String,
     transport: Transport,
-    /// The name in its certificate, when a node has told it.
+    /// The name in its certificate, if a view has listed it.
     server_name: Option<String>,
     state: State,
     backoff: Backoff,
@@ -58,19 +58,20 @@ impl Slot {
     }
 }
 
-/// What a frame or an event brought.
+/// The result of handling a frame.
 pub(super) enum Heard {
     Nothing,
-    /// A node has said who it is; this client is `me` to it.
+    /// A node has identified itself. The endpoint is this client's on that connection.
     Linked(Peer, Endpoint),
     Message(Envelope),
 }
 
-/// All addresses and what they lead to.
+/// All known addresses and their connections.
 pub(super) struct Links {
     me: NodeId,
     incarnation: u64,
-    /// Certificates must have the names that nodes tell: no other is demanded of all of them.
+    /// Whether certificates must have the names that views list. False if one name is configured for all
+    /// nodes.
     takes_told_names: bool,
     /// For discovered addresses: that of the first given or known address.
     transport: Transport,
@@ -100,7 +101,7 @@ impl Links {
         }
     }
 
-    /// Adds the addresses that a node has told. One whose node is linked already waits until that breaks.
+    /// Adds the addresses of a view. An address whose node is already linked becomes a shadow.
     pub(super) fn learn(&mut self, addresses: &[NodeAddress], now: Instant) {
         for NodeAddress { node, address, tls_name, .. } in addresses {
             let (transport, address) = Transport::split(address);
@@ -109,7 +110,7 @@ impl Links {
             }
             let server_name = Some(tls_name.clone()).filter(|name| !name.is_empty());
             if let Some(known) = self.slots.iter_mut().find(|slot| slot.address == address) {
-                // A later node may have the address of one that is gone, and a name of its own.
+                // A new node may reuse the address of a removed one, with another certificate name.
                 if known.server_name.is_some() {
                     known.server_name = server_name;
                 }
@@ -127,7 +128,7 @@ impl Links {
         }
     }
 
-    /// Dials what is due; says when the next one is.
+    /// Dials the addresses that are due, and returns the time of the next dial.
     pub(super) fn dial(&mut self, endpoint: &QuicEndpoint, now: Instant) -> Option<Instant> {
         let mut next = None;
         for (token, slot) in self.slots.iter_mut().enumerate() {
@@ -143,7 +144,7 @@ impl Links {
         next
     }
 
-    /// Why nothing is connected, for people.
+    /// Each address with its last failure, for an error message.
     pub(super) fn failures(&self) -> String {
         let list = self.slots.iter().map(|slot| format!("{}: {}", slot.address, slot.failure));
         list.collect::<Vec<_>>().join("; ")
@@ -192,7 +193,7 @@ impl Links {
         slot.state = State::Idle(now + slot.backoff.next(DIAL_BACKOFF_MS_MAX, rng));
     }
 
-    /// A connection is over; says which node went with it.
+    /// Handles a closed connection. Returns the node that it was linked to, if any.
     pub(super) fn handle_closed(
         &mut self,
         id: ConnectionId,
@@ -215,7 +216,7 @@ impl Links {
         Some(peer)
     }
 
-    /// Decodes one frame. One that is damaged or out of place ends its connection.
+    /// Decodes one frame. A malformed or out-of-order frame closes its connection.
     pub(super) fn handle_frame(&mut self, id: ConnectionId, frame: &Bytes) -> Heard {
         let Some(place) = self.by_connection.get(&id).copied() else { return Heard::Nothing };
         let (connection, me, peer) = match &self.slots[place].state {
@@ -226,7 +227,7 @@ impl Links {
         let nobody = Peer { node: NodeId::ZERO, incarnation: Incarnation::ZERO };
         let envelope = match wire::decode(frame, peer.unwrap_or(nobody), self.me) {
             Ok(envelope) => envelope,
-            // Something newer than this client: it has not asked for it.
+            // A message of a newer protocol, which this client cannot have requested.
             Err(WireError::Unsupported { .. }) => return Heard::Nothing,
             Err(error @ WireError::Malformed(_)) => {
                 connection.close(CloseCode::PROTOCOL, &error.to_string());
@@ -274,8 +275,7 @@ impl Links {
         Heard::Linked(hello.peer, me)
     }
 
-    /// Sends to a node. What finds no room is lost, like anything that a network loses: the session asks
-    /// again.
+    /// Sends to a node. A full queue drops the message, as a network might, and the session retries.
     pub(super) fn send(&self, to: Endpoint, epoch: Epoch, message: Message) {
         // An older node would ignore a payload that it does not know, and report success.
         let place = self.by_node.get(&to.node);
@@ -295,7 +295,7 @@ fn send_on(connection: &Connection, envelope: &Envelope) {
         MessageLane::Commit => Lane::Commit,
         MessageLane::Pull => Lane::Pull,
     };
-    // A full lane is a lost message; a closed one is told as an event.
+    // A full queue drops the message. A closed connection is reported by an event.
     let _ = connection.try_send(lane, wire::encode(envelope));
 }
 

@@ -25,13 +25,13 @@ impl LiveView {
         })
     }
 
-    /// What is known so far.
+    /// The view, as far as it has followed the log.
     #[must_use]
     pub const fn view(&self) -> &View {
         &self.view
     }
 
-    /// Nobody reads below `below` any more.
+    /// Drops the values that only reads below `below` would need.
     pub fn prune(&mut self, below: Version) {
         self.view.prune(below);
     }

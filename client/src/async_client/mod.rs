@@ -1,4 +1,4 @@
-//! The async face: a handle for applications, and one task that runs the session.
+//! The async client: a handle for applications, and one task (the *driver*) that runs the session.
 //!
 //! ```text
 //!  Client, Lane, Pull ..           driver task (one for all clones of a client)
@@ -7,8 +7,8 @@
 //!    '-------- oneshot ---------------'    '--- QUIC events, timer ---'
 //! ```
 //!
-//! A call costs a channel send and a oneshot, never a task. The driver takes what has gathered in one go, so
-//! that requests of many callers leave in one packet.
+//! A call costs a channel send and a oneshot, never a task. The driver takes queued calls in batches, so that
+//! the requests of many callers leave in one packet.
 //!
 //! Dropping a future does not undo its call: a commit goes on, and its outcome is lost with the future.
 #![expect(
@@ -50,13 +50,13 @@ use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Sess
 use crate::snapshot::{self, Compaction, Snapshot};
 use crate::{Error, Transaction};
 
-/// Calls on their way to the driver; whoever has one more waits.
+/// The capacity of the driver's command queue. Callers wait while it is full.
 const COMMANDS_MAX: usize = 4096;
 
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
 pub struct ConnectOptions {
-    /// Whom to trust and what to show.
+    /// The CA to trust, and the client's own certificate.
     pub tls: ClientTls,
     /// Limits and intervals of the session.
     pub knobs: Knobs,
@@ -64,7 +64,7 @@ pub struct ConnectOptions {
     pub quic: transport::Options,
     /// How long [`Client::connect`] waits for the first node.
     pub connect_timeout: Duration,
-    /// Whether to connect to the nodes that those at the given addresses tell of, too.
+    /// Whether to also connect to the nodes that the cluster's views list.
     pub discover: bool,
     /// Nodes that are known already, with the names in their certificates.
     pub known: Vec<NodeAddress>,
@@ -86,13 +86,13 @@ impl ConnectOptions {
     }
 }
 
-/// Why there is no client.
+/// The reason why connecting failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The certificates or the socket are of no use.
+    /// The certificates cannot be loaded, or the socket cannot be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// No node has answered in time.
+    /// No node has responded in time.
     #[error("cannot reach any node: {0}")]
     Unreachable(String),
 }
@@ -101,24 +101,26 @@ pub enum ConnectError {
 enum Command {
     Commit(Box<Transaction>, Option<LaneId>, Reply),
     ReadVersion(Reply),
-    /// Whatever is not called often.
+    /// Any infrequent call.
     Call(SessionCall, Reply),
     Pull(PullerId, Version, Reply),
-    /// The pull that waits will do with a mark through there.
+    /// Lets the pending pull also complete once its watermark reaches this version.
     RaisePull(PullerId, Version),
-    /// Answered with a handle, whose drop ends it: whoever asked may have dropped its future.
+    /// The response is a handle that closes the puller on drop, so a caller that drops its future leaks
+    /// nothing.
     OpenPuller(Box<PullFrom>, Client, oneshot::Sender<Result<Pull, Error>>),
     OpenLane(Client, oneshot::Sender<Result<Lane, Error>>),
     Close,
 }
 
-/// What is over. It has a channel of its own, since a drop can't wait; at most one for each lane and puller.
+/// A dropped lane or puller. These use an unbounded channel of their own, because a drop cannot wait. It
+/// holds at most one message for each lane and puller.
 enum Ended {
     Lane(LaneId),
     Puller(PullerId),
 }
 
-/// Makes the session's call under that number.
+/// Starts a session call with the given id.
 type SessionCall = Box<dyn FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send>;
 type Reply = oneshot::Sender<Result<Answer, Error>>;
 
@@ -131,9 +133,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to a cluster through any of its nodes' addresses (`host:port`): one that answers tells where
-    /// the others are. Name several, for the day on which one of them is down. Needs a running tokio runtime;
-    /// the driver is one of its tasks.
+    /// Connects to a cluster through any of its nodes' addresses (`host:port`), and discovers the other nodes
+    /// from the first that responds. Give several addresses, in case one node is down. Needs a running tokio
+    /// runtime, on which it spawns the driver.
     ///
     /// Connections use TCP, or QUIC where that fails. The prefix `tcp://` or `quic://` allows only one of
     /// them; that of the first address also applies to the discovered nodes.
@@ -176,13 +178,13 @@ impl Client {
     /// Commits a transaction: durable everywhere, or not at all.
     ///
     /// # Errors
-    /// Why it has not committed, except for [`Error::Unknown`].
+    /// The transaction has not committed, unless the error is [`Error::Unknown`].
     pub async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
         self.submit_to(None, Box::new(transaction)).await.await
     }
 
-    /// Hands a transaction over; the future answers when it has its verdict. Waits only while too many calls
-    /// are on their way to the driver.
+    /// Submits a transaction, and returns a future for its verdict. Waits only while the driver's queue is
+    /// full.
     pub async fn submit(&self, transaction: Transaction) -> CommitFuture {
         self.submit_to(None, Box::new(transaction)).await
     }
@@ -206,10 +208,10 @@ impl Client {
         self.ask(|reply| Command::Call(Box::new(call), reply)).await
     }
 
-    /// The newest version that every acknowledged commit is in: reads at it see all of them.
+    /// Returns a read version, which includes every commit acknowledged before this call.
     ///
     /// # Errors
-    /// When no proxy answers in time.
+    /// When no proxy responds in time.
     pub async fn read_version(&self) -> Result<Version, Error> {
         expect_answer!(self.ask(Command::ReadVersion).await?, Answer::ReadVersion)
     }
@@ -226,7 +228,7 @@ impl Client {
         self.pull_from(PullFrom::after(streams.into_iter().collect(), after)).await
     }
 
-    /// Pulls with expected offsets, or only what a [`Filter`](common::Filter) wants. Every pull of a client
+    /// Pulls with expected offsets, or through a [`Filter`](common::Filter). Every pull of a client
     /// ends [when a stream is deleted](PullFrom::until_deleted), and refuses a start that a restore has
     /// taken back. A start above the latest version waits for the log to reach it.
     ///
@@ -301,10 +303,10 @@ impl Client {
         expect_answer!(answer, Answer::Resolved)
     }
 
-    /// How these streams stand, in the order asked.
+    /// The states of these streams, in the requested order.
     ///
     /// # Errors
-    /// When the log servers that hold them don't answer in time.
+    /// When the log servers that hold them don't respond in time.
     pub async fn describe_streams(
         &self,
         streams: impl IntoIterator<Item = StreamId>,
@@ -326,10 +328,10 @@ impl Client {
         opened.await.map_err(|_| closed())?
     }
 
-    /// Who serves.
+    /// A view of the cluster: its epoch, proxies and log servers.
     ///
     /// # Errors
-    /// When no node answers in time.
+    /// When no node responds in time.
     pub async fn cluster(&self) -> Result<ClusterView, Error> {
         expect_answer!(self.call(Session::find_cluster).await?, Answer::Cluster)
     }
@@ -337,16 +339,16 @@ impl Client {
     /// A node's report: one JSON object.
     ///
     /// # Errors
-    /// When no node answers in time.
+    /// When no node responds in time.
     pub async fn status(&self) -> Result<String, Error> {
         expect_answer!(self.call(Session::status).await?, Answer::Status)
     }
 
-    /// Drains, restores or removes a node. Asking again for what is decided already does no harm.
+    /// Drains, restores or removes a node. Repeating a recorded change has no further effect.
     ///
     /// # Errors
-    /// [`Code::UnknownNode`], [`Code::NodeNeeded`] and [`Code::NodeRemoved`] when it can't be;
-    /// [`Code::TimedOut`] when no leader has answered in time.
+    /// [`Code::UnknownNode`], [`Code::NodeNeeded`] and [`Code::NodeRemoved`] when it is refused;
+    /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn change_member(&self, node: NodeId, change: MemberChange) -> Result<(), Error> {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call| {
             session.change_member(cx, call, node, change);
@@ -362,7 +364,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Code::InvalidConfiguration`], [`Code::UnknownNode`] or [`Code::NodeNeeded`] when it is refused;
-    /// [`Code::TimedOut`] when no leader has answered in time.
+    /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn configure(&self, wanted: Reconfiguration) -> Result<(), Error> {
         match self.call(move |session, cx, call| session.configure(cx, call, wanted)).await? {
             Answer::MemberChanged => Ok(()),
@@ -370,12 +372,12 @@ impl Client {
         }
     }
 
-    /// Asks for a node's number in the cluster. Asking again with the same directory gives the same number.
+    /// Requests a node id in the cluster. A repeat with the same directory returns the same id.
     ///
     /// # Errors
     /// [`Code::NotVouched`] when the connection's certificate is not the card's,
     /// [`Code::NodeRemoved`] when the node was removed,
-    /// [`Code::TimedOut`] when no leader has answered in time.
+    /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn join(&self, card: NodeCard) -> Result<NodeId, Error> {
         expect_answer!(
             self.call(move |session, cx, call| session.join(cx, call, card)).await?,
@@ -383,15 +385,16 @@ impl Client {
         )
     }
 
-    /// Ends the connections once all open calls are answered, and waits for that.
+    /// Closes the connections after the open calls have completed, and waits for that. It does not wait for
+    /// pulls, or for calls made through a session handle.
     pub async fn close(self) {
-        // An error says that it has ended already.
+        // An error means that the driver has already stopped.
         let _ = self.commands.send(Command::Close).await;
         self.commands.closed().await;
     }
 }
 
-/// A transaction that knows where to go; otherwise a [`Transaction`].
+/// A [`Transaction`] together with the client that will commit it.
 #[derive(Debug)]
 #[must_use]
 pub struct PendingTransaction {
@@ -403,7 +406,7 @@ impl PendingTransaction {
     /// Commits it; see [`Client::commit`].
     ///
     /// # Errors
-    /// Why it has not committed, except for [`Error::Unknown`].
+    /// The transaction has not committed, unless the error is [`Error::Unknown`].
     pub async fn commit(self) -> Result<Committed, Error> {
         self.client.commit(self.transaction).await
     }
@@ -423,7 +426,7 @@ impl DerefMut for PendingTransaction {
     }
 }
 
-/// The verdict of a transaction that has been handed over.
+/// The verdict of a transaction that has been submitted.
 #[derive(Debug)]
 #[must_use = "the verdict is lost with the future"]
 pub struct CommitFuture {
@@ -438,14 +441,14 @@ impl Future for CommitFuture {
         let Some(verdict) = &mut self.verdict else { return Poll::Ready(Err(closed())) };
         Pin::new(verdict).poll(cx).map(|answered| match answered {
             Ok(answer) => expect_answer!(answer?, Answer::Committed),
-            // The driver has ended with the transaction on its way.
+            // The driver stopped while the commit was in progress.
             Err(_) => Err(Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed"))),
         })
     }
 }
 
-/// Commits that are decided in the order of their [`Lane::submit`]. After one that failed, all later ones
-/// fail with [`Code::LaneBroken`], and the lane is of no use any more.
+/// An ordered lane: commits are decided in the order of their [`Lane::submit`]. After one fails, all later
+/// ones fail with [`Code::LaneBroken`], and the caller needs a new lane.
 #[derive(Debug)]
 pub struct Lane {
     client: Client,
@@ -453,7 +456,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// Hands a transaction over behind the earlier ones, without waiting for their verdicts.
+    /// Submits a transaction after the earlier ones, without waiting for their verdicts.
     pub async fn submit(&mut self, transaction: Transaction) -> CommitFuture {
         self.client.submit_to(Some(self.lane), Box::new(transaction)).await
     }

@@ -1,4 +1,4 @@
-//! A consumer's place in the log.
+//! The async client's pull: a consumer's position in the log.
 
 use common::Version;
 use tokio::sync::oneshot;
@@ -7,14 +7,14 @@ use super::{Client, Command, Ended, closed, expect_answer};
 use crate::Error;
 use crate::session::{Answer, Pulled, PullerId};
 
-/// Whole versions of some streams, one answer after the other.
+/// Whole versions of some streams, delivered in order.
 #[derive(Debug)]
 pub struct Pull {
     client: Client,
     puller: PullerId,
-    /// The answer that is waited for: it survives a dropped [`Pull::next`].
+    /// The pending result, which survives a dropped [`Pull::next`].
     pending: Option<oneshot::Receiver<Result<Answer, Error>>>,
-    /// A mark through there will do for it.
+    /// The pending call completes once the watermark reaches this version.
     want: Version,
 }
 
@@ -23,8 +23,8 @@ impl Pull {
         Self { client, puller, pending: None, want: Version::ZERO }
     }
 
-    /// The next versions, or a progress mark when there are none. Waits for news; may be dropped and called
-    /// again without losing any.
+    /// Waits for the next versions, or returns only a watermark if none arrive for a while. The future may be
+    /// dropped and the call repeated without losing any.
     ///
     /// # Errors
     /// [`Error::Corrupt`] for a gap or damage, [`Error::FixRequest`] when the records are trimmed or the
@@ -33,8 +33,8 @@ impl Pull {
         self.next_until(Version::ZERO).await
     }
 
-    /// Like [`Pull::next`], but waits no longer than until the log is known through `want`: whoever reads at
-    /// a version needs to know that nothing else is below it.
+    /// Like [`Pull::next`], but also returns once the watermark reaches `want`. A reader at that version
+    /// needs the watermark to know that it has every record through it.
     ///
     /// # Errors
     /// As [`Pull::next`].

@@ -1,4 +1,4 @@
-//! Cursors, policies, trims and places, as an application asks for them.
+//! The async client's calls for cursors, policies, trims and seeks.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use super::{Client, expect_answer, misfit};
 use crate::Error;
 use crate::session::{Answer, CallId, Enforced, NewCursor, Session, TrimState};
 
-/// What is left to tidy.
+/// Whether the retention ledger needs more tidying.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Tidied {
-    /// Nothing that would be worth it.
+    /// No further step is worthwhile.
     Done,
-    /// Perhaps something: once more.
+    /// More records may be trimmable, so call again.
     More,
 }
 
 impl Client {
-    /// Everything of the stream at or below `through` may go.
+    /// Trims the stream through `through`.
     ///
     /// # Errors
     /// [`CursorHolds`](common::Code::CursorHolds) when a cursor is below;
@@ -47,8 +47,8 @@ impl Client {
         expect_answer!(answer, Answer::Cursor)
     }
 
-    /// The consumer is done with everything at or below `through` (inclusive); its lease begins anew. A
-    /// cursor never goes back: a lower version only renews the lease.
+    /// Advances a cursor to `through` (inclusive), and renews its lease. A cursor never moves back: a lower
+    /// version only renews the lease.
     ///
     /// # Errors
     /// [`UnknownCursor`](common::Code::UnknownCursor): it was dropped, perhaps since its lease was over;
@@ -66,7 +66,7 @@ impl Client {
         expect_answer!(self.call(call).await?, Answer::Cursor)
     }
 
-    /// Drops a cursor: what it has held may go.
+    /// Drops a cursor, which then no longer protects any records.
     ///
     /// # Errors
     /// [`UnknownCursor`](common::Code::UnknownCursor).
@@ -78,7 +78,7 @@ impl Client {
         done(&self.call(call).await?)
     }
 
-    /// Sets a stream's policy; one without bounds ends it.
+    /// Sets a stream's policy. A policy without limits removes it.
     ///
     /// # Errors
     /// When the stream does not exist, or the change is not committed in time.
@@ -89,7 +89,7 @@ impl Client {
         done(&self.call(call).await?)
     }
 
-    /// What is retained, and why: all streams of which anything is said.
+    /// Lists the cursors, policy and floor of every stream in the retention ledger.
     ///
     /// # Errors
     /// When the ledger can't be read in time.
@@ -97,10 +97,10 @@ impl Client {
         expect_answer!(self.call(Session::list_retention).await?, Answer::Retention)
     }
 
-    /// Trims a stream as far as its cursors and its policy allow, by this machine's clock; drops the cursors
-    /// that are to be dropped when their lease is over. A lease does not begin
-    /// to run before `served_since`, nor before this client heard of the epoch that serves: nobody could have
-    /// renewed it. A wrong wall clock drops data early; nodes use [`Client::enforce_retention_measured`].
+    /// Trims a stream as far as its cursors and its policy allow, by this host's wall clock, and drops
+    /// overdue cursors that are set to be dropped. A lease does not run before `served_since`, nor before
+    /// this client learned of the current epoch, because consumers could not renew it then. A wrong wall
+    /// clock drops data early; nodes use [`Client::enforce_retention_measured`].
     ///
     /// # Errors
     /// As for [`Client::trim`].
@@ -146,8 +146,7 @@ impl Client {
         expect_answer!(self.call(call).await?, Answer::Enforced)
     }
 
-    /// Lets some records of the retention ledger go that it does not need any more. Nodes do that by
-    /// themselves.
+    /// Trims some records that the retention ledger no longer needs. Nodes do this automatically.
     ///
     /// # Errors
     /// As for [`Client::trim`].
@@ -159,10 +158,11 @@ impl Client {
         }
     }
 
-    /// Where in the stream is that place? A pull from the version begins at it, with that offset.
+    /// Finds a seek target in the stream. A pull after the returned version begins there, at the returned
+    /// offset.
     ///
     /// # Errors
-    /// When the log servers that hold the stream don't answer in time.
+    /// When the log servers that hold the stream don't respond in time.
     pub async fn locate(&self, stream: StreamId, place: Place) -> Result<(Version, Offset), Error> {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
             session.find_place(cx, call, stream, place);

@@ -1,4 +1,4 @@
-//! The face against real QUIC on loopback: a server that says yes to everything.
+//! Tests the async client over real QUIC on loopback, against a server that accepts every request.
 
 use core::future::{Future as _, poll_fn};
 use core::task::Poll;
@@ -305,7 +305,7 @@ async fn a_commit_whose_connection_breaks_is_found_and_not_done_twice() {
         client.commit(line("first")).await.unwrap();
         rig.orders.send(Order::Mute).unwrap();
         let verdict = client.submit(line("second")).await;
-        // The server has it, since it answers questions that came later.
+        // The server has received the commit once it responds to a later request.
         client.read_version().await.unwrap();
         rig.orders.send(Order::Cut).unwrap();
         let committed = verdict.await.unwrap();

@@ -76,7 +76,7 @@ impl Location {
             let addresses = self.addresses()?;
             let mut options = self.options(left())?;
             adjust(&mut options);
-            // A killed node leaves its address behind, and may restart on another port.
+            // A killed node leaves a stale address file, and may restart on another port.
             let moved = async {
                 while self.addresses().is_ok_and(|current| current == addresses) {
                     sleep(START_POLL).await;

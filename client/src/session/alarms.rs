@@ -1,4 +1,4 @@
-//! One timer of the shell for everything that waits: the earliest alarm is armed, later ones wait here.
+//! Multiplexes the session's alarms onto one timer of the shell. Only the earliest alarm is armed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use common::{Cx, Time, Timer};
 /// The session's only timer.
 pub(super) const TICK: Timer = Timer(0);
 
-/// Things that want to be woken, at most once each.
+/// Pending alarms, at most one per item.
 #[derive(Clone, Debug)]
 pub(super) struct Alarms<T: Ord + Copy> {
     order: BTreeSet<(Time, T)>,
@@ -22,7 +22,7 @@ impl<T: Ord + Copy> Default for Alarms<T> {
 }
 
 impl<T: Ord + Copy> Alarms<T> {
-    /// Wakes `who` at `at`, and not when it was to be woken before.
+    /// Sets the alarm of `who` to `at`, replacing its previous alarm.
     pub(super) fn set(&mut self, who: T, at: Time) {
         if let Some(before) = self.at.insert(who, at) {
             if before == at {
@@ -40,12 +40,12 @@ impl<T: Ord + Copy> Alarms<T> {
         }
     }
 
-    /// The timer has run out: nothing is armed any more.
+    /// Records that the timer has fired and is no longer armed.
     pub(super) const fn fired(&mut self) {
         self.armed = None;
     }
 
-    /// The next one whose time has come.
+    /// Removes and returns the next item whose alarm is due.
     pub(super) fn pop(&mut self, now: Time) -> Option<T> {
         let (at, who) = *self.order.first().filter(|(at, _)| *at <= now)?;
         self.order.pop_first();
@@ -53,8 +53,8 @@ impl<T: Ord + Copy> Alarms<T> {
         Some(who)
     }
 
-    /// Arms the timer when the earliest alarm is earlier than what is armed. A timer that fires early only
-    /// arms again, which is cheaper than moving it with each answer.
+    /// Arms the timer unless it already fires by the earliest alarm. A timer that fires too early is just
+    /// armed again, which is cheaper than moving it on every response.
     pub(super) fn arm(&mut self, cx: &mut Cx<'_>) {
         let Some((first, _)) = self.order.first() else { return };
         if self.armed.is_none_or(|armed| *first < armed) {

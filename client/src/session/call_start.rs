@@ -6,10 +6,10 @@ use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Time, Version};
 
 use super::Session;
 
-/// A version that was learned so recently stands for the newest.
+/// A version that was learned less than this long ago counts as the newest.
 const RECENT: Duration = Duration::from_secs(1);
 
-/// What the session knew when a call was made.
+/// The session's time, epoch and highest known version when a call was made.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallStart {
     pub(super) at: Time,
@@ -27,7 +27,8 @@ impl Session {
 }
 
 impl CallStart {
-    /// What an idle session saw last may be far older, so then this counts back from a version of `epoch`.
+    /// Estimates the newest version at the time of the call. The last version that an idle session saw may be
+    /// far older, so in that case this counts back from `newest`, a version of `epoch`.
     pub(super) fn version(self, cx: &Cx<'_>, epoch: Epoch, newest: Version) -> Version {
         if self.is_recent {
             return self.seen.min(newest);

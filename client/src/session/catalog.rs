@@ -1,9 +1,9 @@
-//! The catalog as a client sees it: a follower of the catalog's stream, and the calls that need it.
+//! Follows the catalog stream, and runs the calls that list, resolve and create streams.
 //!
 //! ```text
 //!  call --> read version R --> pull the catalog until through >= R --> list, resolve
 //!                                                                 `--> define: commit one record at R
-//!                         conflict, exists: somebody defined the name or the id; again with a new R
+//!                         conflict, exists: another client took the name or id; retry with a new R
 //! ```
 
 use common::catalog::{Catalog, Entry, Kind, check_name};
@@ -17,10 +17,10 @@ use super::request::Ask;
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
 use crate::{Error, Transaction};
 
-/// Conflicts with other definitions, at most; each means that somebody else's succeeded.
+/// The most attempts to create a stream. Each conflict means that another client's change has committed.
 const DEFINE_ATTEMPTS_MAX: u32 = 32;
 
-/// What a call wants of the catalog.
+/// The catalog operation that a call requests.
 #[derive(Clone, Debug)]
 pub(super) enum Want {
     List,
@@ -30,11 +30,11 @@ pub(super) enum Want {
     Delete(Box<Deletion>),
 }
 
-/// How far a call is.
+/// The progress of a catalog call.
 #[derive(Clone, Debug)]
 pub(super) struct CatalogWork {
     pub(super) want: Want,
-    /// The catalog must be known through it.
+    /// The catalog must be followed through this version before the call proceeds.
     pub(super) read_version: Option<Version>,
     /// The id that is being defined.
     defining: StreamId,
@@ -63,7 +63,7 @@ impl Operation {
     }
 }
 
-/// All definitions through some version.
+/// The session's copy of the catalog, complete through the version `through`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     pub(super) catalog: Catalog,
@@ -77,7 +77,8 @@ pub(super) struct Follower {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum StartCheck {
     Due,
-    /// It waits for the catalog to reach this version, which is above any fork that concerns it.
+    /// The puller waits for the catalog to reach this version, which is above any fork that affects the
+    /// puller.
     Waiting(Version),
     Done,
 }
@@ -198,7 +199,7 @@ impl Session {
         self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
     }
 
-    /// The definition, or the change of a retention, has its verdict.
+    /// Handles the verdict of an operation's commit: a catalog change or a retention change.
     pub(super) fn handle_operation_committed(
         &mut self,
         cx: &mut Cx<'_>,
@@ -272,7 +273,7 @@ impl Session {
         self.want_pull(puller, Waiter::Catalog, read_version);
     }
 
-    /// More of the catalog, or why there is none.
+    /// Handles the result of a catalog pull, and wakes the calls and pullers that wait for it.
     pub(super) fn handle_catalog(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
         let taken = result.and_then(|pulled| self.take_catalog(&pulled));
         for (id, puller) in &mut self.pullers {

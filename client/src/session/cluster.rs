@@ -1,13 +1,14 @@
-//! Who is there: connections, the newest view of the cluster, and request numbers.
+//! Tracks the session's connections, its newest view of the cluster, and the numbers of its commit requests.
 //!
 //! ```text
-//!  link n1/i7 as c/i3 --- channel Proxy(0)   next 41, outstanding {38, 40}  -> answered below 38
-//!  link n2/i2 as c/i4 --- channel Proxy(1)   next  7, outstanding {}        -> answered below 7
+//!  link n1/i7 as c/i3 --- channel Proxy(0)   next 41, outstanding {38, 40}  -> answered_below 38
+//!  link n2/i2 as c/i4 --- channel Proxy(1)   next  7, outstanding {}        -> answered_below 7
 //!  view e5: proxies, log servers
 //! ```
 //!
-//! Numbers of commit requests are dense for each connection and proxy, from 1 (I15). All other requests share
-//! one space from [`REQUEST_NUMBERS`] on, so that a refusal, which names only a number, is never ambiguous.
+//! Commit requests are numbered consecutively from 1 for each connection and proxy (I15). All other requests
+//! share one range from [`REQUEST_NUMBERS`] on. A refusal names only a number, so the ranges must not
+//! overlap.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +20,13 @@ use common::{
 
 use super::Key;
 
-/// The first number of requests that are no commits.
+/// The start of the number range for requests other than commits.
 pub(super) const REQUEST_NUMBERS: u64 = 1 << 62;
 
 #[derive(Clone, Debug, Default)]
 struct Channel {
     last: u64,
-    /// Commit requests without an answer.
+    /// Commit requests without a response.
     outstanding: BTreeMap<RequestId, Key>,
 }
 
@@ -42,11 +43,11 @@ impl Link {
     }
 }
 
-/// What a view brought.
+/// How a received view differs from the known one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(super) enum Learned {
-    /// Nothing that was not known.
+    /// The view is older, or has the same epoch, proxies and log servers.
     Nothing,
     /// Other proxies or log servers of the same epoch.
     Change,
@@ -54,19 +55,19 @@ pub(super) enum Learned {
     Epoch,
 }
 
-/// The session's picture of the cluster.
+/// The session's knowledge of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cluster {
     links: BTreeMap<NodeId, Link>,
     view: Option<ClusterView>,
     /// The proxy in use.
     proxy: Option<Endpoint>,
-    /// A proxy that did not answer: taken again only when there is no other.
+    /// A proxy that failed or did not respond. It is picked again only if no other is connected.
     avoid: Option<Endpoint>,
-    /// Whether to ask again who serves.
+    /// Whether the view may be stale, so that `FindCluster` must be repeated.
     pub(super) in_doubt: bool,
     pub(super) backoff: Backoff,
-    /// A node has said that too few replicas are reachable, and nothing has succeeded since.
+    /// Set when a node reports too few reachable replicas. A success or a new epoch clears it.
     pub(super) replica_shortage: Option<Refusal>,
 }
 
@@ -79,7 +80,7 @@ impl Cluster {
         self.view.as_ref().map_or(Epoch::ZERO, |view| view.epoch)
     }
 
-    /// Takes a fresh connection to a node that has none.
+    /// Registers a new connection to a node that has none.
     pub(super) fn connect(&mut self, peer: Peer, me: Endpoint) {
         assert_eq!(me.role, Role::Client, "{me:?} is no client");
         let link = Link { peer, me, channels: BTreeMap::new() };
@@ -87,7 +88,7 @@ impl Cluster {
         assert!(old.is_none(), "{peer:?} is connected already");
     }
 
-    /// Whom a connection to that node leads to.
+    /// The node's incarnation at the other end of the connection, if there is one.
     pub(super) fn peer_at(&self, node: NodeId) -> Option<Peer> {
         self.links.get(&node).map(|link| link.peer)
     }
@@ -105,7 +106,7 @@ impl Cluster {
         self.links.get(&endpoint.node).is_some_and(|link| link.peer == endpoint.peer())
     }
 
-    /// Who this client is to that node.
+    /// This client's endpoint on its connection to the node.
     pub(super) fn me_at(&self, node: NodeId) -> Option<Endpoint> {
         self.links.get(&node).map(|link| link.me)
     }
@@ -129,8 +130,8 @@ impl Cluster {
             }
             _ => Learned::Epoch,
         };
-        // A log server that is not reached may live anew in an epoch that this client was not told of; and
-        // where it has the only copies, nobody else would be asked for anything.
+        // An unreachable log server may have restarted and joined an epoch that this client has not heard of.
+        // If it has a stream's only replica, no request to another node would reveal that, so keep polling.
         let is_in_order = view.proxies.iter().any(|proxy| self.reaches(*proxy))
             && view.log_servers.iter().all(|server| self.reaches(*server));
         if is_in_order && self.replica_shortage.is_none() {
@@ -144,7 +145,8 @@ impl Cluster {
         learned
     }
 
-    /// Takes note of a proxy's refusal. Returns whether the proxy cannot serve now, and another one may.
+    /// Records a proxy's refusal. Returns whether the proxy cannot serve now, so that another should be
+    /// tried.
     pub(super) fn note_refusal(&mut self, refusal: &Refusal) -> bool {
         if refusal.code() == Code::NotEnoughReplicas {
             self.replica_shortage = Some(refusal.clone());
@@ -159,7 +161,7 @@ impl Cluster {
         self.replica_shortage.clone().filter(|_| is_general).unwrap_or(refusal)
     }
 
-    /// The proxy to talk to: the same as long as it serves.
+    /// Picks a connected proxy, and keeps the same one for as long as it serves.
     pub(super) fn pick_proxy(&mut self, rng: &mut Prng) -> Option<Endpoint> {
         if let Some(proxy) = self.proxy.filter(|proxy| self.reaches(*proxy)) {
             return Some(proxy);
@@ -179,7 +181,7 @@ impl Cluster {
         self.reaches(proxy) && self.view.as_ref().is_some_and(|view| view.proxies.contains(&proxy))
     }
 
-    /// The proxy did not do what it should: prefer another, and ask who serves.
+    /// Avoids a proxy that has failed, and marks the view as possibly stale.
     pub(super) fn suspect(&mut self, proxy: Endpoint) {
         self.in_doubt = true;
         self.avoid = Some(proxy);
@@ -208,7 +210,7 @@ impl Cluster {
         self.all_holders(stream).count()
     }
 
-    /// The connected nodes, one after the other.
+    /// The connected node at this index, modulo their number.
     pub(super) fn nth_node(&self, place: usize) -> Option<Endpoint> {
         let at = place.checked_rem(self.links.len())?;
         self.links.values().nth(at).map(|link| link.peer.endpoint(Role::Node))
@@ -220,7 +222,7 @@ impl Cluster {
         if peers.is_empty() { None } else { Some(rng.pick(&peers).endpoint(Role::Node)) }
     }
 
-    /// The next number of a commit request, and the number below which all are answered.
+    /// Numbers a commit request. Also returns `answered_below`, the lowest number that is still outstanding.
     pub(super) fn number_commit(&mut self, proxy: Endpoint, key: Key) -> (RequestId, RequestId) {
         let link = self.links.get_mut(&proxy.node).expect("only a connected proxy is picked");
         let channel = link.channels.entry(proxy.role).or_default();
@@ -231,19 +233,19 @@ impl Cluster {
         (number, channel.outstanding.first_key_value().map_or(number, |(first, _)| *first))
     }
 
-    /// Commit requests without an answer.
+    /// Commit requests without a response.
     pub(super) fn outstanding_count(&self) -> usize {
         let channels = self.links.values().flat_map(|link| link.channels.values());
         channels.map(|channel| channel.outstanding.len()).sum()
     }
 
-    /// Takes the answer to a commit request, or gives the request up: which commit was it?
+    /// Removes a commit request that has its response or is abandoned, and returns the key of its commit.
     pub(super) fn settle_commit(&mut self, proxy: Endpoint, number: RequestId) -> Option<Key> {
         let channel = self.links.get_mut(&proxy.node)?.channels.get_mut(&proxy.role)?;
         channel.outstanding.remove(&number)
     }
 
-    /// The `<=` chain of every channel.
+    /// Asserts that no outstanding number exceeds the last one issued on its channel.
     pub(super) fn check(&self) {
         for link in self.links.values() {
             for channel in link.channels.values() {

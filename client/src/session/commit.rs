@@ -1,4 +1,4 @@
-//! One transaction until its verdict, exactly once (I16).
+//! Drives one transaction to its verdict, and commits it at most once (I16).
 //!
 //! ```text
 //!              version        (check)       send --> sent --verdict--> done
@@ -13,23 +13,27 @@
 //!                                          locate missing offsets --> done
 //! ```
 //!
-//! A transaction carries an idempotency id, which the proxy adds to its reads and writes. An outcome is
-//! unknown when a copy was sent and no verdict came: the connection broke, the epoch changed, time ran out.
-//! Then a *fence*, an empty transaction of the same id at the same read version, is committed until it has a
-//! verdict at some version v. From v on the original can't commit any more:
+//! A transaction carries an idempotency id, which the proxy adds to its read and write ranges. The outcome is
+//! *unknown* if the request was sent and the connection broke, the epoch changed or the request timed out
+//! before a verdict arrived. The session then sends a *fence*, an empty transaction with the same id and read
+//! version, until the fence gets a verdict at some version v. The original cannot commit after v:
 //!
-//! - the fence committed: the original's read of the id conflicts with the fence's write
-//! - it conflicted: something wrote the id after the read version, and the original conflicts with that too
-//! - it is too old: so is the original, at every version after v
+//! - If the fence committed, the original's read of the id conflicts with the fence's write.
+//! - If the fence conflicted, the id was written after the read version, so the original conflicts too.
+//! - If the fence was too old, the original is too old at every version after v.
 //!
-//! So the id index, once it is known through v, tells the truth: found, or absent for good. Absent, and the
-//! transaction goes again when that is safe: a blind one reads its id at the index' version from then on (at
-//! or below it the id is known unused, above it the resolvers look), one that has read something gets another
-//! id, if the id was the session's own.
+//! A lookup in an id index that is complete through v is therefore final, unless the id may have expired. If
+//! the id is absent, the session resends the transaction where that is safe:
 //!
-//! Requests name the epoch that they were first sent in. A refusal of another epoch, and a negative verdict
-//! of a later one, prove nothing about an earlier copy: proxies of two epochs can have one address, and the
-//! first may have taken the original.
+//! - A blind transaction keeps its id and takes the lookup's version as its read version. The lookup has
+//!   shown the id to be unused through that version, and the resolvers check the later ones.
+//! - A transaction with reads must keep its read version, at which the old id would conflict with the fence.
+//!   It gets a new id if the session chose the old one. With a caller's id, it fails as a conflict.
+//! - A transaction in an ordered lane is not resent, and fails with `lane_broken`.
+//!
+//! A request carries the epoch in which it was first sent. A refusal for the wrong epoch, or a negative
+//! verdict from a later epoch, proves nothing about an earlier transmission: proxies of two epochs can have
+//! the same address, and the older proxy may have accepted the original.
 
 mod find;
 
@@ -50,22 +54,22 @@ use super::{Answer, Committed, Item, Key, Owner, Session, patience_ms};
 use crate::Error;
 use crate::transaction::{IdChoice, Repeat, Sealed};
 
-/// A transaction is sent again after a definite refusal or a proven absence, at most so often.
+/// The most attempts of one commit. Refusals, proven absences and failed offset lookups all count.
 const ATTEMPTS_MAX: u32 = 16;
-/// A commit that another call began so long before a read version lies below it, or will be too old: it is
-/// read, waits, and is pushed within a LIFE each.
+/// If another call began a commit this many versions before a read version, that commit is below the read
+/// version or will be too old. Its wait after the read and its push each take at most one conflict window.
 const OTHER_CALL_VERSIONS: u64 = 2 * LIFE_VERSIONS_MAX;
 /// Larger requests are not sent again on the same connection, where they would flood a slow link.
 const RESEND_BYTES_MAX: u64 = 1 << 10;
-/// A request gets this much more time for each second that its bytes take.
+/// A request's timeout grows by the time that its bytes take at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
-/// A transaction and how far it is.
+/// A transaction and the progress of its commit.
 #[derive(Clone, Debug)]
 pub(super) struct Commit {
     owner: Owner,
     pub(super) lane: Option<LaneId>,
-    /// Without numbers; with the id and the read version of the current attempt.
+    /// Has the id and the read version of the current attempt, but no request numbers.
     request: CommitRequest,
     id: IdChoice,
     repeat: Option<Repeat>,
@@ -75,27 +79,28 @@ pub(super) struct Commit {
     phase: Phase,
     backoff: Backoff,
     attempts: u32,
-    /// How often time ran out on a copy that had been sent.
+    /// How many of its requests have timed out.
     timeouts: u32,
     /// Whether a fence of the current id has been sent.
     fenced: bool,
-    /// A copy without a response may be the commit that a lookup finds.
+    /// Whether a request got no response, so that a commit found under the id may be this call's own.
     is_in_doubt: bool,
     /// Whether the caller's id is known unused at the read version.
     is_checked: bool,
-    /// The question to a log server that is on its way: one at a time, so an answer fits the phase.
+    /// The outstanding request to a log server. There is at most one, so its response belongs to `phase`.
     asked: Option<Key>,
-    /// The id counts as unused at or below this version, whatever the log forgets later. A caller's id counts
-    /// so at the beginning: who uses one again must do so while the log remembers it.
+    /// The id counts as unused through this version, even if log servers expire those ids later. For a
+    /// caller's id the first value is assumed, not proven: the caller must repeat a call before its id
+    /// expires.
     absent_through: Version,
     began: CallStart,
 }
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// A read version for the id is on its way.
+    /// Waits for a read version at which to read the id.
     Version,
-    /// The log is asked whether the caller's id has been used.
+    /// Waits for the lookup of whether the caller's id has been used.
     Check,
     /// To be sent.
     Send,
@@ -103,9 +108,9 @@ enum Phase {
     /// To be fenced.
     Fence,
     FenceSent(Sent),
-    /// The log is asked what became of the id at or below a version.
+    /// Waits for the lookup of the id, which must cover this version.
     Find(Version),
-    /// It committed; the log is asked for offsets.
+    /// The transaction has committed. Waits for the offset of the section at this index.
     Locate(FoundId, usize),
 }
 
@@ -113,13 +118,13 @@ enum Phase {
 struct Sent {
     proxy: Endpoint,
     number: RequestId,
-    /// As it was first sent: a copy that said more would make the proxy forget lanes of which something is
-    /// still on its way.
+    /// The value of the first transmission. A higher one in a retransmission would let the proxy forget
+    /// ordered lanes that still have requests in transit.
     answered_below: RequestId,
     /// The newest epoch that was known when the request was first sent.
     epoch: Epoch,
     since: Time,
-    /// Until it is sent again.
+    /// The delay before the next retransmission.
     wait: Duration,
 }
 
@@ -135,17 +140,17 @@ impl Commit {
         }
     }
 
-    /// Whether nothing of it can have committed.
+    /// Whether no request sent so far can have committed, or can still commit.
     const fn is_harmless(&self) -> bool {
         matches!(self.phase, Phase::Version | Phase::Check | Phase::Send)
     }
 
-    /// What is sent: the transaction, or its fence.
+    /// Builds the request to send: the transaction, or its fence.
     fn request(&self, number: RequestId, answered_below: RequestId) -> CommitRequest {
         let is_fence = matches!(self.phase, Phase::Fence | Phase::FenceSent(_));
         let request = CommitRequest { request: number, answered_below, ..self.request.clone() };
         if !is_fence {
-            // A conflict on the id must be told from one on what was read.
+            // The report distinguishes a conflict on the id from a conflict on the caller's reads.
             let report_conflicts = request.report_conflicts || self.has_callers_id() || self.fenced;
             return CommitRequest { report_conflicts, ..request };
         }
@@ -161,8 +166,8 @@ impl Commit {
         }
     }
 
-    /// Takes in that the log knows no use of the id. It remembers ids for a time only: what lies between the
-    /// last proof and what it has forgotten is not proven, and makes the error.
+    /// Extends `absent_through` with a lookup that did not find the id. Fails with an unknown outcome if ids
+    /// have expired beyond `absent_through`, since this id may be among them, or if the lookup ends below it.
     fn prove_absent(&mut self, reply: &IdFound) -> Result<(), Error> {
         let IdFound { through, forgotten_through, .. } = *reply;
         if through < self.absent_through || forgotten_through > self.absent_through {
@@ -230,7 +235,8 @@ impl Session {
         self.begin_attempt(cx, key);
     }
 
-    /// Gives the attempt a read version; then checks the caller's id; then it can be sent.
+    /// Starts an attempt: gets a read version if the id needs one, checks a caller's id, then queues the
+    /// send.
     fn begin_attempt(&mut self, cx: &mut Cx<'_>, key: Key) {
         let life_ms = cx.knobs.life_versions * 1000 / cx.knobs.versions_per_second.max(1);
         let fresh = self.newest.filter(|(_, since)| {
@@ -279,10 +285,10 @@ impl Session {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         let read_version = commit.request.read_version;
         let unused_through = match commit.id {
-            // A new id is unused at every version that has been handed out, and earlier copies were refused.
+            // A new id is unused at every version issued so far, and any earlier attempt was refused.
             IdChoice::Session | IdChoice::CallerFresh(_) | IdChoice::None => read_version,
-            // Another call may be using a caller's at this time. What log servers had to forget that soon
-            // makes the error; of what is older the caller knows how long ids are remembered.
+            // A concurrent call may be using the caller's id. If ids that recent have expired, the outcome is
+            // unknown. For older uses, the caller is responsible for staying within the id TTL.
             IdChoice::Caller(_) if commit.attempts == 0 => {
                 let began = commit.began.version(cx, self.cluster.epoch(), read_version);
                 began.minus_saturating(OTHER_CALL_VERSIONS)
@@ -344,7 +350,7 @@ impl Session {
         self.wake_sent(cx, key);
     }
 
-    /// Sets the alarm for the next copy, or for giving up.
+    /// Sets the alarm for the next retransmission, or for the timeout.
     fn wake_sent(&mut self, cx: &Cx<'_>, key: Key) {
         let commit = &self.commits[&key];
         let sent = commit.sent().expect("a request that was sent");
@@ -399,7 +405,7 @@ impl Session {
         sent.filter(|sent| sent.epoch < epoch).map(|sent| (sent.proxy, sent.number)).collect()
     }
 
-    /// No verdict will come for what was sent of these commits.
+    /// Handles commits whose requests will get no verdict: fences them, or fails those without an id.
     pub(super) fn handle_lost(&mut self, cx: &mut Cx<'_>, keys: Vec<Key>) {
         for key in keys {
             let Some(commit) = self.commits.get_mut(&key) else { continue };
@@ -467,7 +473,7 @@ impl Session {
         }
     }
 
-    /// A definite verdict that is not `Committed`.
+    /// Handles a definite verdict other than `Committed`.
     fn settle(&mut self, cx: &mut Cx<'_>, key: Key, sent: Sent, outcome: CommitOutcome) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         match outcome {
@@ -478,7 +484,7 @@ impl Session {
                 let may_be_id = commit.has_callers_id() || commit.fenced;
                 let is_id = !commit.pinned || (on_id && may_be_id);
                 if commit.request.id.is_some() && is_id {
-                    // The proxy has ended the lane, whatever the log says of this one.
+                    // The proxy has broken the lane, whatever the lookup finds for this commit.
                     if let Some(lane) = commit.lane {
                         self.break_lane(cx, lane);
                     }
@@ -514,7 +520,8 @@ impl Session {
         }
     }
 
-    /// Not committed, for a reason that may pass: again after a while, or the reason to the caller.
+    /// Handles an attempt that did not commit. Retries if the reason is transient and attempts and time
+    /// remain; otherwise fails the commit with that reason.
     fn again(&mut self, cx: &mut Cx<'_>, key: Key, refusal: Refusal) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         commit.attempts += 1;
@@ -523,7 +530,7 @@ impl Session {
         let wait = commit.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
         let wait = wait.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
         let is_last = commit.attempts >= ATTEMPTS_MAX || cx.now.plus(wait) >= commit.deadline;
-        // The proxy ends a lane with its first failure.
+        // The proxy breaks a lane at its first failure, so a commit in a lane is not retried.
         if !passes || is_last || commit.lane.is_some() {
             return self.finish_commit(cx, key, Err(self.cluster.explain(refusal).into()));
         }
@@ -537,7 +544,8 @@ impl Session {
         self.alarms.set(Item::Commit(key), cx.now.plus(wait));
     }
 
-    /// A node, not a proxy, has refused a commit request: nothing is known of an earlier copy.
+    /// Handles a refusal that is not a proxy's verdict, and so may prove nothing about an earlier
+    /// transmission.
     pub(super) fn handle_commit_refused(
         &mut self,
         cx: &mut Cx<'_>,
@@ -552,7 +560,7 @@ impl Session {
         assert_eq!(settled, Some(key), "{number} of {:?} was outstanding", sent.proxy);
         self.suspect(sent.proxy);
         let is_fence = matches!(self.commits[&key].phase, Phase::FenceSent(_));
-        // Refused for what it is, every copy is. Any other refusal is of this copy only.
+        // An invalid request is refused every time. Any other refusal applies only to this transmission.
         let is_definite = refusal.code().class() == Class::FixRequest;
         if is_fence {
             self.settle_fence(cx, key, sent, CommitOutcome::Refused(refusal));
@@ -563,7 +571,8 @@ impl Session {
         }
     }
 
-    /// The commit whose request has that number on the connection to `from`, whichever role answers.
+    /// Finds the commit whose request has this number on the connection to `from`, be that the proxy or its
+    /// node.
     fn outstanding(&self, from: Endpoint, number: RequestId) -> Option<Key> {
         let is_it = |sent: &Sent| {
             sent.number == number
@@ -571,7 +580,7 @@ impl Session {
                 && (sent.proxy.role == from.role || from.role == common::Role::Node)
         };
         let mut found = self.commits.iter().filter(|(_, c)| c.sent().is_some_and(is_it));
-        // Two proxies of one node can have the same number outstanding: then time will tell.
+        // Two proxies of one node can have the same number outstanding. That case is left to the timeout.
         let first = found.next().map(|(key, _)| *key);
         first.filter(|_| found.next().is_none())
     }
@@ -594,8 +603,8 @@ impl Session {
     }
 }
 
-/// How long a sent copy is waited for. What is given up stays in the proxy's queue: without more and more
-/// patience a queue that takes longer would hold only what is given up.
+/// The timeout of a sent request, which doubles with each timeout. An abandoned request stays in the proxy's
+/// queue, so with a fixed timeout a slow queue would come to hold only abandoned requests.
 fn patience(cx: &Cx<'_>, commit: &Commit) -> Duration {
     let bytes_ms = commit.bytes * 1000 / BYTES_PER_SECOND_MIN;
     Duration::from_millis(patience_ms(cx, commit.timeouts) + bytes_ms)

@@ -1,9 +1,10 @@
 //! Deletes streams: probe every proxy, commit the deletion, probe every proxy again.
 //!
-//! A probe is a deletion whose key and id do not match, so it never commits. A proxy answers `unknown_stream`
-//! once its catalog has caught up with everything acknowledged before; one that predates deletion answers
-//! `stream_exists`. So the first round proves that all proxies support deletion, and the second that none
-//! still admits writes. The retention enforcer drops cursors and policies and trims the data.
+//! A probe is a deletion whose key and id do not match, so it never commits. A proxy refuses it with
+//! `unknown_stream` once its catalog includes every earlier acknowledged commit. A proxy whose release
+//! predates deletion responds with `stream_exists`. So the first round proves that all proxies support
+//! deletion, and the second that none still admits writes. The retention enforcer drops cursors and policies
+//! and trims the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,13 +30,13 @@ pub(super) struct Deletion {
     is_probing: bool,
     /// Where the probe was last sent.
     target: Option<(Endpoint, Epoch)>,
-    /// The proxies that have answered in this round.
+    /// The proxies that have responded in this round.
     probed: BTreeMap<Endpoint, Epoch>,
 }
 
 impl Session {
     /// Deletes up to [`DELETIONS_MAX`] streams and their snapshot streams atomically, whatever cursors they
-    /// have. Answers [`Answer::Retained`], or [`Code::UnknownStream`] if one is not live.
+    /// have. Returns [`Answer::Retained`], or [`Code::UnknownStream`] if one is not live.
     pub fn delete_streams(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
         self.delete(cx, call, Deletion { streams, ..Deletion::default() });
     }
@@ -60,7 +61,7 @@ impl Session {
         self.submit(cx, call, Task::Operation(Operation::catalog(call, want)));
     }
 
-    /// Answers [`Answer::Streams`] with the deleted streams and their former names, by id.
+    /// Returns [`Answer::Streams`] with the deleted streams and their former names, by id.
     pub fn list_deleted_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.submit(cx, call, Task::Operation(Operation::catalog(call, Want::ListDeleted)));
     }
@@ -105,7 +106,7 @@ impl Session {
         self.cluster.pick_proxy(cx.rng)
     }
 
-    /// A probe or the deletion has its verdict.
+    /// Handles the verdict of a probe or of the deletion.
     pub(super) fn handle_deletion_verdict(
         &mut self,
         cx: &mut Cx<'_>,
@@ -133,7 +134,7 @@ impl Session {
                     Err(Error::Unknown(Refusal::new(Code::TimedOut, detail))),
                 );
             }
-            // `unknown_stream` may be about a snapshot stream only; a newer catalog tells.
+            // `unknown_stream` may refer only to a snapshot stream, so retry with a newer catalog.
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld | Code::UnknownStream)
                     && cx.now < deadline =>

@@ -1,17 +1,18 @@
-//! Ordered lanes: commits that are decided in the order of their calls, pipelined.
+//! Implements ordered lanes: pipelined commits that are decided in call order. Each commit is an *element*.
 //!
 //! ```text
 //!  calls   0    1    2    3    4
 //!         [ok] [sent][sent][unsent][unsent]        bound to one proxy on one connection
-//!          '-- answered in order; the first failure ends the lane:
-//!              what was sent gets its own verdict, the rest gets LaneBroken
+//!          '-- completed in order; the first failure breaks the lane:
+//!              sent elements get their own verdicts, unsent ones get LaneBroken
 //! ```
 //!
-//! A proxy remembers a whole lane for long, so a closed one is opened again rather than a new one.
+//! A proxy remembers an unbroken lane for a long time, so the session reuses closed lanes before it creates
+//! any.
 //!
-//! A lane never goes to a second proxy or connection, and nothing in it is sent again under another number:
-//! when the connection or the epoch ends, each element's outcome is found out, and the lane is broken. So a
-//! successful element proves all earlier ones committed before it.
+//! A lane never moves to another proxy or connection, and no element is resent under another request number.
+//! When the connection or the epoch ends, the lane breaks and the session determines each sent element's
+//! outcome. A successful element therefore proves that all earlier elements committed before it.
 
 use std::collections::VecDeque;
 
@@ -55,7 +56,7 @@ struct Bound {
 pub(super) enum Turn {
     Now(Endpoint),
     Later,
-    /// The lane has just been broken; the element has its answer.
+    /// The lane has just been broken; the element has its result.
     Broken,
 }
 
@@ -73,12 +74,12 @@ impl Lane {
         self.is_broken
     }
 
-    /// Whether every element has been answered.
+    /// Whether every element's result has been delivered.
     pub(super) fn is_settled(&self) -> bool {
         self.elements.is_empty()
     }
 
-    /// The element goes out now.
+    /// Marks the next element as sent, and returns its sequence number in the lane.
     pub(super) fn send(&mut self, key: Key, lane: LaneId) -> LaneOrder {
         let first = self.unsent.pop_front();
         assert_eq!(first, Some(key), "elements go out in order");
@@ -118,7 +119,7 @@ impl Session {
         Ok(lane)
     }
 
-    /// Closes a lane; what was submitted is still answered.
+    /// Closes a lane. Commits that were already submitted still complete.
     pub fn close_lane(&mut self, lane: LaneId) {
         if let Some(found) = self.lanes.get_mut(&lane) {
             found.is_closed = true;
@@ -143,7 +144,7 @@ impl Session {
             && self.cluster.epoch() == bound.epoch
     }
 
-    /// Takes a commit in; `false` when it has its answer already.
+    /// Appends a commit to the lane. Returns `false` if the lane is gone or broken, which fails the commit.
     pub(super) fn enter_lane(
         &mut self,
         cx: &mut Cx<'_>,
@@ -164,7 +165,7 @@ impl Session {
         true
     }
 
-    /// Takes in one that fails before it has begun.
+    /// Appends a call that failed before it started, which breaks the lane.
     pub(super) fn refuse_in_lane(
         &mut self,
         cx: &mut Cx<'_>,
@@ -180,7 +181,7 @@ impl Session {
         self.finish_in_lane(cx, lane, key, owner, Err(error));
     }
 
-    /// Whether the commit can go out, and where.
+    /// Whether the commit can be sent now, and to which proxy.
     pub(super) fn lane_proxy(&mut self, cx: &mut Cx<'_>, lane: LaneId, key: Key) -> Turn {
         let found = &self.lanes[&lane];
         if found.unsent.front() != Some(&key) {
@@ -201,7 +202,7 @@ impl Session {
         Turn::Now(proxy)
     }
 
-    /// Nothing of the lane goes out any more.
+    /// Breaks the lane, and fails its unsent elements.
     pub(super) fn break_lane(&mut self, cx: &mut Cx<'_>, lane: LaneId) {
         let Some(found) = self.lanes.get_mut(&lane) else { return };
         found.is_broken = true;
@@ -223,7 +224,7 @@ impl Session {
             return self.complete_owner(cx, owner, result);
         };
         let failed = result.is_err();
-        // One that was found by its id has its answer without having been sent.
+        // An element that was found by its id has a result without having been sent.
         found.unsent.retain(|unsent| *unsent != key);
         let element = found.elements.iter_mut().find(|element| element.key == key);
         element.expect("every element has a place").result = Some(result);

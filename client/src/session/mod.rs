@@ -1,19 +1,20 @@
-//! The session: one sync machine that is all of a client but its sockets.
+//! The session: a synchronous state machine that contains all of a client's logic and none of its I/O.
 //!
 //! ```text
-//!  call --> admit --waiting--> start --.        .-- commit    one transaction until its verdict
-//!           (in flight,               |--item--+-- errand    trim, catalog, retention: several questions
-//!            then a queue,            |        +-- question  one request to one role, until answered
-//!            then Overloaded)         |        `-- puller    groups of streams, merged by version
+//!  call --> admit --waiting--> start --.        .-- commit     one transaction until its verdict
+//!           (in flight,               |--item--+-- operation  trim, catalog, retention: several requests
+//!            then a queue,            |        +-- request    one message to one role, until its response
+//!            then Overloaded)         |        `-- puller     groups of streams, merged by version
 //!                                     v
 //!   event --> handle_* --> items become ready or are woken later --> pump: place each --> outputs
 //!                                                                       `--> Completion
 //! ```
 //!
-//! An *item* is whatever makes progress by itself. It is either waiting for an answer, or asleep until an
-//! alarm, or in `ready`; `pump` places ready items as soon as there is somebody to send to.
+//! An *item* is a unit of work that progresses independently. It waits for a response, waits for an alarm, or
+//! is in `ready`. `pump` *places* each ready item: it runs the item's next step as soon as a target is
+//! connected.
 //!
-//! | message | goes to | answered by |
+//! | message | goes to | response |
 //! |---|---|---|
 //! | `CommitRequest`, `ReadVersionRequest` | the proxy in use | `CommitReply`, `ReadVersionReply` |
 //! | `Pull`, `Trim`, `Describe` | log servers that hold the stream | `Pulled`, `Trimmed`, `Described` |
@@ -21,18 +22,18 @@
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
 //! | `ChangeMember`, `Configure`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
 //!
-//! Invariants kept here (numbers of the design):
+//! The session maintains these rules:
 //!
-//! - I4: a read version is asked for after the call came; each retry asks anew.
-//! - Congestion: fewer commits wait for verdicts when the proxy has too much (module `window`).
-//! - I15: a commit request is settled once; `answered_below` is the lowest number still wanted.
-//! - I16: a commit with an unknown outcome is fenced before anything of it is sent again (module `commit`).
+//! - I4: a read version is requested after the call was made, and so is every retry.
+//! - Congestion: fewer commits are outstanding while the proxy is overloaded (module `window`).
+//! - I15: a commit request is settled once, and `answered_below` is the lowest number still outstanding.
+//! - I16: a commit with an unknown outcome is fenced before its transaction is resent (module `commit`).
 //!
-//! A connection is one incarnation of the client: the shell calls [`Session::connected`] with a fresh `me`
-//! for each, sends with [`Session::me_at`], and drops what is addressed to an earlier one.
+//! Each connection is a new incarnation of the client. The shell calls [`Session::connected`] with a fresh
+//! `me` for each, sends as [`Session::me_at`], and drops messages addressed to an earlier incarnation.
 //!
-//! Commit requests speak for the epoch that they were first sent in, so that a late copy is never taken by
-//! the proxies of another; everything else speaks for no epoch.
+//! A commit request carries the epoch in which it was first sent, so that the proxies of another epoch never
+//! accept a delayed duplicate. A trim carries the newest known epoch. Other requests carry no epoch.
 
 mod alarms;
 mod call_start;
@@ -79,36 +80,37 @@ use request::Request;
 use shared_read::SharedReads;
 use window::Window;
 
-/// Calls that wait for a place in flight, at most, for each place.
+/// The queue of waiting calls holds at most this many times `client_in_flight_max`.
 const WAITING_CALLS_FACTOR: u64 = 8;
-/// The time for an answer is doubled this often at most.
+/// A response timeout is doubled at most this many times.
 const PATIENCE_DOUBLINGS_MAX: u32 = 5;
 
-/// How long an answer is waited for, ms, after so many that did not come in time: longer each time that it
-/// was not enough. An answer that takes longer would never be heard with the same haste for ever.
+/// The response timeout in ms after this many timeouts. It doubles each time, because with a fixed timeout a
+/// response that always takes longer would never be accepted.
 fn patience_ms(cx: &Cx<'_>, timeouts: u32) -> u64 {
     cx.knobs.client_timeout_ms << timeouts.min(PATIENCE_DOUBLINGS_MAX)
 }
 
-/// How often one pump goes over what became ready meanwhile. What is left goes on with the next tick.
+/// The most passes of one `pump` over the ready items. The remaining work continues at the next tick.
 const PUMP_ROUNDS_MAX: u32 = 4;
-/// Pullers of a session, at most.
+/// The default limit on a session's open pullers.
 const PULLERS_MAX: usize = 1024;
-/// Lanes of a session, at most.
+/// The limit on a session's open lanes.
 const LANES_MAX: usize = 4096;
 
-/// The caller's number for a call; unique as long as the call is not answered.
+/// The caller's number for a call. It must not be reused until the call completes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u64);
 
-/// The session's own number for whatever it is doing; never used twice.
+/// The session's identifier for an item or a lane; never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct Key(u64);
 
-/// What makes progress by itself. The order is the order of placing: questions last, since the others ask.
+/// A unit of work. Items are placed in variant order: requests come last, because the other items create
+/// them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Item {
-    /// Asking who serves.
+    /// The poll for a current view of the cluster.
     Find,
     /// The end of a burst of calls for read versions.
     SharedRead,
@@ -118,14 +120,14 @@ enum Item {
     Request(Key),
 }
 
-/// Who waits for a result.
+/// The recipient of a result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Owner {
     /// A call of the application.
     Call(CallId),
-    /// A commit that needs to know something.
+    /// A commit that looks up its id or its offsets.
     Commit(Key),
-    /// An errand with several steps.
+    /// A multi-step operation.
     Operation(Key),
     /// A group of streams of a puller.
     Puller(PullerId, u32),
@@ -136,12 +138,12 @@ enum Owner {
 /// A transaction that committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Its place in the order of all transactions.
+    /// Its position in the commit order.
     pub position: Position,
-    /// When its version was handed out.
+    /// The sequencer's wall clock when it issued the version.
     pub commit_time: WallTime,
-    /// Each stream's first offset, by stream; `None` only when the records have been trimmed before the
-    /// outcome was found out.
+    /// Each stream's first offset, by stream. An offset is `None` only if the commit was found by its id and
+    /// the block could not be read, because it was trimmed or corrupt, or no replica responded.
     pub offsets: Vec<(StreamId, Option<Offset>)>,
 }
 
@@ -153,12 +155,12 @@ impl Committed {
     }
 }
 
-/// What a pull brought: all of the streams in `after < version <= through`.
+/// The result of a pull: all records of its streams in `after < version <= through`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulled {
-    /// Where the pull before ended (exclusive).
+    /// The watermark of the previous pull (exclusive).
     pub after: Version,
-    /// The progress mark (inclusive): nothing else of these streams is at or below it.
+    /// The watermark (inclusive): these streams have no other records at or below it.
     pub through: Version,
     /// The versions that have records, ascending.
     pub batches: Vec<Batch>,
@@ -169,28 +171,28 @@ pub struct Pulled {
 pub struct TrimState {
     /// Everything at or below is trimmed on every log server that holds the stream.
     pub through: Version,
-    /// The first offset that is left somewhere, or that will come next.
+    /// The lowest offset that a replica still holds, or the next offset if all records are trimmed.
     pub first_offset: Offset,
 }
 
-/// What a call was for, answered.
+/// The result of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To a commit.
+    /// The result of a commit.
     Committed(Committed),
     /// Reads at this version see every commit that was acknowledged before the call.
     ReadVersion(Version),
-    /// To a pull.
+    /// The result of a pull.
     Pulled(Pulled),
-    /// To a trim.
+    /// The result of a trim.
     Trimmed(TrimState),
-    /// To a description, in the order asked.
+    /// The states of streams, in the requested order.
     Described(Vec<StreamState>),
-    /// Who serves.
+    /// The current epoch, proxies and log servers.
     Cluster(ClusterView),
     /// A node's report: one JSON object.
     Status(String),
-    /// The cluster has decided about a node, for good.
+    /// The membership or configuration change is durably recorded.
     MemberChanged,
     /// A node has joined, under this number.
     Joined(NodeId),
@@ -200,18 +202,18 @@ pub enum Answer {
     Streams(Vec<(String, StreamId)>),
     /// The stream of a name, if there is one.
     Resolved(Option<StreamId>),
-    /// A pull from `through` begins at the place that was asked for, with that offset.
+    /// A pull after `through` begins at the requested seek target, with `next_offset`.
     Located {
-        /// Everything at or below is before the place.
+        /// All records through this version precede the target.
         through: Version,
-        /// The first offset behind it.
+        /// The first offset after `through`.
         next_offset: Offset,
     },
-    /// What a cursor is now.
+    /// The cursor's current state.
     Cursor(Cursor),
-    /// A cursor is dropped, a policy is set, or the ledger is tidy.
+    /// A cursor was dropped, a policy was set, streams were deleted, or the ledger needs no more tidying.
     Retained,
-    /// What is retained, by stream.
+    /// Each stream's cursors, policy and floor.
     Retention(Vec<(StreamId, Retention)>),
     /// Retention is enforced.
     Enforced(Enforced),
@@ -222,7 +224,7 @@ pub enum Answer {
 pub struct Completion {
     /// The call.
     pub call: CallId,
-    /// What came of it.
+    /// Its result.
     pub result: Result<Answer, Error>,
 }
 
@@ -253,18 +255,18 @@ pub struct Session {
     cluster: Cluster,
     window: Window,
     waiting: VecDeque<Waiting>,
-    /// Calls that have been started and are not answered, without pulls.
+    /// Calls that have started and not completed, excluding pulls.
     in_flight: BTreeSet<CallId>,
     /// Bytes of all transactions in flight and waiting.
     bytes: u64,
     /// Boxed, because the map moves its values about.
     commits: BTreeMap<Key, Box<Commit>>,
     lanes: BTreeMap<LaneId, Lane>,
-    /// Closed and whole.
+    /// Closed, unbroken lanes that can be reused.
     spare_lanes: Vec<(LaneId, Lane)>,
     operations: BTreeMap<Key, Operation>,
     requests: BTreeMap<Key, Request>,
-    /// The questions by the numbers of their requests.
+    /// The keys of `requests`, by request number.
     asked: BTreeMap<RequestId, Key>,
     pullers: BTreeMap<PullerId, Puller>,
     pullers_max: usize,
@@ -274,9 +276,9 @@ pub struct Session {
     serves_since: (WallTime, Time),
     /// The newest version that is known durable everywhere, and when that became known.
     newest: Option<(Version, Time)>,
-    /// The highest that was ever known so, of whatever epoch.
+    /// The highest version ever known to be durable everywhere, in any epoch.
     seen: Version,
-    /// The question for a newer one.
+    /// The outstanding read version request for commits that need one for their ids.
     floor: Option<Key>,
     shared_reads: SharedReads,
     ready: BTreeSet<Item>,
@@ -287,8 +289,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session that is not connected to anybody. The node of `me` names the client; the incarnation is
-    /// that of the first connection.
+    /// Creates a session without connections. The node of `me` names the client; the incarnation is that of
+    /// the first connection.
     #[must_use]
     pub fn new(me: Endpoint) -> Self {
         assert_eq!(me.role, Role::Client, "{me:?} is no client");
@@ -322,7 +324,7 @@ impl Session {
         }
     }
 
-    /// Who this client is to a node: the sender of what goes there.
+    /// This client's endpoint on its connection to the node: the sender of messages to that node.
     #[must_use]
     pub fn me_at(&self, node: NodeId) -> Endpoint {
         self.cluster.me_at(node).unwrap_or(self.me)
@@ -342,12 +344,12 @@ impl Session {
             .is_some_and(|view| view.proxies.iter().any(|proxy| self.cluster.reaches(*proxy)))
     }
 
-    /// The answers since the last time, in the order in which they came.
+    /// Takes the completions since the last drain, in order.
     pub fn drain(&mut self) -> std::vec::Drain<'_, Completion> {
         self.done.drain(..)
     }
 
-    /// How many calls have no answer yet, pulls not counted.
+    /// The number of calls that have not completed, excluding pulls.
     #[must_use]
     pub fn open_calls(&self) -> usize {
         self.in_flight.len() + self.waiting.len() + self.shared_reads.call_count()
@@ -358,7 +360,7 @@ impl Session {
         self.submit_commit(cx, call, transaction, None);
     }
 
-    /// Commits a transaction behind all earlier ones of its lane. After one that failed none commits.
+    /// Commits a transaction after all earlier ones of its lane. Once one has failed, no later one commits.
     pub fn commit_ordered(
         &mut self,
         cx: &mut Cx<'_>,
@@ -395,7 +397,7 @@ impl Session {
         }
     }
 
-    /// Asks for the newest version that every acknowledged commit is in (I4).
+    /// Requests a read version, which includes every commit acknowledged before this call (I4).
     pub fn read_version(&mut self, cx: &mut Cx<'_>, call: CallId) {
         if let (true, Some((version, _))) = (cx.has_bug(InjectedBug::CachedRead), self.newest) {
             return self.complete(call, Ok(Answer::ReadVersion(version)));
@@ -403,13 +405,13 @@ impl Session {
         self.submit(cx, call, Task::ReadVersion);
     }
 
-    /// Where in the stream is that place?
+    /// Finds the version and offset at which a seek target lies in the stream.
     pub fn find_place(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, place: Place) {
         let operation = Operation::new(call, operation::Work::Locate { stream, place });
         self.submit(cx, call, Task::Operation(operation));
     }
 
-    /// How do these streams stand?
+    /// Requests the states of these streams.
     pub fn describe(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
         self.describe_at(cx, call, streams, Version::ZERO);
     }
@@ -425,17 +427,17 @@ impl Session {
         self.submit(cx, call, Task::Operation(Operation::describe(call, streams, version)));
     }
 
-    /// Who serves?
+    /// Requests a view of the cluster: its epoch, proxies and log servers.
     pub fn find_cluster(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.submit(cx, call, Task::Cluster);
     }
 
-    /// A report for people and scripts.
+    /// Requests a node's status report, as JSON.
     pub fn status(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.submit(cx, call, Task::Status);
     }
 
-    /// Drains, restores or removes a node; [`Code::TimedOut`] says that it may or may not be decided.
+    /// Drains, restores or removes a node. After [`Code::TimedOut`] the change may or may not be recorded.
     pub fn change_member(
         &mut self,
         cx: &mut Cx<'_>,
@@ -446,12 +448,12 @@ impl Session {
         self.submit(cx, call, Task::ChangeMember(node, change));
     }
 
-    /// Changes log servers, replication or the number of roles; answered by [`Answer::MemberChanged`].
+    /// Changes log servers, replication or the number of roles. The result is [`Answer::MemberChanged`].
     pub fn configure(&mut self, cx: &mut Cx<'_>, call: CallId, wanted: Reconfiguration) {
         self.submit(cx, call, Task::Configure(Box::new(wanted)));
     }
 
-    /// Asks for a node's number in the cluster; the connection must show the certificate that the card names.
+    /// Requests a node id in the cluster. The connection must present the certificate that the card names.
     pub fn join(&mut self, cx: &mut Cx<'_>, call: CallId, card: NodeCard) {
         self.submit(cx, call, Task::Join(Box::new(card)));
     }
@@ -492,7 +494,7 @@ impl Session {
         self.pump(cx);
     }
 
-    /// A call that is not even begun: of a lane, it is answered behind the earlier ones all the same.
+    /// Fails a call that has not started. In a lane, it completes after the commits that have started.
     fn refuse_call(&mut self, cx: &mut Cx<'_>, call: CallId, lane: Option<LaneId>, error: Error) {
         match lane {
             Some(lane) => {
@@ -503,14 +505,14 @@ impl Session {
         }
     }
 
-    /// The shell has a fresh connection to a node; `me` is this client's new incarnation.
+    /// Registers the shell's new connection to a node; `me` is this client's new incarnation.
     pub fn connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint) {
         if let Some(before) = self.cluster.peer_at(node.node) {
-            // Another address leads to the same node, which forgets what was asked on the connection before.
+            // Another address leads to the same node, which forgets the old connection's requests.
             self.handle_peer_down(cx, before);
         }
         self.cluster.connect(node, me);
-        // Each node is asked, since only those that were asked tell of changes.
+        // A node sends view changes only to clients that have requested a view from it.
         let request = self.number_request();
         cx.send(node.endpoint(Role::Node), Epoch::ZERO, FindCluster { request });
         self.cluster.in_doubt = true;
@@ -606,7 +608,7 @@ impl Session {
         }
     }
 
-    /// Starts calls and places items until nothing moves.
+    /// Starts calls and places items until none progresses, or for `PUMP_ROUNDS_MAX` rounds.
     fn pump(&mut self, cx: &mut Cx<'_>) {
         for _ in 0..PUMP_ROUNDS_MAX {
             self.admit(cx);
@@ -624,7 +626,7 @@ impl Session {
                 return self.alarms.arm(cx);
             }
         }
-        // What is left goes on with the next tick.
+        // The remaining work continues at the next tick.
         self.alarms.set(Item::Find, cx.now);
         self.alarms.arm(cx);
     }
@@ -674,7 +676,7 @@ impl Session {
         }
     }
 
-    /// Whether the item found somebody to send to, or has nothing to do any more.
+    /// Runs the item's next step. Returns `false` if it cannot send yet and must stay in `ready`.
     fn place(&mut self, cx: &mut Cx<'_>, item: Item) -> bool {
         match item {
             Item::Find => self.place_find(cx),
@@ -686,7 +688,7 @@ impl Session {
         }
     }
 
-    /// Asks again who serves, less often with each time, as long as that is in doubt.
+    /// Requests the view again, with backoff, for as long as it may be stale.
     fn place_find(&mut self, cx: &mut Cx<'_>) -> bool {
         if !self.cluster.in_doubt {
             return true;
@@ -700,7 +702,7 @@ impl Session {
         true
     }
 
-    /// The proxy did not do what it should.
+    /// Avoids a proxy that has failed, and starts polling for a newer view.
     fn suspect(&mut self, proxy: Endpoint) {
         let asks_already = self.cluster.in_doubt;
         self.cluster.suspect(proxy);
@@ -744,7 +746,7 @@ impl Session {
         self.done.push(Completion { call, result });
     }
 
-    /// The invariants of the state; stops the process when one does not hold.
+    /// Asserts the invariants of the session's state.
     pub fn check(&self) {
         self.cluster.check();
         assert!(self.asked.len() <= self.requests.len(), "a number without a question");

@@ -1,4 +1,4 @@
-//! Errands: calls that take several questions one after another.
+//! Runs operations: calls that need several requests, one after another.
 //!
 //! ```text
 //!  trim      for each log server that holds the stream: Trim           all must have it persisted (I13)
@@ -26,7 +26,7 @@ pub(super) struct Operation {
     pub(super) work: Work,
     pub(super) deadline: Time,
     pub(super) backoff: Backoff,
-    /// The question that is open, or the commit.
+    /// Whether a request or a commit of this operation is outstanding.
     pub(super) is_asking: bool,
 }
 
@@ -69,11 +69,12 @@ impl VersionWait {
 #[derive(Clone, Debug)]
 pub(super) struct TrimWork {
     stream: StreamId,
-    /// At most a floor that is committed (I13); of the retention ledger, what no entry needs.
+    /// At most a committed floor (I13). For the retention ledger, a version through which no record is
+    /// needed.
     through: Version,
     done: BTreeMap<NodeId, TrimState>,
     at: NodeId,
-    /// What to answer, if not the trim.
+    /// The result to return instead of the trim state, if retention enforcement started the trim.
     enforced: Option<Enforced>,
 }
 
@@ -128,7 +129,7 @@ impl Session {
         self.ready.insert(Item::Operation(key));
     }
 
-    /// Takes the next step; `false` when nobody can be asked now.
+    /// Runs the next step. Returns `false` if a log server that it needs is not connected.
     pub(super) fn place_operation(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
         let Some(operation) = self.operations.get(&key) else { return true };
         if operation.is_asking {
@@ -160,7 +161,7 @@ impl Session {
             self.ask(cx, Owner::Operation(key), ask, deadline);
             return true;
         }
-        // All that can be asked have it; those that can't, must.
+        // Every connected replica has the trim. Wait for the others, because all must persist it.
         if holders.is_empty() || holders.len() < holder_count {
             return false;
         }
@@ -269,7 +270,7 @@ impl Session {
 
     pub(super) fn handle_operation_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
         let Some(operation) = self.operations.get(&key) else { return };
-        // A definition that is being committed is waited for: its outcome must be known.
+        // An outstanding commit is awaited beyond the deadline, because its outcome must be known.
         let is_committing = match &operation.work {
             Work::Catalog(work) => work.is_committing,
             Work::Retention(work) => work.is_committing,

@@ -1,31 +1,33 @@
-//! Pullers: whole versions of some streams, in order, from several log servers.
+//! Implements pullers, which deliver whole versions of some streams in order. A puller splits its streams
+//! into *groups*, fetches each group from one log server (its *source*), and merges the responses by version.
 //!
 //! ```text
-//!  group A {s16, s17} from n1   [v5][v9]........through 12     asked: after 12
-//!  group B {s20}      from n3   [v9][v11]..through 11          asked: after 11
+//!  group A {s16, s17} from n1   [v5][v9]........through 12     next request: after 12
+//!  group B {s20}      from n3   [v9][v11]..through 11          next request: after 11
 //!                                      merged ---^ v5, v9 (both blocks), v11 -> Pulled {.., through 11}
 //! ```
 //!
-//! 1. Everything at or below `position` has been delivered, once; nothing above it has.
-//! 2. A version is delivered when every group is known through it, with all its blocks.
-//! 3. An offset that is not the one expected is a gap or a duplicate: the puller ends as corrupt (I12).
-//! 4. When a source goes away or refuses, all groups are formed anew from `position`; what was fetched above
-//!    it is fetched again. So sources never have to agree on anything but the log.
+//! 1. Every version through `position` has been delivered once, and no later version has.
+//! 2. A version is delivered, with all its blocks, once every group's watermark has reached it.
+//! 3. An unexpected offset means a gap or a duplicate, and fails the puller as corrupt (I12).
+//! 4. When a source disconnects or refuses, all groups are formed again at `position`, and undelivered
+//!    versions are fetched again. So sources need to agree only on the contents of the log.
 //!
-//! Fetching runs ahead of the consumer, by two answers at most, and then stops until the next call. How far
-//! a large answer reaches is told in a lane of its own, which overtakes it: then the next question is on its
-//! way at once.
+//! A puller prefetches at most two responses ahead of the consumer, then stops until the next call. A log
+//! server announces the watermark of a large response in `Pulling`, which overtakes the response on another
+//! stream of the connection. The puller can then send its next request at once.
 //!
 //! ```text
 //!  after 10 -->  <-- Pulling through 20  <-- Pulled (10, 20]  ............  taken, delivered
 //!                     after 20 -->              <-- Pulling through 30  <-- Pulled (20, 30]
 //! ```
 //!
-//! A log server keeps a question until one of its streams has news, or until it is known through the version
-//! that the consumer wants to read at, or that another group has fetched: until then it can't be delivered.
+//! A log server holds a request until one of its streams has new records, or until it reaches the version
+//! `want`. That is the version at which the consumer wants to read, or the newest that another group has
+//! fetched, since that version cannot be delivered before all groups reach it.
 //!
-//! With a filter, log servers send the entries of some blocks without their records. Those count for all of
-//! the above like any other. With a time range they also skip entries, so offsets only have to ascend.
+//! With a filter, log servers list some blocks without their records. The rules above apply to those blocks
+//! too. With a time range they also skip blocks, so offsets only have to ascend.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,14 +42,14 @@ use super::request::{Ask, Reply, unexpected};
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
 use crate::{Batch, Block, Error};
 
-/// Answers that are damaged are asked for at another replica, in a row at most.
+/// This many corrupt responses without a delivery fail the puller. Before that, it tries another replica.
 const DAMAGED_ANSWERS_MAX: u32 = 3;
 
 /// A puller of one session; never used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PullerId(u64);
 
-/// What to pull from where.
+/// The streams, start version and options of a pull.
 #[derive(Clone, Debug, Default)]
 pub struct PullFrom {
     streams: Vec<StreamId>,
@@ -68,7 +70,7 @@ impl PullFrom {
         Self { streams, after, ..Self::default() }
     }
 
-    /// Turns prefetching off, and asks each log server for at most `bytes` at a time. A single version is
+    /// Turns prefetching off, and limits each log server's response to `bytes`. A single version is
     /// delivered whatever its size.
     #[must_use]
     pub fn bytes_max(mut self, bytes: u64) -> Self {
@@ -76,16 +78,16 @@ impl PullFrom {
         self
     }
 
-    /// The offset of the stream's next record, as the consumer has kept it: another one is a gap.
+    /// Sets the expected offset of the stream's next record. Any other offset fails the pull as corrupt.
     #[must_use]
     pub fn expect(mut self, stream: StreamId, offset: Offset) -> Self {
         self.expected.insert(stream, offset);
         self
     }
 
-    /// Only records that the filter wants, instead of all. Log servers leave out whole blocks, which are all
-    /// records of one stream in one version, and [`Block::records`] the rest. Versions and offsets go on as
-    /// without it, unless it has a time range ([`Filter::within`]).
+    /// Delivers only the records that match the filter. Log servers omit the records of whole blocks (one
+    /// stream in one version), and [`Block::records`] filters the rest. Versions and offsets advance as
+    /// without a filter, unless it has a time range ([`Filter::within`]).
     #[must_use]
     pub fn filter(mut self, filter: Filter) -> Self {
         self.filter = filter;
@@ -111,7 +113,7 @@ impl PullFrom {
     }
 }
 
-/// Who waits for the next versions.
+/// The recipient of the next delivery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Waiter {
     Call(CallId),
@@ -124,27 +126,27 @@ pub(super) enum Waiter {
 struct Group {
     source: Endpoint,
     streams: Vec<StreamId>,
-    /// Known through here.
+    /// The group's watermark.
     through: Version,
     fetched: VecDeque<Batch>,
     fetched_bytes: u64,
-    /// What lies behind `through`.
+    /// The request for the versions after `through`.
     request: Option<Asked>,
-    /// What lies behind its answer, which is on its way.
+    /// The request for the versions after the announced response to `request`.
     next: Option<Asked>,
-    /// What the question wants to know of; see [`Puller::want`].
+    /// The `want` of the latest request; see [`Puller::want`].
     asked_want: Version,
 }
 
-/// A question that is not answered yet.
+/// An outstanding pull request.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     key: Key,
-    /// How far its answer reaches, once that is on its way.
+    /// The watermark of its response, once `Pulling` has announced it.
     announced: Option<Version>,
 }
 
-/// One consumer's place in the log.
+/// One consumer's position and fetch state.
 #[derive(Clone, Debug)]
 pub(super) struct Puller {
     streams: Vec<StreamId>,
@@ -153,25 +155,25 @@ pub(super) struct Puller {
     bytes_max: Option<u64>,
     is_raw: bool,
     position: Version,
-    /// A progress mark through here will do: the consumer reads at this version.
+    /// The consumer reads at this version, so a watermark that reaches it is enough for a delivery.
     want: Version,
     /// The next offset of each stream, once one is known.
     expected: BTreeMap<StreamId, Offset>,
     /// Whether streams without an expected offset begin with 0.
     is_from_start: bool,
-    /// Formed anew whenever that is in doubt; empty until somebody can be asked.
+    /// Formed again after any failure of a source. Empty until every stream has a connected replica.
     groups: Vec<Group>,
-    /// Counts the formations: an answer for an earlier one passes by.
+    /// Chooses among equally good sources. Starts at random, and advances whenever the groups are dissolved.
     rotation: u32,
     waiter: Option<Waiter>,
-    /// The next three are about what lies behind the position.
+    /// This field and the next four are reset whenever `position` advances.
     backoff: Backoff,
-    /// Answers that took too long, in a row.
+    /// The number of requests that have timed out.
     timeouts: u32,
     damaged: u32,
-    /// Log servers whose copy is damaged somewhere behind the position.
+    /// Log servers whose replica is corrupt somewhere after `position`.
     avoided: BTreeSet<Endpoint>,
-    /// Those that refused or did not answer: asked again when there is no other.
+    /// Log servers that refused or did not respond. They are used again only if there is no other.
     busy: BTreeSet<Endpoint>,
     failed: Option<Error>,
     pub(super) ends_at_deletion: bool,
@@ -282,8 +284,8 @@ impl Session {
         puller
     }
 
-    /// Asks for the next versions; waits for news of the streams, for the log to be known through `want`, or
-    /// for a progress mark now and then. One call a puller at a time.
+    /// Requests the next versions. Completes when there are new records, when the watermark reaches `want`,
+    /// or periodically with only a watermark. A puller allows one pending call.
     pub fn pull(&mut self, cx: &mut Cx<'_>, call: CallId, puller: PullerId, want: Version) {
         match self.pullers.get(&puller) {
             None => self.complete(call, Err(Error::new(Code::Internal, "the puller is closed"))),
@@ -302,7 +304,7 @@ impl Session {
         }
     }
 
-    /// A call that waits will be content with a progress mark through `want`, too.
+    /// Lets the pending call also complete once the watermark reaches `want`.
     pub fn raise_pull(&mut self, cx: &mut Cx<'_>, puller: PullerId, want: Version) {
         if let Some(found) = self.pullers.get_mut(&puller)
             && found.waiter.is_some()
@@ -313,13 +315,13 @@ impl Session {
         }
     }
 
-    /// The puller's place: everything at or below has been delivered.
+    /// The version through which the puller has delivered everything.
     #[must_use]
     pub fn pull_position(&self, puller: PullerId) -> Option<Version> {
         self.pullers.get(&puller).map(|puller| puller.position)
     }
 
-    /// Ends a puller; a call that waits ends as timed out.
+    /// Closes a puller. Its pending call fails as timed out.
     pub fn close_puller(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
         self.scatter(cx, puller);
         let Some(found) = self.pullers.remove(&puller) else { return };
@@ -341,7 +343,7 @@ impl Session {
         self.ready.insert(Item::Puller(puller));
     }
 
-    /// Delivers what can be, then fetches what is missing; `false` when nobody can be asked now.
+    /// Delivers complete versions, then fetches more. Returns `false` if a stream has no connected replica.
     pub(super) fn place_puller(&mut self, cx: &mut Cx<'_>, puller: PullerId) -> bool {
         let Some(found) = self.pullers.get_mut(&puller) else { return true };
         if found.failed.is_some() {
@@ -365,7 +367,7 @@ impl Session {
         true
     }
 
-    /// Spreads the streams over as few connected log servers as will do.
+    /// Groups the streams greedily onto few connected log servers. Returns `false` if a stream has none.
     fn gather_groups(&mut self, puller: PullerId) -> bool {
         let found = self.pullers.get_mut(&puller).expect("the caller has looked it up");
         let sound = |stream: &StreamId| {
@@ -410,7 +412,7 @@ impl Session {
         true
     }
 
-    /// Lets go of all sources; what was fetched and not delivered is fetched again.
+    /// Dissolves the groups and withdraws their requests. Undelivered versions will be fetched again.
     fn scatter(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
         let Some(found) = self.pullers.get_mut(&puller) else { return };
         found.rotation = found.rotation.wrapping_add(1);
@@ -421,7 +423,7 @@ impl Session {
         self.ready.insert(Item::Puller(puller));
     }
 
-    /// Pullers with a source that is gone look for another.
+    /// Dissolves the groups of each puller that has a disconnected or removed source.
     pub(super) fn reroute_pullers(&mut self, cx: &mut Cx<'_>) {
         let servers: Vec<NodeId> = self
             .cluster
@@ -445,8 +447,8 @@ impl Session {
         let (want, timeouts) = (found.want.max(found.newest_fetched()), found.timeouts);
         let (mut asks, mut late) = (Vec::new(), Vec::new());
         for (place, group) in found.groups.iter_mut().enumerate() {
-            // A question that waits for records does not know that a mark will do by now. One that knows of
-            // another mark is answered first: or the mark would run ahead of a server that lags.
+            // Raise a waiting request's `want`, since a watermark is now enough. A request that still waits
+            // for an earlier `want` is left alone, or `want` would keep moving ahead of a lagging server.
             if wanted && group.through < want && group.asked_want <= group.through {
                 late.extend(group.waiting());
                 group.asked_want = want;
@@ -486,14 +488,14 @@ impl Session {
         }
     }
 
-    /// A large answer is on its way, behind others perhaps: what lies behind it can be asked for.
+    /// Handles the announcement of a large response, which allows a request for the versions after it.
     pub(super) fn handle_pulling(&mut self, cx: &Cx<'_>, pulling: Pulling) {
         let Some((key, Owner::Puller(puller, place))) = self.asker(pulling.request) else { return };
         let Some(found) = self.pullers.get_mut(&puller) else { return };
         let group = &mut found.groups[place as usize];
         let is_next = group.next.is_some_and(|next| next.key == key);
         let asked = if is_next { &mut group.next } else { &mut group.request };
-        // Of two announcements the first one counts: what lies behind it may have been asked for.
+        // Only the first announcement counts, because the next request may already start from it.
         let asked = asked.as_mut().filter(|asked| asked.key == key && asked.announced.is_none());
         if let Some(asked) = asked.filter(|_| pulling.through > group.through) {
             asked.announced = Some(pulling.through);
@@ -502,7 +504,7 @@ impl Session {
         }
     }
 
-    /// An answer to a group's question.
+    /// Handles the outcome of a group's request.
     pub(super) fn handle_pulled(
         &mut self,
         cx: &mut Cx<'_>,
@@ -521,7 +523,7 @@ impl Session {
                         self.ready.insert(Item::Puller(puller));
                         return;
                     }
-                    // Nothing new, and perhaps without a wait: don't ask in a circle.
+                    // The server made no progress and may not have waited. Back off to avoid a busy loop.
                     Ok(false) => return self.rest_puller(cx, puller),
                     Err(error) => error,
                 }
@@ -545,9 +547,9 @@ impl Session {
         self.fail_puller(cx, puller, error);
     }
 
-    /// Takes a question out that has been answered, and lets the next one take its place; `None` when the
-    /// one in front of it waits. The next one goes, too, when the answer does not reach where it begins: a
-    /// question that was sent twice may have two answers.
+    /// Removes a finished request, and promotes the group's next one. Returns `None` if the finished request
+    /// was the second, so that the first is still outstanding. Withdraws the next request if the response
+    /// does not end where announced: a request that was sent twice can have two different responses.
     fn end_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -560,7 +562,7 @@ impl Session {
         let request = group.request.as_mut().expect("a group with a question is answered");
         let announced = request.announced.take();
         if group.next.take_if(|next| next.key == key).is_some() {
-            // Refused, or lost with its source: it is asked again in its turn.
+            // It was refused, or lost with its source. A later `fetch` repeats it.
             return None;
         }
         assert_eq!(request.key, key, "a group has two questions at most");
@@ -572,7 +574,7 @@ impl Session {
         if let Some(stray) = group.request.take_if(|_| announced != reaches) {
             self.withdraw_pull(cx, stray.key);
         } else if let Some(next) = group.request {
-            // Its answer could not come before this one: it has waited for nothing yet.
+            // Its response could not arrive before this one, so its timeout starts now.
             self.renew_patience(cx, next.key);
         }
         self.pullers.get_mut(&puller)
@@ -597,7 +599,7 @@ impl Session {
         self.deliver_pulled(cx, puller);
     }
 
-    /// Gives the waiter what every group is known through.
+    /// Delivers to the waiter the versions that every group has reached, or the puller's error.
     fn deliver_pulled(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
         let found = self.pullers.get_mut(&puller).expect("the caller has looked it up");
         let Some(waiter) = found.waiter else { return };
@@ -622,7 +624,7 @@ impl Session {
     }
 }
 
-/// Whether it makes an error: another log server would refuse as well, or this one's copy is damaged.
+/// Whether a refusal is an error: any other log server would refuse too, or this replica is corrupt.
 fn is_final(refusal: &Refusal) -> bool {
     matches!(refusal.code().class(), Class::FixRequest | Class::Internal | Class::Corrupt)
 }
@@ -633,13 +635,13 @@ impl Group {
         asked.into_iter().flatten().map(|asked| asked.key)
     }
 
-    /// The question whose answer is not known to be on its way.
+    /// The first request whose response has not been announced.
     fn waiting(&self) -> Option<Key> {
         let mut asked = [self.request, self.next].into_iter().flatten();
         asked.find(|asked| asked.announced.is_none()).map(|asked| asked.key)
     }
 
-    /// What nobody has asked for yet lies behind here; `None` until that is known.
+    /// The version after which the next request starts; `None` if that is unknown or two are outstanding.
     fn unasked(&self) -> Option<Version> {
         match (self.request, self.next) {
             (None, _) => Some(self.through),
@@ -648,7 +650,7 @@ impl Group {
         }
     }
 
-    /// Takes an answer in; says whether it brought the group forward.
+    /// Validates and buffers a response. Returns whether the group's watermark advanced.
     fn take(
         &mut self,
         pulled: &PulledMessage,
@@ -710,13 +712,13 @@ impl Puller {
         (through > self.position).then_some((self.position, through))
     }
 
-    /// The last version that has come and is not delivered: the other groups must be known through it first.
+    /// The newest fetched version that is not delivered. The other groups must reach it first.
     fn newest_fetched(&self) -> Version {
         let fetched = self.groups.iter().filter_map(|group| group.fetched.back());
         fetched.map(|batch| batch.version).max().unwrap_or_default()
     }
 
-    /// Takes out what every group is known through; checks the offsets of all of it.
+    /// Removes and merges the versions that every group has reached, and checks their offsets.
     fn merge(&mut self) -> Result<Option<Pulled>, Error> {
         let Some((_, through)) = self.deliverable() else { return Ok(None) };
         let mut merged: BTreeMap<Version, Batch> = BTreeMap::new();
@@ -744,7 +746,7 @@ impl Puller {
         Ok(Some(Pulled { after, through, batches }))
     }
 
-    /// Offsets are dense (I12).
+    /// Checks that the block continues its stream's offsets (I12).
     fn expect(&mut self, block: &Block) -> Result<(), Error> {
         let Block { stream, version, base_offset, .. } = *block;
         let may_skip = self.filter.time_range().is_some();

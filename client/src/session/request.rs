@@ -1,14 +1,14 @@
-//! One request to one role, asked until it is answered.
+//! Sends one request to one role, and retries it until it has a response.
 //!
 //! ```text
-//!  ask --> ready --place--> sent --answer--> owner
-//!            ^                |-- refused for a while: wait, another target
-//!            |                |-- no answer: send again, then another target
+//!  ask --> ready --place--> sent --response--> owner
+//!            ^                |-- transient refusal: wait, another target
+//!            |                |-- no response: send again, then another target
 //!            `-- woken -------'-- deadline: TimedOut to the owner
 //! ```
 //!
-//! Every question can be asked twice without harm. A question to *one* log server goes back to its owner when
-//! that server is gone ([`Reply::Lost`]) or takes too long ([`Reply::Late`]), since only the owner can choose
+//! Every request here is safe to repeat. A request for one *specific* log server returns to its owner when
+//! that server is gone ([`Reply::Lost`]) or times out ([`Reply::Late`]), since only the owner can choose
 //! another.
 
 use core::time::Duration;
@@ -31,27 +31,27 @@ use super::{Answer, Item, Key, Owner, PATIENCE_DOUBLINGS_MAX, Session, patience_
 /// The response limit of a pull that is sent again only to ask for a watermark.
 const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
 
-/// Between two candidates that are asked whether they lead.
+/// The pause before trying the next node, after one has responded that it is not the leader.
 const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
 /// A lookup of an id gives up after so many replies of damaged replicas.
 const DAMAGED_REPLIES_MAX: u32 = 8;
 
-/// What to ask.
+/// The content of a request.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     ReadVersion,
     Cluster,
     Status,
-    /// Whoever leads.
+    /// Sent to the leader.
     Join(Box<NodeCard>),
-    /// Whoever leads.
+    /// Sent to the leader.
     ChangeMember {
         node: NodeId,
         change: MemberChange,
     },
-    /// Whoever leads.
+    /// Sent to the leader.
     Configure(Box<Reconfiguration>),
-    /// Any log server that holds the ids.
+    /// Sent to any replica of the id stream.
     FindId {
         id: IdempotencyId,
         at_least: Version,
@@ -92,7 +92,7 @@ impl Ask {
         }
     }
 
-    /// How long the receiver may wait by request.
+    /// How long the request allows the receiver to hold it.
     const fn wait_ms(&self) -> u64 {
         match self {
             Self::Pull { wait_ms, .. } => *wait_ms,
@@ -135,18 +135,18 @@ impl Ask {
     }
 }
 
-/// What came of a question.
+/// The outcome of a request.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     Message(Message),
     Refused(Refusal),
-    /// The log server that was asked is not there any more, or can't answer now.
+    /// The target log server is disconnected, or cannot serve now.
     Lost,
-    /// It has not answered in time.
+    /// The target log server did not respond in time.
     Late,
 }
 
-/// A question on its way.
+/// An outstanding request.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     owner: Owner,
@@ -160,10 +160,10 @@ pub(super) struct Request {
     rotation: usize,
     /// Replies of log servers that could not read some idempotency ids.
     damage_count: u32,
-    /// How often a target did not answer in time.
+    /// How many times a target did not respond in time.
     timeouts: u32,
-    /// A large answer has been announced: it comes, is refused after all, or the connection ends. To ask for
-    /// another copy would only make a slow link slower.
+    /// Whether a large response has been announced. Then it arrives, a refusal arrives, or the connection
+    /// ends. A retransmission would only make a slow link slower.
     is_announced: bool,
     deadline: Option<Time>,
 }
@@ -173,7 +173,7 @@ impl Request {
         self.owner
     }
 
-    /// How long one target may take, with the time that it may wait by request.
+    /// The timeout for one target, including the time that it may hold the request.
     fn patience(&self, cx: &Cx<'_>) -> Duration {
         let timeouts = if self.is_announced { PATIENCE_DOUBLINGS_MAX } else { self.timeouts };
         Duration::from_millis(patience_ms(cx, timeouts) + self.ask.wait_ms())
@@ -184,7 +184,7 @@ impl Request {
         self.wait = Duration::from_millis(cx.knobs.retransmit_ms);
     }
 
-    /// When it is sent again, or given up, if no answer comes.
+    /// The time of the next retransmission or timeout.
     fn wake(&self, cx: &Cx<'_>) -> Time {
         let wake = if self.is_announced {
             self.first_sent.plus(self.patience(cx))
@@ -229,8 +229,8 @@ impl Session {
         key
     }
 
-    /// A pull that waits will be content with a progress mark through `version`: it is asked again under its
-    /// number, so that it keeps its place.
+    /// Raises the `want` of a waiting pull to `version`. The pull is resent under the same request number, so
+    /// that it keeps its place at the log server.
     pub(super) fn raise_want(&mut self, key: Key, version: Version) {
         let request = self.requests.get_mut(&key).expect("it waits for an answer");
         let Ask::Pull { want, bytes_max, .. } = &mut request.ask else {
@@ -247,13 +247,13 @@ impl Session {
         self.ready.insert(Item::Request(key));
     }
 
-    /// The answers before this one took too long so often, in a row: it gets more time.
+    /// Gives a new request the longer timeout that follows this many consecutive timeouts.
     pub(super) fn lengthen_patience(&mut self, key: Key, timeouts: u32) {
         let request = self.requests.get_mut(&key).expect("the caller has just asked it");
         request.timeouts = timeouts;
     }
 
-    /// Its answer is on its way.
+    /// Stops retransmitting a request whose response has been announced.
     pub(super) fn await_announced(&mut self, cx: &Cx<'_>, key: Key) {
         let request = self.requests.get_mut(&key).expect("the caller has looked it up");
         request.is_announced = true;
@@ -261,7 +261,7 @@ impl Session {
         self.alarms.set(Item::Request(key), request.wake(cx));
     }
 
-    /// Forgets a question; an answer passes by.
+    /// Forgets a request. A later response to it is ignored.
     pub(super) fn forget_request(&mut self, key: Key) -> Option<Request> {
         let request = self.requests.remove(&key)?;
         self.asked.remove(&request.number);
@@ -270,7 +270,8 @@ impl Session {
         Some(request)
     }
 
-    /// Forgets a pull, and lets the log server know that keeps it until there is news.
+    /// Forgets a pull, and cancels it at the log server, which would otherwise hold it until it has new
+    /// records.
     pub(super) fn withdraw_pull(&mut self, cx: &mut Cx<'_>, key: Key) {
         let Some(Request { mut ask, number, target, .. }) = self.forget_request(key) else {
             return;
@@ -320,8 +321,8 @@ impl Session {
             request.wait *= 2;
         }
         let wake = request.wake(cx);
-        // A trim must reach all that hold the stream in the epoch that serves: who knows an older one is
-        // told.
+        // A trim must reach every replica of the current epoch. It carries the client's epoch, so that log
+        // servers can refuse a client with an outdated view.
         let epoch = match request.ask {
             Ask::Trim { .. } => self.cluster.epoch(),
             _ => Epoch::ZERO,
@@ -330,7 +331,7 @@ impl Session {
         self.alarms.set(Item::Request(key), wake);
     }
 
-    /// From now on a question waits as if it had just been sent.
+    /// Restarts a request's timeout, as if it had just been sent.
     pub(super) fn renew_patience(&mut self, cx: &Cx<'_>, key: Key) {
         let request = self.requests.get_mut(&key).expect("the caller has just asked it");
         if request.target.is_some() {
@@ -371,15 +372,15 @@ impl Session {
         }
     }
 
-    /// The target is of no use: another one, after a while.
+    /// Retries at another target after `wait`. A request with a fixed target returns to its owner instead.
     fn retarget(&mut self, cx: &mut Cx<'_>, key: Key, wait: Duration, is_suspect: bool) {
         let request = self.requests.get_mut(&key).expect("the caller has looked it up");
         if request.ask.fixed_target().is_some() {
             return self.deliver(cx, key, Reply::Lost);
         }
         request.rotation = request.rotation.wrapping_add(1);
-        // A late answer to the old number would be as good, but a read version must not be older than
-        // its target's epoch: ask under a new one.
+        // Use a new number, so that a late response from the old target is ignored: a read version must not
+        // be older than its target's epoch.
         let (old, target) = (request.number, request.target.take());
         self.asked.remove(&old);
         let number = self.number_request();
@@ -397,12 +398,12 @@ impl Session {
         self.alarms.set(Item::Request(key), wake);
     }
 
-    /// Whether somebody waits for the answer of this number.
+    /// Whether a request with this number is outstanding.
     pub(super) fn asks(&self, number: RequestId) -> bool {
         self.asked.contains_key(&number)
     }
 
-    /// Who waits for the answer of this number, and under which key.
+    /// The key and owner of the outstanding request with this number.
     pub(super) fn asker(&self, number: RequestId) -> Option<(Key, Owner)> {
         let key = self.asked.get(&number)?;
         Some((*key, self.requests[key].owner))
@@ -427,7 +428,7 @@ impl Session {
             if refusal.code() == Code::NotHere {
                 return self.retarget(cx, key, ELSEWHERE_WAIT, false);
             }
-            // The leader recovers: it is asked again, and not the node after it.
+            // The leader is recovering. Undo the rotation of `retarget`, to retry at the same node.
             request.rotation = request.rotation.wrapping_sub(1);
         }
         let wait = request.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
@@ -435,7 +436,7 @@ impl Session {
         self.retarget(cx, key, wait, refusal.code() != Code::Overloaded);
     }
 
-    /// Ends a question and gives its owner what came of it.
+    /// Ends a request, and passes its outcome to its owner.
     fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
         let Request { owner, .. } = self.forget_request(key).expect("a question is answered once");
         if let Reply::Message(Message::ReadVersionReply(reply)) = &reply {
@@ -463,7 +464,7 @@ impl Session {
         }
     }
 
-    /// Questions whose target is gone are asked elsewhere.
+    /// Retargets the requests and pullers whose target is gone.
     pub(super) fn reroute(&mut self, cx: &mut Cx<'_>) {
         let cut: Vec<Key> = self
             .requests
@@ -486,7 +487,7 @@ impl Session {
     }
 }
 
-/// The error for a reply that says no, or that does not fit the question.
+/// Converts a refusal, a missing response or a response of the wrong type into an error.
 pub(super) fn unexpected(reply: Reply) -> crate::Error {
     match reply {
         Reply::Refused(refusal) => refusal.into(),

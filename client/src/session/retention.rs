@@ -1,16 +1,16 @@
-//! Cursors, policies and floors: a follower of the retention ledger, and the calls that need it.
+//! Runs the calls on cursors, policies and floors, which the retention stream (the *ledger*) records.
 //!
 //! ```text
-//!  call --> read version R --> follow the ledger through R --> decide --> commit at R --> answer
+//!  call --> read version R --> follow the ledger through R --> decide --> commit at R --> result
 //!                ^                                               |         |    `-- a floor: trim it
 //!                |                                    policy: Locate       |
-//!                `---------- somebody changed the same stream -------------'
+//!                `------- another client changed the same stream ----------'
 //! ```
 //!
-//! - I13: a floor is raised by a transaction that conflicts with every new cursor of the stream, and never
-//!   above the lowest cursor that it has seen. Trims go no further than a floor that is committed.
-//! - The ledger begins where its stream is trimmed. Whoever enforces writes the oldest entries again, now and
-//!   then, and trims what no entry needs.
+//! - I13: a transaction that raises a floor conflicts with every new cursor of the stream, and never passes
+//!   the lowest cursor that it has read. A trim never passes a committed floor.
+//! - The session reads the ledger from its stream's trim position. The retention enforcer periodically
+//!   rewrites the oldest entries, and trims the records that no entry needs.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -30,13 +30,12 @@ use super::request::Ask;
 use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
 use crate::{Error, Transaction};
 
-/// Conflicts with other changes of the same stream, at most; each means that somebody else's succeeded.
+/// The most attempts of one call. Each conflict means that another change of the stream has committed.
 const ATTEMPTS_MAX: u32 = 1024;
-/// Entries that are written again by one call.
+/// The most entries that one call rewrites.
 const AGAIN_MAX: usize = 64;
 const _: () = assert!(AGAIN_MAX <= CHANGES_MAX, "they are one transaction");
-/// Records that no entry needs are left alone as long as there are fewer of them than of entries, or than
-/// this.
+/// Entries are rewritten only when the stale records outnumber both the entries and this.
 const STALE_MIN: u64 = 256;
 
 /// Where a new cursor begins.
@@ -44,9 +43,9 @@ const STALE_MIN: u64 = 256;
 pub enum CursorStart {
     /// At the oldest data that is left.
     Oldest,
-    /// Behind everything that is committed.
+    /// After the latest committed version.
     Newest,
-    /// Behind a version.
+    /// After this version.
     Behind(Version),
 }
 
@@ -55,17 +54,17 @@ pub enum CursorStart {
 pub struct NewCursor {
     /// The stream.
     pub stream: StreamId,
-    /// The consumer's name: that of a stream would do.
+    /// The consumer's name, which follows the rules for stream names.
     pub name: String,
     /// Where it begins.
     pub start: CursorStart,
-    /// How often it should be heard of at least; 0 for never.
+    /// The time within which the cursor should be advanced; 0 for no lease.
     pub lease_ms: u64,
-    /// What happens when it is not.
+    /// The action when the lease expires.
     pub expiry: Expiry,
 }
 
-/// What enforcing a stream's retention has led to.
+/// The result of enforcing a stream's retention.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Enforced {
     /// Everything at or below is trimmed.
@@ -74,7 +73,7 @@ pub struct Enforced {
     pub dropped: Vec<String>,
 }
 
-/// What a call wants of the ledger.
+/// The ledger operation that a call requests.
 #[derive(Clone, Debug)]
 pub(super) enum Want {
     List,
@@ -82,7 +81,7 @@ pub(super) enum Want {
     Advance {
         name: String,
         through: Version,
-        /// Where the caller has left the cursor, if nobody else may advance it.
+        /// The caller's last position of the cursor, if no other consumer may advance it.
         from: Option<Version>,
     },
     Drop {
@@ -111,24 +110,24 @@ pub(super) enum Clock {
     Measured { ages: Arc<VersionAges>, served_for: Duration },
 }
 
-/// How far a call is.
+/// The progress of a retention call.
 #[derive(Clone, Debug)]
 pub(super) struct RetentionWork {
     stream: StreamId,
     want: Want,
-    /// The ledger must be known through it.
+    /// The ledger must be followed through this version before the call decides.
     read_version: Option<Version>,
-    /// How often the ledger had begun when the read version was asked for.
+    /// The follower's `begun` when the read version was requested.
     asked_under: u64,
-    /// What the policy's bounds come to, one after the other: the last version that each lets go.
+    /// For each limit of the policy in turn, the last version that it releases.
     pub(super) located: Vec<Version>,
     /// The policy that `located` belongs to.
     located_for: Policy,
     pub(super) is_committing: bool,
     attempts: u32,
-    /// Entries were written again.
+    /// Whether this call has rewritten entries.
     has_written: bool,
-    /// The answer as soon as the change is committed.
+    /// The step that follows once the change is committed.
     outcome: Option<Outcome>,
 }
 
@@ -137,20 +136,20 @@ pub(super) struct RetentionWork {
 enum Outcome {
     Cursor(Cursor),
     Done,
-    /// The floor that is committed by then.
+    /// After the commit, trim through this floor.
     Trim(Version),
     Enforced(Enforced),
-    /// Entries were written again: the ledger is looked at anew.
+    /// Entries were rewritten, so read the ledger again.
     Again,
 }
 
-/// What is decided, with the ledger known.
+/// The next step of a call.
 enum Decision {
     Answer(Result<Answer, Error>),
     Ask(Ask),
     Commit(Vec<Change>, Outcome),
     Trim(StreamId, Version, Option<Enforced>),
-    /// Nobody can be asked now.
+    /// No replica is connected.
     Wait,
 }
 
@@ -159,12 +158,12 @@ enum Decision {
 pub(super) struct Follower {
     ledger: Ledger,
     through: Version,
-    /// Whether it is known where the ledger begins.
+    /// Whether the ledger's trim position, where reading starts, is known.
     has_begun: bool,
-    /// How often that has become known.
+    /// How many times reading has started.
     begun: u64,
     puller: Option<PullerId>,
-    /// The floors that are known to be carried out.
+    /// For each stream, the trim that all replicas are known to have persisted.
     trimmed: BTreeMap<StreamId, Version>,
 }
 
@@ -180,7 +179,7 @@ impl Session {
         }
     }
 
-    /// The consumer is done with everything at or below `through`; its lease begins anew. Never goes back.
+    /// Advances a cursor to `through`, and renews its lease. A cursor never moves back.
     pub fn advance_cursor(
         &mut self,
         cx: &mut Cx<'_>,
@@ -204,28 +203,28 @@ impl Session {
         self.retain(cx, call, stream, Want::Advance { name, through, from: Some(from) });
     }
 
-    /// Drops a cursor: what it has held may go.
+    /// Drops a cursor, which then no longer protects any records.
     pub fn drop_cursor(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, name: &str) {
         self.retain(cx, call, stream, Want::Drop { name: name.to_owned() });
     }
 
-    /// Sets a stream's policy; one without bounds ends it.
+    /// Sets a stream's policy. A policy without limits removes it.
     pub fn set_policy(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, policy: Policy) {
         self.retain(cx, call, stream, Want::Policy(policy));
     }
 
-    /// What is retained of all streams, and why.
+    /// Lists the cursors, policy and floor of every stream in the ledger.
     pub fn list_retention(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.retain(cx, call, StreamId::RETENTION, Want::List);
     }
 
-    /// Everything of the stream at or below `through` may go; [`Code::CursorHolds`] when a cursor is below.
+    /// Trims the stream through `through`. Fails with [`Code::CursorHolds`] if a cursor is below that.
     pub fn trim(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, through: Version) {
         self.retain(cx, call, stream, Want::Trim { through });
     }
 
-    /// Trims a stream as far as its cursors and its policy allow, by the clock of this client. A cursor is
-    /// not overdue for a time before `served_since`: nobody could have renewed it then.
+    /// Trims a stream as far as its cursors and its policy allow, by this client's wall clock. Time before
+    /// `served_since` does not count against a lease, because consumers could not renew it then.
     ///
     /// A wrong wall clock drops data early; [`Session::enforce_retention_measured`] does not.
     pub fn enforce_retention(
@@ -265,7 +264,7 @@ impl Session {
         self.retain(cx, call, stream, Want::Enforce(clock, read_through));
     }
 
-    /// Lets the records go that the ledger does not need any more.
+    /// Trims ledger records that are no longer needed.
     pub fn tidy_retention(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.retain(cx, call, StreamId::RETENTION, Want::Tidy);
     }
@@ -353,7 +352,7 @@ impl Session {
         true
     }
 
-    /// Asks where the ledger's stream begins.
+    /// Requests the trim position of the ledger's stream.
     fn begin_ledger(&self) -> Decision {
         match self.cluster.holders(StreamId::RETENTION).first().copied() {
             Some(at) => Decision::Ask(Ask::Describe { at, streams: vec![StreamId::RETENTION] }),
@@ -361,8 +360,8 @@ impl Session {
         }
     }
 
-    /// One of its holders has said where it begins. All entries lie between that and any read version that is
-    /// asked for from now on; not so those that were asked for before.
+    /// Starts reading the ledger at a replica's trim position. Every entry lies between that and any read
+    /// version requested from now on. Earlier read versions lack this guarantee, so they are discarded.
     pub(super) fn handle_ledger_described(&mut self, state: &StreamState) {
         if self.retention.has_begun {
             return;
@@ -379,11 +378,11 @@ impl Session {
         }
     }
 
-    /// A read version has come: of use only if it was asked for after the ledger had begun as it has now.
+    /// Accepts a read version only if it was requested after the ledger's current start became known.
     pub(super) fn handle_ledger_read_version(&mut self, key: Key, version: Version) {
         let (has_begun, begun) = (self.retention.has_begun, self.retention.begun);
         let work = self.retention_work(key);
-        // What was located before belongs to an older policy.
+        // The located versions may belong to an older policy.
         work.located.clear();
         if has_begun && work.asked_under == begun {
             work.read_version = Some(version);
@@ -394,7 +393,7 @@ impl Session {
         let stream = self.retention_work(key).stream;
         let entry = self.retention.ledger.stream(stream).cloned().unwrap_or_default();
         let work = self.retention_work(key);
-        // The ledger may have advanced while a place was located: an age's place is no byte limit's.
+        // The policy may have changed during a lookup, and a result for one limit does not fit another.
         if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
             work.located.clear();
         }
@@ -472,8 +471,8 @@ impl Session {
         }
     }
 
-    /// Drops what is overdue and raises the floor as far as the rest allows (I13). Before an epoch began
-    /// nobody served for a while: so no lease is over sooner than its length after that.
+    /// Drops overdue cursors with `Expiry::Drop`, and raises the floor as far as the others allow (I13). The
+    /// cluster was unavailable before the epoch began, so a lease runs from that time at the earliest.
     fn decide_enforce(
         &self,
         cx: &mut Cx<'_>,
@@ -482,7 +481,7 @@ impl Session {
         located: &[Version],
         floor_max: Version,
     ) -> Decision {
-        // A policy that is changed meanwhile is a conflict.
+        // A concurrent change of the policy makes the commit conflict.
         if let Some(place) = places(&entry.policy, clock, cx.wall).nth(located.len()) {
             return match self.cluster.holders(stream).first().copied() {
                 Some(at) => Decision::Ask(Ask::Locate { at, stream, place }),
@@ -493,7 +492,7 @@ impl Session {
             cursor.expiry == Expiry::Drop
                 && self.is_lease_over(cx, clock, (stream, name.as_str()), cursor)
         });
-        // With a floor they are one transaction; the others hold on until the next one.
+        // The drops and the floor must fit one transaction. Other overdue cursors wait for the next call.
         let over = over.take(CHANGES_MAX - 1);
         let dropped: Vec<String> = over.map(|(name, _)| name.clone()).collect();
         entry.cursors.retain(|name, _| !dropped.contains(name));
@@ -555,7 +554,8 @@ impl Session {
         }
     }
 
-    /// Trims what no entry needs, or first writes the oldest entries again that keep it: one step a call.
+    /// Trims the ledger's unneeded records, first rewriting old entries that block the trim. One step per
+    /// call.
     fn decide_tidy(&self, read_version: Version, has_written: bool) -> Decision {
         let ledger = &self.retention.ledger;
         let stale_max = STALE_MIN.max(ledger.entry_count() as u64);
@@ -600,7 +600,7 @@ impl Session {
         self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
     }
 
-    /// The change has its verdict.
+    /// Handles the verdict of a retention change.
     pub(super) fn handle_retention_committed(
         &mut self,
         cx: &mut Cx<'_>,
@@ -622,13 +622,13 @@ impl Session {
                     && work.attempts < ATTEMPTS_MAX =>
             {
                 cx.mark(Mark::RetentionConflict);
-                // What was decided then may be wrong by now.
+                // The decision may be outdated, so make it again.
                 work.read_version = None;
                 work.located.clear();
                 if error.code() == Code::TooOld {
                     return self.retry_operation(cx, key);
                 }
-                // Each conflict is somebody else's success: there is no need to wait.
+                // A conflict means that another client made progress, so no backoff is needed.
                 self.ready.insert(Item::Operation(key));
                 return;
             }
@@ -654,7 +654,7 @@ impl Session {
         self.ready.insert(Item::Operation(key));
     }
 
-    /// All log servers that hold the stream have persisted the trim.
+    /// Records that all replicas of the stream have persisted the trim.
     pub(super) fn note_trimmed(&mut self, stream: StreamId, through: Version) {
         let known = self.retention.trimmed.entry(stream).or_default();
         *known = (*known).max(through);
@@ -677,7 +677,7 @@ impl Session {
         self.want_pull(puller, Waiter::Retention, read_version);
     }
 
-    /// More of the ledger, or why there is none.
+    /// Handles the result of a ledger pull, and wakes the calls that wait for it.
     pub(super) fn handle_ledger(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
         let taken = result.and_then(|pulled| self.take_changes(&pulled));
         let is_waiting = |operation: &Operation| {
@@ -699,7 +699,7 @@ impl Session {
         let begun = self.retention.begun;
         self.retention = Follower { trimmed, begun, ..Follower::default() };
         for key in waiting {
-            // What was to be read next is trimmed: the ledger begins anew, further on.
+            // A trim has overtaken the follower, which restarts at the new trim position.
             if error.code() == Code::Trimmed {
                 cx.mark(Mark::LedgerBegunAnew);
                 self.retry_operation(cx, key);
@@ -722,7 +722,7 @@ impl Session {
     }
 }
 
-/// Whether a cursor may be created there.
+/// Checks that a cursor of this name may be created at `through`.
 fn judge_new(
     entry: &Retention,
     entry_count: usize,
@@ -779,7 +779,7 @@ fn decide_trim(cx: &mut Cx<'_>, stream: StreamId, entry: &Retention, through: Ve
     Decision::Commit(vec![Change::floor(stream, through)], Outcome::Trim(through))
 }
 
-/// The places that a policy's bounds come to.
+/// The seek targets for a policy's limits: age first, then size.
 fn places(policy: &Policy, clock: &Clock, now: WallTime) -> impl Iterator<Item = Place> {
     let before = match clock {
         Clock::Wall { .. } => WallTime(now.0.saturating_sub(policy.age_ms.saturating_mul(1000))),

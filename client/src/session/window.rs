@@ -1,19 +1,19 @@
-//! How many commits may wait for their verdicts: fewer when they are too many, more with each verdict.
+//! The congestion window, which limits the number of commits that wait for a verdict.
 //!
 //! ```text
-//!  a verdict              one more, up to all that the session lets in
-//!  Overloaded, timed out  half of those that wait, at least one
+//!  a verdict              grows by one; unlimited from client_in_flight_max on
+//!  Overloaded, timed out  half the window or the outstanding commits, whichever is less; at least 1
 //! ```
 //!
-//! A proxy keeps every outcome until the client's oldest request is settled, refusals too. A session that
-//! answered each refusal with the next request would fill the proxy's table with refusals only, and what it
-//! gives up stays in the proxy's queue. Source of the idea: additive increase, multiplicative decrease (Chiu
-//! and Jain, 1989).
+//! A proxy keeps every outcome, including refusals, until the client's oldest request is settled. A session
+//! that followed each refusal with another request would fill the proxy's table with refusals, and its
+//! abandoned requests would stay in the proxy's queue. Source of the idea: additive increase, multiplicative
+//! decrease (Chiu and Jain, 1989).
 
-/// The bound of what waits for verdicts.
+/// The limit on outstanding commit requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Window {
-    /// `None`: no more than the session lets in.
+    /// `None`: only `client_in_flight_max` applies.
     size: Option<usize>,
 }
 
@@ -22,17 +22,17 @@ impl Window {
         Self { size: None }
     }
 
-    /// Whether one more may be sent while so many wait.
+    /// Whether another request may be sent while `waiting` are outstanding.
     pub(super) fn is_open(self, waiting: usize) -> bool {
         self.size.is_none_or(|size| waiting < size)
     }
 
-    /// A verdict came; `in_flight_max` is what the session lets in.
+    /// Grows the window after a verdict, and lifts the limit once it reaches `in_flight_max`.
     pub(super) fn grow(&mut self, in_flight_max: u64) {
         self.size = self.size.map(|size| size + 1).filter(|size| (*size as u64) < in_flight_max);
     }
 
-    /// One was too many, and so many still wait.
+    /// Halves the window after an overload or a timeout, with `waiting` requests still outstanding.
     pub(super) fn shrink(&mut self, waiting: usize) {
         let size = self.size.map_or(waiting, |size| size.min(waiting));
         self.size = Some((size / 2).max(1));

@@ -114,7 +114,7 @@ struct Writer<'a> {
     settings: &'a Compaction,
     head: Head,
     new: Snapshot,
-    /// Of the next chunk.
+    /// The encoded entries of the next chunk.
     entries: Vec<u8>,
 }
 

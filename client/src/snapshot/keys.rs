@@ -1,4 +1,4 @@
-//! Which records a compaction keeps. A view of the kept records equals a view of all of them.
+//! Decides which records a compaction keeps. A view of the kept records equals a view of all of them.
 
 use std::collections::BTreeMap;
 

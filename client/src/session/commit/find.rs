@@ -43,7 +43,7 @@ impl Session {
         }
     }
 
-    /// From `at_least` on nothing more can commit under the id: what has?
+    /// Looks up the id through at least `at_least`, after which no request sent so far can commit under it.
     pub(super) fn find_id(&mut self, cx: &mut Cx<'_>, key: Key, at_least: Version) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         let id = commit.request.id.expect("only a transaction with an id is looked for");
@@ -59,7 +59,7 @@ impl Session {
         assert_eq!(earlier, None, "{key:?} asks {asked:?} in {:?}", commit.phase);
     }
 
-    /// An answer of a log server for a commit.
+    /// Handles a log server's response to a commit's id lookup or offset lookup.
     pub(in crate::session) fn handle_commit_told(
         &mut self,
         cx: &mut Cx<'_>,
@@ -103,7 +103,7 @@ impl Session {
             (Phase::Locate(found, place), reply) => {
                 self.handle_located(cx, key, found, place, reply);
             }
-            // Another holder of the ids may know; without any, the question goes on.
+            // Another replica of the id stream may respond, so repeat the lookup after a backoff.
             (_, Reply::Refused(refusal))
                 if !matches!(refusal.code().class(), Class::FixRequest | Class::Corrupt) =>
             {
@@ -135,7 +135,8 @@ impl Session {
         self.locate(cx, key, found, 0);
     }
 
-    /// The id is not used at or below `through`, and nothing of the past can commit any more.
+    /// Handles a lookup that did not find the id, when no earlier request can commit any more. Resends the
+    /// transaction if that is safe.
     fn handle_absent(&mut self, cx: &mut Cx<'_>, key: Key, reply: &IdFound) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         if let Err(error) = commit.prove_absent(reply) {
@@ -151,7 +152,7 @@ impl Session {
         }
         commit.is_in_doubt = false;
         if commit.pinned {
-            // The fences have written the old id above the read version; nobody else knows the new one.
+            // A fence may have written the old id above the read version. No other call knows the new id.
             commit.request.id = Some(IdempotencyId::generated(cx.rng.bytes16()));
             commit.fenced = false;
             commit.absent_through = commit.request.read_version;
@@ -165,7 +166,8 @@ impl Session {
         self.alarms.set(Item::Commit(key), cx.now.plus(pause));
     }
 
-    /// It committed: offsets that the answering log server does not hold are looked up in their blocks.
+    /// Completes a commit that was found by its id. Offsets that the responding log server does not have are
+    /// read from their blocks, starting with the section at index `from`.
     pub(super) fn locate(&mut self, cx: &mut Cx<'_>, key: Key, found: FoundId, from: usize) {
         let missing = |section: &FoundSection| section.base_offset.is_none();
         let place = found.sections.iter().skip(from).position(missing).map(|place| from + place);
@@ -190,7 +192,7 @@ impl Session {
         };
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         commit.phase = Phase::Locate(found, place);
-        // The time for a verdict is over: there is one. The question has a time of its own.
+        // The verdict is known, so the commit's deadline no longer applies. This request has its own.
         self.alarms.clear(Item::Commit(key));
         let deadline = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
         self.ask_log(cx, key, ask, Some(deadline));
@@ -205,7 +207,7 @@ impl Session {
         reply: Reply,
     ) {
         let passes = match &reply {
-            // It does not know yet that the version is committed: nothing has been trimmed for that.
+            // The server does not know yet that the version is committed; the block is not trimmed.
             Reply::Message(Message::Pulled(pulled)) => pulled.through < found.position.version,
             Reply::Message(_) => false,
             Reply::Refused(refusal) => refusal.code().class() == Class::Wait,
@@ -225,7 +227,7 @@ impl Session {
         self.locate(cx, key, found, place + 1);
     }
 
-    /// Nobody could be asked for an offset: once more after a while, at last without it.
+    /// Retries an offset lookup after a backoff, or leaves the offset out once the attempts are used up.
     fn locate_later(&mut self, cx: &mut Cx<'_>, key: Key, found: FoundId, place: usize) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         commit.attempts += 1;

@@ -1,8 +1,8 @@
-//! A cluster for tests: one struct that answers as proxies and log servers do, over a network that loses,
-//! doubles and reorders.
+//! A fake cluster for tests: one struct that responds as proxies and log servers do, over a network that
+//! loses, duplicates and reorders messages.
 //!
-//! It decides against the whole history, so its verdicts are right by construction: the truth that a
-//! session's results are compared with.
+//! It resolves each transaction against the whole history, so its verdicts are correct by construction. Tests
+//! compare a session's results with them.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

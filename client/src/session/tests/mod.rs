@@ -1,4 +1,4 @@
-//! The session against a fake cluster: scripted cases, then seeds of everything at once.
+//! Tests the session against a fake cluster, with scripted cases and with seeded random runs.
 
 mod fake;
 mod pulls;

@@ -1,4 +1,4 @@
-//! Pulls from several log servers, one case at a time.
+//! Scripted tests of pulls from several log servers.
 
 use core::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Seeds: calls of all kinds over a network that loses, doubles and reorders, with broken connections, stalls
-//! and new epochs. At the end everything heals, and each result must be what the log says.
+//! Seeded random tests: calls of all kinds over a network that loses, duplicates and reorders messages, with
+//! broken connections, stalls and new epochs. At the end the faults stop, and each result must match the log.
 
 use std::collections::BTreeMap;
 

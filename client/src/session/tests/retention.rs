@@ -1,4 +1,4 @@
-//! Cursors, policies and floors, one case at a time.
+//! Scripted tests of cursors, policies and floors.
 
 use core::time::Duration;
 

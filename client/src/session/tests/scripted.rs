@@ -1,4 +1,4 @@
-//! One case at a time: what is said on the wire, and what the caller hears.
+//! Scripted tests of the messages that the session sends and the results that its caller gets.
 
 use core::time::Duration;
 
