@@ -1,24 +1,27 @@
-//! The fault atlas: which durable pages may be harmed in runs that spread damage over *all* log servers, or
-//! have a single copy. Runs with a damaged minority have none of these limits: see `bad_disk`.
+//! The fault atlas chooses the durable pages that the simulator may corrupt. It applies to runs that spread
+//! damage over *all* log servers, or that have a single replica. Runs that damage only a minority of the log
+//! servers have none of these limits: see `bad_disk`.
+//!
+//! A *group* is the frames of one disk write. A *window* is a range of `WINDOW_VERSIONS` versions.
 //!
 //! ```text
 //! segment  | header | group 1 | group 2 | ... | group n |  footer | trailer |
-//!            costs    may be harmed: a later    never:     costs nothing, once
-//!            nothing  group proves that it      a torn     a later segment is
-//!                     was durable               flush?     there
+//!            as the   allowed: a later group    never:     allowed once a later
+//!            footer   proves that it was        may be     segment has frames;
+//!                     durable                   torn       loses no data
 //! meta     the older slot only
 //! ```
 //!
-//! - *Damage must be tellable from a crash.* The last flush group of a log can be torn by a power cut, and
-//!   damage in it looks the same. It is never harmed.
-//! - *Some copy stays whole.* Versions are looked at in windows. Of each window fewer log servers than copies
-//!   are harmed at a time; what is left serves every reader, and mends what is harmed. Where a node has
-//!   mended all, it, or another one, may be harmed again.
-//! - *A segment's frames, or what lists them.* Either replaces the other where one is lost; so a file is
-//!   harmed on one side only, until an operator repairs it.
-//! - *With one copy nothing survives, so nothing may be silent.* It may be harmed nowhere else either; what
-//!   it must come to is a refusal or a halt that names it. The simulator then plays the operator, and puts
-//!   the page back.
+//! - *Corruption must be distinguishable from a crash.* A power cut can tear the last group of a log, and
+//!   corruption there would look the same. So a frame is chosen only if a later group is durable.
+//! - *One replica stays intact.* In each window, fewer than `replication` log servers are corrupt at a time.
+//!   The intact replica serves every reader and is the source for repairs. Once a node has repaired all its
+//!   damage in a window, it no longer counts there, and it or another node may be corrupted again.
+//! - *A segment loses its frames or its metadata, never both.* The log server can recover from the loss of
+//!   either by using the other. So a file is corrupted on one side only, until an operator repairs it.
+//! - *With a single replica, data is lost, and the loss must be reported.* The other limits still apply. The
+//!   node must refuse the read or halt, naming the corruption. The simulator then acts as the operator and
+//!   restores the page.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,7 +169,7 @@ impl Atlas {
         Some(victim)
     }
 
-    /// A node has mended something: it may be harmed again wherever nothing that it holds is harmed now.
+    /// Handles a repair on a node: it stops counting as corrupt in each window where it has no damage left.
     pub fn repaired(&mut self, node: NodeId, disk: &Disk) {
         let pages: BTreeSet<_> = disk.harmed().chain(disk.misdirection()).collect();
         let frames = self.frames.get(&node);

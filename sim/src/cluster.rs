@@ -1,4 +1,4 @@
-//! The processes of a run: real nodes and real client machines behind one face.
+//! The processes of a run: real nodes and real client state machines, with one common interface.
 
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, Incarnation, Knobs, Message, Peer, Prng, Role, Time, WallTime};

@@ -7,8 +7,8 @@
 //! | another node's | halts as `foreign_log` | `O7.foreign` |
 //! | with a failed barrier | halts | `I7.durable` |
 //!
-//! Log servers mend single blocks from each other (`crate::repairs`). What ends a node the simulator puts
-//! right, as an operator would.
+//! Log servers repair single blocks from each other's replicas (`crate::repairs`). When a fault halts a node,
+//! the simulator fixes it as an operator would.
 
 use common::machine::Halt;
 use common::{Endpoint, Note, Peer};

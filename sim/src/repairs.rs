@@ -1,12 +1,12 @@
-//! O7: what log servers have mended is what was written, and in the end everything is mended that can be.
+//! O7: a repaired block equals the block that was written, and every repairable block is eventually repaired.
 //!
 //! ```text
-//! Note::Mended --> read back at once: the block as it was written first; around it nothing has changed
-//! the end      --> no block that anybody wants reads otherwise, where another log server has it whole
+//! `Note::Mended` --> read back at once: the block equals its first write; nothing around it has changed
+//! the end        --> no block that anybody wants reads otherwise, where another log server has it whole
 //! ```
 //!
-//! The atlas knows what was written where; the disk says what reads how. A page that could not be read at all
-//! was made up by who mended it: there only the block counts.
+//! The atlas records the data written to each page, and the disk gives the data that a read returns. If a
+//! page was unreadable, the repair had to make up the rest of it, so only the block is checked there.
 
 use common::disk::{File, PAGE_BYTES, padded};
 use common::{NodeId, StreamId, Version};
@@ -15,7 +15,7 @@ use crate::atlas::{Atlas, Block};
 use crate::disk::Disk;
 use crate::oracle::{Oracles, Violation};
 
-/// Judges a mend.
+/// Checks a repair.
 ///
 /// # Errors
 /// `O7.repaired`: the block reads otherwise than it was written. `O7.around`: something else in its pages is

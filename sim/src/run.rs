@@ -66,7 +66,7 @@ const AFTER_CHAOS_MS: u64 = 200;
 const LIVENESS_MS: u64 = 60_000;
 /// Phases look around this often, ms.
 const LOOK_MS: u64 = 5;
-/// A read that began before a mend may find its damage this long afterwards, ms.
+/// A read that began before a repair may find its damage this long afterwards, ms.
 const LATE_READ_MS: u64 = 5_000;
 /// Events in so many ms, at most: more is a storm.
 const WINDOW_MS: u64 = 100;
@@ -207,7 +207,7 @@ struct Run {
     struck: BTreeMap<&'static str, u64>,
     /// Where reads that are under way may bring what was damaged.
     repaired: BTreeSet<NodeId>,
-    /// When each node has mended something last.
+    /// The time of each node's last block repair.
     block_repaired_at: BTreeMap<NodeId, Moment>,
     /// The present window of the storm rule: its start, and the events before it.
     window: (Moment, u64),
@@ -361,7 +361,7 @@ impl Run {
         if self.has_bad_disks() {
             self.until_disks_are_repaired()?;
         }
-        // Somebody reads all logs through, and what is damaged is mended from who has it whole.
+        // The scrub reads every log, and corrupt blocks are repaired from intact replicas.
         let repaired = self.until("mends", LIVENESS_MS, |run| run.unrepaired().is_none());
         repaired.map_err(|violation| match self.unrepaired() {
             Some(detail) => Violation { rule: "O7.rotten", detail },
@@ -424,7 +424,7 @@ impl Run {
                 }
             }
             self.drive_test()?;
-            // A planted bug is for the oracles to find: a role's own check would come first.
+            // The oracles must find an injected bug, and a role's own check would fail first.
             if self.config.knobs.plants == InjectedBugs::NONE {
                 self.world.check_states();
             }
@@ -610,9 +610,9 @@ impl Run {
         Ok(())
     }
 
-    /// A damaged block that could have been mended.
+    /// A corrupt block that could have been repaired.
     fn unrepaired(&self) -> Option<String> {
-        // Who has left its seat mends nothing: its heir has the share.
+        // A node that has left its placement slot repairs nothing: its replacement has its streams.
         let last = self.world.register_state().generations.pop();
         let nodes = last.map_or_else(Vec::new, |last| last.log_servers);
         let disk = |node: NodeId| self.world.disk(node);

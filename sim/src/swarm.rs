@@ -160,7 +160,7 @@ impl Config {
             rates.configure_ms = log_uniform(&mut growth, 100, 1_000);
         }
         if rates.bad_disk_ms > 0 {
-            // So that there are condensed segments to damage.
+            // So that there are compacted segments to damage.
             knobs.condense_ms = knobs.condense_ms.min(30);
         }
         if layout.replication == 3 && randomness.stream("swarm minimum", 0).chance(1, 2) {

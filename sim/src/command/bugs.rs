@@ -1,4 +1,4 @@
-//! `bugs`: the test of the tests. Each planted bug must be found by the oracle that is meant for it.
+//! `bugs`: tests the oracles. Each injected bug must be found by the oracle that is meant for it.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -81,7 +81,7 @@ fn all_bugs() -> impl Iterator<Item = Bug> {
     roles.chain(gateway).chain(log).chain(audited)
 }
 
-/// The switch of a planted bug, if one is asked for.
+/// The switch for the injected bug with this id, or no bugs if there is no id.
 pub(super) fn bug_named(id: Option<&str>) -> Result<InjectedBugs, String> {
     let Some(id) = id else { return Ok(InjectedBugs::NONE) };
     let found = all_bugs().find(|bug| bug.id == id);
@@ -188,8 +188,8 @@ fn is_of(rule: &str, oracle: &str) -> bool {
     rule.strip_prefix(oracle).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// Planted bugs are a feature of their own, so that no other build has them: cargo, if it runs this, builds
-/// it so.
+/// Injected bugs need the feature `plants`, so that no other build has them. If cargo started this process,
+/// runs the same command again with that feature.
 fn run_with_bugs() -> ExitCode {
     let Some(cargo) = std::env::var_os("CARGO") else {
         say(

@@ -16,8 +16,8 @@ pub(super) enum Letter {
     Message { to: Peer, envelope: Envelope },
     /// A node is to learn that a life of its neighbour is over.
     Down { to: Peer, peer: Peer },
-    /// A question to the register. The asker that is gone, or was told that nobody knows, gets no answer; a
-    /// write may be carried out all the same.
+    /// A request to the register. A requester that is gone, or was told that the outcome is unknown, gets no
+    /// response; a write may still take effect.
     Ask { from: Peer, request: RegisterRequest, is_answered: bool },
     /// The register's answer.
     Answer { to: Peer, answer: RegisterAnswer },

@@ -1,7 +1,7 @@
 //! A small world: real nodes, and a choice of what happens next instead of a clock.
 //!
 //! ```text
-//!   letters {message, peer down, question, answer}     any of them next, lost, or twice
+//!   letters {message, peer down, request, response}    any of them next, lost, or twice
 //!      |                                  ^
 //!      v                                  |
 //!   host {node, disk, timers, own time} --'--notes--> oracles, at once
@@ -11,7 +11,7 @@
 //!   a choice.
 //! - Each host has its own time. It moves only when one of its timers runs out.
 //! - A crash and the next life's beginning are one step.
-//! - Where disks are no part of the question, they carry out every request at once.
+//! - In configurations that do not explore disk behaviour, disks complete every request at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;

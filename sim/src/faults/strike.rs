@@ -130,8 +130,8 @@ pub fn strike<S: Spawn>(world: &mut World<S>, atlas: &mut Atlas, fault: Fault) -
     Struck::Done
 }
 
-/// Whether what a node has is elsewhere, and a spare node can take its seat. One is lost in a run: its disk
-/// counts as harmed everywhere.
+/// Whether a node may be lost for good: its data has other replicas, and a standby node can take its
+/// placement slot. A run loses at most one node, whose disk then counts as corrupt everywhere.
 fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let state = world.register_state();
     let Some(last) = state.generations.last() else { return false };
@@ -144,7 +144,7 @@ fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
         && (!is_placed || (others_have_it && has_replacement(world, node)))
 }
 
-/// Whether somebody copies for the seat of a node, or could.
+/// Whether a replacement node is catching up for this node's placement slot, or a standby node could.
 #[must_use]
 pub fn has_replacement<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let state = world.register_state();

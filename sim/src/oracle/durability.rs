@@ -23,7 +23,8 @@ struct Place {
 struct Server {
     /// Where the newest frame of each version was written.
     frames: BTreeMap<Version, Place>,
-    /// Segments that were recycled or condensed: that nothing else in them is needed is for others to judge.
+    /// Segments that were recycled or compacted. Other oracles check that no needed data was dropped with
+    /// them.
     recycled: BTreeSet<File>,
     /// Announced before the disk was damaged: the acknowledgement may still be on its way.
     proven_before_damage: Version,

@@ -11,7 +11,7 @@ use crate::observe::{Observation, TxnId};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
-    /// What was acknowledged when each open question began.
+    /// For each outstanding read version request, the newest acknowledged version when it began.
     asked: BTreeMap<(Peer, u64), Version>,
     /// The newest read version that anyone got.
     newest: Version,

@@ -21,7 +21,7 @@ pub(super) struct Consumer {
     puller: Option<PullerId>,
     is_waiting: bool,
     filtered_reader: Option<FilteredReader>,
-    /// The sifter's pull is the one that is waited for.
+    /// Whether the pending pull is the filtered reader's.
     is_filtering: bool,
 }
 
@@ -108,7 +108,7 @@ impl Consumer {
         self.go_on(cx, session, io);
     }
 
-    /// Lets the sifter catch up, then pulls again after a rest.
+    /// Lets the filtered reader catch up, then pulls again after a rest.
     fn go_on(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
         let is_stopping = io.shared.borrow().is_stopping;
         if let Some(filtered_reader) = self

@@ -4,11 +4,11 @@
 //! ```text
 //!  whole pull  --> [ judge each record by hand ] --> expected --.
 //!                                                               |-- equal, block by block
-//!  sifted pull --------------------------------------> found ---'
+//!  filtered pull ------------------------------------> found ---'
 //! ```
 //!
-//! The sifted pull follows the whole one: what the first has got, the second is asked for until it is known
-//! there as well. Blocks without wanted records count, too, by their places (I12).
+//! The filtered pull follows the whole one, until its watermark reaches the same version. Blocks without
+//! matching records are compared too, by their offsets (I12).
 //!
 //! A pull with a time range may skip such blocks. It lags on purpose, so that it reads segments that have
 //! been sealed, copied or reopened in the meantime.
@@ -145,7 +145,7 @@ impl FilteredReader {
         self.lag_pulls == 0
     }
 
-    /// The version that the sifted pull has to reach.
+    /// The version that the filtered pull has to reach.
     pub(super) fn is_behind(&self) -> Option<Version> {
         (self.filtered_through < self.whole_through).then_some(self.whole_through)
     }
@@ -159,7 +159,7 @@ impl FilteredReader {
         Ok(())
     }
 
-    /// What the sifted pull has given.
+    /// The results of the filtered pull.
     pub(super) fn find(&mut self, pulled: &Pulled) -> Result<(), Error> {
         self.found.extend(blocks(pulled, |_, _| true)?);
         self.filtered_through = pulled.through;

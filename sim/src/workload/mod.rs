@@ -4,7 +4,7 @@
 //! Actor (a process) = Session + Writer    appends, transfers, blind and ranged transactions, retries, trims,
 //!                                         retention
 //!                             + Consumer  follows all streams from the start, slow or greedy; keeps accounts
-//!                               Sifter    the same again, through a filter
+//!                               FilteredReader  the same again, through a filter
 //! Shared: what the application keeps outside the clients: stream ids, cursors, transactions to try again
 //! ```
 //!
