@@ -1,4 +1,4 @@
-//! The disk seam: what a log server asks of its directory, and what comes back.
+//! The interface between a log server and its directory: disk requests and their completions.
 //!
 //! ```text
 //! log server --DiskRequest--> driver thread (io_uring or plain files)   or   simulated disk
@@ -8,15 +8,17 @@
 //! # Contract
 //! 1. Offsets, lengths of reads and lengths of files are multiples of [`PAGE_BYTES`]. A write shorter than a
 //!    multiple is padded with zeros by the disk.
-//! 2. Requests of [`Lane::Log`] that write are carried out one after the other, in the order in which they
-//!    were given. Requests of [`Lane::Background`] are too, but may take long and run beside the log lane.
-//!    Reads may overtake anything.
-//! 3. `durable: true` completes only after the data, and what is needed to find it again, would survive a
-//!    power cut. Everything that the same file was given before is then durable too (I7).
-//! 4. `Create`, `Rename` and `Remove` are durable when they complete, the directory included. `Create`
-//!    leaves a file that reads as zeros, with its space reserved. The driver decides whether to write them.
-//! 5. An error of a write or of a barrier says nothing about what is on the disk: the role must halt.
-//!    [`DiskError::Full`] is the exception: only `Create` answers it, and then nothing has changed.
+//! 2. Writing requests of [`Lane::Log`] run one at a time, in submission order. So do those of
+//!    [`Lane::Background`], but they may be slow and run concurrently with the log queue. Reads may overtake
+//!    any request.
+//! 3. A write with `durable: true` completes only when its data, and the metadata needed to find it, would
+//!    survive a power failure. All earlier writes to the same file are then durable too (I7).
+//! 4. `Create`, `Rename` and `Remove` are durable when they complete, including the directory. `Create`
+//!    leaves a file that reads as zeros, with its space reserved. The driver decides whether to write the
+//!    zeros.
+//! 5. After a failed write or barrier the contents of the disk are unknown, so the role must halt.
+//!    [`DiskError::Full`] from `Create` is the exception: nothing has changed. Other requests wait for space,
+//!    and return that error only if the driver closes meanwhile.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -37,19 +39,19 @@ pub const fn padded(bytes: u64) -> u64 {
 pub enum File {
     /// `segment-<id, 16 hex digits>`: a part of the log.
     Segment(SegmentId),
-    /// `compacted-<id, 16 hex digits>`: takes the place of the segment of that id, of which little was live.
+    /// `condensed-<id, 16 hex digits>`: replaces the segment of that id after compaction.
     Compacted(SegmentId),
-    /// `recondensed-<id, 16 hex digits>`: likewise. The two take turns as less and less is live.
+    /// `recondensed-<id, 16 hex digits>`: likewise. Repeated compactions alternate between the two names.
     Recondensed(SegmentId),
     /// `spare-<number, 8 hex digits>`: new or recycled, ready to become a segment.
     Spare(u32),
-    /// `meta-<0 or 1>`: one of the two alternating slots of what is not in the log. Number 2 is
+    /// `meta-<0 or 1>`: one of the two alternating slots of the meta (locks, epochs and trims). Number 2 is
     /// [`File::WITNESS`].
     Meta(u8),
 }
 
 impl File {
-    /// `witness`: how far the log was durable a moment ago. Like the meta slots, it may grow by a write.
+    /// `witness`: a recent durable end of the log. Like the meta slots, it may grow by a write.
     pub const WITNESS: Self = Self::Meta(2);
 
     /// The name in the directory.
@@ -100,47 +102,47 @@ pub struct DiskOpId(pub u64);
 pub enum Lane {
     /// On the commit path.
     Log,
-    /// Beside it: preparing, sealing and recycling of segments.
+    /// Off the commit path: preparing, sealing and recycling segments.
     Background,
 }
 
 /// A request to the disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskRequest {
-    /// Comes back in the completion.
+    /// Returned in the completion.
     pub id: DiskOpId,
     /// The queue.
     pub lane: Lane,
-    /// What to do.
+    /// The operation.
     pub op: DiskOp,
 }
 
-/// What a disk can do.
+/// An operation on the disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskOp {
-    /// All files of the directory and the space left. Answer: [`DiskOutput::Listing`].
+    /// Lists the files and the free space. Result: [`DiskOutput::Listing`].
     List,
-    /// Makes a file of `bytes` zeros, replacing a file of that name. Answer:
-    /// [`DiskOutput::Created`].
+    /// Creates a file of `bytes` zeros, replacing a file of that name. Result: [`DiskOutput::Created`].
     Create {
         /// The file.
         file: File,
         /// Its length.
         bytes: u64,
     },
-    /// Gives a file another name, replacing a file of that name. Answer: [`DiskOutput::Done`].
+    /// Gives a file another name, replacing a file of that name. Result: [`DiskOutput::Done`].
     Rename {
         /// The old name.
         from: File,
         /// The new name.
         to: File,
     },
-    /// Removes a file. Slow on disks that discard: never on the log lane. Answer: [`DiskOutput::Done`].
+    /// Removes a file. It is slow on disks that discard, so it never uses the log queue. Result:
+    /// [`DiskOutput::Done`].
     Remove {
         /// The file.
         file: File,
     },
-    /// Reads; shorter at the end of the file. Answer: [`DiskOutput::Data`].
+    /// Reads; shorter at the end of the file. Result: [`DiskOutput::Data`].
     Read {
         /// The file.
         file: File,
@@ -149,29 +151,29 @@ pub enum DiskOp {
         /// How much, a multiple of [`PAGE_BYTES`].
         bytes: u64,
     },
-    /// Overwrites part of an existing file; a meta file may grow by it. Answer: [`DiskOutput::Done`].
+    /// Overwrites part of an existing file; a meta file may grow by it. Result: [`DiskOutput::Done`].
     Write {
         /// The file.
         file: File,
         /// Where to start, a multiple of [`PAGE_BYTES`].
         offset: u64,
-        /// What; padded with zeros to whole pages.
+        /// The data; padded with zeros to whole pages.
         data: Payload,
         /// Whether to complete only after a barrier.
         durable: bool,
     },
 }
 
-/// A disk's answer.
+/// The completion of a disk request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskCompletion {
     /// The request's number.
     pub id: DiskOpId,
-    /// What came of it.
+    /// The result.
     pub result: Result<DiskOutput, DiskError>,
 }
 
-/// What a request that went well brings.
+/// The result of a successful request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskOutput {
     /// The files and their lengths in bytes, in the order of [`File`], and how many bytes may still be
@@ -182,18 +184,18 @@ pub enum DiskOutput {
         /// Bytes that `Create` may still use.
         free_bytes: u64,
     },
-    /// The file is there.
+    /// The file was created.
     Created {
         /// Bytes that `Create` may still use.
         free_bytes: u64,
     },
-    /// What was read.
+    /// The bytes that were read.
     Data(Bytes),
-    /// Nothing but that it is done.
+    /// Success without data.
     Done,
 }
 
-/// What went wrong on a disk.
+/// The error of a disk request.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum DiskError {
     /// No space for a new file; nothing has changed.
@@ -205,7 +207,7 @@ pub enum DiskError {
     /// Anything else. `detail` names the call and the operating system's error.
     #[error("disk error: {detail}")]
     Io {
-        /// For people.
+        /// A readable explanation.
         detail: String,
     },
 }

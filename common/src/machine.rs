@@ -1,4 +1,5 @@
-//! The seam between a machine and its shell: events in, outputs out, nothing else.
+//! The interface between a state machine and its *shell*, the code that does its I/O. A state machine only
+//! takes events and returns outputs.
 //!
 //! ```text
 //!            Event                         Output
@@ -9,10 +10,10 @@
 //!
 //! # Contract
 //! 1. The shell carries out the outputs of one step in their order, and never reorders or merges them.
-//! 2. A message may be lost, delayed, doubled or reordered; a machine relies on none of that not happening.
-//! 3. An effect that must be durable before a message is sent waits for its completion inside the machine.
-//! 4. Timers: arming a key again moves it. An event of a timer that was disarmed meanwhile never comes.
-//! 5. Events of a peer's earlier incarnation never come once a later one has been seen.
+//! 2. A message may be lost, delayed, duplicated or reordered. A state machine must tolerate all four.
+//! 3. If a write must be durable before a message is sent, the state machine itself waits for its completion.
+//! 4. Arming a timer again moves its deadline. A disarmed timer never fires.
+//! 5. After an event from one incarnation of a peer, no event from an earlier incarnation is delivered.
 
 use crate::disk::{DiskCompletion, DiskRequest};
 use crate::hooks::mark::Mark;
@@ -21,75 +22,75 @@ use crate::message::Message;
 use crate::register::{RegisterAnswer, RegisterRequest};
 use crate::{Endpoint, Epoch, InjectedBug, Knobs, Peer, Prng, Time, WallTime};
 
-/// A timer of a machine; each machine numbers its own.
+/// A timer's key. Each state machine numbers its own timers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Timer(pub u32);
 
-/// What can happen to a machine.
+/// An input of a state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A message came.
+    /// A message arrived.
     Message {
-        /// Who sent it; answers go there.
+        /// The sender, to which responses go.
         from: Endpoint,
-        /// The epoch that the sender spoke for; [`Epoch::ZERO`] for clients.
+        /// The sender's epoch; [`Epoch::ZERO`] for clients.
         epoch: Epoch,
-        /// What it says.
+        /// The message.
         message: Message,
     },
-    /// A timer has run out.
+    /// A timer fired.
     Timer(Timer),
-    /// The disk has answered.
+    /// A disk request completed.
     Disk(DiskCompletion),
-    /// The register has answered.
+    /// The register responded.
     Register(RegisterAnswer),
     /// The connection to a peer is gone; any suffix of what was sent may be lost.
     PeerDown(Peer),
 }
 
-/// Why a machine ends its process' part in the cluster.
+/// The reason why a state machine halts its node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Halt {
-    /// Stable word for operators: `fsync_failed`, `corrupt_log`, ...
+    /// A stable code for operators: `fsync_failed`, `corrupt_log`, ...
     pub reason: &'static str,
-    /// For people.
+    /// A readable explanation.
     pub detail: String,
 }
 
-/// What a machine can ask for.
+/// An action that a state machine requests from its shell.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Deliver `message` to `to`.
     Send {
         /// The receiver.
         to: Endpoint,
-        /// The epoch that the sender speaks for.
+        /// The sender's epoch.
         epoch: Epoch,
-        /// What to say.
+        /// The message.
         message: Message,
     },
-    /// Fire `timer` at `at`, or as soon as possible when that is past: after all events that already wait.
+    /// Fire `timer` at `at`. If that is in the past, fire it after the events that are already queued.
     Arm {
         /// The key.
         timer: Timer,
-        /// When.
+        /// The deadline.
         at: Time,
     },
-    /// Forget `timer`.
+    /// Cancel the timer.
     Disarm(Timer),
-    /// Ask the disk.
+    /// Submit a disk request.
     Disk(DiskRequest),
-    /// Ask the register.
+    /// Submit a register request.
     Register(RegisterRequest),
-    /// Stop: nothing that this process says from here on could be trusted.
+    /// Halt the node, because its further output could not be trusted.
     Halt(Halt),
-    /// Something happened that oracles, metrics and traces want to know.
+    /// Report an event to oracles, metrics and traces.
     Note(Note),
-    /// A rare branch was taken.
+    /// Report a coverage probe: a rare branch was taken.
     Mark(Mark),
 }
 
-/// What a machine may look at, and where its outputs go.
+/// The context of one step: the values that a state machine may read, and its output queue.
 #[derive(Debug)]
 pub struct Cx<'a> {
     /// This process' monotonic clock.
@@ -100,14 +101,14 @@ pub struct Cx<'a> {
     pub knobs: &'a Knobs,
     /// This process' randomness.
     pub rng: &'a mut Prng,
-    /// The machine's own address.
+    /// The state machine's own address.
     pub me: Endpoint,
     /// Where outputs go, in order.
     pub out: &'a mut Vec<Output>,
 }
 
 impl Cx<'_> {
-    /// Sends a message that speaks for `epoch`.
+    /// Sends a message that belongs to `epoch`.
     pub fn send(&mut self, to: Endpoint, epoch: Epoch, message: impl Into<Message>) {
         self.out.push(Output::Send { to, epoch, message: message.into() });
     }
@@ -122,38 +123,38 @@ impl Cx<'_> {
         self.arm(timer, self.now.plus(delay));
     }
 
-    /// Forgets `timer`.
+    /// Cancels `timer`.
     pub fn disarm(&mut self, timer: Timer) {
         self.out.push(Output::Disarm(timer));
     }
 
-    /// Asks the disk.
+    /// Submits a disk request.
     pub fn disk(&mut self, request: DiskRequest) {
         self.out.push(Output::Disk(request));
     }
 
-    /// Asks the register.
+    /// Submits a register request.
     pub fn register(&mut self, request: RegisterRequest) {
         self.out.push(Output::Register(request));
     }
 
-    /// Stops the process' part in the cluster.
+    /// Halts the node.
     pub fn halt(&mut self, reason: &'static str, detail: impl Into<String>) {
         self.out.push(Output::Halt(Halt { reason, detail: detail.into() }));
     }
 
-    /// Tells what happened.
+    /// Reports an event to oracles, metrics and traces.
     pub fn note(&mut self, note: Note) {
         self.out.push(Output::Note(note));
     }
 
-    /// Whether a planted bug is on: never, but in the simulator.
+    /// Whether an injected bug is active. Only the simulator activates one.
     #[must_use]
     pub const fn has_bug(&self, bug: InjectedBug) -> bool {
         self.knobs.plants.is_active(bug)
     }
 
-    /// Says that a rare branch was taken.
+    /// Reports that a rare branch was taken.
     pub fn mark(&mut self, mark: Mark) {
         self.out.push(Output::Mark(mark));
     }

@@ -1,26 +1,26 @@
-//! Frames: the bytes of a message between two processes.
+//! Encodes a message as a frame, the unit that processes exchange, and decodes it.
 //!
-//! A hand-laid header, an rkyv body (`little_endian, unaligned, pointer_width_32`, always checked), then the
-//! payload as it is. Little-endian:
+//! A frame has a fixed header, an rkyv body (`little_endian, unaligned, pointer_width_32`, always validated),
+//! and then the unchanged payload. Little-endian:
 //!
 //! ```text
 //! off  size  field
 //!   0     4  length        of the whole frame, this field included
 //!   4     4  checksum      crc32c over bytes 8..length, or up to the payload: see flags
-//!   8     2  protocol      the version that introduced the message type
+//!   8     2  protocol      the version that introduced the message type or its payload
 //!  10     2  type          number of the message type
 //!  12     2  header bytes  40; a larger header is skipped to its end
 //!  14     2  from          role kind, role index
 //!  16     2  to            role kind, role index
-//!  18     2  flags         1: the payload has checksums in the body, and the frame's ends before it
-//!  20     4  body bytes    the payload begins behind the body
-//!  24     8  epoch         that the sender speaks for; 0 for clients
-//!  32     8  incarnation   of the receiver that is meant; 0 = whoever is there
+//!  18     2  flags         1: the body has checksums of the payload, so `checksum` omits the payload
+//!  20     4  body bytes    the payload begins after the body
+//!  24     8  epoch         of the sender; 0 for clients
+//!  32     8  incarnation   of the intended receiver; 0 = any
 //!  40     -  body, payload
 //! ```
 //!
-//! A frame with a wrong checksum or a foreign shape closes its connection and nothing else; one of an unknown
-//! type is refused and the connection stays.
+//! A malformed frame, such as one with a wrong checksum, closes only its own connection. A frame of an
+//! unknown type is refused, and the connection stays open.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thiserror::Error;
@@ -40,9 +40,9 @@ pub const FRAME_HEADER_BYTES: usize = 40;
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
 const CHECKED_FROM: usize = 8;
-/// Bulk reads are most of what goes over the wire: each byte of them is looked at once on each side.
+/// Bulk reads are most of the traffic. This flag avoids a second checksum pass over their bytes on each side.
 const PAYLOAD_HAS_CHECKSUMS: u16 = 1;
-/// What most headers with their bodies fit into.
+/// An initial capacity that fits most headers with their bodies.
 const HEAD_BYTES_USUAL: usize = 256;
 
 /// Message types from this number on belong to protocol 2.
@@ -87,12 +87,12 @@ const fn protocol_of(number: u16) -> u16 {
     }
 }
 
-/// A frame to be written: the pieces one after the other.
+/// An encoded frame, in pieces that are written in order.
 #[derive(Clone, Debug)]
 pub struct Frame {
     /// Header and body.
     pub head: Bytes,
-    /// What follows.
+    /// The payload, which follows the body.
     pub payload: Payload,
 }
 
@@ -103,13 +103,13 @@ impl Frame {
         self.head.len() + self.payload.len()
     }
 
-    /// Whether there are no bytes; there always are.
+    /// Whether the frame has no bytes. An encoded frame always has some.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.head.is_empty()
     }
 
-    /// What there is to write, in order.
+    /// The pieces to write, in order.
     pub fn into_pieces(self) -> impl Iterator<Item = Bytes> {
         core::iter::once(self.head).chain(self.payload.into_pieces())
     }
@@ -132,21 +132,21 @@ impl Frame {
 pub struct Envelope {
     /// The sender.
     pub from: Endpoint,
-    /// The receiver; incarnation 0 means whoever is there.
+    /// The receiver; incarnation 0 means any incarnation.
     pub to: Endpoint,
-    /// The epoch that the sender speaks for.
+    /// The sender's epoch.
     pub epoch: Epoch,
-    /// What it says.
+    /// The message.
     pub message: Message,
 }
 
-/// Why bytes are no message.
+/// Why a frame cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
     /// The frame is damaged or foreign: close the connection.
     #[error("malformed frame: {0}")]
     Malformed(String),
-    /// A message type that this build does not know: refuse, and go on.
+    /// A message type that this build does not know: refuse it, and keep the connection.
     #[error("unsupported message type {number}")]
     Unsupported {
         /// The type's number.
@@ -232,7 +232,7 @@ pub fn decode(frame: &Bytes, peer: Peer, node: NodeId) -> Result<Envelope, WireE
     let body_bytes = header.get_u32_le() as usize;
     let (epoch, incarnation) = (Epoch(header.get_u64_le()), Incarnation(header.get_u64_le()));
 
-    // Where the body ends has to be believed before it is checked: a damaged one fails the checksum.
+    // The body's end is needed before the checksum can be verified. A corrupt value fails the checksum.
     let body_end = header_bytes.checked_add(body_bytes).filter(|end| *end <= frame.len());
     let Some(body_end) = body_end.filter(|_| header_bytes >= FRAME_HEADER_BYTES) else {
         return Err(malformed("the body extends past the frame"));

@@ -1,9 +1,9 @@
 //! The part of a cluster's configuration that can change while it serves. The register keeps it, and each
 //! epoch's plan repeats it.
 //!
-//! A log is written in version order, so a log server cannot add the history of a stream to the log that it
-//! has. A [`PlacementChange`] therefore *prepares* every slot that gains streams: its log is built from
-//! nothing, with the streams of both placements. Clients see only the old placement until an epoch switches.
+//! A log is written in version order, so a log server cannot add the history of a stream to its existing log.
+//! A [`PlacementChange`] therefore *prepares* every slot that gains streams: its log is built from scratch,
+//! with the streams of both placements. Clients see only the old placement until an epoch switches.
 //!
 //! ```text
 //! new log server        copies its future streams ------------------------.
@@ -23,14 +23,14 @@ use crate::membership::SlotId;
 use crate::placement::{Placement, Slot};
 use crate::{Endpoint, Epoch, NodeId, StreamId};
 
-/// Proxies of an epoch, and resolvers.
+/// The maximum number of proxies in an epoch, and of resolvers.
 pub const ROLE_COUNT_MAX: u8 = 64;
 
 /// Begins the five bytes that add `min_replicas`. Without them the encoding ends in an `Option<u32>`, which
 /// has 0 or 1 in this place, so earlier releases refuse the trailer instead of ignoring it.
 const MIN_REPLICAS_TAG: u8 = 2;
 
-/// What was changed while the cluster ran. The default is a cluster as its file describes it.
+/// The settings that were changed while the cluster ran. The default is a cluster as its file describes it.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Configuration {
@@ -50,7 +50,7 @@ pub struct Configuration {
     pub proxy_count: Option<u8>,
     /// Overrides the number in the cluster file.
     pub resolver_count: Option<u8>,
-    /// Of the cluster file's values at the last change, to tell when the file was edited since.
+    /// A checksum of the cluster file's values at the last change, to detect later edits of the file.
     pub file_checksum: Option<u32>,
     /// No commit is acknowledged on fewer replicas (I20). It follows the frozen encoding as a trailer.
     #[rkyv(with = rkyv::with::Skip)]
@@ -73,9 +73,9 @@ pub struct PlacementChange {
 /// Log servers to copy from, and their placement.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct Sources {
-    /// Those that have everything through the recovery version.
+    /// The log servers that have every version through the recovery version.
     pub whole: Vec<Endpoint>,
-    /// The other ones.
+    /// The other log servers of that placement.
     pub others: Vec<NodeId>,
     /// Replicas of each stream.
     pub replication: u8,
@@ -128,7 +128,8 @@ impl Configuration {
         self.min_replicas.unwrap_or(1).min(replication)
     }
 
-    /// Failure domains that may be without their log server while `change` rebuilds one, that one included.
+    /// How many failure domains may lack a log server during a rebuild for `change`, including the domain of
+    /// the rebuilt server.
     #[must_use]
     pub fn rebuild_missing_max(&self, change: &PlacementChange, replication: u8) -> usize {
         let spare = replication - self.replicas_needed(replication);
@@ -203,7 +204,7 @@ impl Configuration {
         Bytes::copy_from_slice(&bytes)
     }
 
-    /// No bytes are the default.
+    /// Empty input decodes to the default.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
         if bytes.is_empty() {
             return Ok(Self::DEFAULT);
@@ -225,7 +226,7 @@ impl Configuration {
 }
 
 impl PlacementChange {
-    /// Failure domains that may be without their log server while one is rebuilt, that one included.
+    /// How many failure domains may lack a log server during a rebuild, including that of the rebuilt server.
     #[must_use]
     pub fn missing_max(&self, replication: u8) -> usize {
         usize::from(replication).saturating_sub(if self.allows_single_replica { 1 } else { 2 })
@@ -233,7 +234,7 @@ impl PlacementChange {
 }
 
 impl Reconfiguration {
-    /// Whether it asks for another placement.
+    /// Whether the request affects the placement.
     #[must_use]
     pub const fn concerns_placement(&self) -> bool {
         !self.add.is_empty()

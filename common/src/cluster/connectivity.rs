@@ -1,7 +1,7 @@
 //! What one node knows about the health of all nodes and of the links between them.
 //!
 //! The node's failure detector builds it from heartbeats, and the roles read it. It decides only when to
-//! recover and with whom, so a wrong entry can cost time but never data. What is not known counts as healthy.
+//! recover and with which nodes, so a wrong entry can cost time but never data. Unknown counts as healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use std::sync::Arc;
 use crate::message::NodeHeartbeat;
 use crate::{Epoch, NodeId};
 
-/// Intervals of `watch_ms` that a node may be silent for, before anything is learned about it.
+/// The intervals of `watch_ms` for which a node may be silent, until its timeout has adapted.
 pub const SILENT_TICKS_MAX: u32 = 5;
-/// A disk that has completed nothing for so many intervals is hung.
+/// A disk that has completed nothing for this many intervals is hung.
 pub const HUNG_TICKS: u64 = 10;
-/// A node is starved if it stalls for this share of the time, and so many times as long as its peers.
+/// A node is starved if it stalls for this percentage of the time, and `STARVED_RATIO` times as long as its
+/// peers.
 const STARVED_PERCENT: u8 = 40;
 const STARVED_RATIO: u8 = 8;
 
@@ -73,7 +74,8 @@ impl Connectivity {
         self.late.insert(node);
     }
 
-    /// A late node counts silence slowly, so it may claim to reach nodes that are gone.
+    /// Whether the heartbeats of `node` are late. Such a node detects silence slowly, so it may report links
+    /// to nodes that are gone.
     #[must_use]
     pub fn is_late(&self, node: NodeId) -> bool {
         self.late.contains(&node)
@@ -85,7 +87,7 @@ impl Connectivity {
         !self.nodes.is_empty()
     }
 
-    /// How many times their configured length timeouts should be, given recent delays; at least 1.
+    /// The factor by which to stretch configured timeouts, given recent delays; at least 1.
     #[must_use]
     pub fn timeout_factor(&self) -> u32 {
         self.timeout_factor.max(1)
@@ -118,14 +120,15 @@ impl Connectivity {
         a == b || !(misses(a, b) || misses(b, a))
     }
 
-    /// Whether `from` reaches `log_server`, and that one's disk is not hung.
+    /// Whether `from` reaches `log_server`, and the log server's disk is not hung.
     #[must_use]
     pub fn can_use(&self, from: NodeId, log_server: NodeId) -> bool {
         let says_hung = |node| self.heartbeat(node).is_some_and(|of| of.hung.contains(&log_server));
         self.are_linked(from, log_server) && !says_hung(from) && !says_hung(log_server)
     }
 
-    /// Whether `node` lacks CPU time while most nodes do not. It works, but holds up whatever waits for it.
+    /// Whether `node` lacks CPU time while most nodes do not. It works, but delays everything that waits for
+    /// it.
     #[must_use]
     pub fn is_starved(&self, node: NodeId) -> bool {
         let stalled = |node: NodeId| Some(self.heartbeat(node)?.stalled_percent);
@@ -150,7 +153,7 @@ impl Connectivity {
         heard.filter(|(leader, _)| *leader != self.me && self.link(*leader) != LinkState::Dead)
     }
 
-    /// Links that are down between nodes that both live: each end is this node or is reached by a linked one.
+    /// The broken links between live nodes. A node is live if it is this node or a linked node reaches it.
     #[must_use]
     pub fn broken_links(&self) -> Vec<(NodeId, NodeId)> {
         let heartbeats =

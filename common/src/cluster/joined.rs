@@ -1,23 +1,26 @@
-//! Nodes that no definition names: they came by themselves, and the leader gave them their numbers.
+//! The nodes that joined at run time. They are not in the cluster file, so the leader assigns their ids.
+//!
+//! A node's *card* holds its disk id, address, failure domain and TLS name.
 //!
 //! ```text
-//!  new node --Join: its card--> leader: the next free number --CAS--> register
-//!           <--Joined: its number--'    `--Members--> every node: dials it, believes its certificate
+//!  new node --Join: its card--> leader: the next free id --CAS--> register
+//!           <--Joined: its id---'    `--Members--> every node: dials it, accepts its certificate
 //! ```
 //!
 //! # Invariants
-//! - A directory has one number, whoever asks how often: its [`DiskId`] is drawn once, before it first asks.
-//! - A number is given once. A node that was removed keeps its entry, and gets no other number.
+//! - A data directory gets one id, however often `Join` is repeated, because its [`DiskId`] is drawn once,
+//!   before the first request.
+//! - An id is never reused. A removed node keeps its entry, so its directory gets no other id.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// Nodes that can have joined a cluster, those counted that were removed.
+/// The maximum number of joined nodes, including removed ones.
 pub const JOINED_MAX: usize = 64;
-/// Bytes of an address, a label and a TLS name, each.
+/// The maximum bytes of an address, a label or a TLS name.
 pub const CARD_TEXT_BYTES_MAX: usize = 128;
-/// The highest number of a node; those of clients are above.
+/// The highest node id. Clients have higher ids.
 pub const NODE_ID_MAX: u64 = 1 << 32;
 
 const _: () = assert!(
@@ -25,30 +28,30 @@ const _: () = assert!(
     "they leave the register room for generations and seats"
 );
 
-/// What a node's directory is known by before its node has a number.
+/// Identifies a node's data directory before the node has an id.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
 pub struct DiskId(pub u64);
 
-/// What a node that joins says of itself.
+/// A joining node's description of itself.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct NodeCard {
-    /// Its directory.
+    /// Its data directory.
     pub disk: DiskId,
     /// Where nodes and clients connect, `host:port`.
     pub address: String,
-    /// What fails together has one label; empty for none.
+    /// The label of its failure domain; empty for none.
     pub label: String,
     /// The name in its certificate.
     pub tls_name: String,
 }
 
 impl NodeCard {
-    /// Whether it can be taken.
+    /// Validates the address, the TLS name and the label.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the invalid field.
     pub fn check(&self) -> Result<(), String> {
         let is_short = |text: &str| text.len() <= CARD_TEXT_BYTES_MAX;
         let is_name = |text: &str| !text.is_empty() && !text.contains(char::is_whitespace);
@@ -71,22 +74,22 @@ impl NodeCard {
 /// A node that has joined.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct JoinedNode {
-    /// Its number.
+    /// Its id.
     pub node: NodeId,
-    /// What it said of itself last.
+    /// Its latest card.
     pub card: NodeCard,
 }
 
-/// All that have joined, by number.
+/// All joined nodes, ordered by id.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct JoinedNodes {
-    /// How often they changed: of two lists the one with more changes is the later one.
+    /// Counts changes. Of two lists, the one with the higher count is newer.
     pub changes: u64,
     nodes: Vec<JoinedNode>,
 }
 
 impl JoinedNodes {
-    /// All of them.
+    /// All joined nodes.
     #[must_use]
     pub fn nodes(&self) -> &[JoinedNode] {
         &self.nodes
@@ -104,14 +107,13 @@ impl JoinedNodes {
         self.nodes.iter().find(|joined| joined.node == node)
     }
 
-    /// Whether there is no room for another one.
+    /// Whether the list has reached `JOINED_MAX`.
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.nodes.len() >= JOINED_MAX
     }
 
-    /// Takes a card: a known directory's in the place of the one before, another one's under the number
-    /// `free`.
+    /// Replaces the card of a known directory, or adds a new node with the id `free`.
     pub(crate) fn take(&mut self, card: NodeCard, free: NodeId) {
         self.changes += 1;
         let known = self.nodes.iter_mut().find(|joined| joined.card.disk == card.disk);
@@ -125,7 +127,7 @@ impl JoinedNodes {
         self.nodes.push(JoinedNode { node: free, card });
     }
 
-    /// The order that every list keeps.
+    /// Checks that ids ascend and stay within the limit, directories are unique, and cards are valid.
     pub(crate) fn check(&self) -> Result<(), String> {
         let is_in_order = |pair: &[JoinedNode]| pair[0].node < pair[1].node;
         if !self.nodes.windows(2).all(is_in_order) || self.nodes.len() > JOINED_MAX {

@@ -1,17 +1,22 @@
-//! Who sits in which seat of the log, and which nodes are on their way out. The register keeps it.
+//! Records which node holds each placement slot, and which nodes are drained, removed or have joined. The
+//! register stores this state.
+//!
+//! A *placement slot* is the identity under which placement hashes a log server. Its id is the id of the
+//! first node that held it. When a log server is lost, drained or removed, the leader can assign its slot to
+//! a *replacement node*. The hash input stays the same, so the replacement gets exactly the streams of its
+//! predecessor, and no stream moves between the other log servers.
 //!
 //! ```text
-//!  seat 2:  node-2 ------------ lost, drained or removed: node-5 is its heir --------- node-5 sits there
-//!           placed by its seat  node-2 keeps the seat while node-5 copies its share    by the very same seat
+//!              n5 is named as the replacement            n5 is recruited
+//!  slot 2:  n2 --------------|----------------------------------|--------------> n5
+//!                            n2 keeps the slot while n5 copies its streams
 //! ```
 //!
-//! Placement knows a log server by its seat: the number of the node that sat there first. So an heir takes
-//! over exactly the share of the one before, and nothing moves between the others.
-//!
 //! # Invariants
-//! - A node sits at most once, ever: what an heir finds on its disk is of this one seat. Who has left a seat
-//!   plays other roles, and gets no seat again.
-//! - A removed node does not come back under its number.
+//! - A node is named as a replacement at most once, and a replaced node gets no slot again, although it can
+//!   play other roles. So a replacement cannot mistake the log of another slot for its own. The exception is
+//!   a former log server that a change of placement made a standby; its old log is discarded (I18).
+//! - A removed node never returns under the same id.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,25 +31,26 @@ use crate::placement::Domain;
 #[doc(hidden)]
 pub use crate::released::membership::*;
 
-/// Heirs of seats that the register remembers, and nodes that were removed, of each at most.
+/// The limit of each list in the register: slot assignments, drained nodes and removed nodes.
 pub const MEMBERS_PAST_MAX: usize = 1024;
 
-/// What placement knows a log server by: the number of the node that sat there first.
+/// Identifies a placement slot by the id of the first node that held it.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
 pub struct SlotId(pub u64);
 
-/// A node in a seat that was another's.
+/// The assignment of a placement slot to a replacement node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct SlotAssignment {
-    /// The seat.
+    /// The placement slot.
     pub seat: SlotId,
-    /// Who sits there, or copies what it takes to sit there.
+    /// The replacement node. It holds the slot, or is still copying the slot's streams.
     pub node: NodeId,
 }
 
-/// The seats that are not their first node's any more; everybody else sits in its own.
+/// The placement slots that were assigned to replacement nodes. Any other log server holds the slot with its
+/// own id.
 ///
 /// It also holds the [`Configuration`], which is needed wherever placement is computed. That is no part of
 /// the frozen encoding: messages and the register append it.
@@ -57,13 +63,13 @@ pub struct SlotMap(
 );
 
 impl SlotMap {
-    /// Everybody sits in its own.
+    /// A map in which every log server holds the slot with its own id.
     #[must_use]
     pub const fn new() -> Self {
         Self(Vec::new(), None)
     }
 
-    /// Where a log server sits, or will.
+    /// The slot that a log server holds, or will hold.
     #[must_use]
     pub fn slot_of(&self, node: NodeId) -> SlotId {
         let sitting = self.0.iter().find(|sitting| sitting.node == node);
@@ -76,7 +82,7 @@ impl SlotMap {
         self.configuration().is_prepared(self.slot_of(node))
     }
 
-    /// Who sits, or is to sit, where `node` did.
+    /// The latest replacement for the slot of `node`, unless that is `node` itself.
     #[must_use]
     pub fn replacement(&self, node: NodeId) -> Option<NodeId> {
         let slot_id = self.slot_of(node);
@@ -84,20 +90,20 @@ impl SlotMap {
         (last.node != node).then_some(last.node)
     }
 
-    /// Whether a node was ever named for a seat that was another's, or has left its own.
+    /// Whether `node` was ever named as a replacement, or a replacement was named for its own slot.
     #[must_use]
     pub fn has_moved(&self, node: NodeId) -> bool {
         self.0.iter().any(|sitting| sitting.node == node || sitting.seat == SlotId(node.0))
     }
 
-    /// What those need to know who look only at `nodes`.
+    /// This map with only the assignments of `nodes`.
     #[must_use]
     pub fn among(&self, nodes: &[NodeId]) -> Self {
         let sittings = self.0.iter().filter(|sitting| nodes.contains(&sitting.node));
         Self(sittings.copied().collect(), self.1.clone())
     }
 
-    /// What a client needs in order to find streams. Only failure domains require protocol 3 of it.
+    /// The part that a client needs to find streams. It requires protocol 3 only if it has failure domains.
     #[must_use]
     pub fn for_clients(&self) -> Self {
         let domains = self.configuration().domains.clone();
@@ -106,7 +112,7 @@ impl SlotMap {
         seats
     }
 
-    /// What was changed while the cluster ran.
+    /// The settings that were changed while the cluster ran.
     #[must_use]
     pub fn configuration(&self) -> &Configuration {
         static DEFAULT: Configuration = Configuration::DEFAULT;
@@ -165,20 +171,20 @@ impl SlotMap {
         slot.map(|slot| slot.domain)
     }
 
-    /// How many failures it takes to lose all of `nodes`: their failure domains.
+    /// The number of failure domains of `nodes`, which is how many failures it takes to lose them all.
     #[must_use]
     pub fn domain_count(&self, nodes: impl IntoIterator<Item = NodeId>) -> usize {
         let domains = nodes.into_iter().map(|node| self.domain_of(node).ok_or(node));
         domains.collect::<BTreeSet<_>>().len()
     }
 
-    /// The seats that are not their first node's, in the order in which they were given.
+    /// The assignments to replacement nodes, oldest first.
     #[must_use]
     pub fn sittings(&self) -> &[SlotAssignment] {
         &self.0
     }
 
-    /// Names the heir of a seat.
+    /// Assigns a slot to a replacement node.
     fn give(&mut self, sitting: SlotAssignment) {
         assert!(!self.has_moved(sitting.node), "{} sits once, in {:?}", sitting.node, self.0);
         assert_ne!(SlotId(sitting.node.0), sitting.seat, "a seat's first node is not its heir");
@@ -186,32 +192,33 @@ impl SlotMap {
     }
 }
 
-/// What was decided about nodes.
+/// The membership decisions that the register stores.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct Membership {
-    /// Who sits where.
+    /// The holders of the placement slots.
     pub seats: SlotMap,
-    /// Who shall play no role until it is restored; it keeps its seat until its heir has copied its share.
+    /// Nodes that get no role until they are restored. A drained log server keeps its slot until its
+    /// replacement has copied its streams.
     pub drained: Vec<NodeId>,
-    /// Who never comes back.
+    /// Nodes that were removed permanently.
     pub removed: Vec<NodeId>,
-    /// Who came without being in the definition.
+    /// Nodes that joined at run time, without being in the cluster file.
     pub joined: JoinedNodes,
 }
 
-/// What can be decided about a node.
+/// A change of one node's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// It shall play no role for a while.
+    /// The node gets no role until it is restored.
     Drain,
-    /// It may play roles again.
+    /// The node may get roles again.
     Restore,
-    /// It never comes back.
+    /// The node leaves permanently.
     Remove,
 }
 
 impl MemberChange {
-    /// For people.
+    /// The name in messages.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -223,13 +230,13 @@ impl MemberChange {
 }
 
 impl Membership {
-    /// Whether a node shall play no role.
+    /// Whether `node` is drained or removed, and so should get no role.
     #[must_use]
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.drained.contains(&node) || self.removed.contains(&node)
     }
 
-    /// Whether `change` of `node` is what is decided already.
+    /// Whether `change` is already in effect for `node`.
     #[must_use]
     pub fn is_decided(&self, node: NodeId, change: MemberChange) -> bool {
         match change {
@@ -239,7 +246,7 @@ impl Membership {
         }
     }
 
-    /// Decides about a node. A removed one stays removed.
+    /// Applies `change` to `node`. A removed node stays removed.
     pub fn decide(&mut self, node: NodeId, change: MemberChange) {
         if self.removed.contains(&node) {
             return;
@@ -256,14 +263,14 @@ impl Membership {
         );
     }
 
-    /// Names the heir of the seat that `node` sits in.
+    /// Assigns the slot of `node` to `replacement`.
     pub fn reassign_slot(&mut self, node: NodeId, replacement: NodeId) {
         assert!(!self.is_leaving(replacement), "{replacement} leaves, and inherits from {node}");
         self.seats.give(SlotAssignment { seat: self.seats.slot_of(node), node: replacement });
     }
 
-    /// Takes in a node that joins, or what it says of itself now. A new one gets the first number above
-    /// `others` and above all that were ever given.
+    /// Adds a joining node, or updates the card of a known one. A new node gets the first id above `others`
+    /// and above every id that this membership records.
     pub fn join(&mut self, card: NodeCard, others: &[NodeId]) {
         let given = self.joined.nodes().iter().map(|joined| joined.node);
         let known = self.drained.iter().chain(&self.removed).chain(others).copied();
@@ -273,17 +280,17 @@ impl Membership {
         self.joined.take(card, NodeId(last.0 + 1));
     }
 
-    /// Whether the register has no room for more.
+    /// Whether a list has reached `MEMBERS_PAST_MAX`.
     #[must_use]
     pub fn is_full(&self) -> bool {
         let counts = [self.seats.0.len(), self.drained.len(), self.removed.len()];
         counts.iter().any(|count| *count >= MEMBERS_PAST_MAX)
     }
 
-    /// The order that every membership keeps.
+    /// Checks the invariants.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the violation.
     pub fn check(&self) -> Result<(), String> {
         let nodes: BTreeSet<NodeId> = self.seats.0.iter().map(|sitting| sitting.node).collect();
         if nodes.len() != self.seats.0.len() {

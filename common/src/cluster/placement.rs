@@ -1,11 +1,12 @@
-//! Which log servers hold a stream: rendezvous hashing, so that a server more or less moves only its share.
+//! Assigns streams to log servers by rendezvous hashing, so that adding or removing a server moves only the
+//! streams that it gains or loses.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::membership::{SlotId, SlotMap};
 use crate::{NodeId, StreamId};
 
-/// Slots of a placement.
+/// The maximum number of slots in a placement.
 pub const SLOTS_MAX: usize = u128::BITS as usize;
 
 /// A failure domain within one placement, numbered from 0.
@@ -27,17 +28,17 @@ pub struct Slot {
 /// Placements that are equal as rules compare equal.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct Placement {
-    /// Ascending by seat; domains are numbered in the order of their first slot.
+    /// Ascending by slot id; domains are numbered in the order of their first slot.
     slots: Vec<Slot>,
     replication: u8,
 }
 
-/// The places in `present` of those that hold `stream`, best first. System streams follow the same rule.
-/// A log server counts by its seat: an heir holds what the one before it held.
+/// The indexes in `present` of the replicas of `stream`, best first. System streams follow the same rule. A
+/// log server is hashed by its placement slot, so a replacement gets the streams of its predecessor.
 ///
-/// A log server that is `absent` keeps its share: what it would hold is held by one copy less until it has
-/// caught up, and nothing moves. While fewer than `replication` are absent every stream has a holder.
-/// Of log servers that share a failure domain only the best one counts.
+/// An `absent` log server keeps its streams: they have one replica fewer until it has caught up, and nothing
+/// moves. While fewer than `replication` are absent, every stream has a replica. Of the log servers in one
+/// failure domain, only the best counts.
 ///
 /// Source of the idea: Thaler and Ravishankar, highest random weight (1998).
 #[must_use]
@@ -77,7 +78,7 @@ impl Placement {
         labelled.sort_by_key(|(slot_id, _)| *slot_id);
         let (mut slots, mut next) = (Vec::<Slot>::new(), 0);
         for (slot_id, label) in &labelled {
-            // A single replica has nothing to be kept apart from.
+            // With a single replica, failure domains do not matter.
             let is_same = |(_, other): &_| replication > 1 && label.is_some() && other == label;
             let earlier = labelled.iter().position(is_same).and_then(|place| slots.get(place));
             let domain = earlier.map_or(Domain(next), |slot| slot.domain);
@@ -156,7 +157,7 @@ impl Placement {
         if !target.contains(slot_id) {
             return false;
         }
-        // Slots that keep it from holding a stream here must do the same there.
+        // A slot of the same domain can outrank it here, so it must stay in the same domain in `target`.
         let mut neighbours = self.slots.iter().filter(|slot| slot.domain == domain);
         if neighbours.any(|slot| target.domain_of(slot.seat) != target.domain_of(slot_id)) {
             return true;
@@ -184,7 +185,7 @@ impl Placement {
 struct Domains(u128);
 
 impl Domains {
-    /// Whether it is new.
+    /// Returns whether the domain was not yet in the set.
     const fn insert(&mut self, domain: Domain) -> bool {
         let before = self.0;
         self.0 |= 1_u128.wrapping_shl(domain.0 as u32);

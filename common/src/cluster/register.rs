@@ -1,12 +1,13 @@
-//! The register seam: one small value with compare-and-set, and what Millrace keeps in it.
+//! The interface of the register, one small value with compare-and-set, and the state that Millrace stores in
+//! it.
 //!
 //! ```text
 //! leader --RegisterRequest--> file, PostgreSQL, etcd or simulated register --RegisterAnswer--> leader
 //! ```
 //!
-//! Safety needs only the compare-and-set (I10). An answer may be *indeterminate*: the value may or may not
-//! have been written. The caller then reads and compares; [`RegisterState::stamp`] makes its own write
-//! recognisable.
+//! Safety needs only the compare-and-set (I10). A response may be *indeterminate*: the value may or may not
+//! have been written. The caller then reads the register, and recognises its own write by
+//! [`RegisterState::stamp`].
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -15,28 +16,28 @@ use crate::configuration::Configuration;
 use crate::membership::Membership;
 use crate::{Epoch, NodeId, Version};
 
-/// The largest value that every register takes. A state is a few hundred bytes; etcd takes 1.5 MiB.
+/// The largest value that every register accepts. A state is a few hundred bytes; etcd accepts 1.5 MiB.
 pub const REGISTER_BYTES_MAX: usize = 240 << 10;
 
 /// How often the register was written; 0 before the first time.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Revision(pub u64);
 
-/// A question to the register. `id` comes back in the answer.
+/// A request to the register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegisterRequest {
-    /// The asker's number for it.
+    /// Chosen by the requester, and returned in the response.
     pub id: u64,
-    /// What to do.
+    /// The operation.
     pub op: RegisterOp,
 }
 
-/// What a register can do.
+/// An operation on the register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterOp {
     /// Reads the newest value, linearizably.
     Read,
-    /// Writes `value` if the register still stands at `expect`.
+    /// Writes `value` if the register's revision is still `expect`.
     Cas {
         /// The revision that the writer has seen.
         expect: Revision,
@@ -45,24 +46,24 @@ pub enum RegisterOp {
     },
 }
 
-/// An answer of the register.
+/// A response from the register.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegisterAnswer {
-    /// The request's number.
+    /// The request's id.
     pub id: u64,
-    /// What came of it.
+    /// The outcome.
     pub outcome: RegisterOutcome,
 }
 
-/// What comes of a question to the register.
+/// The outcome of a register request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum RegisterOutcome {
     /// The value and its revision; empty bytes at revision 0.
     Value(Revision, Bytes),
-    /// Written; the register stands at this revision now.
+    /// Written, with this new revision.
     Written(Revision),
-    /// Not written: somebody else was faster. Read again.
+    /// Not written, because another writer changed the revision. Read again.
     Lost,
     /// Perhaps written. Read and compare.
     Indeterminate(String),
@@ -70,42 +71,42 @@ pub enum RegisterOutcome {
     Unavailable(String),
 }
 
-/// What the register holds.
+/// The state that the register stores.
 #[derive(Clone, PartialEq, Eq, Debug, Hash, Archive, Serialize, Deserialize)]
 pub struct RegisterState {
     /// The newest epoch that a leader has claimed.
     pub epoch: Epoch,
-    /// Who claimed it.
+    /// The node that claimed it.
     pub leader: NodeId,
-    /// Drawn anew for each write, so that a writer knows its own after an indeterminate answer.
+    /// Random for each write, so that a writer recognises its own write after an indeterminate outcome.
     pub stamp: u64,
     /// All generations that may still hold data, oldest first; only the last has no end.
     pub generations: Vec<Generation>,
-    /// Who sits in which seat of the log, and who is on its way out.
+    /// The holders of the placement slots, and the drained, removed and joined nodes.
     pub membership: Membership,
 }
 
 /// The log servers of one epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Hash, Archive, Serialize, Deserialize)]
 pub struct Generation {
-    /// The newest epoch that wrote it: neighbours on the same log servers are one generation.
+    /// The newest epoch that wrote to it. Consecutive epochs on the same log servers share one generation.
     pub epoch: Epoch,
-    /// The oldest one.
+    /// The oldest epoch that wrote to it.
     pub first_epoch: Epoch,
-    /// The recovery version it began at, exclusive: its first version is above.
+    /// The recovery version at which it began, exclusive.
     pub begin: Version,
     /// The last version that survived, inclusive; `None` while it is live.
     pub end: Option<Version>,
-    /// Who holds its data, in the order of placement.
+    /// The log servers that hold its data, in placement order.
     pub log_servers: Vec<NodeId>,
-    /// Who would hold a share too, but was not whole when it began.
+    /// Log servers that have assigned streams, but whose logs were incomplete when it began.
     pub absent: Vec<NodeId>,
-    /// How many hold each stream, the absent ones counted.
+    /// Replicas of each stream, including those on absent log servers.
     pub replication: u8,
 }
 
 impl Generation {
-    /// How many of its log servers may be silent while the others are known to hold a copy of everything.
+    /// How many of its log servers may be unreachable while every stream still has a replica on the others.
     #[must_use]
     pub fn spare_copies(&self) -> usize {
         usize::from(self.replication).saturating_sub(1 + self.absent.len())
@@ -168,10 +169,10 @@ impl RegisterState {
         })
     }
 
-    /// The inverse of [`RegisterState::encode`]; no bytes are the empty state.
+    /// The inverse of [`RegisterState::encode`]. Empty input decodes to the empty state.
     ///
     /// # Errors
-    /// What is wrong with the bytes, for people.
+    /// A description of the defect.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         if bytes.is_empty() {
             return Ok(Self::empty());
@@ -203,11 +204,11 @@ impl RegisterState {
         Ok(state)
     }
 
-    /// The order that every state keeps: generations in order of epoch, each but the last closed, each
-    /// beginning at or above the end of the one before.
+    /// Checks the membership, and that generations are in epoch order, that all but the last are closed, and
+    /// that each begins at or above the end of the previous one.
     ///
     /// # Errors
-    /// The numbers that are out of order.
+    /// A description of the violation.
     pub fn check(&self) -> Result<(), String> {
         self.membership.check()?;
         for pair in self.generations.windows(2) {

@@ -1,24 +1,31 @@
-//! Who resolves which keys, and who did: the shares of the key space, with the moves of their borders.
+//! Tracks which resolver owns which keys at each version, so that a proxy can route conflict ranges.
+//!
+//! Each resolver owns exactly one *key shard* (`Share`), a contiguous range of keys. To balance load, the
+//! sequencer *moves* the boundary between two adjacent shards. The conflict set does not move with it: a
+//! write stays with the resolver that owned its key at the write's version.
 //!
 //! ```text
-//!  versions   RTV ............ 70 ............ 95 ......        every resolver has one share, always
-//!  share 0    [ "" ... g )     [ "" ..... m )  [ "" .. k )
-//!  share 1    [ g ....... )    [ m ....... )   [ k ..... )
+//!  versions   RTV ............ 70 ............ 95 ......
+//!  shard 0    [ "" ... g )     [ "" ..... m )  [ "" .. k )
+//!  shard 1    [ g ....... )    [ m ....... )   [ k ..... )
 //!
-//!  write of h at 80            share 0: its owner at 80
-//!  read of h at 80, as of 60   shares 0 and 1: a write between 61 and 69 is known to share 1 alone
-//!  read of h at 99, as of 90   share 0, its owner all the time
+//!  write of h at 80                   shard 0, the owner at 80
+//!  read of h at 80, read version 60   shards 0 and 1: only shard 1 has the writes from 61 to 69
+//!  read of h at 99, read version 90   shard 0, the owner throughout
 //! ```
 //!
-//! A move changes one border, thus the shares of two neighbours. So what a resolver owned over any stretch of
-//! versions is one range: each of its shares begins or ends where the one before it did.
-//!
 //! # Invariants
-//! - I6: a move takes effect at one version; a batch is cut by the shares of its version. Write ranges go to
-//!   the owner at that version, read ranges to whoever owned a part since the read version.
-//! - Borders ascend strictly: nobody's share is empty.
-//! - Bounded: the sequencer makes at most [`SHARE_MOVES_MAX`] moves within the longest LIFE, and those that
-//!   no read can go behind any more are forgotten. What reads below that is too old for every resolver.
+//! - I6: a move takes effect at one version, and a batch is split by the shards of its own version. A write
+//!   range goes to the owner at that version. A read range goes to every resolver that has owned part of it
+//!   after the read version. So each write that could conflict with the read is at a resolver that checks the
+//!   read.
+//! - Boundaries ascend strictly, so no shard is empty.
+//! - The keys that a resolver has owned over any span of versions form one range. A move changes only one
+//!   boundary, so each of the resolver's shards keeps the begin or the end of the previous one, and the two
+//!   overlap.
+//! - The history is bounded. The sequencer makes at most [`SHARE_MOVES_MAX`] moves within the longest
+//!   conflict window, and older boundaries are forgotten. That is safe because every resolver refuses a read
+//!   version below that window as too old.
 
 use std::collections::VecDeque;
 
@@ -27,26 +34,26 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::message::ResolverShare;
 use crate::{KeyRange, Version};
 
-/// Moves within [`LIFE_VERSIONS_MAX`](crate::LIFE_VERSIONS_MAX), at most.
+/// The maximum number of moves within [`LIFE_VERSIONS_MAX`](crate::LIFE_VERSIONS_MAX).
 pub const SHARE_MOVES_MAX: usize = 64;
 
-/// A border of two shares moves.
+/// A move of the boundary between two key shards.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ShareMove {
-    /// The first version that is cut by the new border.
+    /// The first version that is split by the new boundary.
     pub at: Version,
-    /// The share that begins at the border; never the first one.
+    /// The index of the shard that begins at the boundary; never 0.
     pub share: u8,
-    /// Where it begins from now on.
+    /// The shard's new first key.
     pub begin: Vec<u8>,
 }
 
-/// A part of the key space.
+/// A key shard: a contiguous range of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share<'a> {
     /// The first key.
     pub begin: &'a [u8],
-    /// Exclusive; the last one has no end.
+    /// Exclusive; the last shard has no end.
     pub end: Option<&'a [u8]>,
 }
 
@@ -63,19 +70,19 @@ impl<'a> Share<'a> {
         self.begin <= key && self.end.is_none_or(|end| key < end)
     }
 
-    /// Whether there is no other share.
+    /// Whether the shard covers the whole key space.
     #[must_use]
     pub const fn is_all(self) -> bool {
         self.begin.is_empty() && self.end.is_none()
     }
 
-    /// The smallest part that holds both.
+    /// The smallest range that contains both shards.
     fn hull(self, other: Self) -> Self {
         let end = self.end.zip(other.end).map(|(one, two)| one.max(two));
         Self { begin: self.begin.min(other.begin), end }
     }
 
-    /// The part that both hold.
+    /// The intersection of both shards.
     fn core(self, other: Self) -> Self {
         let end = match (self.end, other.end) {
             (Some(one), Some(two)) => Some(one.min(two)),
@@ -85,11 +92,11 @@ impl<'a> Share<'a> {
     }
 }
 
-/// The borders from a version on.
+/// The shard boundaries from one version on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Borders {
     since: Version,
-    /// Where each share begins.
+    /// The first key of each shard.
     begins: Vec<Vec<u8>>,
 }
 
@@ -100,15 +107,15 @@ impl Borders {
     }
 }
 
-/// The shares of an epoch's resolvers at each version that can still be asked about.
+/// The key shards of an epoch's resolvers, at every version that a read can still need.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shares {
-    /// The oldest first; one at least.
+    /// Oldest first; never empty.
     known: VecDeque<Borders>,
 }
 
 impl Shares {
-    /// The shares that an epoch begins with.
+    /// The shards at the start of an epoch.
     #[must_use]
     pub fn new(resolvers: &[ResolverShare]) -> Self {
         let begins: Vec<Vec<u8>> = resolvers.iter().map(|share| share.begin.clone()).collect();
@@ -118,13 +125,13 @@ impl Shares {
         shares
     }
 
-    /// How many shares there are.
+    /// The number of shards.
     #[must_use]
     pub fn count(&self) -> usize {
         self.newest().begins.len()
     }
 
-    /// A share at the newest version.
+    /// A shard at the newest version.
     #[must_use]
     pub fn now(&self, index: usize) -> Share<'_> {
         self.newest().share(index)
@@ -136,7 +143,7 @@ impl Shares {
         self.newest().since
     }
 
-    /// The version of the last move that counts at `version`.
+    /// The version of the last move at or below `version`.
     #[must_use]
     pub fn moved_before(&self, version: Version) -> Version {
         self.at(version).since
@@ -148,8 +155,8 @@ impl Shares {
         self.known.len() - 1
     }
 
-    /// Whether a border can be moved there: its share and the one before it keep something, and something
-    /// changes.
+    /// Whether shard `share` can begin at `begin` instead: the boundary changes, and neither adjacent shard
+    /// becomes empty.
     #[must_use]
     pub fn can_move(&self, share: usize, begin: &[u8]) -> bool {
         let begins = &self.newest().begins;
@@ -159,7 +166,7 @@ impl Shares {
             && begins.get(share + 1).is_none_or(|next| begin < &next[..])
     }
 
-    /// Takes a move. Moves come in the order of their versions.
+    /// Applies a move. Moves must come in version order.
     pub fn take(&mut self, moved: ShareMove) {
         let (at, newest) = (moved.at, self.newest());
         let share = usize::from(moved.share);
@@ -170,28 +177,28 @@ impl Shares {
         self.known.push_back(Borders { since: at, begins });
     }
 
-    /// Forgets what only reads below `oldest` would ask for.
+    /// Forgets the boundaries that only read versions below `oldest` would need.
     pub fn forget(&mut self, oldest: Version) {
         while self.known.get(1).is_some_and(|next| next.since <= oldest) {
             self.known.pop_front();
         }
     }
 
-    /// What a resolver is told of the writes of a batch.
+    /// The keys for which resolver `index` gets the writes of the batch at `version`.
     #[must_use]
     pub fn writes(&self, index: usize, version: Version) -> Share<'_> {
         self.at(version).share(index)
     }
 
-    /// What a resolver is told of reads as of `read_version` in the batch of `version`: all that it has owned
-    /// since.
+    /// The keys for which resolver `index` gets reads at `read_version` in the batch at `version`: all keys
+    /// that it has owned in between.
     #[must_use]
     pub fn reads(&self, index: usize, read_version: Version, version: Version) -> Share<'_> {
         let owned = self.owned(index, read_version, version);
         owned.reduce(Share::hull).expect("somebody owns it at the batch's version")
     }
 
-    /// What a resolver alone has owned since: nobody else is asked for reads in it.
+    /// The keys that resolver `index` has owned throughout. No other resolver checks reads of them.
     #[must_use]
     pub fn reads_alone(&self, index: usize, read_version: Version, version: Version) -> Share<'_> {
         let owned = self.owned(index, read_version, version);
@@ -205,7 +212,7 @@ impl Shares {
         version: Version,
     ) -> impl Iterator<Item = Share<'_>> {
         assert!(read_version < version, "reads as of {read_version} in the batch of {version}");
-        // What a read does not know of was written above its read version.
+        // Only writes above the read version can conflict with the read.
         let unread = read_version.plus(1);
         let first = self.known.partition_point(|borders| borders.since <= unread);
         let end = self.known.partition_point(|borders| borders.since <= version);
@@ -221,7 +228,7 @@ impl Shares {
         self.known.back().expect("the newest borders are never forgotten")
     }
 
-    /// Versions ascend, borders ascend, one border differs from one move to the next.
+    /// Asserts that versions and boundaries ascend, and that each move changes exactly one boundary.
     pub fn check(&self) {
         for borders in &self.known {
             let begins = &borders.begins;
@@ -313,7 +320,7 @@ mod tests {
         shares.check();
     }
 
-    /// Whatever moves: each key is written to one, and every owner since the read version is asked.
+    /// After any moves, each write goes to one resolver, and a read goes to every owner since its version.
     #[test]
     fn every_write_that_was_not_read_is_known_to_somebody_who_is_asked() {
         for seed in 0..200 {

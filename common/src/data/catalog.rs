@@ -36,7 +36,7 @@ const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
 const KIND_HEADER: &str = "millrace.kind";
 
-/// What a stream is for. It is fixed at creation.
+/// The purpose of a stream, which is fixed at creation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 #[non_exhaustive]
 pub enum Kind {
@@ -245,7 +245,7 @@ impl Catalog {
     /// Checks a version after which a reader wants to resume.
     ///
     /// # Errors
-    /// [`Code::AbandonedVersion`] if a restore has taken it back.
+    /// [`Code::AbandonedVersion`] if the version belongs to a history that a restore abandoned.
     pub fn check_position(&self, position: Version) -> Result<(), Refusal> {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
@@ -256,14 +256,14 @@ impl Catalog {
         !self.forks.is_empty()
     }
 
-    /// The lowest end to which a restore after `version` has cut the stream. From there on, offsets that
-    /// were known at `version` belong to other records.
+    /// The lowest end offset to which a restore after `version` has truncated the stream. From there on,
+    /// offsets that were known at `version` belong to other records.
     #[must_use]
     pub fn cut_end(&self, stream: StreamId, version: Version) -> Option<Offset> {
         self.forks.range(version..).filter_map(|(_, fork)| fork.cut.get(&stream).copied()).min()
     }
 
-    /// Takes a definition in. Names and ids are unique by the conflict keys.
+    /// Adds a stream. The conflict keys guarantee that names and ids are unique.
     pub fn define(&mut self, definition: StreamDefinition) {
         let StreamDefinition { name, stream } = definition;
         let kind = Kind::implied_by(Some(&name));
@@ -434,7 +434,7 @@ impl Catalog {
         self.deleted.keys().flat_map(|stream| self.companions(*stream))
     }
 
-    /// Whether a user's stream exists, or it is the system's.
+    /// Whether the stream is a live user stream or a system stream.
     #[must_use]
     pub fn contains(&self, stream: StreamId) -> bool {
         stream.is_system() || self.by_id.contains_key(&stream)

@@ -1,8 +1,9 @@
-//! Sets of keys as disjoint ranges, and what a proxy knows of its own writes before its resolvers do.
+//! Key sets as disjoint ranges (`Cover`), and a proxy's record of its committed writes that the resolvers may
+//! not know to be committed yet (`OwnWrites`).
 //!
 //! ```text
-//! insert [b, d), [c, f), k     [b ......... f)     [k, k\0)         meets [e, g)? the last one that begins
-//!                                                                   below g ends behind e: yes
+//! insert [b, d), [c, f), k   gives   [b ......... f)   [k, k\0)
+//! overlaps [e, g)?           yes: the last range that begins below g ends after e
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,13 +19,13 @@ pub struct Cover {
 }
 
 impl Cover {
-    /// Takes the keys of a range in.
+    /// Adds the keys of a range.
     pub fn insert(&mut self, range: KeyRange<'_>) {
         if range.is_empty() {
             return;
         }
         let (mut begin, mut end) = (range.begin.to_vec(), range.end_key());
-        // Whatever begins at or below its end and ends at or above its begin becomes one with it.
+        // Merges every range that overlaps or touches the new one.
         while let Some((first, last)) = self.ranges.range::<[u8], _>(up_to(&end)).next_back()
             && *last >= begin
         {
@@ -36,7 +37,7 @@ impl Cover {
         self.ranges.insert(begin, end);
     }
 
-    /// Whether a key of the range is in it.
+    /// Whether the set contains a key of the range.
     #[must_use]
     pub fn meets(&self, range: KeyRange<'_>) -> bool {
         if range.is_empty() {
@@ -55,18 +56,18 @@ const fn up_to(key: &[u8]) -> (std::ops::Bound<&[u8]>, std::ops::Bound<&[u8]>) {
     (Unbounded, Included(key))
 }
 
-/// The writes of what commits in one batch.
+/// The writes of the committed transactions of one batch.
 #[derive(Clone, Debug, Default)]
 struct OwnBatch {
     version: Version,
     writes: Vec<Ranges>,
-    /// The keys of the first so many of them.
+    /// The keys of `writes[..covered]`.
     cover: Cover,
     covered: usize,
 }
 
 impl OwnBatch {
-    /// Whether they meet a range. Most batches are never asked, so what is asked first puts them in order.
+    /// Whether a write overlaps the range. Most batches are never queried, so `cover` is built lazily.
     fn meets(&mut self, range: KeyRange<'_>) -> bool {
         for writes in &self.writes[self.covered..] {
             writes.iter().for_each(|range| self.cover.insert(range));
@@ -76,31 +77,31 @@ impl OwnBatch {
     }
 }
 
-/// What a proxy's own batches have written, for as long as a resolver may not know that it committed.
+/// The committed writes of a proxy's batches, kept while a resolver may not know that they committed.
 ///
-/// A resolver leaves conflicts with what it does not know to its asker, who always knows it first: it judges
-/// its batches in the order of their versions.
+/// If a read overlaps an unsettled write of the same proxy, the resolver leaves the decision to that proxy.
+/// The proxy always knows the write's outcome by then, because it decides its batches in version order.
 #[derive(Clone, Debug, Default)]
 pub struct OwnWrites {
-    /// By version; the last one may be the batch that is being judged.
+    /// By version; the last one may be the batch that is being decided.
     batches: Vec<OwnBatch>,
 }
 
 impl OwnWrites {
-    /// Begins with the batch of `version`, the highest one so far.
+    /// Starts the batch of `version`, which must be the highest so far.
     pub fn begin(&mut self, version: Version) {
         let last = self.batches.last().map(|batch| batch.version);
         assert!(last.is_none_or(|last| last < version), "{version} is judged after {last:?}");
         self.batches.push(OwnBatch { version, ..OwnBatch::default() });
     }
 
-    /// A transaction of the batch that was begun last commits.
+    /// Records the writes of a committed transaction of the latest batch.
     pub fn commit(&mut self, writes: Ranges) {
         let batch = self.batches.last_mut().expect("a batch was begun");
         batch.writes.push(writes);
     }
 
-    /// Whether a read meets a write above `read_version`.
+    /// Whether a read overlaps a write above `read_version`.
     #[must_use]
     pub fn meets(&mut self, read: KeyRange<'_>, read_version: Version) -> bool {
         let newest_first = self.batches.iter_mut().rev();
@@ -108,7 +109,7 @@ impl OwnWrites {
         unseen.any(|batch| batch.meets(read))
     }
 
-    /// Forgets the batches up to `through`, inclusive: no resolver will leave anything of them to the proxy.
+    /// Forgets the batches through `through`, once no resolver will leave a conflict with them to the proxy.
     pub fn forget(&mut self, through: Version) {
         self.batches.retain(|batch| batch.version > through);
     }
@@ -119,7 +120,7 @@ impl OwnWrites {
         self.batches.len()
     }
 
-    /// Whether none is.
+    /// Whether no batch is remembered.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.batches.is_empty()

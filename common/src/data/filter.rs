@@ -1,15 +1,15 @@
-//! Filters: which records of its streams a consumer wants.
+//! Filters, with which a consumer selects records of its streams.
 //!
 //! ```text
 //! matches = (no key prefix is given, or the key begins with any of them)
-//!       and every header that is asked for is there
+//!       and it has every required header
 //!       and its time is in the range, if one is given
 //! ```
 //!
-//! 1. The log server leaves out blocks in which nothing matches; the client, which sees the records anyway,
-//!    leaves out the others one by one. Both ask the same code.
-//! 2. Prefixes ascend and none begins with another. So the only one that a key can begin with is the last
-//!    that is not behind it, and many prefixes cost little more than one.
+//! 1. The log server leaves out blocks without a match. The client decodes the records anyway, and drops the
+//!    remaining mismatches. Both use this code.
+//! 2. Prefixes are sorted, and none is a prefix of another. So a key can match only the last prefix at or
+//!    below it, which a binary search finds.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -17,14 +17,14 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::record::{Record, RecordError, borrowed_records, sections};
 use crate::{Code, Refusal, TimeRange, WallTime};
 
-/// Key prefixes of a filter, at most.
+/// The maximum number of key prefixes in a filter.
 pub const FILTER_PREFIXES_MAX: usize = 256;
-/// Headers that a filter asks for, at most: each is looked for in each record.
+/// The maximum number of required headers. Each is searched for in every record.
 pub const FILTER_HEADERS_MAX: usize = 16;
-/// Bytes of all prefixes, names and values of a filter together, at most: they travel with each pull.
+/// The maximum total bytes of a filter's prefixes, names and values. They are sent with each pull.
 pub const FILTER_BYTES_MAX: usize = 16 << 10;
 
-/// What a record must have to be wanted. An empty filter wants all.
+/// The conditions that a record must match. An empty filter matches every record.
 ///
 /// ```
 /// use common::{Filter, record::Record};
@@ -57,14 +57,14 @@ impl WantedHeader {
 }
 
 impl Filter {
-    /// Wants all records.
+    /// A filter that matches every record.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Wants records whose key begins with this, or with another one that is given. A record without a key
-    /// begins with the empty prefix only.
+    /// Adds a key prefix. A record matches if its key begins with any of the prefixes. A record without a key
+    /// matches only the empty prefix.
     #[must_use]
     pub fn key_prefix(mut self, prefix: impl Into<Vec<u8>>) -> Self {
         let prefix = prefix.into();
@@ -76,22 +76,22 @@ impl Filter {
         self
     }
 
-    /// Wants only records with a header of this name and value. Of several headers of one name, one will do.
+    /// Requires a header with this name and value. If a record repeats the name, one match suffices.
     #[must_use]
     pub fn header(mut self, name: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
         self.headers.push(WantedHeader { name: name.into(), value: Some(value.into()) });
         self
     }
 
-    /// Wants only records with a header of this name, whatever its value.
+    /// Requires a header with this name and any value.
     #[must_use]
     pub fn has_header(mut self, name: impl Into<Vec<u8>>) -> Self {
         self.headers.push(WantedHeader { name: name.into(), value: None });
         self
     }
 
-    /// Wants only records in this time range. The pull skips blocks that the time index excludes, so the
-    /// offsets of its blocks have gaps.
+    /// Requires a time in this range. The pull skips blocks that the time index excludes, so the offsets of
+    /// its blocks have gaps.
     #[must_use]
     pub const fn within(mut self, range: TimeRange) -> Self {
         self.time_range = Some(range);
@@ -104,19 +104,19 @@ impl Filter {
         self.time_range
     }
 
-    /// Whether it wants all records since nothing is asked for.
+    /// Whether the filter has no conditions.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.key_prefixes.is_empty() && self.headers.is_empty() && self.time_range.is_none()
     }
 
-    /// Whether it wants a record with this commit time.
+    /// Whether a record with this commit time matches.
     #[must_use]
     pub fn matches_at(&self, record: &Record, commit_time: WallTime) -> bool {
         self.has_time(record.event_time_us, commit_time) && self.matches(record)
     }
 
-    /// Whether it wants this record's key and headers. [`Filter::matches_at`] also applies the time range.
+    /// Whether the record's key and headers match. [`Filter::matches_at`] also applies the time range.
     #[must_use]
     pub fn matches(&self, record: &Record) -> bool {
         self.has_key(&record.key)
@@ -126,11 +126,11 @@ impl Filter {
                 .all(|wanted| record.headers.iter().any(|(name, value)| wanted.is(name, value)))
     }
 
-    /// Whether it wants any record of a block. A packed body is unpacked for that; see
+    /// Whether any record of a block matches. This decompresses a compressed body; see
     /// [`unpacked_bytes`](crate::packed::unpacked_bytes).
     ///
     /// # Errors
-    /// [`RecordError`] where the body does not fit the layout, unless a record before that is wanted.
+    /// [`RecordError`] if the body is malformed, unless a record before the defect matches.
     pub fn matches_any(&self, body: &Bytes) -> Result<bool, RecordError> {
         self.any_record(body, |_| true)
     }
@@ -173,17 +173,17 @@ impl Filter {
         self.key_prefixes.is_empty() || self.has_prefix_of(key)
     }
 
-    /// Whether a prefix is there that this begins with.
+    /// Whether `key` begins with one of the prefixes.
     fn has_prefix_of(&self, key: &[u8]) -> bool {
         let place = self.key_prefixes.partition_point(|prefix| prefix[..] <= *key);
         place > 0 && key.starts_with(&self.key_prefixes[place - 1])
     }
 
-    /// Checks the limits, and the order of what came off the wire.
+    /// Checks the limits, and the order of the prefixes, which may have come from the network.
     ///
     /// # Errors
     /// [`Code::LimitExceeded`] beyond [`FILTER_PREFIXES_MAX`], [`FILTER_HEADERS_MAX`] or
-    /// [`FILTER_BYTES_MAX`]; [`Code::Malformed`] for prefixes that this type would not have put so.
+    /// [`FILTER_BYTES_MAX`]; [`Code::Malformed`] if the prefixes are unsorted or one is a prefix of another.
     pub fn check(&self) -> Result<(), Refusal> {
         let of_headers = self
             .headers
@@ -199,7 +199,7 @@ impl Filter {
             let detail = format!("{count} {what} in a filter; the limit is {max}");
             return Err(Refusal::new(Code::LimitExceeded, detail));
         }
-        // What begins with a prefix stands right behind it, so neighbours tell all.
+        // The extensions of a prefix sort directly after it, so comparing neighbours suffices.
         let is_wrong = |pair: &[Vec<u8>]| pair[0] >= pair[1] || pair[1].starts_with(&pair[0]);
         if self.key_prefixes.windows(2).any(is_wrong) {
             let detail = "key prefixes must be sorted, and none may be a prefix of another";

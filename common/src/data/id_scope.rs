@@ -1,7 +1,7 @@
-//! Whose an idempotency id is.
+//! The owner (scope) of an idempotency id.
 //!
-//! An id that an application chose belongs to its principal, and must be remembered for its whole life. An id
-//! that a client library generated is random, so it needs no owner, and matters only for seconds.
+//! An id that an application chose belongs to its principal, and must be remembered for the whole id TTL. An
+//! id that a client library generated is random, so it needs no owner, and matters only for seconds.
 
 use bytes::{Buf, Bytes};
 
@@ -36,7 +36,7 @@ impl IdScope {
         if id.is_generated() { Self::default() } else { self }
     }
 
-    /// Whether a lookup in this scope sees an id that was stored in `other`. No principal stands for any.
+    /// Whether a lookup in this scope sees an id that was stored in `other`. Principal 0 matches any.
     #[must_use]
     pub const fn sees(self, other: Self) -> bool {
         self.principal == other.principal || self.principal == 0 || other.principal == 0

@@ -1,6 +1,6 @@
-//! Newtypes for every id and number that crosses a seam.
+//! Newtypes for the ids and numbers that components exchange.
 //!
-//! Arithmetic is checked: an overflow is a programmer's error and stops the process with the numbers.
+//! Arithmetic is checked: an overflow is a bug, and panics with the operands.
 
 use core::fmt;
 
@@ -71,7 +71,7 @@ number! {
     Version, "v"
 }
 number! {
-    /// One life of the write path between two recoveries. Epoch 0 never served.
+    /// The period between two recoveries. Epoch 0 never served.
     Epoch, "e"
 }
 number! {
@@ -88,7 +88,7 @@ number! {
     NodeId, "n"
 }
 number! {
-    /// One life of a process; a later life of the same node has a larger number.
+    /// One run of a node's process. A later run of the same node has a higher number.
     Incarnation, "i"
 }
 number! {
@@ -122,21 +122,21 @@ impl StreamId {
         self.0 < Self::FIRST_USER.0
     }
 
-    /// Whether a transaction may append to it. What it says there is checked.
+    /// Whether a transaction may append to it. The proxy validates records for system streams.
     #[must_use]
     pub const fn takes_records(self) -> bool {
         !self.is_system() || self.0 == Self::CATALOG.0 || self.0 == Self::RETENTION.0
     }
 
-    /// Whether clients trim it. The ids are trimmed by their log servers; without the catalog no stream is
-    /// known any more.
+    /// Whether clients may trim it. Log servers trim the id stream themselves, and the catalog is never
+    /// trimmed, because it defines all streams.
     #[must_use]
     pub const fn is_trimmed_by_clients(self) -> bool {
         !self.is_system() || self.0 == Self::RETENTION.0 || self.0 == Self::AUDIT.0
     }
 }
 
-/// A transaction's place in the order of all transactions: its version, then its place in the batch.
+/// A transaction's position in the order of all transactions: its version, then its index in the batch.
 ///
 /// The 10 bytes big-endian of [`Position::versionstamp`] sort as positions do.
 #[derive(
@@ -145,7 +145,7 @@ impl StreamId {
 pub struct Position {
     /// The version of the batch.
     pub version: Version,
-    /// The place in the batch, from 0.
+    /// The index in the batch, from 0.
     pub index: u16,
 }
 
@@ -197,7 +197,7 @@ impl fmt::Debug for IdempotencyId {
     }
 }
 
-/// A machine's place in a node.
+/// Identifies a state machine within a node.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
@@ -206,26 +206,26 @@ pub enum Role {
     Node,
     /// The leader: elects, locks, recovers, recruits, watches.
     Leader,
-    /// Hands out versions.
+    /// Issues versions.
     Sequencer,
-    /// A commit proxy, by its place in the generation.
+    /// A commit proxy, by its index in the epoch's plan.
     Proxy(u8),
-    /// A resolver, by its place in the generation.
+    /// A resolver, by its index in the epoch's plan.
     Resolver(u8),
-    /// The log server: one a node.
+    /// The log server; a node has at most one.
     LogServer,
     /// A client session.
     Client,
 }
 
-/// One role of one life of one process: what a message is sent to and comes from.
+/// The address of a message's sender or receiver: one role in one incarnation of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 pub struct Endpoint {
     /// The process.
     pub node: NodeId,
-    /// Its life.
+    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The machine in it.
+    /// The state machine in it.
     pub role: Role,
 }
 
@@ -249,12 +249,12 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-/// One life of one process.
+/// One incarnation of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 pub struct Peer {
     /// The process.
     pub node: NodeId,
-    /// Its life.
+    /// Its incarnation.
     pub incarnation: Incarnation,
 }
 

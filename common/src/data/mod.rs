@@ -1,4 +1,4 @@
-//! Ids, records and transactions, and what the system itself keeps in streams.
+//! Ids, records and transactions, and the contents of the system streams.
 
 pub mod ages;
 pub mod catalog;

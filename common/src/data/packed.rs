@@ -1,4 +1,4 @@
-//! Packed blocks: a block's sections, compressed as a whole.
+//! Compressed ("packed") blocks: all sections of a block, compressed together.
 //!
 //! ```text
 //! off  size  field
@@ -8,8 +8,9 @@
 //!   8     -  the sections, compressed
 //! ```
 //!
-//! Little-endian. The proxy packs what is worth it; everybody else stores, copies and checks the bytes as
-//! they are, and only who looks at records unpacks: [`sections`](crate::record::sections) does.
+//! Little-endian. The proxy compresses a block if that pays off. Log servers store, copy and checksum the
+//! compressed bytes. Only code that reads records decompresses them, through
+//! [`sections`](crate::record::sections).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -18,10 +19,10 @@ use crate::record::RecordError;
 const MARKER: u16 = 0xffff;
 const LZ4: u16 = 1;
 const HEADER_BYTES: usize = 8;
-/// What an LZ4 block can grow to when it is unpacked, for each of its bytes: a length byte stands for 255.
+/// The maximum expansion factor of an LZ4 block: one length byte stands for 255 bytes.
 const GROWTH_MAX: usize = 255;
 
-/// The packed form of a block's body; `None` when it is not smaller.
+/// The compressed form of a block's body; `None` if it is not smaller.
 #[must_use]
 pub fn pack(body: &[u8]) -> Option<Bytes> {
     let raw_bytes = u32::try_from(body.len()).ok()?;
@@ -33,17 +34,17 @@ pub fn pack(body: &[u8]) -> Option<Bytes> {
     packed.resize(HEADER_BYTES + bound, 0);
     let written = lz4_flex::block::compress_into(body, &mut packed[HEADER_BYTES..]).ok()?;
     packed.truncate(HEADER_BYTES + written);
-    // A copy of its own: what is kept for long must not hold the room for the worst case.
+    // Copied, so that a long-lived block does not keep the worst-case buffer allocated.
     (packed.len() < body.len()).then(|| Bytes::copy_from_slice(&packed))
 }
 
-/// Whether a body is packed.
+/// Whether a body is compressed.
 #[must_use]
 pub fn is_packed(body: &[u8]) -> bool {
     body.starts_with(&MARKER.to_le_bytes())
 }
 
-/// Bytes that unpacking a body would take, as it claims; 0 when it is not packed.
+/// The decompressed size that a body declares; 0 if it is not compressed.
 #[must_use]
 pub fn unpacked_bytes(body: &[u8]) -> u64 {
     match body.get(4..HEADER_BYTES) {
@@ -52,10 +53,10 @@ pub fn unpacked_bytes(body: &[u8]) -> u64 {
     }
 }
 
-/// The sections of a packed body.
+/// Decompresses a body into its encoded sections.
 ///
 /// # Errors
-/// [`RecordError`] when it is not what [`pack`] makes.
+/// [`RecordError`] if the body is not valid output of [`pack`].
 pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
     let bad = |what| RecordError { at: 0, what };
     let mut rest = body.clone();
@@ -128,7 +129,7 @@ mod tests {
             other[4..8].copy_from_slice(&raw.to_le_bytes());
             assert!(sections(&other.into()).is_err(), "{raw} raw bytes");
         }
-        // A packed block in a packed block is none.
+        // Nested compression is invalid.
         let twice = [&packed[..], &[0; 4096]].concat();
         let twice = pack(&twice).expect("zeros shrink");
         assert!(sections(&twice).is_err());

@@ -1,11 +1,11 @@
-//! A rope of byte pieces: what a message carries behind its columns.
+//! The bulk bytes that follow a message's body, as a list of shared pieces.
 //!
-//! A message that is built from pieces (blocks of the log's tail, sections of a batch) doesn't copy them;
-//! the transport writes them one after the other. A payload off the wire is one piece.
+//! A message that is built from pieces (blocks of the log's tail, sections of a batch) does not copy them;
+//! the transport writes them in order. A received payload is one piece.
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes in pieces, never copied by passing them on.
+/// A byte string in shared pieces. Cloning it does not copy the bytes.
 #[derive(Clone, Debug, Default)]
 pub struct Payload {
     pieces: Vec<Bytes>,
@@ -13,7 +13,7 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// Nothing.
+    /// An empty payload.
     #[must_use]
     pub const fn new() -> Self {
         Self { pieces: Vec::new(), len: 0 }
@@ -45,13 +45,12 @@ impl Payload {
         &self.pieces
     }
 
-    /// The same, given away.
+    /// The pieces in order, by value.
     pub fn into_pieces(self) -> impl Iterator<Item = Bytes> {
         self.pieces.into_iter()
     }
 
-    /// The bytes `start..start + len`, without a copy when they lie in one piece. `None` when they lie
-    /// outside.
+    /// The bytes `start..start + len`, without a copy if they lie in one piece. `None` if out of bounds.
     #[must_use]
     pub fn slice(&self, start: usize, len: usize) -> Option<Bytes> {
         let end = start.checked_add(len)?;

@@ -31,7 +31,7 @@ pub enum RangeError {
         /// The limit in bytes, inclusive.
         limit: usize,
     },
-    /// The columns don't describe the arena. Only hostile input is like that.
+    /// The key lengths do not match the arena. Only invalid input causes this.
     #[error("the key offsets of a range set do not match its data")]
     Malformed,
 }
@@ -48,7 +48,7 @@ pub struct KeyRange<'a> {
 /// Where a range ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RangeEnd<'a> {
-    /// Just behind `begin`: the range holds that one key.
+    /// Directly after `begin`: the range holds that one key.
     Point,
     /// Before this key.
     Before(&'a [u8]),
@@ -103,8 +103,8 @@ impl<'a> KeyRange<'a> {
             && other.ends_after(self.begin)
     }
 
-    /// The part of it in `begin..end`, where `None` is behind every key. An empty range holds no key, but
-    /// is a range all the same: it lies where it begins.
+    /// The part of the range in `begin..end`, where `None` is unbounded. An empty range is kept if its
+    /// `begin` lies inside.
     #[must_use]
     pub fn within(self, begin: &'a [u8], end: Option<&'a [u8]>) -> Option<Self> {
         match self.end {
@@ -131,7 +131,7 @@ impl<'a> KeyRange<'a> {
 }
 
 const POINT: u32 = u32::MAX;
-/// What the keys of a range take, as a rule.
+/// The typical key bytes of one range, for preallocation.
 const KEY_BYTES_USUAL: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
@@ -156,7 +156,8 @@ impl Ranges {
         Self::in_arena(&mut arena, ranges)
     }
 
-    /// Builds a list whose keys lie in `arena`: many lists share its memory, which goes with the last one.
+    /// Builds a list whose keys lie in `arena`. Many lists can share its memory, which is freed with the
+    /// last.
     pub fn in_arena<'a>(
         arena: &mut BytesMut,
         ranges: impl IntoIterator<Item = KeyRange<'a>>,
@@ -176,7 +177,7 @@ impl Ranges {
             let begin_bytes = u32::try_from(range.begin.len()).expect("a key below 4 GiB");
             bounds.push(Bounds { begin_bytes, end_bytes });
         }
-        // To share nothing costs memory, too.
+        // Even an empty slice would keep the arena's memory allocated.
         let arena = if arena.is_empty() { Bytes::new() } else { arena.split().freeze() };
         Self { arena, bounds }
     }

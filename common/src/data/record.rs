@@ -1,11 +1,11 @@
-//! Records: what a client appends to a stream, and their bytes.
+//! Records, which clients append to streams, and their encoding.
 //!
-//! Records outlive the software, so their layout is laid by hand and never changes under the same
-//! [`RECORD_FORMAT`]. Little-endian, packed, no padding:
+//! Stored records outlive releases, so their layout is defined by hand and never changes under the same
+//! [`RECORD_FORMAT`]. Little-endian, without padding:
 //!
 //! ```text
 //! off  size  field
-//!   0     4  length      bytes of this record behind this field (>= 20)
+//!   0     4  length      bytes of this record after this field (>= 20)
 //!   4     1  op          0 append, 1 put, 2 delete
 //!   5     1  format      RECORD_FORMAT
 //!   6     8  event time  microseconds since 1970, signed; i64::MIN = none
@@ -15,15 +15,15 @@
 //!  24     -  key, value, then each header: u16 name length, u32 value length, name, value
 //! ```
 //!
-//! A section is what one transaction appends to one stream; a block is all sections of one stream in one
-//! version, and the unit that is stored, replicated, indexed and delivered:
+//! A *section* holds the records that one transaction appends to one stream. A *block* holds all sections of
+//! one stream in one version, and is the unit that is stored, replicated, indexed and delivered:
 //!
 //! ```text
 //! block = section*      section = | u16 index | u16 0 | u32 record count | u32 bytes | records |
 //! ```
 //!
-//! `index` is the transaction's place in the batch: with the block's version it is the records' position. A
-//! block may be packed: see [`crate::packed`].
+//! `index` is the transaction's index in the batch. With the block's version, it gives the records' position.
+//! A block may be compressed: see [`crate::packed`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thiserror::Error;
@@ -32,7 +32,7 @@ use crate::packed::{is_packed, unpack};
 
 /// The format byte of the layout above.
 pub const RECORD_FORMAT: u8 = 1;
-/// Bytes in front of a section's records.
+/// The size of a section's header.
 pub const SECTION_HEADER_BYTES: usize = 12;
 
 const LENGTH_BYTES: usize = 4;
@@ -66,9 +66,9 @@ impl Op {
 /// One record of a stream.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Record {
-    /// What it does.
+    /// The operation.
     pub op: Op,
-    /// When it happened, in microseconds since 1970, by the client's own account.
+    /// The event time that the client supplied, in microseconds since 1970.
     pub event_time_us: Option<i64>,
     /// The key; empty when there is none.
     pub key: Bytes,
@@ -78,13 +78,13 @@ pub struct Record {
     pub headers: Vec<(Bytes, Bytes)>,
 }
 
-/// Bytes that are no records.
+/// A defect in encoded records.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("record at byte {at}: {what}")]
 pub struct RecordError {
-    /// Where, from the start of the bytes.
+    /// The byte offset of the defect.
     pub at: usize,
-    /// What.
+    /// A description of the defect.
     pub what: &'static str,
 }
 
@@ -107,7 +107,7 @@ impl Record {
         Self { op: Op::Put, key: key.into(), ..Self::append(value) }
     }
 
-    /// A key's end.
+    /// A key's deletion.
     #[must_use]
     pub fn delete(key: impl Into<Bytes>) -> Self {
         Self { op: Op::Delete, key: key.into(), ..Self::append(Bytes::new()) }
@@ -119,14 +119,14 @@ impl Record {
         encoded_bytes(&self.key, &self.value, &self.headers)
     }
 
-    /// Appends the encoded record to `out`. Lengths above the fields' width stop the process: limits on
-    /// transactions are far below.
+    /// Appends the encoded record to `out`. It panics if a length overflows its field; the limits on
+    /// transactions are far lower.
     pub fn encode(&self, out: &mut BytesMut) {
         encode_fields(out, self.op, self.event_time_us, (&self.key, &self.value), &self.headers);
     }
 }
 
-/// Cuts encoded records apart; the records share the bytes.
+/// Decodes all records. They share the memory of `bytes`.
 ///
 /// # Errors
 /// [`RecordError`] at the first record that does not fit the layout.
@@ -134,12 +134,12 @@ pub fn decode_records(bytes: &Bytes) -> Result<Vec<Record>, RecordError> {
     records(bytes).collect()
 }
 
-/// Cuts encoded records apart one after the other; nothing is behind the first error.
+/// Decodes records one at a time. Ends after the first error.
 pub fn records(bytes: &Bytes) -> impl Iterator<Item = Result<Record, RecordError>> + '_ {
     borrowed_records(bytes).map(|record| Ok(record?.share(bytes)))
 }
 
-/// Checks the frame of encoded records without building them, and counts them.
+/// Validates and counts encoded records without building them.
 ///
 /// # Errors
 /// [`RecordError`] at the first record that does not fit the layout.
@@ -283,7 +283,7 @@ fn encoded_bytes<T: AsRef<[u8]>>(key: &[u8], value: &[u8], headers: &[(T, T)]) -
 /// One transaction's records in a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Section {
-    /// The transaction's place in the batch.
+    /// The transaction's index in the batch.
     pub index: u16,
     /// How many records.
     pub record_count: u32,
@@ -304,7 +304,7 @@ impl Section {
     }
 }
 
-/// Cuts a block's body into sections; they share the bytes, or those of the unpacked body.
+/// Splits a block's body into sections. They share the memory of the body, or of its decompressed form.
 ///
 /// # Errors
 /// [`RecordError`] where the body does not fit the layout.
@@ -403,7 +403,7 @@ mod tests {
             if let Ok(found) = decode_records(&cut) {
                 prop_assert!(found.len() < records.len());
             }
-            // One by one, what is whole comes first, and nothing behind the first error.
+            // The iterator yields the intact records, and nothing after the first error.
             let found: Vec<_> = super::records(&cut).collect();
             let whole = found.iter().take_while(|record| record.is_ok()).count();
             prop_assert!(found.len() - whole <= 1);

@@ -1,25 +1,31 @@
-//! Retention: consumers' cursors, streams' policies and floors, kept in the system stream
-//! [`StreamId::RETENTION`].
+//! Retention: the cursors, policies and floors that decide how far streams may be trimmed. They are stored in
+//! the system stream [`StreamId::RETENTION`].
+//!
+//! A *cursor* is a consumer's durable position. A *policy* limits a stream by age and size. A *floor* is the
+//! committed version through which a stream may be trimmed. The *ledger* is the state that results from
+//! applying the records of the retention stream; each cursor, policy or floor is one *entry* in it.
 //!
 //! ```text
 //!  policy   keep for 7 days      ------------------------.
 //!  cursor   "engine"  through v90   lease 60 s            |-- minimum --> floor v70 --> trim through v70
-//!  cursor   "archive" through v70   overdue: alarm       -'               a promise:
-//!                                                                         never goes back
+//!  cursor   "archive" through v70   overdue: alarm       -'               a floor never
+//!                                                                         decreases
 //! ```
 //!
-//! All of it is written by ordinary transactions: one put or delete for each change. The proxy adds reads and
-//! writes of conflict keys:
+//! Ordinary transactions write each change as one put or delete. The proxy adds a read and a write of these
+//! conflict keys:
 //!
 //! | change | key of the stream | key of the cursor |
 //! |---|---|---|
-//! | a cursor begins | x | x |
-//! | a cursor advances, or ends | | x |
+//! | a cursor is created | x | x |
+//! | a cursor advances, or is dropped | | x |
 //! | a floor, a policy | x | |
 //!
-//! So whoever raises a floor has seen every cursor (I13), and whoever creates a cursor has seen the floor. A
-//! cursor that advances or ends meanwhile only holds less than was thought. Consumers of one stream don't
-//! meet, and what is at or below a floor may be trimmed by anybody at any time.
+//! Creating a cursor and raising a floor conflict on the stream's key. So a transaction that raises a floor
+//! has seen every cursor (I13), and one that creates a cursor has seen the floor. A cursor that concurrently
+//! advances or is dropped needs no conflict, because it only holds less data than the floor assumed.
+//! Consumers of one stream therefore do not conflict when they advance, and any client may trim through a
+//! floor at any time.
 //!
 //! Keys and values, big-endian so that keys sort:
 //!
@@ -29,11 +35,11 @@
 //!        f: format 1 | through 8
 //!        p: format 1 | age 8 ms | bytes 8
 //!
-//! flags  1: dropped when its lease is over    2: it begins here
+//! flags  1: dropped when its lease expires    2: this record creates the cursor
 //! ```
 //!
-//! `renewed` is 0 in what a consumer writes: its lease begins with the record's commit time. A copy, made to
-//! let the old record go, carries the time on.
+//! A consumer writes `renewed` as 0, and its lease starts at the record's commit time. When an entry is
+//! rewritten so that its old record can be trimmed, the new record carries the original time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -51,19 +57,19 @@ const MANAGED_HEADER: &str = "millrace.managed";
 /// The flags of a cursor's value.
 const DROPS: u8 = 1;
 const BEGINS: u8 = 2;
-/// Cursors of one stream, at most.
+/// The maximum number of cursors of one stream.
 pub const CURSORS_OF_STREAM_MAX: usize = 256;
-/// Entries of the whole ledger, at most.
+/// The maximum number of entries in the ledger.
 pub const ENTRIES_MAX: usize = 1 << 20;
-/// Versions whose records a ledger counts one by one.
+/// The maximum number of versions for which a ledger keeps separate record counts.
 const VERSIONS_COUNTED_MAX: usize = 8192;
-/// Changes of one transaction, at most.
+/// The maximum number of changes in one transaction.
 pub const CHANGES_MAX: usize = 256;
 
-/// What happens to a cursor whose lease is over.
+/// What happens to a cursor whose lease has expired.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Expiry {
-    /// It holds its data all the same, and is reported as overdue.
+    /// It still holds its data, and is reported as overdue.
     #[default]
     Hold,
     /// It is dropped, and reported.
@@ -71,7 +77,7 @@ pub enum Expiry {
 }
 
 impl Expiry {
-    /// The word for it.
+    /// The name in output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -81,21 +87,21 @@ impl Expiry {
     }
 }
 
-/// A consumer's durable place in a stream.
+/// A consumer's durable position in a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Cursor {
-    /// The consumer is done with everything at or below: all above stays (I13).
+    /// The consumer has processed every version through this one. Later versions are retained (I13).
     pub through: Version,
-    /// It should be heard of at least so often; 0 for never.
+    /// The interval within which the cursor should be renewed; 0 for no lease.
     pub lease_ms: u64,
-    /// What happens when it is not.
+    /// What happens when the lease expires.
     pub expiry: Expiry,
-    /// When it was heard of last, by the clock of the sequencer.
+    /// When it was last renewed, by the sequencer's clock.
     pub renewed: WallTime,
 }
 
 impl Cursor {
-    /// How long its lease has been over, ms.
+    /// The time since its lease expired, in ms; `None` if it has not.
     #[must_use]
     pub fn overdue_ms(&self, now: WallTime) -> Option<u64> {
         let silent_ms = now.0.saturating_sub(self.renewed.0) / 1000;
@@ -103,12 +109,12 @@ impl Cursor {
     }
 }
 
-/// How long a stream's data stays. What exceeds either bound may go, unless a cursor holds it.
+/// A stream's retention limits. Data beyond either limit may be trimmed, unless a cursor holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Policy {
-    /// Data older than this may go, ms; 0 for no such bound.
+    /// Data older than this may be trimmed, in ms; 0 for no age limit.
     pub age_ms: u64,
-    /// The oldest data may go as long as so many bytes stay; 0 for no such bound.
+    /// The oldest data may be trimmed as long as this many bytes remain; 0 for no size limit.
     pub bytes: u64,
 }
 
@@ -116,7 +122,7 @@ impl Policy {
     /// Keeps everything. Without any policy, a stream is trimmed to its lowest cursor.
     pub const UNLIMITED: Self = Self { age_ms: 0, bytes: u64::MAX };
 
-    /// Whether it lets nothing go.
+    /// Whether it has no limits, which is the same as having no policy.
     #[must_use]
     pub const fn is_none(self) -> bool {
         self.age_ms == 0 && self.bytes == 0
@@ -137,13 +143,13 @@ pub enum Subject {
 /// An entry's new value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Value {
-    /// A cursor's.
+    /// The state of an existing cursor.
     Cursor(Cursor),
-    /// That of a cursor that there was not before.
+    /// The state of a new cursor.
     Begin(Cursor),
     /// Everything at or below may be trimmed; nothing above.
     Floor(Version),
-    /// A policy's.
+    /// A policy.
     Policy(Policy),
 }
 
@@ -152,9 +158,9 @@ pub enum Value {
 pub struct Change {
     /// The stream that it is about.
     pub stream: StreamId,
-    /// What of it.
+    /// The entry of that stream that changes.
     pub subject: Subject,
-    /// `None`: it ends.
+    /// The new value; `None` deletes the entry.
     pub value: Option<Value>,
 }
 
@@ -173,7 +179,7 @@ impl Change {
         Self { stream, subject, value: Some(Value::Begin(cursor)) }
     }
 
-    /// A cursor's end.
+    /// The deletion of a cursor.
     #[must_use]
     pub fn drop_cursor(stream: StreamId, name: &str) -> Self {
         Self { stream, subject: Subject::Cursor(name.to_owned()), value: None }
@@ -185,7 +191,7 @@ impl Change {
         Self { stream, subject: Subject::Floor, value: Some(Value::Floor(through)) }
     }
 
-    /// A new policy; one without bounds is the policy's end.
+    /// A new policy. One without limits deletes the stream's policy.
     #[must_use]
     pub fn policy(stream: StreamId, policy: Policy) -> Self {
         let value = (!policy.is_none()).then_some(Value::Policy(policy));
@@ -214,7 +220,7 @@ impl Change {
         }
     }
 
-    /// The record that says it.
+    /// The record that encodes the change.
     #[must_use]
     pub fn to_record(&self) -> Record {
         let mut key = BytesMut::new();
@@ -257,7 +263,7 @@ impl Change {
     /// The inverse of [`Change::to_record`].
     ///
     /// # Errors
-    /// The refusal for a record that says nothing of the kind.
+    /// If the record is not a valid retention change.
     pub fn from_record(record: &Record) -> Result<Self, Refusal> {
         let malformed = |what: &str| Refusal::new(Code::Malformed, format!("retention: {what}"));
         let mut key = &record.key[..];
@@ -343,7 +349,7 @@ fn parse_value(subject: &Subject, mut value: Bytes) -> Option<Value> {
     })
 }
 
-/// What is retained of one stream, and why.
+/// The cursors, policy and floor of one stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Retention {
     /// The cursors by name.
@@ -355,15 +361,16 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The cursor that holds most, if there is one.
+    /// The cursor with the lowest position, if there is one.
     #[must_use]
     pub fn lowest(&self) -> Option<(&str, &Cursor)> {
         let lowest = self.cursors.iter().min_by_key(|(_, cursor)| cursor.through);
         lowest.map(|(name, cursor)| (name.as_str(), cursor))
     }
 
-    /// How far the stream may be trimmed, when its policy lets everything through `by_policy` go. Without a
-    /// policy the cursors say it alone, and without cursors nobody does.
+    /// The version through which the stream may be trimmed: the lower of its lowest cursor and `by_policy`,
+    /// the version that its policy releases. If only one exists, it decides. The result is never below the
+    /// floor, and is the floor if neither exists.
     #[must_use]
     pub fn allowed(&self, by_policy: Option<Version>) -> Version {
         let by_cursors = self.lowest().map(|(_, cursor)| cursor.through);
@@ -382,17 +389,17 @@ pub struct Ledger {
     streams: BTreeMap<StreamId, Retention>,
     /// The version of each entry's last record.
     written: BTreeMap<(StreamId, Subject), Version>,
-    /// The same the other way round: the oldest first.
+    /// The inverse of `written`, oldest first.
     by_age: BTreeSet<(Version, StreamId, Subject)>,
     /// For a cursor whose last record is a copy: the version of the earliest record seen of that renewal.
     copied_from: BTreeMap<(StreamId, Subject), Version>,
-    /// How many records each version has, of those that are not forgotten.
+    /// The record count of each version that is not forgotten yet.
     records: VecDeque<(Version, u64)>,
     record_count: u64,
 }
 
 impl Ledger {
-    /// Takes a record of `version` in, in the order of the log.
+    /// Applies a record of `version`. Records must come in log order.
     pub fn apply(&mut self, version: Version, commit_time: WallTime, change: Change) {
         let Change { stream, subject, value } = change;
         self.record_count += 1;
@@ -441,7 +448,8 @@ impl Ledger {
         if self.records.len() <= VERSIONS_COUNTED_MAX {
             return;
         }
-        // Whoever does not tidy does not forget either: two neighbours count as the later one.
+        // A client that never trims the ledger never calls `forget_through`. To bound memory, merge adjacent
+        // counts under the later version.
         let merged = self.records.make_contiguous().chunks(2).map(|pair| {
             let last = pair[pair.len() - 1].0;
             (last, pair.iter().map(|(_, count)| count).sum())
@@ -449,7 +457,7 @@ impl Ledger {
         self.records = merged.collect();
     }
 
-    /// What is said of a stream.
+    /// The retention state of a stream.
     #[must_use]
     pub fn stream(&self, stream: StreamId) -> Option<&Retention> {
         self.streams.get(&stream)
@@ -462,7 +470,7 @@ impl Ledger {
         self.copied_from.get(&key).or_else(|| self.written.get(&key)).copied()
     }
 
-    /// All streams of which anything is said.
+    /// All streams that have an entry.
     pub fn iter(&self) -> impl Iterator<Item = (StreamId, &Retention)> {
         self.streams.iter().map(|(stream, entry)| (*stream, entry))
     }
@@ -473,20 +481,21 @@ impl Ledger {
         self.written.len()
     }
 
-    /// Records that no entry needs any more.
+    /// The number of superseded records, which no entry needs any more.
     #[must_use]
     pub fn stale_count(&self) -> u64 {
         self.record_count - self.written.len() as u64
     }
 
-    /// Everything below the oldest record that is needed: the records at or below it may go.
+    /// The version just below the oldest record that an entry needs, or `through` if there are no entries.
+    /// The retention stream may be trimmed through it.
     #[must_use]
     pub fn settled_through(&self, through: Version) -> Version {
         self.by_age.first().map_or(through, |(oldest, ..)| oldest.minus_saturating(1))
     }
 
-    /// The entries whose records are oldest, to be written again; none of the newer half of all records,
-    /// since those are likely to be written anyway.
+    /// The entries with the oldest records, for rewriting. It skips the newer half of all records, because
+    /// those entries are likely to be updated anyway.
     #[must_use]
     pub fn oldest(&self, count_max: usize) -> Vec<Change> {
         let mut counted = 0;
@@ -502,7 +511,7 @@ impl Ledger {
             .collect()
     }
 
-    /// What an entry says now.
+    /// A change that repeats an entry's current value.
     fn again(&self, stream: StreamId, subject: &Subject) -> Option<Change> {
         let entry = self.streams.get(&stream)?;
         let value = match subject {
@@ -513,7 +522,7 @@ impl Ledger {
         Some(Change { stream, subject: subject.clone(), value: Some(value) })
     }
 
-    /// Records that no entry needs and that lie in front of all that are needed.
+    /// The number of superseded records that precede every needed record, and so can be trimmed.
     #[must_use]
     pub fn settled_count(&self) -> u64 {
         let settled = self.settled_through(Version::MAX);
@@ -521,7 +530,7 @@ impl Ledger {
         gone.map(|(_, count)| count).sum()
     }
 
-    /// The records at or below `through` are trimmed. What an entry needs counts as it did.
+    /// Stops counting the trimmed records through `through`, but only below the oldest record that is needed.
     pub fn forget_through(&mut self, through: Version) {
         let through = through.min(self.settled_through(through));
         while let Some((_, count)) = self.records.pop_front_if(|(version, _)| *version <= through) {

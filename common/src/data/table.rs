@@ -1,4 +1,4 @@
-//! What proxies and clients must agree on about tables: conflict keys, limits, and the record that truncates.
+//! The rules for tables that proxies and clients share: conflict keys, limits, and the record that truncates.
 //!
 //! ```text
 //! conflict key = 's' | stream id, 8 bytes big-endian | key

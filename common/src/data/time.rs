@@ -1,4 +1,4 @@
-//! Time as machines see it: handed in, never read.
+//! Monotonic and wall-clock times. State machines get them from their shell, and never read a clock.
 
 use core::fmt;
 use core::time::Duration;
@@ -20,7 +20,7 @@ impl Time {
         Self(self.0.checked_add(ns).expect("a clock below 584 years"))
     }
 
-    /// How long ago `earlier` was; zero when it is not past yet.
+    /// The time since `earlier`; zero if `earlier` is in the future.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -33,8 +33,8 @@ impl fmt::Debug for Time {
     }
 }
 
-/// Microseconds since 1970-01-01 UTC by one process' wall clock. For people and for lookups by time,
-/// never for correctness.
+/// Microseconds since 1970-01-01 UTC by one process' wall clock. For display and for lookups by time, never
+/// for correctness.
 #[derive(
     Clone,
     Copy,

@@ -1,6 +1,7 @@
-//! What a proxy accepts: limits on a commit request, and the keys that the system adds to it.
+//! Validates commit requests against the limits, and defines the conflict keys that the system adds to them.
 //!
-//! Keys from [`SYSTEM_KEYS`] on are the system's. A user's range may end there but not reach beyond.
+//! Keys from [`SYSTEM_KEYS`] on are reserved for the system. A user's range may end there but not extend
+//! beyond.
 //!
 //! ```text
 //! FF 'i' <16 bytes>      conflict key of an idempotency id
@@ -45,7 +46,7 @@ pub fn stream_id_key(stream: StreamId) -> Vec<u8> {
     [SYSTEM_KEYS, b"s", &stream.0.to_be_bytes()[..]].concat()
 }
 
-/// The conflict key of what a stream retains.
+/// The conflict key of a stream's retention.
 #[must_use]
 pub fn retention_key(stream: StreamId) -> Vec<u8> {
     [SYSTEM_KEYS, b"r", &stream.0.to_be_bytes()[..]].concat()
@@ -66,7 +67,7 @@ pub fn append_key(stream: StreamId) -> [u8; 10] {
     key
 }
 
-/// Bytes that a request counts for against the limits: keys, records and a little for each entry.
+/// The size of a request for the limits: its keys, its records and a fixed overhead for each entry.
 #[must_use]
 pub fn request_bytes(request: &CommitRequest) -> u64 {
     const ENTRY_BYTES: usize = 16;
@@ -77,8 +78,9 @@ pub fn request_bytes(request: &CommitRequest) -> u64 {
 
 /// A replacement for `request` that [`validate`] refuses with `refusal`.
 ///
-/// A node passes this to its proxy instead of answering itself. Only the proxy knows whether an earlier copy
-/// of the request was admitted, keeps the outcome for later copies (I15), and ends the request's lane.
+/// A node passes this to its proxy instead of responding itself. Only the proxy knows whether a duplicate of
+/// the request was already admitted. It also keeps the outcome for later duplicates (I15), and ends the
+/// request's ordered lane.
 #[must_use]
 pub fn refused(request: &CommitRequest, refusal: &Refusal) -> CommitRequest {
     let code = refusal.code().number().to_be_bytes();
@@ -105,7 +107,7 @@ fn carried_refusal(request: &CommitRequest) -> Option<Refusal> {
 /// Checks everything about a request that needs no state.
 ///
 /// # Errors
-/// The refusal to answer with; the request has changed nothing.
+/// The refusal to respond with; the request has changed nothing.
 pub fn validate(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
     if let Some(refusal) = carried_refusal(request) {
         return Err(refusal);
@@ -124,8 +126,8 @@ pub fn validate(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
     if request.kind != CommitKind::User && !request.sections.is_empty() {
         return Err(Refusal::new(Code::Malformed, "only user transactions may carry records"));
     }
-    // Each section costs a log server more than the bytes that are counted here: a batch of the largest
-    // transactions must fit a segment.
+    // A section takes more space in the log than `request_bytes` counts. Limiting their number ensures that a
+    // batch of the largest transactions fits a segment.
     if request.sections.len() as u64 > knobs.pull_streams_max {
         let detail = format!(
             "the transaction writes {} streams; pull_streams_max is {}",

@@ -1,8 +1,8 @@
-//! Planted bugs: the test of the tests. Each is a mistake that a role can make on demand, so that the
-//! simulator can show that the oracle that is meant for it bites.
+//! Injected bugs, which test the simulator's oracles. Each is a mistake that a role makes on demand, so that
+//! the simulator can show that the intended oracle detects it.
 //!
-//! A production build can't have them: [`Cx::has_bug`](crate::Cx::has_bug) is `false` at compile time without
-//! the feature `plants`, and nothing but the simulator ever sets the switch.
+//! A production build cannot have them: without the feature `plants`, [`Cx::has_bug`](crate::Cx::has_bug) is
+//! `false` at compile time. Only the simulator activates a bug.
 
 macro_rules! bugs {
     ($(#[$meta:meta])* $type:ident: $($name:ident $id:literal $text:literal [$($rule:literal)+],)*) => {
@@ -13,7 +13,7 @@ macro_rules! bugs {
         }
 
         impl $type {
-            /// All of them.
+            /// All bugs of this type.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
             /// The name in lists.
@@ -22,14 +22,13 @@ macro_rules! bugs {
                 match self { $(Self::$name => $id),* }
             }
 
-            /// What goes wrong.
+            /// A description of the mistake.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self { $(Self::$name => $text),* }
             }
 
-            /// The oracle rules that are meant for it, by the start of their names; the first is the main
-            /// one.
+            /// Name prefixes of the oracle rules that should detect it; the first is the main one.
             #[must_use]
             pub const fn expected(self) -> &'static [&'static str] {
                 match self { $(Self::$name => &[$($rule),+]),* }
@@ -39,7 +38,7 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// A planted bug.
+    /// An injected bug.
     InjectedBug:
     AckBeforeSync "P01" "A log server writes frames without a barrier." ["I7"],
     OneLogMissing "P02" "A proxy replies while one log server is not durable." ["I3"],
@@ -157,7 +156,7 @@ bugs! {
     VerdictAltered "V01" "A proxy records the opposite verdicts for one batch in twenty." ["I19"],
 }
 
-/// The planted bugs that are on.
+/// The set of active injected bugs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub struct InjectedBugs(u128);
 
@@ -167,10 +166,10 @@ const _: () = assert!(
 );
 
 impl InjectedBugs {
-    /// None.
+    /// No bugs.
     pub const NONE: Self = Self(0);
 
-    /// Only this one.
+    /// Only this bug.
     #[must_use]
     pub const fn only(bug: InjectedBug) -> Self {
         Self(1 << bug as u64)

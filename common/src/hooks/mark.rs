@@ -1,4 +1,4 @@
-//! Marks: rare branches that the simulator must reach.
+//! Coverage probes (marks): rare branches that the simulator must reach.
 
 macro_rules! marks {
     ($($(#[$doc:meta])* $name:ident $text:literal $rarity:ident,)*) => {
@@ -39,37 +39,37 @@ pub enum Rarity {
 }
 
 marks! {
-    /// A version request that was answered before came again.
+    /// A version request that was already served arrived again.
     VersionRequestAgain "sequencer.version_request_again" Common,
     /// A version request came before an earlier one of its proxy.
     VersionRequestEarly "sequencer.version_request_early" Common,
-    /// A border of two shares moved.
+    /// A boundary between two key shards moved.
     ShareMoved "sequencer.share_moved" Common,
-    /// Loads differ, and a proxy has not been told of the last move yet.
+    /// Loads differ, but a proxy has not received the last move yet.
     MoveUntold "sequencer.move_untold" Common,
-    /// Loads differ, and no cut would make them more equal.
+    /// Loads differ, but no split key would balance them better.
     NoCut "sequencer.no_cut" Common,
-    /// A segment was kept until the meta says where the one in front of it ends.
+    /// Recycling a segment waited until the meta records where the previous segment ends.
     EndPersisted "logserver.end_persisted" Common,
-    /// A lost block was trimmed where it could have been had, so it is trimmed here as well.
+    /// A lost block was already trimmed on another replica, so this log server trimmed it too.
     TrimmedLikeAnother "logserver.trimmed_like_another" Rare,
-    /// One that catches up was sent a block that is trimmed here.
+    /// During catch-up, a log server received a block that it has already trimmed.
     CopyOfTrimmed "logserver.copy_of_trimmed" Rare,
     /// A batch reached a resolver before its predecessor.
     ResolveEarly "resolver.early" Common,
     /// A batch that was decided before came again.
     ResolveAgain "resolver.again" Common,
-    /// A read version had left the window.
+    /// A read version was below the conflict window.
     ResolveTooOld "resolver.too_old" Common,
     /// A conflict with an earlier transaction of the same batch.
     ConflictInBatch "resolver.conflict_in_batch" Common,
     /// A batch waited at a resolver for another proxy's settlement.
     ResolveHeld "resolver.held" Common,
-    /// A batch waited because too much was not settled.
+    /// A batch waited because the resolver held too many unsettled writes.
     UnsettledFull "resolver.unsettled_full" Uncommon,
     /// A read went to a resolver that owned a part of it before a move, and no longer does.
     AskedOldOwner "proxy.asked_old_owner" Common,
-    /// A resolver left a conflict with a proxy's own writes to it.
+    /// A resolver left the proxy to decide a conflict with that proxy's own writes.
     LeftToProxy "resolver.left_to_proxy" Common,
     /// A settlement came again.
     SettlementAgain "resolver.settlement_again" Common,
@@ -77,91 +77,91 @@ marks! {
     SettledEarly "resolver.settled_early" Common,
     /// A proxy found a conflict with its own writes.
     OwnConflict "proxy.own_conflict" Common,
-    /// A proxy found that none of its own writes that a resolver had met stands.
+    /// A proxy found that none of its own writes that a resolver had left to it was committed.
     OwnConflictVoid "proxy.own_conflict_void" Common,
     /// A settlement went unconfirmed and was sent again.
     SettleAgain "proxy.settle_again" Common,
-    /// A settlement was sent without a batch, since none was near.
+    /// A settlement was sent by itself, because no batch was about to carry it.
     SettleAlone "proxy.settle_alone" Common,
     /// No batch was opened because too many settlements were not confirmed.
     SettlementsFull "proxy.settlements_full" Uncommon,
-    /// A commit request that is settled or pending came again.
+    /// A commit request that is pending or has an outcome arrived again.
     CommitAgain "proxy.commit_again" Common,
     /// A batch closed because it was full.
     BatchFull "proxy.batch_full" Common,
     /// A batch waited because the pipeline was full.
     PipelineFull "proxy.pipeline_full" Common,
-    /// A request of a role was sent again for want of an answer.
+    /// A request to a role was resent because no response arrived.
     Retransmit "proxy.retransmit" Common,
     /// An idle proxy committed an empty batch.
     Heartbeat "proxy.heartbeat" Common,
     /// A block was compressed.
     BlockPacked "proxy.block_packed" Common,
-    /// A transaction waited until the catalog was known far enough.
+    /// A transaction waited for the proxy's catalog to catch up.
     CatalogWait "proxy.catalog_wait" Common,
     /// An ordered lane broke.
     LaneBroken "proxy.lane_broken" Common,
-    /// A new lane took the place of a quiet one.
+    /// A new ordered lane evicted an idle one.
     LaneDropped "proxy.lane_dropped" Rare,
     /// A read version from the future was refused.
     FutureVersion "proxy.future_version" Common,
     /// A push reached a log server before its predecessor.
     PushEarly "logserver.push_early" Common,
-    /// A push that was taken before came again.
+    /// A push that was already accepted arrived again.
     PushAgain "logserver.push_again" Common,
     /// A push of a locked epoch was refused.
     PushLocked "logserver.push_locked" Common,
     /// Several frames shared one flush.
     GroupFlush "logserver.group_flush" Common,
-    /// The log went on in the next segment.
+    /// The log rolled over to the next segment.
     SegmentRolled "logserver.segment_rolled" Common,
     /// The next segment was not ready when it was needed.
     SegmentLate "logserver.segment_late" Uncommon,
-    /// A torn tail was cut when the log was opened.
+    /// A torn tail was truncated when the log was opened.
     TornTail "logserver.torn_tail" Common,
     /// A segment's footer was used instead of a scan.
     FooterUsed "logserver.footer_used" Common,
-    /// A segment without a whole footer was scanned.
+    /// A segment without an intact footer was scanned.
     FooterMissing "logserver.footer_missing" Common,
-    /// What nothing vouched for was written again when the log was opened.
+    /// Frames that were not known to be durable were rewritten when the log was opened.
     WrittenAgain "logserver.written_again" Common,
     /// A pull was served from memory.
     PullFromTail "logserver.pull_from_tail" Common,
-    /// A pull was served by reads.
+    /// A pull was served from disk.
     PullFromDisk "logserver.pull_from_disk" Common,
-    /// A pull was served by what had been read ahead of it.
+    /// A pull was served from read-ahead data.
     PullReadAhead "logserver.pull_read_ahead" Common,
-    /// Of what was read for a pull a part was sent, and the rest kept for the next one.
+    /// Part of the data read for a pull was sent, and the rest was kept for the next pull.
     PullSplit "logserver.pull_split" Common,
-    /// How far a large answer reaches was told in front of it.
+    /// The watermark of a large response was announced ahead of it.
     PullAnnounced "logserver.pull_announced" Common,
-    /// A pull off the disk waited, so that commits get their turn.
+    /// A pull from disk was throttled in favour of commits.
     PullPaced "logserver.pull_paced" Common,
-    /// A block stayed behind, since a pull's filter wants none of its records.
+    /// A block was left out, because none of its records matches the pull's filter.
     BlockLeftOut "logserver.block_left_out" Common,
-    /// A packed block was sent without a look into it, since the answer had unpacked enough.
+    /// A compressed block was sent unfiltered, because the response had reached its decompression limit.
     SentUnjudged "logserver.sent_unjudged" Uncommon,
-    /// A pull waited for news.
+    /// A pull waited for new records.
     PullWaited "logserver.pull_waited" Common,
-    /// The places of a segment's blocks left memory.
+    /// A segment's block locations were dropped from memory, and are now indexed on disk.
     SegmentFiled "logserver.segment_filed" Common,
-    /// Where old blocks lie was read from the disk.
+    /// The locations of old blocks were read from the index on disk.
     IndexRead "logserver.index_read" Common,
-    /// A segment of which little was live was written again without the rest.
+    /// A segment with little live data was compacted.
     SegmentCondensed "logserver.segment_condensed" Common,
-    /// A spare gave a smaller segment the room that a full disk had not.
+    /// On a full disk, a preallocated segment was removed to make room for a compacted segment.
     SpareDisplaced "logserver.spare_displaced" Rare,
-    /// A damaged leaf of a segment was made anew from its frames.
+    /// A segment's corrupt index page was rebuilt from its frames.
     Refiled "logserver.refiled" Rare,
     /// A segment was recycled.
     SegmentRecycled "logserver.segment_recycled" Common,
-    /// A recovery went on without a log that has lost something.
+    /// A recovery continued without a log that has lost data.
     LostLogLeftOut "leader.lost_log_left_out" Rare,
-    /// A log was locked that knows nothing of the generation it was a part of.
+    /// A locked log knew nothing of the generation that its log server was part of.
     StrangeLogLocked "logserver.strange_log_locked" Rare,
-    /// Frames were dropped that a full disk had no room for: for a new epoch, or to be copied again.
+    /// Frames that did not fit on a full disk were dropped, for a new epoch or to be copied again.
     StuckDropped "logserver.stuck_dropped" Uncommon,
-    /// More segments could go than go at once.
+    /// More segments could be recycled than the limit allows at once.
     RecycleWaited "logserver.recycle_waited" Uncommon,
     /// The disk was full.
     DiskFull "logserver.disk_full" Uncommon,
@@ -171,55 +171,55 @@ marks! {
     TailDropped "logserver.tail_dropped" Common,
     /// A register write had an unknown outcome.
     RegisterIndeterminate "leader.register_indeterminate" Common,
-    /// A register write was lost to somebody else.
+    /// A compare-and-set lost to another writer.
     RegisterLost "leader.register_lost" Common,
-    /// A recovery began in the recovery of an older epoch.
+    /// A recovery interrupted the recovery of an older epoch.
     RecoveryInterrupted "leader.recovery_interrupted" Common,
-    /// A peer whose connection broke was still living the same life.
+    /// A peer whose connection broke still had the same incarnation.
     PeerLivesOn "leader.peer_lives_on" Common,
-    /// A leader heard of a newer one.
+    /// A leader learned of a newer leader.
     LeaderGaveWay "leader.gave_way" Uncommon,
     /// A leader saw a node serve a newer epoch.
     LeaderOvertaken "leader.overtaken" Rare,
-    /// A node of the plan fell silent while the epoch was being made.
+    /// A node of the plan fell silent during the recovery.
     SilentInRecovery "leader.silent_in_recovery" Uncommon,
-    /// A proxy told its leader that a commit had waited too long for a role.
+    /// A proxy reported to its leader that a commit had waited too long for a role.
     PipelineStalled "leader.pipeline_stalled" Uncommon,
-    /// A recovery went on without a node that it would have liked to use.
+    /// A recovery continued without a node that it would otherwise have used.
     RecoveredWithoutNode "leader.recovered_without_node" Uncommon,
     /// A recovery went on without a log server.
     RecoveredWithoutLog "leader.recovered_without_log" Common,
     /// An absent log server began to catch up.
     CatchUpBegan "logserver.catch_up_began" Common,
-    /// What an absent log server had of an old epoch was cut off before it caught up.
+    /// An absent log server truncated versions of an old epoch before it caught up.
     CatchUpCut "logserver.catch_up_cut" Uncommon,
-    /// An absent log server that was restarted went on where it was.
+    /// An absent log server resumed its catch-up after a restart.
     CatchUpResumed "logserver.catch_up_resumed" Uncommon,
     /// A block of ids could not be read after a restart, and its ids count as forgotten.
     IdsForgotten "logserver.ids_forgotten" Rare,
-    /// A log server that caught up took a trim over.
+    /// A log server adopted a trim during catch-up.
     CatchUpTrim "logserver.catch_up_trim" Uncommon,
-    /// A copy came from the next holder, since the first one can't read it.
+    /// Catch-up got a block from the next replica, because the first could not read it.
     CatchUpElsewhere "logserver.catch_up_elsewhere" Rare,
-    /// A damaged block was mended.
+    /// A corrupt block was repaired.
     Repaired "logserver.mended" Uncommon,
-    /// A damaged block was mended with what was still in memory.
+    /// A corrupt block was repaired from memory.
     MendedFromTail "logserver.mended_from_tail" Rare,
-    /// A block that could not be read could be after all.
+    /// An unreadable block turned out to be readable, and needed no repair.
     MendNotNeeded "logserver.mend_not_needed" Rare,
-    /// A damaged block came from another holder than the first one that was asked.
+    /// A corrupt block was repaired from a replica other than the first one tried.
     MendElsewhere "logserver.mend_elsewhere" Rare,
-    /// A segment was closed early, so that its footer stands in for frame headers that are lost.
+    /// A segment was sealed early, so that its footer replaces lost frame headers.
     MendRolled "logserver.mend_rolled" Rare,
-    /// A pull waited until a block was mended.
+    /// A pull waited for the repair of a block.
     MendAwaited "logserver.mend_awaited" Uncommon,
-    /// Reading the log through found damage that nobody had met.
+    /// A scrub found corruption that no read had met.
     ScrubFound "logserver.scrub_found" Uncommon,
-    /// The log was read through.
+    /// A scrub finished.
     ScrubEnded "logserver.scrub_ended" Common,
-    /// Copying was held back, so that others can serve.
+    /// Catch-up was throttled, so that the sources can keep serving.
     CatchUpThrottled "logserver.catch_up_throttled" Uncommon,
-    /// The heir of a lost or leaving log server sits in its seat.
+    /// The replacement of a lost or leaving log server took over its placement slot.
     SeatInherited "leader.seat_inherited" Uncommon,
     /// An epoch that switches to another placement is in the register.
     PlacementChanged "leader.placement_changed" Common,
@@ -235,27 +235,27 @@ marks! {
     StreamReleased "logserver.stream_released" Uncommon,
     /// A request for a stream that has moved away was refused.
     StreamMoved "logserver.stream_moved" Uncommon,
-    /// A node that no definition names got its number.
+    /// A node that is not in the cluster file joined and got its id.
     NodeJoined "leader.node_joined" Uncommon,
-    /// The seat of a log server that was silent for long was given to a spare node.
+    /// The placement slot of a long-silent log server was assigned to a standby node.
     SeatOverdue "leader.seat_overdue" Uncommon,
-    /// An heir was lost before it sat, and another was named.
+    /// A replacement node was lost before it took over its slot, and another was named.
     HeirReplaced "leader.heir_replaced" Rare,
-    /// An absent log server is whole again.
+    /// An absent log server has caught up and rejoined.
     LogServerReturned "leader.log_server_returned" Common,
-    /// One that should have returned could not.
+    /// An absent log server failed to rejoin.
     ReturnFailed "leader.return_failed" Uncommon,
     /// A phase took so long that the recovery started over.
     RecoveryLate "leader.recovery_late" Uncommon,
-    /// A leader that stopped made another one lead.
+    /// A stopping leader handed over to another candidate.
     LeaderHandedOver "leader.handed_over" Rare,
-    /// A change of a stream's retention met another one.
+    /// Two changes of a stream's retention conflicted.
     RetentionConflict "client.retention_conflict" Common,
-    /// A trim was refused since a cursor is below.
+    /// A trim was refused because it would pass a cursor.
     TrimHeld "client.trim_held" Common,
-    /// A cursor was dropped since its lease was over.
+    /// A cursor was dropped because its lease had expired.
     CursorOverdue "client.cursor_overdue" Common,
-    /// The retention ledger was trimmed where it would have been read on.
+    /// The next records of the retention ledger were trimmed, so the client reloaded it.
     LedgerBegunAnew "client.ledger_begun_anew" Rare,
     /// A commit whose outcome was unknown turned out to have committed.
     UnknownCommitted "client.unknown_committed" Common,

@@ -1,11 +1,11 @@
-//! Notes: what happened, for oracles, metrics and traces alike.
+//! Notes: the events that state machines report to oracles, metrics and traces.
 
 use crate::{Code, Endpoint, Epoch, Offset, Position, RequestId, Role, StreamId, Version};
 
-/// Something that happened in a machine. The machine's endpoint comes with it.
+/// An event in a state machine. The shell adds the state machine's endpoint.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Note {
-    /// The sequencer handed out a pair (I1).
+    /// The sequencer issued a pair (previous version, version) (I1).
     Assigned {
         /// The epoch.
         epoch: Epoch,
@@ -13,17 +13,17 @@ pub enum Note {
         previous: Version,
         /// The version.
         version: Version,
-        /// Who got it.
+        /// The proxy that got it.
         proxy: Endpoint,
     },
-    /// The sequencer moved a border of two shares: batches of this version and later ones are cut by it (I6).
+    /// The sequencer moved a boundary between two key shards (I6).
     ShareMoved {
         /// The epoch.
         epoch: Epoch,
-        /// The first version that it counts for.
+        /// The first version that is split by the new boundary.
         at: Version,
     },
-    /// A proxy cut a batch by the shares of the resolvers, of which there are several (I6).
+    /// A proxy split a batch among the key shards of several resolvers (I6).
     CutByShares {
         /// The epoch.
         epoch: Epoch,
@@ -45,7 +45,7 @@ pub enum Note {
         /// How many conflicted or were too old.
         refused: u32,
     },
-    /// A log server took a push in chain order (I1, I2).
+    /// A log server accepted a push in chain order (I1, I2).
     Accepted {
         /// The epoch.
         epoch: Epoch,
@@ -56,14 +56,14 @@ pub enum Note {
         /// Each block's stream, first offset and record count (I12).
         blocks: Vec<(StreamId, Offset, u32)>,
     },
-    /// An absent log server begins to catch up: what it holds above `from` of older epochs is void.
+    /// An absent log server begins to catch up. Its versions of older epochs above `from` no longer count.
     CatchingUp {
         /// The epoch that it copies under.
         epoch: Epoch,
         /// Inclusive.
         from: Version,
     },
-    /// An absent log server took a version that it had missed (I12).
+    /// An absent log server copied a version that it had missed (I12).
     Copied {
         /// The epoch that it was copied under.
         epoch: Epoch,
@@ -88,7 +88,7 @@ pub enum Note {
     Acknowledged {
         /// The epoch.
         epoch: Epoch,
-        /// Its place.
+        /// Its position.
         position: Position,
         /// The client.
         client: Endpoint,
@@ -97,13 +97,13 @@ pub enum Note {
         /// Each section's stream and first offset.
         offsets: Vec<(StreamId, Offset)>,
     },
-    /// A proxy answered a read version (I4).
+    /// A proxy returned a read version (I4).
     ReadVersion {
         /// The epoch.
         epoch: Epoch,
         /// The version.
         version: Version,
-        /// When the question came, ns on the proxy's clock.
+        /// When the request arrived, in ns on the proxy's clock.
         asked: crate::Time,
     },
     /// A request was refused.
@@ -111,11 +111,11 @@ pub enum Note {
         /// The code.
         code: Code,
     },
-    /// A log server answered a lock (I8).
+    /// A log server responded to a lock (I8).
     Locked {
         /// The epoch of the lock: older ones are refused.
         epoch: Epoch,
-        /// What it said is durable.
+        /// The durable version that it reported.
         durable: Version,
     },
     /// The leader entered a phase of recovery.
@@ -169,30 +169,30 @@ pub enum Note {
         /// Each stream's last version in it.
         streams: Vec<(StreamId, Version)>,
     },
-    /// A log server wrote a segment again without what was trimmed of it.
+    /// A log server compacted a segment: it rewrote it without the trimmed blocks.
     Condensed {
         /// The last version in it.
         last_version: Version,
     },
     /// A log server opened its directory.
     Opened {
-        /// The last version that it found whole.
+        /// The last version that it found intact.
         durable: Version,
-        /// Frames that were cut off as torn, if any.
+        /// The number of torn frames that were truncated.
         torn_frames: u32,
         /// Segments in the log.
         segments: u32,
     },
-    /// A log server has mended a damaged block: it was written again and read back.
+    /// A log server repaired a corrupt block: it rewrote the block and read it back.
     Mended {
-        /// Whose block.
+        /// The block's stream.
         stream: StreamId,
         /// Its version.
         version: Version,
-        /// Where the body came from; the log server itself when it was still in its memory.
+        /// The source of the body; the log server itself if the body was still in its memory.
         from: crate::NodeId,
     },
-    /// A log server has read all of its log through.
+    /// A log server finished a scrub of its whole log.
     Scrubbed {
         /// How many blocks it read.
         blocks: u64,
@@ -208,11 +208,11 @@ pub enum Note {
         /// Whether it began.
         began: bool,
     },
-    /// Something that an operator should read.
+    /// A warning for operators.
     Warning {
-        /// Stable word.
+        /// A stable code.
         code: &'static str,
-        /// For people.
+        /// A readable explanation.
         detail: String,
     },
 }

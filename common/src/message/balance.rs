@@ -1,63 +1,65 @@
-//! Between the sequencer and the resolvers: who has much to do, and where a share could be cut.
+//! Messages with which the sequencer measures the load of the resolvers and finds split keys for their
+//! shards.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Body;
 
-/// Sequencer to resolver: how much have you decided in your share?
+/// Sequencer to resolver: requests the load of its key shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FindLoad {
-    /// The sequencer's number for the round; an answer to an earlier one is void.
+    /// The sequencer's number for the round. Responses to earlier rounds are ignored.
     pub round: u64,
-    /// Where the share begins now. What is read elsewhere, of before a move, is no reason for another.
+    /// The shard's current first key. Reads outside the shard, which still arrive after a move, must not
+    /// count as load and cause another move.
     pub begin: Vec<u8>,
-    /// Exclusive; the last share has no end.
+    /// Exclusive; the last shard has no end.
     pub end: Option<Vec<u8>>,
 }
 
-/// Resolver to sequencer: the answer.
+/// Resolver to sequencer: the response to `FindLoad`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Load {
     /// The round.
     pub round: u64,
-    /// Ranges that it has decided in its life, reads and writes, that began in the share that it had been
-    /// told of last.
+    /// The running total of read and write ranges that the resolver has checked. A range counts if it began
+    /// in the shard of the latest `FindLoad` at that time.
     pub range_count: u64,
 }
 
-/// Sequencer to resolver: where would you cut off a part of your share?
+/// Sequencer to resolver: requests a key at which to split off part of its shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FindCut {
     /// The round.
     pub round: u64,
-    /// Where the share begins.
+    /// The shard's first key.
     pub begin: Vec<u8>,
-    /// Exclusive; the last share has no end.
+    /// Exclusive; the last shard has no end.
     pub end: Option<Vec<u8>>,
-    /// How much of its load the part should have, of a thousand.
+    /// The wanted load of the part, in thousandths of the shard's load.
     pub permille: u16,
-    /// Which end of the share is cut off.
+    /// The end of the shard that is split off.
     pub side: CutSide,
 }
 
-/// An end of a share.
+/// An end of a key shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum CutSide {
-    /// The keys below the cut leave.
+    /// The keys below the split key move.
     Low,
-    /// The cut, and the keys above it, leave.
+    /// The split key and the keys above it move.
     High,
 }
 
-/// Resolver to sequencer: the answer.
+/// Resolver to sequencer: the response to `FindCut`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Cut {
     /// The round.
     pub round: u64,
-    /// The key, inside the share and not its first one; `None` when it has seen too little to tell, or one
-    /// key alone.
+    /// The split key, inside the shard and above its first key. `None` if the resolver has too few samples,
+    /// or has seen only one key.
     pub key: Option<Vec<u8>>,
-    /// How much of its load the part seems to have, of a thousand.
+    /// The estimated load of the part, in thousandths of the shard's load.
     pub permille: u16,
 }
 

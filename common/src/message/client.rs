@@ -1,4 +1,4 @@
-//! Between clients and the cluster.
+//! Messages between clients and the cluster.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -15,20 +15,20 @@ use crate::{
 pub enum CommitKind {
     /// A client's transaction.
     User,
-    /// A client's question whether an earlier request with the same idempotency id can still commit: it
-    /// conflicts on the id like the original but leaves no record.
+    /// Stops an earlier request with the same idempotency id from committing later. It conflicts on the id
+    /// like the original, but leaves no record.
     Fence,
     /// The leader's first commit of an epoch.
     Recovery,
 }
 
-/// A place in an ordered lane: the commits of one lane are decided in the order of their sequence, and
-/// after one that failed none of the lane commits any more.
+/// A commit's position in an ordered lane. The commits of a lane are decided in sequence order, and after one
+/// fails, no later one commits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct LaneOrder {
     /// The client's number for the lane; a broken lane is never used again.
     pub lane: u64,
-    /// The commit's place, dense from 0.
+    /// The commit's number in the lane, from 0 and without gaps.
     pub sequence: u64,
 }
 
@@ -48,21 +48,21 @@ pub struct SectionEntry {
 pub struct CommitRequest {
     /// The client's number, growing by one with each request to one proxy.
     pub request: RequestId,
-    /// The client has the answers to all requests below this one and will never ask for them again (I15).
+    /// The client has the responses to all requests below this one, and will never resend them (I15).
     pub answered_below: RequestId,
     /// What it is for.
     pub kind: CommitKind,
-    /// The snapshot that the reads were made at; only looked at when there are read ranges.
+    /// The snapshot of the reads; ignored without read ranges.
     pub read_version: Version,
-    /// Whether a refusal for conflict shall name the read ranges.
+    /// Whether a conflict response should name the conflicting read ranges.
     pub report_conflicts: bool,
-    /// Commits at most once under this name (I16).
+    /// The transaction commits at most once under this id (I16).
     pub id: Option<IdempotencyId>,
-    /// The place in an ordered lane.
+    /// The position in an ordered lane.
     pub lane: Option<LaneOrder>,
-    /// What was read.
+    /// The read ranges.
     pub reads: Ranges,
-    /// What is written.
+    /// The write ranges.
     pub writes: Ranges,
     /// The records by stream; a stream occurs once at most.
     pub sections: Vec<SectionEntry>,
@@ -72,7 +72,7 @@ pub struct CommitRequest {
 }
 
 impl CommitRequest {
-    /// A transaction that reads nothing, writes nothing and has no id: the ground for others.
+    /// A transaction without reads, writes or id, as a base for building others.
     #[must_use]
     pub fn empty(kind: CommitKind, request: RequestId) -> Self {
         Self {
@@ -101,24 +101,25 @@ impl Body for CommitRequest {
     }
 }
 
-/// Proxy to client: what became of a commit request.
+/// Proxy to client: the outcome of a commit request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct CommitReply {
     /// The request.
     pub request: RequestId,
-    /// What became of it.
+    /// The outcome.
     pub outcome: CommitOutcome,
 }
 
-/// What became of a commit request. Everything but `Committed` means: not committed, and never will be.
+/// The outcome of a commit request. With any outcome but `Committed`, the request has not committed and never
+/// will.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[must_use]
 pub enum CommitOutcome {
     /// Durable on every log server of the epoch, with everything before it (I3).
     Committed {
-        /// Its place in the order of all transactions.
+        /// Its position in the order of all transactions.
         position: Position,
-        /// When its version was handed out.
+        /// When its version was issued.
         commit_time: WallTime,
         /// The offset of the first record of each section, in the order of the request.
         base_offsets: Vec<Offset>,
@@ -127,8 +128,8 @@ pub enum CommitOutcome {
     Conflict {
         /// The version at which that was decided.
         version: Version,
-        /// Indexes into the request's read ranges, when asked for. An index behind the last stands for
-        /// the idempotency id: it has been used.
+        /// Indexes into the request's read ranges, if requested. An index past the last range means that the
+        /// idempotency id has already been used.
         ranges: Vec<u32>,
     },
     /// The read version left the conflict window.
@@ -136,20 +137,20 @@ pub enum CommitOutcome {
         /// The version at which that was decided.
         version: Version,
     },
-    /// Not even tried.
+    /// Refused for another reason.
     Refused(Refusal),
 }
 
 impl Body for CommitReply {}
 
-/// Client to proxy: the newest version that every acknowledged commit is in.
+/// Client to proxy: requests a version that includes every acknowledged commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ReadVersionRequest {
     /// The client's number.
     pub request: RequestId,
 }
 
-/// Proxy to client: reads at `version` see every commit that was acknowledged before the question (I4).
+/// Proxy to client: reads at `version` see every commit that was acknowledged before the request (I4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ReadVersionReply {
     /// The request.
@@ -158,22 +159,21 @@ pub struct ReadVersionReply {
     pub version: Version,
 }
 
-/// Client or proxy to log server: whole versions, please.
+/// Client or proxy to log server: requests whole versions of some streams.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Pull {
-    /// The asker's number. A later pull under the same one takes the place of the earlier one.
+    /// The requester's number. A later pull with the same number replaces the earlier one.
     pub request: RequestId,
     /// The streams; sorted, without repetition.
     pub streams: Vec<StreamId>,
     /// Versions above this one (exclusive).
     pub after: Version,
-    /// Stop before the version that would make the answer larger than this; one version always fits. 0 says
-    /// that nobody waits for the answer of this number any more; there is none to that.
+    /// The response stops before the version that would exceed this size, but the first version always fits.
+    /// 0 cancels the pull with this number, and gets no response.
     pub bytes_max: u32,
-    /// Wait up to this long for a block of the streams; 0 answers at once.
+    /// Wait up to this long for a block of the streams; 0 responds at once.
     pub wait_ms: u32,
-    /// Don't wait once everything up to this version is known (inclusive): a progress mark is what the
-    /// consumer needs then. 0 waits for blocks.
+    /// Stop waiting once the watermark reaches this version, even without blocks. 0 waits for blocks.
     pub want: Version,
     /// Blocks in which no record matches may be left out; with a time range, so may their entries.
     pub filter: Filter,
@@ -190,20 +190,20 @@ impl Body for Pull {
 }
 
 impl Pull {
-    /// Whether it need not wait any more once everything up to `version` is known.
+    /// Whether a watermark of `version` ends the pull's wait.
     #[must_use]
     pub fn wants_to_know_of(&self, version: Version) -> bool {
         self.want > self.after && self.want <= version
     }
 }
 
-/// Log server to consumer, ahead of a large answer: that one is on its way and reaches through here. So
-/// the next question travels, and is answered, while this one's bytes come in.
+/// Log server to consumer, ahead of a large response: announces its watermark, so that the consumer can send
+/// the next pull while the response is still in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Pulling {
     /// The request.
     pub request: RequestId,
-    /// What the answer will have as its progress mark.
+    /// The watermark of the coming response.
     pub through: Version,
 }
 
@@ -215,7 +215,7 @@ pub struct Pulled {
     pub request: RequestId,
     /// The request's `after`.
     pub after: Version,
-    /// The progress mark (inclusive): nothing else of these streams is at or below it (I11).
+    /// The watermark, inclusive: these streams have no other blocks at or below it (I11).
     pub through: Version,
     /// The versions that have blocks, ascending.
     pub versions: Vec<PulledVersion>,
@@ -238,18 +238,18 @@ impl Body for Pulled {
     }
 }
 
-/// A version in an answer to a pull.
+/// A version in the response to a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct PulledVersion {
     /// The version.
     pub version: Version,
-    /// When it was handed out.
+    /// When it was issued.
     pub commit_time: WallTime,
-    /// How many of the blocks are its.
+    /// How many of the blocks belong to it.
     pub block_count: u32,
 }
 
-/// A block in an answer to a pull.
+/// A block in the response to a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct PulledBlock {
     /// The stream.
@@ -258,14 +258,14 @@ pub struct PulledBlock {
     pub base_offset: Offset,
     /// How many records.
     pub record_count: u32,
-    /// Bytes of its body; 0 when the pull's filter has left it out. What was left out is named, so that
-    /// offsets stay dense (I12).
+    /// Bytes of its body; 0 if the pull's filter left it out. Such a block is still listed, so that the
+    /// consumer can check that offsets have no gaps (I12).
     pub bytes: u32,
     /// crc32c of its body, left out or not, as the proxy computed it.
     pub checksum: u32,
 }
 
-/// Client to log server: everything of the stream at or below `through` may go.
+/// Client to log server: release the stream's records at or below `through`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Trim {
     /// The client's number.
@@ -281,14 +281,14 @@ pub struct Trim {
 pub struct Trimmed {
     /// The request.
     pub request: RequestId,
-    /// The stream's trim position now (inclusive): perhaps above what was asked for, or below, when less is
-    /// committed; 0 when this log server has never had a block of the stream.
+    /// The stream's trim position now, inclusive. It may be above the requested version, or below it if less
+    /// is committed. It is 0 if this log server has never had a block of the stream.
     pub through: Version,
     /// The offset of the first record that is left, or that will come next.
     pub first_offset: Offset,
 }
 
-/// Client to log server: how do these streams stand?
+/// Client to log server: requests the state of these streams.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Describe {
     /// The client's number.
@@ -297,7 +297,7 @@ pub struct Describe {
     pub streams: Vec<StreamId>,
 }
 
-/// How a stream stands on one log server.
+/// The state of a stream on one log server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct StreamState {
     /// The stream.
@@ -314,19 +314,19 @@ pub struct StreamState {
     pub bytes: u64,
 }
 
-/// Log server to client: how the streams stand, in the order asked.
+/// Log server to client: the states of the streams, in the order of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Described {
     /// The request.
     pub request: RequestId,
-    /// One entry for each stream asked for.
+    /// One entry for each requested stream.
     pub streams: Vec<StreamState>,
 }
 
-/// A place in a stream, by something else than a version.
+/// A seek target in a stream, other than a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum Place {
-    /// Before the first version that was handed out at that time or later, by the sequencers' clocks.
+    /// Before the first version that was issued at that time or later, by the sequencers' clocks.
     Time(WallTime),
     /// Before the version that holds the record with that offset.
     Offset(Offset),
@@ -334,37 +334,37 @@ pub enum Place {
     Bytes(u64),
 }
 
-/// Client to log server: where in the stream is that?
+/// Client to log server: translates a seek target into a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Locate {
     /// The client's number.
     pub request: RequestId,
     /// The stream.
     pub stream: StreamId,
-    /// The place.
+    /// The seek target.
     pub place: Place,
 }
 
-/// Log server to client: a pull from here begins at the place; everything at or below is before it.
+/// Log server to client: a pull after `through` begins at the seek target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Located {
     /// The request.
     pub request: RequestId,
-    /// The last committed version before the place that has a block; the trim when none is left before it.
+    /// The last committed version before the target that has a block; the trim position if there is none.
     pub through: Version,
-    /// The offset of the first record behind it.
+    /// The offset of the first record after `through`.
     pub next_offset: Offset,
 }
 
-/// Client to log server: did a transaction with this id commit? Answered once everything up to `at_least`
-/// is known committed.
+/// Client to log server: looks up the transaction with this id. The response waits until every version
+/// through `at_least` is known to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FindId {
     /// The client's number.
     pub request: RequestId,
     /// The id.
     pub id: IdempotencyId,
-    /// The version of the fence: what the original could have committed at is at or below.
+    /// The version of the fence. The original can have committed only at or below it.
     pub at_least: Version,
 }
 
@@ -383,35 +383,35 @@ pub struct FoundSection {
 pub struct FoundId {
     /// Where it committed.
     pub position: Position,
-    /// When its version was handed out.
+    /// When its version was issued.
     pub commit_time: WallTime,
     /// Its sections, in the order of the request.
     pub sections: Vec<FoundSection>,
 }
 
-/// Log server to client: the transaction of that id, or that there is none at or below `through`.
+/// Log server to client: the transaction with that id, if one committed at or below `through`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct IdFound {
     /// The request.
     pub request: RequestId,
     /// The transaction.
     pub found: Option<FoundId>,
-    /// The known committed version that the answer holds for.
+    /// The known committed version for which the response holds.
     pub through: Version,
-    /// What committed at or below this version may have been forgotten: there, no transaction found proves
-    /// nothing.
+    /// Ids that committed at or below this version may have expired, so a miss proves nothing for those
+    /// versions.
     pub forgotten_through: Version,
 }
 
-/// Client to node: who serves?
+/// Client to node: requests the serving epoch and its roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FindCluster {
     /// The client's number.
     pub request: RequestId,
 }
 
-/// Node to client: who serves, as far as this node knows. Also sent unasked when that changes, with request
-/// 0.
+/// Node to client: the serving epoch and its roles, as far as this node knows. It is also sent with request 0
+/// whenever they change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ClusterView {
     /// The request, or 0.
@@ -424,36 +424,36 @@ pub struct ClusterView {
     pub proxies: Vec<Endpoint>,
     /// Where to pull, in the order of placement.
     pub log_servers: Vec<Endpoint>,
-    /// Log servers that have to catch up: what they hold is not whole.
+    /// Log servers whose logs are incomplete until they catch up.
     pub absent: Vec<NodeId>,
-    /// How many log servers hold each stream, the absent ones counted.
+    /// Replicas of each stream, including those on absent log servers.
     pub replication: u8,
-    /// Which log servers sit in seats that were others'.
+    /// The placement slots of replacement nodes.
     pub seats: SlotMap,
-    /// The name of the leader's phase, for people.
+    /// The name of the leader's phase, for display.
     pub phase: String,
-    /// Where clients reach the cluster's nodes; empty for a node that is alone.
+    /// The addresses of the cluster's nodes; empty for a standalone node.
     pub addresses: Vec<NodeAddress>,
-    /// The cluster's name; empty for a node that is alone.
+    /// The cluster's name; empty for a standalone node.
     pub cluster: String,
     /// How many changes of the joined nodes the node knows of.
     pub joined_changes: u64,
 }
 
-/// Where a node takes connections.
+/// The address and identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct NodeAddress {
     /// The node.
     pub node: NodeId,
     /// `host:port`.
     pub address: String,
-    /// What fails together has one label; empty for none.
+    /// The label of its failure domain; empty for none.
     pub label: String,
     /// The name in its certificate.
     pub tls_name: String,
 }
 
-/// Client to node: a report for people and scripts.
+/// Client to node: requests a status report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Status {
     /// The client's number.
@@ -469,50 +469,50 @@ pub struct StatusReply {
     pub json: String,
 }
 
-/// Client to node: decide about a node. Only the leader's node takes it, and answers once the register holds
-/// it; asked again, it says so again.
+/// Client to node: drain, restore or remove a node. Only the leader's node accepts it, and responds once the
+/// register holds the change. A repeated request gets the same response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ChangeMember {
     /// The client's number.
     pub request: RequestId,
-    /// About whom.
+    /// The affected node.
     pub node: NodeId,
-    /// What.
+    /// The change.
     pub change: MemberChange,
 }
 
-/// Node to client: it is decided, for good.
+/// Node to client: the register holds the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct MemberChanged {
     /// The request.
     pub request: RequestId,
 }
 
-/// New node to a cluster's node: a number, please. Only the leader's node takes it, and answers once the
-/// register holds it; asked again, it gives the same one.
+/// New node to a member: requests a node id. Only the leader's node accepts it, and responds once the
+/// register holds the id. A repeated request gets the same id.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Join {
-    /// The asker's number for this question.
+    /// The new node's number for this request.
     pub request: RequestId,
-    /// Who asks.
+    /// The new node's description of itself.
     pub card: NodeCard,
 }
 
-/// Node to new node: it has joined, for good.
+/// Node to new node: the register holds its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Joined {
     /// The request.
     pub request: RequestId,
-    /// Its number from now on.
+    /// Its permanent id.
     pub node: NodeId,
 }
 
-/// Any to any: no, and why.
+/// Any to any: a refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Refused {
     /// The request, or 0 when there was none.
     pub request: RequestId,
-    /// Why.
+    /// The reason.
     pub refusal: Refusal,
 }
 

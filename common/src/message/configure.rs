@@ -1,4 +1,4 @@
-//! Changing the configuration while serving, and the payload that carries it (protocol 3).
+//! Messages that change the configuration while serving, and the payload that carries it (protocol 3).
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -6,7 +6,8 @@ use super::Body;
 use crate::configuration::Reconfiguration;
 use crate::{Endpoint, RequestId};
 
-/// Client to leader: change the configuration. `MemberChanged` answers once the register holds the request.
+/// Client to leader: change the configuration. The response is `MemberChanged`, once the register holds the
+/// request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Configure {
     /// The client's number.
@@ -18,9 +19,9 @@ pub struct Configure {
 /// Proxy to leader: one log server has been holding up commits for `degraded_after_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Degraded {
-    /// Which.
+    /// The log server.
     pub server: Endpoint,
-    /// How.
+    /// The reason.
     pub reason: DegradedReason,
 }
 
@@ -51,7 +52,7 @@ impl Body for Configure {
 
 impl Body for Degraded {}
 
-/// For released messages that contain `SlotMap`: their bodies are frozen, so the configuration is the payload.
+/// For released messages with a `SlotMap`: their bodies are frozen, so the configuration is the payload.
 macro_rules! carries_configuration {
     ($name:ty, $($seats:ident).+) => {
         impl Body for $name {

@@ -1,4 +1,5 @@
-//! Catching up: a log server that the live generation is written without copies what it has missed.
+//! Messages for catch-up, in which a log server that is absent from the live generation copies the versions
+//! that it has missed.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -7,49 +8,50 @@ use super::{Body, EpochPlan};
 use crate::membership::SlotMap;
 use crate::{Epoch, NodeId, Offset, Payload, StreamId, Version};
 
-/// Leader to a log server that is absent from the live generation: catch up, so that the next one has you.
+/// Leader to a log server that is absent from the live generation: catch up, in order to join the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct CatchUp {
     /// The live epoch's plan.
     pub plan: EpochPlan,
-    /// The last generation that the receiver was in; ZERO for the heir of a seat, who was in none.
+    /// The last generation that included the receiver; ZERO for a replacement node, which was in none.
     pub present_in: Epoch,
-    /// The first one that was written without it; the first one of all for an heir.
+    /// The first generation without the receiver; for a replacement node, the first of all.
     pub absent_since: Epoch,
-    /// Where that one began, exclusive: what the receiver has above it of older epochs was never committed.
-    /// ZERO for an heir.
+    /// Where that generation began, exclusive. The receiver's versions of older epochs above it were never
+    /// committed. ZERO for a replacement node.
     pub absent_from: Version,
 }
 
 /// Log server to leader: how far it has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct CaughtUp {
-    /// Everything of its share up to here is durable there, inclusive.
+    /// Its assigned streams are durable there through this version, inclusive.
     pub through: Version,
-    /// The last round brought everything that was committed.
+    /// Whether the last round copied everything that was committed.
     pub is_near: bool,
 }
 
-/// Log server to log server: what of the asker's share the receiver is the first to hold.
+/// Log server to log server: requests those of the requester's streams for which the receiver is the first
+/// replica in `whole`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Copy {
-    /// The asker's number of the round.
+    /// The requester's number for the round.
     pub round: u64,
-    /// Whose share.
+    /// The log server whose assigned streams are wanted.
     pub node: NodeId,
-    /// The log servers that are whole and are asked, in the order of placement.
+    /// The sources: log servers with complete logs, in placement order.
     pub whole: Vec<NodeId>,
-    /// All others that have a share, the asker among them.
+    /// The other log servers of the placement, including the requester.
     pub others: Vec<NodeId>,
     /// How many log servers hold each stream.
     pub replication: u8,
-    /// Which of them sit in seats that were others'.
+    /// The placement slots of replacement nodes.
     pub seats: SlotMap,
     /// Whether all trims are wanted, or only those above `after`.
     pub wants_all_trims: bool,
     /// Exclusive.
     pub after: Version,
-    /// What is wanted whether it is known to be committed or not, inclusive: a recovery version.
+    /// A recovery version. Versions through it are wanted even if they are not known to be committed.
     pub through: Version,
 }
 
@@ -71,20 +73,20 @@ impl SizedCopy {
     }
 }
 
-/// Log server to log server: whole versions of the share.
+/// Log server to log server: whole versions of the requested streams.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Copied {
     /// The round.
     pub round: u64,
-    /// The question's `after`.
+    /// The request's `after`.
     pub after: Version,
-    /// Nothing else of the share is at or below it, inclusive.
+    /// The watermark, inclusive: the requested streams have no other blocks at or below it.
     pub through: Version,
-    /// The sender has no more that is committed or was asked for.
+    /// Whether the sender has no further version that is committed or was requested.
     pub is_all: bool,
-    /// A block can't be read; it is the first one above `through`.
+    /// Whether the first block above `through` is unreadable.
     pub is_damaged: bool,
-    /// Streams of the share that are trimmed, as far as that was asked for.
+    /// The trims of the requested streams, as selected by `wants_all_trims`.
     pub trims: Vec<CopiedTrim>,
     /// The versions that have blocks, ascending.
     pub versions: Vec<PulledVersion>,

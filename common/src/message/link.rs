@@ -27,7 +27,7 @@ pub struct NodeHeartbeat {
     pub flush_us: Option<u64>,
     /// How long the sender's log has been waiting for its disk.
     pub disk_wait_ms: u64,
-    /// The share of the last seconds in which the sender was due to run and got no CPU, if that was repeated.
+    /// The percentage of the last seconds in which the sender was runnable but got no CPU, if that recurred.
     pub stalled_percent: u8,
 }
 
@@ -44,7 +44,7 @@ pub struct CommitProbe {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CommitProbeReply {
-    /// The probe's.
+    /// The probe's token.
     pub token: u64,
 }
 
@@ -60,7 +60,7 @@ pub struct PullProbe {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PullProbeReply {
-    /// The probe's.
+    /// The probe's token.
     pub token: u64,
 }
 

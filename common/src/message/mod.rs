@@ -1,4 +1,4 @@
-//! What roles, clients and nodes say to each other.
+//! The messages between roles, clients and nodes.
 //!
 //! ```text
 //! client  --Commit, ReadVersion--> proxy      --CommitReply, ReadVersionReply--> client
@@ -17,16 +17,16 @@
 //! leader  --Lock--> log, --Recruit, Serve--> node --Locked, Recruited--> leader
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
-//! newcomer --Join--> leader                   --Joined--> newcomer
+//! new node --Join--> leader                   --Joined--> new node
 //! leader  --Members--> node
 //! node    --NodeHeartbeat--> node
 //! any     --CommitProbe, PullProbe--> node    --CommitProbeReply, PullProbeReply--> any
 //! any     --Refused--> any
 //! ```
 //!
-//! A message type is frozen once released; a changed one gets a new number (golden-bytes tests in
-//! [`crate::wire`]). Bulk bytes are no part of the rkyv body: they travel behind it as a [`Payload`] and are
-//! never copied by passing a message on.
+//! A message type is frozen once released, and a changed type gets a new number (see the golden-bytes tests
+//! in [`crate::wire`]). Bulk bytes are not part of the rkyv body. They follow it as a [`Payload`], so
+//! forwarding a message never copies them.
 
 mod balance;
 mod client;
@@ -65,9 +65,9 @@ use rkyv::rancor::Error;
 
 use crate::{Payload, RequestId};
 
-/// How a message body lies behind a frame header.
+/// How a message divides into an rkyv body and a payload.
 pub(crate) trait Body: Sized {
-    /// The body has checksums of all of the payload, and whoever receives it checks them.
+    /// Whether the body has checksums that cover the whole payload, which the receiver must verify.
     const HAS_CHECKSUMS: bool = false;
 
     fn payload(&self) -> Payload {
@@ -83,7 +83,7 @@ pub(crate) trait Body: Sized {
     }
 }
 
-/// How a message holds its body: a large one in a box, so that the others are moved cheaply.
+/// Boxes large bodies, so that `Message` stays cheap to move.
 macro_rules! held {
     ($name:ident) => { $name };
     ($name:ident boxed) => { Box<$name> };
@@ -95,7 +95,7 @@ macro_rules! messages {
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         pub enum Message {
             $(
-                // The type of that name: `Copy` is a derive, too.
+                // `type@` disambiguates the link, because `Copy` is also a derive macro.
                 #[doc = concat!("See [`", stringify!($name), "`](type@", stringify!($name), ").")]
                 $name(held!($name $($boxed)?))
             ),*
@@ -126,7 +126,7 @@ macro_rules! messages {
                 match self { $(Self::$name(_) => MessageLane::$lane),* }
             }
 
-            /// Appends the body to what stands in `out` already.
+            /// Appends the encoded body to `out`.
             pub(crate) fn encode_body(&self, out: Vec<u8>) -> Vec<u8> {
                 match self {
                     $(Self::$name(body) => {
@@ -168,9 +168,9 @@ macro_rules! messages {
 pub enum MessageLane {
     /// Small and urgent: versions, locks, status.
     Control,
-    /// Commits, pushes and their answers.
+    /// Commits, pushes and their responses.
     Commit,
-    /// Pulls and their answers.
+    /// Pulls and their responses.
     Pull,
 }
 
@@ -180,9 +180,9 @@ messages! {
     3 ReadVersionRequest Commit,
     4 ReadVersionReply Commit,
     10 VersionRequest Control,
-    // 11 was this one before shares could move.
+    // Retired: 11, this message without key shard moves.
     12 VersionReply Control,
-    // 20 and 21 were these two before there were settlements.
+    // Retired: 20 and 21, these two messages without settlements.
     22 Resolve Commit,
     23 Resolved Commit,
     24 Settle Commit,
@@ -195,9 +195,9 @@ messages! {
     32 Announce Control,
     33 Confirm Control,
     34 Confirmed Control,
-    // 40 was this one before it had a filter.
+    // Retired: 40, this message without a filter.
     35 Pull Pull,
-    // Ahead of what it announces, and of the answers before that.
+    // On the control lane, so that it overtakes the response that it announces and earlier ones.
     36 Pulling Control,
     41 Pulled Pull,
     42 Trim Control,
@@ -221,7 +221,7 @@ messages! {
     80 Copy Pull,
     81 Copied Pull boxed,
     82 FetchBlock Pull,
-    // 83 was this one before it told of trims.
+    // Retired: 83, this message without the trim position.
     84 FetchedBlock Pull boxed,
     60 FindCluster Control,
     61 ClusterView Control boxed,
@@ -249,7 +249,7 @@ messages! {
 }
 
 impl Message {
-    /// The request that an answer to a client belongs to; `None` for everything else.
+    /// The request id of a response to a client; `None` for any other message.
     #[must_use]
     pub const fn answers(&self) -> Option<RequestId> {
         Some(match self {

@@ -1,20 +1,20 @@
-//! Between the roles of the commit pipeline. Every message is for one epoch, which its frame names.
+//! Messages between the roles of the commit pipeline. Each belongs to the epoch that its frame names.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Body;
 use crate::{Offset, Payload, Ranges, ShareMove, StreamId, Version, WallTime};
 
-/// Proxy to sequencer: a version for my next batch.
+/// Proxy to sequencer: requests a version for the next batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct VersionRequest {
-    /// The proxy's number for it, dense from 1; requests of one proxy are served in this order.
+    /// The proxy's number for it, from 1 and without gaps. A proxy's requests are served in this order.
     pub number: u64,
-    /// The proxy has the replies up to this number and will not ask for them again (I15).
+    /// The proxy has the replies through this number, and will not request them again (I15).
     pub answered: u64,
 }
 
-/// Sequencer to proxy: the pair. The pairs of all proxies form one chain (I1).
+/// Sequencer to proxy: a pair (previous version, version). The pairs of all proxies form one chain (I1).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct VersionReply {
     /// The request's number.
@@ -25,28 +25,28 @@ pub struct VersionReply {
     pub version: Version,
     /// The sequencer's wall clock.
     pub commit_time: WallTime,
-    /// A move of a share that this proxy has not been told of in an earlier reply: it counts from a version
-    /// that is at most this one, and above all that the proxy had before (I6).
+    /// A key shard move that no earlier reply to this proxy carried. It takes effect at or below `version`,
+    /// and above all of the proxy's earlier versions (I6).
     pub moved: Option<ShareMove>,
 }
 
-/// What a resolver needs to know of a transaction.
+/// The part of a transaction that one resolver checks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ResolveTransaction {
     /// The snapshot of its reads.
     pub read_version: Version,
-    /// The resolver's share of what it read.
+    /// The read ranges, clipped to the keys that this resolver has owned since the read version.
     pub reads: Ranges,
-    /// The resolver's share of what it writes.
+    /// The write ranges, clipped to this resolver's key shard.
     pub writes: Ranges,
     /// Whether to name the conflicting read ranges.
     pub report_conflicts: bool,
-    /// This resolver has the last word: no other one is asked for it, and it is in no lane. So it needs no
-    /// settlement.
+    /// Whether this resolver's verdict is the outcome: no other resolver checks the transaction, and it is in
+    /// no ordered lane. It then needs no settlement.
     pub is_final: bool,
 }
 
-/// What became of a batch: the word of the proxy, which alone has heard all resolvers.
+/// The outcomes of a batch's transactions. Only the proxy knows them, because it has all resolvers' verdicts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Settlement {
     /// The batch's version.
@@ -56,7 +56,7 @@ pub struct Settlement {
 }
 
 impl Settlement {
-    /// What became of the transactions of a batch, in its order.
+    /// Encodes the outcomes, given in batch order.
     pub fn new(version: Version, committed: impl IntoIterator<Item = bool>) -> Self {
         let mut bits = Vec::new();
         for (index, committed) in committed.into_iter().enumerate() {
@@ -82,29 +82,30 @@ pub struct Resolve {
     pub previous_version: Version,
     /// The batch's version.
     pub version: Version,
-    /// The proxy has this resolver's replies up to this version of its own (I15).
+    /// The proxy has this resolver's replies for its own batches through this version (I15).
     pub answered: Version,
-    /// What became of earlier batches of this proxy, as far as it has not been sent yet; versions ascend.
+    /// The outcomes of this proxy's earlier batches that have not been sent yet, in version order.
     pub settlements: Vec<Settlement>,
     /// The batch in its order.
     pub transactions: Vec<ResolveTransaction>,
 }
 
-/// A resolver's word on one transaction.
+/// A resolver's verdict on one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[must_use]
 pub enum Verdict {
-    /// No conflict in this resolver's share.
+    /// No conflict in this resolver's key shard.
     Committed,
     /// A read range was written after the read version.
     Conflict {
-        /// Indexes into the transaction's read ranges as sent to this resolver, when asked for.
+        /// Indexes into the transaction's read ranges as sent to this resolver, if requested.
         ranges: Vec<u32>,
     },
-    /// The read version left the window.
+    /// The read version is below the conflict window.
     TooOld,
-    /// No conflict with what is known here to have committed; but a read met a write of the asking proxy that
-    /// is not settled here, of this batch or an earlier one. The proxy knows what became of that.
+    /// No conflict with a write that this resolver knows to be committed. But a read overlaps an unsettled
+    /// write of the requesting proxy, in this batch or an earlier one. The proxy knows that write's outcome,
+    /// and decides.
     Yours,
 }
 
@@ -113,16 +114,16 @@ pub enum Verdict {
 pub struct Resolved {
     /// The batch's version.
     pub version: Version,
-    /// When this was decided, the resolver knew what had become of all batches of this proxy up to here,
-    /// inclusive, so it needs no settlement of them, and left nothing of them to the proxy. This batch's own
-    /// version if it needs none either.
+    /// When it decided this batch, the resolver knew the outcomes of all of this proxy's batches through this
+    /// version. So it needs no settlements for them, and left no conflict with them to the proxy. It is this
+    /// batch's own version if this batch needs no settlement either.
     pub settled: Version,
     /// One for each transaction.
     pub verdicts: Vec<Verdict>,
 }
 
-/// Proxy to resolver: what became of these batches. One way; what [`Resolved::settled`] does not confirm is
-/// sent again.
+/// Proxy to resolver: the outcomes of these batches. There is no response; a settlement is resent until
+/// [`Resolved::settled`] confirms it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Settle {
     /// In the order of their versions.
@@ -149,7 +150,7 @@ pub struct Push {
     pub previous_version: Version,
     /// The batch's version.
     pub version: Version,
-    /// When it was handed out.
+    /// When it was issued.
     pub commit_time: WallTime,
     /// The highest version that the proxy knows durable on all log servers.
     pub known_committed: Version,
@@ -172,7 +173,7 @@ impl Body for Push {
     }
 }
 
-/// Where the blocks of a push of this proxy came to lie.
+/// The offsets that a log server assigned to the blocks of one push.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct PushAck {
     /// The push's version.
@@ -181,42 +182,42 @@ pub struct PushAck {
     pub base_offsets: Vec<Offset>,
 }
 
-/// Whether a log server takes more.
+/// Whether a log server has room for new commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum LogState {
-    /// Yes.
+    /// It has room.
     Open,
-    /// Its disk is full: proxies refuse new commits with a reason; what is in flight still fits.
+    /// Its disk is full. Proxies refuse new commits with a reason; the batches in flight still fit.
     Full,
 }
 
 /// Log server to every proxy of the epoch: everything up to `durable` has been fsynced here (I7).
-/// Cumulative: a later one says all that an earlier one did, but for the acknowledgements.
+/// It is cumulative: a later message supersedes an earlier one, except for `acks`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Durable {
     /// Inclusive.
     pub durable: Version,
-    /// The receiver's own pushes that have become durable and have not been answered yet.
+    /// Acknowledges the receiver's own pushes that have just become durable, or that it has resent.
     pub acks: Vec<PushAck>,
-    /// Whether the server takes more.
+    /// Whether the server has room for new commits.
     pub state: LogState,
 }
 
-/// Proxy to log server: this much is known committed, though I have nothing to push now.
+/// Proxy to log server: advances the known committed version when there is no push to carry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Announce {
     /// The highest version that the proxy knows durable on all log servers.
     pub known_committed: Version,
 }
 
-/// Proxy to log server: are you still unlocked, and how far are you durable?
+/// Proxy to log server: the epoch liveness check. It requests the durable version of an unlocked server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Confirm {
     /// The proxy's number for the round.
     pub number: u64,
 }
 
-/// Log server to proxy: the answer to [`Confirm`]. A locked server refuses instead.
+/// Log server to proxy: the response to [`Confirm`]. A locked server refuses instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Confirmed {
     /// The round.

@@ -1,4 +1,4 @@
-//! Between the leader, the nodes and the log servers. Every message is for the leader's epoch, which its
+//! Messages between the leader, the nodes and the log servers. Each belongs to the leader's epoch, which its
 //! frame names.
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -9,39 +9,39 @@ use crate::membership::SlotMap;
 use crate::placement::Placement;
 use crate::{Endpoint, Epoch, NodeId, Peer, Role, StreamId, Version, placement};
 
-/// Leader to candidate: this epoch's leader lives. Who hears it leaves the register alone.
+/// Leader to candidate: this epoch's leader is alive. A candidate that hears it claims no epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Beat {}
 
-/// Leader to candidate: lead now, I am about to stop.
+/// Leader to candidate: take over now, because the sender is stopping or the candidate is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct HandOver {}
 
-/// Leader to log server: refuse every older epoch, for good.
+/// Leader to log server: refuse every older epoch permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Lock {
-    /// The epoch of the last generation in the register: the end of what it wrote is asked for.
+    /// The epoch of the last generation in the register. The log server reports its end in that generation.
     pub generation: Epoch,
 }
 
 /// Log server to leader: locked, persistently; everything that was accepted is durable (I8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Locked {
-    /// The highest version of the generation that this server has, inclusive, with everything below it; it
-    /// will never announce more for an older epoch. What epochs after the generation left here, which came to
-    /// nothing, does not count: nobody else may have cut what they cut. Zero when it knows nothing of the
-    /// generation: then it is not the log that was a part of it.
+    /// The version through which this server has the whole generation, inclusive. It will never announce more
+    /// for an older epoch. Frames of later, unpublished epochs do not count, because other log servers may
+    /// not have applied those epochs' truncations. Zero if the server knows nothing of the generation, which
+    /// means that its log is not the one that took part.
     pub durable: Version,
     /// The highest version that it knows committed.
     pub known_committed: Version,
 }
 
-/// A resolver and where its share of the key space begins.
+/// A resolver and the start of its key shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ResolverShare {
     /// The resolver.
     pub resolver: Endpoint,
-    /// The first key of its share; it ends where the next one begins.
+    /// The first key of its shard, which ends where the next shard begins.
     pub begin: Vec<u8>,
 }
 
@@ -54,37 +54,38 @@ pub struct EpochPlan {
     pub recovery_version: Version,
     /// RTV: the first version of this epoch; its previous version is RV.
     pub first_version: Version,
-    /// Who leads.
+    /// The leader.
     pub leader: Endpoint,
-    /// Who hands out versions.
+    /// The sequencer.
     pub sequencer: Endpoint,
-    /// Who commits.
+    /// The proxies.
     pub proxies: Vec<Endpoint>,
-    /// Who resolves; the first share begins with the empty key.
+    /// The resolvers. The first key shard begins with the empty key.
     pub resolvers: Vec<ResolverShare>,
-    /// Who keeps the log, in the order of placement.
+    /// The log servers, in placement order.
     pub log_servers: Vec<Endpoint>,
-    /// Log servers that are not whole up to RV: their shares have one copy less until they have caught up.
-    /// Fewer than `replication`.
+    /// Log servers whose logs are incomplete through RV. Their streams have one replica fewer until they have
+    /// caught up. They span fewer than `replication` failure domains.
     pub absent: Vec<NodeId>,
-    /// Those of `log_servers` that were absent from the generation before, or whose log ends below RV: they
-    /// copy what they miss up to RV before they answer.
+    /// The members of `log_servers` that were absent from the previous generation, or whose log ends below
+    /// RV. They copy the missing versions through RV before they confirm their recruitment.
     pub returning: Vec<NodeId>,
-    /// How many log servers hold each stream, the absent ones counted.
+    /// Replicas of each stream, including those on absent log servers.
     pub replication: u8,
-    /// Which of the log servers, absent ones among them, sit in seats that were others'.
+    /// The placement slots of replacement nodes, including absent ones.
     pub seats: SlotMap,
 }
 
 impl EpochPlan {
-    /// The places in `log_servers` of those that hold `stream`, best first; at least one.
+    /// The indexes in `log_servers` of the replicas of `stream`, best first; at least one.
     #[must_use]
     pub fn holders(&self, stream: StreamId) -> Vec<usize> {
         let present: Vec<NodeId> = self.log_servers.iter().map(|server| server.node).collect();
         placement::holders(stream, &self.seats, &present, &self.absent, self.replication)
     }
 
-    /// The places of those that get the blocks of `stream`: its holders, and those prepared to hold it.
+    /// The indexes of the log servers that get the blocks of `stream`: its replicas, and the servers that are
+    /// prepared to hold it.
     #[must_use]
     pub fn receivers(&self, stream: StreamId) -> Vec<usize> {
         let (mut places, configuration) = (self.holders(stream), self.seats.configuration());
@@ -151,7 +152,7 @@ impl EpochPlan {
         free + sizes.iter().rev().take(spare).sum::<usize>() + 1
     }
 
-    /// The ordering that every plan keeps; stops the process when it doesn't.
+    /// Asserts the invariants of a plan.
     pub fn check(&self) {
         assert!(
             self.first_version.since(self.recovery_version) > 2 * crate::LIFE_VERSIONS_MAX,
@@ -198,7 +199,7 @@ pub struct Recruit {
     pub plan: EpochPlan,
 }
 
-/// Node to leader: the role is there.
+/// Node to leader: the role has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Recruited {
     /// The role.
@@ -212,10 +213,11 @@ pub struct Serve {
     pub plan: EpochPlan,
 }
 
-/// Leader to node: who has joined, as the register has it. Sent until the node's answers show that it knows.
+/// Leader to node: the joined nodes, as the register has them. Resent until the node's responses show that it
+/// has this list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Members {
-    /// All of them.
+    /// All joined nodes.
     pub joined: JoinedNodes,
 }
 
@@ -226,39 +228,39 @@ pub struct Serving {}
 /// Proxy to leader: its oldest batch has waited for `stall_ms` for roles whose nodes may well be alive.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Stalled {
-    /// Those that have not answered.
+    /// The roles that have not responded.
     pub waits_for: Vec<Endpoint>,
 }
 
 /// The first message on a connection, from both sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Hello {
-    /// Who speaks.
+    /// The sender.
     pub peer: Peer,
-    /// The lowest protocol version that the speaker knows.
+    /// The lowest protocol version that the sender supports.
     pub protocol_min: u16,
     /// The highest one.
     pub protocol_max: u16,
-    /// Whether the speaker is a client rather than a node.
+    /// Whether the sender is a client rather than a node.
     pub is_client: bool,
 }
 
 /// The first message on a connection between nodes, from both sides.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct NodeHello {
-    /// Who speaks.
+    /// The sender.
     pub peer: Peer,
-    /// Whom the speaker takes the other side for: at the address of a node that is gone there may be another.
+    /// The node that the sender expects, because another node may have taken over its address.
     pub to: NodeId,
-    /// Drawn anew for each life: two processes that claim the same one differ in it.
+    /// Random for each process, to distinguish two processes that claim the same incarnation.
     pub stamp: u64,
-    /// The lowest protocol version that the speaker knows.
+    /// The lowest protocol version that the sender supports.
     pub protocol_min: u16,
     /// The highest one.
     pub protocol_max: u16,
-    /// The name of the speaker's cluster.
+    /// The name of the sender's cluster.
     pub cluster: String,
-    /// A checksum of what the speaker takes its cluster to be; nodes that differ in it warn.
+    /// A checksum of the sender's cluster configuration. Nodes warn if theirs differ.
     pub definition: u32,
 }
 

@@ -1,4 +1,5 @@
-//! Mending: a log server whose disk has lost a block gets it from another one that holds the stream.
+//! Messages for block repair: a log server fetches a corrupt or lost block from another replica of the
+//! stream.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -6,27 +7,27 @@ use super::Body;
 use super::client::PulledBlock;
 use crate::{Payload, StreamId, Version};
 
-/// Log server to log server: a block that the asker's disk has lost.
+/// Log server to log server: requests a block that the sender cannot read from its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FetchBlock {
-    /// The asker's number of the question.
+    /// The sender's number for the request.
     pub number: u64,
-    /// Whose block.
+    /// The block's stream.
     pub stream: StreamId,
-    /// Of which version; it is committed.
+    /// The block's version, which is committed.
     pub version: Version,
 }
 
-/// Log server to log server: the block, if it is there, whole, and known to be committed.
+/// Log server to log server: the block, if the sender has it intact and knows that it is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FetchedBlock {
-    /// The question's.
+    /// The request's number.
     pub number: u64,
-    /// The question's.
+    /// The request's version.
     pub version: Version,
-    /// What it is like: the asker compares that with what it knows. `None`: not to be had here.
+    /// The block's metadata, which the requester compares with its own. `None` if the block is unavailable.
     pub block: Option<PulledBlock>,
-    /// Through where the stream is trimmed here, if that is why.
+    /// The sender's trim position of the stream, if the block is unavailable because of a trim.
     pub trimmed_through: Version,
     /// Its body.
     #[rkyv(with = rkyv::with::Skip)]

@@ -1,13 +1,13 @@
-//! Why a connection ends, and what the two sides say to each other about it.
+//! The reasons why a connection ends, and how each reaches the peer.
 //!
 //! ```text
 //!  close(code, reason) ----- QUIC application close: code, reason ----> PeerClosed { code, reason }
-//!  frame too long, bad lane - PROTOCOL, what was wrong ---------------> PeerClosed { PROTOCOL, .. }
+//!  frame too long, bad lane - PROTOCOL, the violation ----------------> PeerClosed { PROTOCOL, .. }
 //!   `-> Protocol(what)
-//!  no common version -------- PROTOCOL_MISMATCH, what we speak -------> ProtocolMismatch { theirs }
+//!  no common version -------- PROTOCOL_MISMATCH, our versions --------> ProtocolMismatch { theirs }
 //!  certificate refused ------ TLS alert ------------------------------> Tls(..), at both ends
 //!  SIGKILL, cable cut ------- nothing --------------------------------> IdleTimeout
-//!  SIGKILL, started again --- a token that only it can know ----------> PeerGone
+//!  SIGKILL, started again --- QUIC stateless reset -------------------> PeerGone
 //! ```
 
 use core::fmt;

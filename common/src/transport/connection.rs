@@ -1,6 +1,7 @@
-//! The handle on a connection, over QUIC (`streams`) or TCP (`tcp`).
+//! The handle on a connection, over QUIC (`quic`) or TCP (`tcp`).
 //!
-//! Dropping handles does not close: `close`, the peer, or the end of the endpoint does.
+//! Dropping the handles does not close the connection. Only `close`, the peer or the end of the endpoint
+//! does.
 
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicU64, Ordering};

@@ -4,13 +4,13 @@
 //! ```text
 //!  dialing side                                         accepting side
 //!  TLS 1.3 + ALPN  <----------------------------------> a slot of connections_max, or Refused
-//!  ALPN is the probe: wait for the close  <------------ close(PROTOCOL_MISMATCH, "what we speak")
+//!  ALPN is the probe: wait for the close  <------------ close(PROTOCOL_MISMATCH, our versions)
 //!  open lanes, a byte each  --------------------------> take each lane once
 //!  all echoes are there: connected  <------------------ echo the bytes, report Opened
 //! ```
 //!
-//! A client's certificate is checked after the client's own handshake has ended: the echo is what
-//! proves to it that the server took the connection.
+//! The server checks a client's certificate after the client's side of the handshake has ended. So only the
+//! echo proves to the client that the server accepted the connection.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,5 +1,5 @@
-//! Frames out and frames in, without I/O: gathering many small pieces into few chunks, and cutting
-//! whole frames out of whatever chunks arrive.
+//! Converts between frames and chunks of bytes, without I/O. It gathers the small pieces of outgoing frames
+//! into few chunks, and reassembles whole frames from incoming chunks.
 //!
 //! ```text
 //!  out  head | payload | payload     small pieces are copied together, large ones pass as they are

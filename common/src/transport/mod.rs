@@ -1,9 +1,9 @@
-//! Frames between processes, over QUIC or TCP, for the server and for the async client. The drawing shows
-//! QUIC; `tcp` carries the same lanes in one byte stream.
+//! Carries frames between processes over QUIC or TCP, for the server and the async client. A connection has
+//! three *lanes*, each an ordered sequence of frames. The diagram shows QUIC; `tcp` carries the same lanes in
+//! one byte stream.
 //!
-//! This is shell code: it runs on a current-thread tokio runtime, moves opaque frames and knows no
-//! message. Only the first four bytes of a frame mean something here: its whole length. The rest
-//! of the header belongs to [`wire`](crate::wire).
+//! This is I/O code, which runs on a current-thread tokio runtime. It treats frames as opaque, except for the
+//! first four bytes, which hold the frame's length. The rest of the header belongs to [`wire`](crate::wire).
 //!
 //! ```text
 //!    one process                                                     another process
@@ -22,7 +22,7 @@
 //!     once  \____________ frame: `length` bytes in all ______/ \___ next frame
 //! ```
 //!
-//! | who | does |
+//! | side | duties |
 //! |---|---|
 //! | the side that dials | opens all lanes at once, writes each one's byte, waits for its echo |
 //! | the side that accepts | takes the lanes, each once, echoes the bytes, then reports `Opened` |
@@ -30,16 +30,16 @@
 //!
 //! Rules that the code keeps:
 //!
-//! 1. Nothing buffers without a named limit: frames and bytes of a lane's queue, bytes and batches
-//!    on their way to the owner, bytes of a frame, connections ([`Options`], `tuning`).
-//! 2. `try_send` never waits. An owner that does not take events stops the readers; QUIC's flow
-//!    control then stops the peer's writers, whose queues answer [`SendError::Full`].
+//! 1. Every buffer has a named limit: the frames and bytes in a lane's queue, the bytes and batches on their
+//!    way to the endpoint's owner, the bytes of a frame, and the connections ([`Options`], `quic::tuning`).
+//! 2. `try_send` never waits. If the owner takes no events, the readers stop. QUIC's flow control then stops
+//!    the peer's writers, whose queues return [`SendError::Full`].
 //! 3. A peer that breaks the rules loses its own connection and nothing else.
 //! 4. Frames of one lane arrive in order. Lanes are not ordered among each other.
-//! 5. A frame handed over is not a frame delivered: only an answer of the peer's role proves that.
+//! 5. A queued frame may never be delivered. Only a response from the peer's role proves delivery.
 //!
-//! A received frame may be a slice of a larger receive buffer (up to 64 KiB). Who keeps a small
-//! frame for long should copy it.
+//! A received frame may be a slice of a larger receive buffer (up to 64 KiB). Code that keeps a small frame
+//! for long should copy it.
 
 mod close;
 mod connection;

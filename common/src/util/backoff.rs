@@ -1,4 +1,4 @@
-//! Waiting longer after each failure, with jitter, up to a limit.
+//! Exponential backoff with jitter and an upper limit.
 
 use core::time::Duration;
 
@@ -18,14 +18,14 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// How often it has failed in a row.
+    /// The number of consecutive failures.
     #[must_use]
     pub const fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// Counts a failure and says how long to wait: 10 ms doubled with each failure, at most `max_ms`, of
-    /// which a random half to whole.
+    /// Counts a failure and returns the delay. The base starts at 10 ms and doubles with each failure, up to
+    /// `max_ms`. The delay is random between half the base and the base.
     pub fn next(&mut self, max_ms: u64, prng: &mut Prng) -> Duration {
         let doubled = FIRST_MS.saturating_mul(1 << self.failures.min(20));
         self.failures = self.failures.saturating_add(1);

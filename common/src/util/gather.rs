@@ -1,22 +1,22 @@
-//! Asking several and waiting for enough of them.
+//! Collects the responses of several targets until there are enough.
 
 use std::collections::BTreeMap;
 
-/// What an answer made of a gathering.
+/// The effect of one response on a `Gather`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Gathered {
     /// It counted; more are needed.
     Waiting,
-    /// It counted, and now there are enough. Said once.
+    /// It counted, and now there are enough. Returned only once.
     Enough,
     /// It counted, though there were enough before.
     More,
-    /// Nobody asked, or it has answered before.
+    /// The sender is not a target, or has already responded.
     Ignored,
 }
 
-/// Targets, their answers, and how many are enough.
+/// The targets, their responses, and the number of responses needed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Gather<K: Ord, R> {
     answers: BTreeMap<K, Option<R>>,
@@ -24,7 +24,7 @@ pub struct Gather<K: Ord, R> {
 }
 
 impl<K: Ord + Copy, R> Gather<K, R> {
-    /// Asks `targets`; `enough` answers suffice.
+    /// Waits for responses from `enough` of `targets`.
     pub fn new(targets: impl IntoIterator<Item = K>, enough: usize) -> Self {
         let answers: BTreeMap<K, Option<R>> =
             targets.into_iter().map(|target| (target, None)).collect();
@@ -32,7 +32,7 @@ impl<K: Ord + Copy, R> Gather<K, R> {
         Self { answers, enough }
     }
 
-    /// Takes an answer in.
+    /// Records a response.
     pub fn answer(&mut self, from: K, answer: R) -> Gathered {
         let before = self.answered_count();
         match self.answers.get_mut(&from) {
@@ -46,23 +46,23 @@ impl<K: Ord + Copy, R> Gather<K, R> {
         }
     }
 
-    /// Who has not answered.
+    /// The targets that have not responded.
     pub fn silent(&self) -> impl Iterator<Item = K> + '_ {
         self.answers.iter().filter(|(_, answer)| answer.is_none()).map(|(target, _)| *target)
     }
 
-    /// Who has answered what.
+    /// The targets that have responded, with their responses.
     pub fn answered(&self) -> impl Iterator<Item = (K, &R)> + '_ {
         self.answers.iter().filter_map(|(target, answer)| Some((*target, answer.as_ref()?)))
     }
 
-    /// How many have answered.
+    /// The number of responses.
     #[must_use]
     pub fn answered_count(&self) -> usize {
         self.answers.values().filter(|answer| answer.is_some()).count()
     }
 
-    /// Whether enough have.
+    /// Whether there are enough responses.
     #[must_use]
     pub fn is_enough(&self) -> bool {
         self.answered_count() >= self.enough

@@ -1,7 +1,8 @@
-//! Reordering by previous version: each pair of the chain is taken once, in chain order (I1, I2).
+//! A reorder buffer for (previous version, version) pairs. It releases each pair once, in chain order (I1,
+//! I2).
 //!
 //! ```text
-//! chain stands at 10:   offer(10 -> 12)  Next      take it, advance to 12
+//! the chain is at 10:   offer(10 -> 12)  Next      take it, advance to 12
 //!                       offer(15 -> 17)  Early     kept until the chain reaches 15
 //!                       offer( 8 -> 10)  Again     taken before
 //! ```
@@ -10,21 +11,21 @@ use std::collections::BTreeMap;
 
 use crate::Version;
 
-/// What a pair is to the chain.
+/// How an offered pair relates to the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Offer {
-    /// The next link: it waits at the head, and [`Ordered::take_next`] gives it out.
+    /// The next pair of the chain. [`Ordered::take_next`] returns it.
     Next,
     /// It waits for its predecessor.
     Early,
-    /// It waits already, or was taken before.
+    /// A duplicate: the pair is already buffered, or was taken before.
     Again,
-    /// Too many wait; it was dropped and must come again.
+    /// The buffer is full. The pair was dropped and must be resent.
     Overflow,
 }
 
-/// Pairs that wait for their turn.
+/// Buffers pairs until their predecessors have been taken.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ordered<T> {
     at: Version,
@@ -33,7 +34,7 @@ pub struct Ordered<T> {
 }
 
 impl<T> Ordered<T> {
-    /// A chain that stands at `at`; at most `waiting_max` pairs wait.
+    /// A chain whose last version is `at`, with a buffer for `waiting_max` pairs.
     #[must_use]
     pub const fn new(at: Version, waiting_max: usize) -> Self {
         Self { at, waiting: BTreeMap::new(), waiting_max }
@@ -45,7 +46,7 @@ impl<T> Ordered<T> {
         self.at
     }
 
-    /// How many wait.
+    /// The number of buffered pairs.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         self.waiting.len()
@@ -63,7 +64,7 @@ impl<T> Ordered<T> {
             self.at
         );
         let is_next = previous == self.at;
-        // The next link always fits: it is what the others wait for.
+        // The next pair is accepted even by a full buffer, because all the others wait for it.
         if self.waiting.len() >= self.waiting_max && !is_next {
             return Offer::Overflow;
         }
@@ -71,7 +72,7 @@ impl<T> Ordered<T> {
         if is_next { Offer::Next } else { Offer::Early }
     }
 
-    /// Takes the next link of the chain, if it is there, and advances to it: check and advance in one step.
+    /// Takes the next pair, if it has arrived. It checks and advances the chain in one step (I2).
     pub fn take_next(&mut self) -> Option<(Version, Version, T)> {
         let previous = self.at;
         let (version, item) = self.waiting.remove(&previous)?;
@@ -80,18 +81,18 @@ impl<T> Ordered<T> {
         Some((previous, version, item))
     }
 
-    /// The next link, if it is there.
+    /// The item of the next pair, if it has arrived.
     #[must_use]
     pub fn peek_next(&self) -> Option<&T> {
         self.waiting.get(&self.at).map(|(_, item)| item)
     }
 
-    /// The next link with its version, if it is there, to work on before it is taken.
+    /// The version and item of the next pair, if it has arrived, for changes before it is taken.
     pub fn peek_next_mut(&mut self) -> Option<(Version, &mut T)> {
         self.waiting.get_mut(&self.at).map(|(version, item)| (*version, item))
     }
 
-    /// Everything that waits is at or above the chain's end.
+    /// Asserts that every buffered pair ascends and starts at or above the chain's end.
     pub fn check(&self) {
         for (previous, (version, _)) in &self.waiting {
             assert!(

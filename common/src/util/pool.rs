@@ -1,18 +1,18 @@
-//! Large pieces of memory, used again.
+//! A pool that reuses large buffers.
 //!
 //! ```text
 //!  pool --take--> `Lent`: filled, passed on --last use dropped--> pool, or freed when it is full
 //!       '- empty: a fresh one
 //! ```
 //!
-//! Fresh memory costs a fault for each page, and an allocator gives large pieces back to the kernel as soon
-//! as they are free: a consumer that catches up spent a third of its time on that.
+//! Fresh memory costs a fault for each page, and allocators return large buffers to the kernel as soon as
+//! they are freed. Without the pool, a consumer that catches up spends a third of its time on that.
 
 use core::mem;
 use core::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The pieces that nobody uses. A clone is the same pool.
+/// The idle buffers. A clone refers to the same pool.
 #[derive(Debug)]
 pub struct Pool<T>(Arc<Idle<T>>);
 
@@ -22,7 +22,7 @@ struct Idle<T> {
     pieces_max: usize,
 }
 
-/// A piece that goes back to its pool when it is dropped. The default one has none, and is freed.
+/// A buffer that returns to its pool when it is dropped. The default value has no pool, and is freed.
 #[derive(Debug, Default)]
 pub struct Lent<T: Default> {
     piece: T,
@@ -36,27 +36,27 @@ impl<T> Clone for Pool<T> {
 }
 
 impl<T: Default> Pool<T> {
-    /// An empty one that keeps so many idle pieces; what comes back to a full one is freed.
+    /// An empty pool that keeps up to `idle_max` idle buffers, and frees any further ones.
     #[must_use]
     pub fn new(idle_max: usize) -> Self {
         let pieces = Mutex::new(Vec::with_capacity(idle_max));
         Self(Arc::new(Idle { pieces, pieces_max: idle_max }))
     }
 
-    /// The piece that came back last, or a fresh one. What it was used for may still be in it.
+    /// The most recently returned buffer, or a fresh one. It may still contain old data.
     pub fn take(&self, fresh: impl FnOnce() -> T) -> Lent<T> {
         let piece = self.with_idle(Vec::pop).unwrap_or_else(fresh);
         Lent { piece, pool: Some(self.clone()) }
     }
 
-    /// Pieces that nobody uses.
+    /// The number of idle buffers.
     #[must_use]
     pub fn idle(&self) -> usize {
         self.with_idle(|pieces| pieces.len())
     }
 
     fn put_back(&self, piece: T) {
-        // What finds no room is freed behind the lock.
+        // A buffer that does not fit is freed after the lock is released.
         let _full = self.with_idle(|pieces| {
             if pieces.len() < self.0.pieces_max {
                 pieces.push(piece);

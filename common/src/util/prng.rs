@@ -1,4 +1,4 @@
-//! The one source of randomness: seeded, integers only, one stream per concern.
+//! The only source of randomness for state machines: seeded, integers only, with one stream for each purpose.
 //!
 //! xoshiro256** (Blackman and Vigna), seeded through splitmix64. Streams are derived by hashing a label
 //! with the seed, so one more draw in one place doesn't shift the others.
@@ -25,7 +25,8 @@ impl Prng {
         Self { state: [splitmix(&mut s), splitmix(&mut s), splitmix(&mut s), splitmix(&mut s)] }
     }
 
-    /// The stream of `seed` for one concern: `label` names it, `index` tells it from its siblings.
+    /// The stream of `seed` for one purpose. `label` names the purpose, and `index` distinguishes its
+    /// instances.
     #[must_use]
     pub fn derive(seed: u64, label: &str, index: u64) -> Self {
         let mut hash = seed ^ 0xcbf2_9ce4_8422_2325;

@@ -1,4 +1,4 @@
-//! Where a restored log leaves the history of the cluster that was backed up.
+//! Records the point at which a restored log diverges from the history of the cluster that was backed up.
 //!
 //! A restore creates and deletes a stream. The creation has the header `millrace.fork`, big-endian:
 //!

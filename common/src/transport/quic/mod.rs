@@ -1,5 +1,5 @@
-//! One QUIC connection: a queue and a writer, a reader and a cutter per lane, and one task that
-//! reports the end.
+//! One QUIC connection. Each lane has a send queue, a writer, and a reader that reassembles frames. One more
+//! task reports the end of the connection.
 //!
 //! ```text
 //!            Connection (any number of handles)
@@ -12,7 +12,8 @@
 //!                              (waits for the readers first)
 //! ```
 //!
-//! Dropping handles does not close: `close`, the peer, or the end of the endpoint does.
+//! Dropping the handles does not close the connection. Only `close`, the peer or the end of the endpoint
+//! does.
 
 pub(super) mod socket;
 pub(super) mod tuning;

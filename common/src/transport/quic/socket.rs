@@ -1,15 +1,15 @@
-//! The UDP socket of an endpoint. Two things are other than in quinn's own:
+//! The UDP socket of an endpoint. It differs from quinn's own in two ways.
 //!
 //! ```text
-//!  readable --> recvmmsg: as many packets as there is room for --> ask again
-//!                         fewer: that was all                  --> wait (quinn's asks again)
+//!  readable --> recvmmsg fills every buffer --> call it again
+//!               it fills fewer              --> wait (quinn's socket calls it again)
 //! ```
 //!
-//! * **Nobody asks an empty socket.** With few packets on their way that was every second call, on both sides
-//!   of a commit: 4 % of a lone one's time.
-//! * **Small buffers.** Quinn makes room for 64 of the largest packets in each of its 32 buffers, since the
-//!   kernel may join packets of one sender. Packets as large as those of the loopback are never joined, and
-//!   smaller ones are joined up to the size of one: 2 MiB do, where quinn would take 128.
+//! * **It does not read a drained socket.** With few packets in flight, every second call would find nothing,
+//!   on both sides of a commit. That costs 4 % of the latency of a single commit.
+//! * **Its buffers are small.** Quinn reserves room for 64 of the largest packets in each of its 32 buffers,
+//!   because the kernel may coalesce packets of one sender. But packets of the loopback's size are never
+//!   coalesced, and smaller ones only up to that size. So 2 MiB suffice, where quinn would take 128 MiB.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSliceMut};

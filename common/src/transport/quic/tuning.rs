@@ -1,4 +1,4 @@
-//! How quinn is set: the numbers come from measurements on loopback and from the limits of UDP.
+//! Quinn's settings. The numbers come from measurements on loopback and from the limits of UDP.
 //!
 //! ```text
 //!               loopback                       routed

@@ -3,7 +3,7 @@
 //! ```text
 //!  dialing side                          accepting side
 //!  TLS 1.3 + ALPN, as for QUIC <-------> a free slot, or the socket is closed
-//!  open chunk -------------------------> ALPN is the probe: close(PROTOCOL_MISMATCH, what we speak)
+//!  open chunk -------------------------> ALPN is the probe: close(PROTOCOL_MISMATCH, our versions)
 //!  connected <-------------------------- open chunk; reports Opened
 //! ```
 //!

@@ -1,4 +1,4 @@
-//! The send queue of a TCP connection, where its handles meet its task. They may be on different threads.
+//! The send queue between the handles of a TCP connection and its task, which may be on different threads.
 //!
 //! ```text
 //!  push, drain, close --> [ a queue for each lane | state | waker ] --take--> the connection's task

@@ -1,4 +1,4 @@
-//! Certificates: whom a connection trusts and what it shows. TLS 1.3 only, AES-128-GCM first.
+//! The certificates that a connection trusts and presents. TLS 1.3 only, with AES-128-GCM preferred.
 //!
 //! ```text
 //!  real CA        ServerTls { certificate, key, client_ca }   ClientTls { ca, identity, server_name }
@@ -11,8 +11,8 @@
 //!                 <directory>/server.key   readable by its owner only
 //! ```
 //!
-//! A development directory appears whole or not at all: several processes may start at the same
-//! time on one directory and use the same certificate.
+//! A development directory is created atomically, so several processes may start on it at the same time and
+//! use the same certificate.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};

@@ -1,12 +1,13 @@
-//! The nodes of a cluster vouch for each other: one CA, and a name in each node's certificate.
+//! Authenticates the nodes of a cluster to each other, by one CA and a name in each node's certificate.
 //!
 //! ```text
 //!  dialing node                                           accepting node
-//!  verifies the server's certificate for node 2's name    TLS: shown certificates are of a known CA
-//!  shows its own                                          hello of n1: Voucher::vouch(chain, n1's name)
+//!  verifies the server's certificate for node 2's name    TLS: a certificate must be from a known CA
+//!  presents its own                                       hello of n1: Voucher::vouch(chain, n1's name)
 //! ```
 //!
-//! Clients need no certificate, or one of another CA: TLS alone does not make a peer a node.
+//! A client may have no certificate, or one from another CA, so TLS alone does not prove that a peer is a
+//! node.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Who is known by a certificate alone: a node that connects to itself, at both ends.
+//! Authenticates a peer by one pinned certificate. Both ends use it when a node connects to itself.
 //!
 //! ```text
 //!  certificate shown == certificate expected, byte for byte      names, dates and issuers don't count
