@@ -9,6 +9,7 @@ pub mod exit;
 pub mod output;
 pub mod process;
 mod secret;
+pub mod units;
 pub use client::discovery::{layout, toml_file};
 pub use secret::Secret;
 

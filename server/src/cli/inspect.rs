@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand, ValueEnum};
-use cli_support::escape;
+use cli_support::{escape, units};
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
 use common::{Code, Refusal, SegmentId, StreamId};
 use logserver::format::inspect::{self, Seal, SegmentReport};
@@ -17,6 +17,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, complain};
 use super::record_json;
 use super::register::RegisterArgs;
+use super::text::plain;
 use crate::register::{Register, RegisterOptions, RegisterUrl};
 
 /// What to look at.
@@ -153,25 +154,56 @@ fn segments(log: &Path, output: Output) -> Result<Exit> {
         "spares": report.spares.len(),
         "foreign": report.foreign,
     });
-    output
-        .print(&json, || format!("node {} meta {meta} spares {}", json["node"], json["spares"]))?;
+    output.print(&json, || {
+        let state = match &report.meta {
+            MetaChoice::Found { meta, .. } => {
+                let stop = if meta.clean_shutdown.is_some() {
+                    "stopped cleanly"
+                } else {
+                    "running or killed"
+                };
+                format!(
+                    "locked by epoch {}, {} trimmed streams, {stop}",
+                    meta.locked.0,
+                    meta.trims.len()
+                )
+            }
+            MetaChoice::Fresh => "no metadata yet".to_owned(),
+            MetaChoice::FirstTorn { flaw } => format!("the first metadata write is torn: {flaw}"),
+            MetaChoice::Corrupt { flaws: [first, second] } => {
+                format!("the metadata is corrupt: {first}; {second}")
+            }
+        };
+        format!(
+            "node {}: {state}, {} preallocated segments",
+            plain(&json["node"]),
+            report.spares.len()
+        )
+    })?;
     for segment in &report.segments {
         if matches!(segment.end, Some(ScanEnd::Rot(_))) {
             exit = Exit::Corrupt;
         }
         let json = segment_json(segment);
         output.print(&json, || {
-            format!(
-                "{} frames {} versions {}..{} {} bytes, {} live, {}, ends {}",
-                segment.segment,
-                json["frames"],
-                json["first_version"],
-                json["last_version"],
-                json["frame_bytes"],
-                json["live_ratio"],
-                json["seal"],
-                json["end"]
-            )
+            let frames = &segment.frames;
+            let content = frames.versions.map_or_else(
+                || "empty".to_owned(),
+                |(first, last)| {
+                    let (size, live) =
+                        (units::bytes(frames.frame_bytes), segment.live_ratio() * 100.0);
+                    format!(
+                        "{} frames, {first} to {last}, {size}, {live:.0} % live",
+                        frames.frame_count
+                    )
+                },
+            );
+            let end = match &segment.end {
+                None | Some(ScanEnd::Whole { .. }) => String::new(),
+                Some(ScanEnd::Torn { .. }) => format!("; {}", plain(&json["end"])),
+                Some(ScanEnd::Rot(corruption)) => format!("; corrupt: {corruption}"),
+            };
+            format!("{}: {content}; {}{end}", segment.segment, plain(&json["seal"]))
         })?;
     }
     Ok(exit)
@@ -284,15 +316,18 @@ fn streams(log: &Path, output: Output) -> Result<Exit> {
             "trimmed_through": report.trimmed_through.map(|version| version.0),
         });
         output.print(&json, || {
+            let name = report.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
+            let Some((first, next)) = report.offsets else {
+                return format!("{stream}{name}: empty");
+            };
             format!(
-                "{stream} {} {} records {}..{} in {} segments, {} bytes, {} live",
-                report.name.as_deref().unwrap_or("-"),
+                "{stream}{name}: {} records, offsets {}..{}, in {} segments, {}, {:.0} % live",
                 report.record_count,
-                json["first_offset"],
-                json["next_offset"],
+                first.0,
+                next.0,
                 report.segment_count,
-                report.body_bytes,
-                json["live_ratio"]
+                units::bytes(report.body_bytes),
+                report.live_ratio() * 100.0
             )
         })?;
     }
@@ -422,6 +457,18 @@ fn show_register(directory: &Path, options: &RegisterOptions, output: Output) ->
         "leader": state.leader.to_string(),
         "generations": generations,
     });
-    output.print(&json, || format!("{json:#}"))?;
+    output.print(&json, || {
+        let head =
+            format!("revision {}, epoch {}, leader {}", revision.0, state.epoch.0, state.leader);
+        let generations = state.generations.iter().map(|generation| {
+            let servers =
+                Vec::from_iter(generation.log_servers.iter().map(ToString::to_string)).join(", ");
+            let end = generation.end.map_or_else(|| "now".to_owned(), |end| end.to_string());
+            let (epoch, begin, replication) =
+                (generation.epoch.0, generation.begin, generation.replication);
+            format!("\nepoch {epoch}: {begin} to {end} on {servers}, replication {replication}")
+        });
+        head + &String::from_iter(generations)
+    })?;
     Ok(Exit::Done)
 }

@@ -23,6 +23,7 @@ mod serve;
 mod status;
 mod stream;
 mod table;
+mod text;
 mod txn;
 
 use std::ffi::OsString;

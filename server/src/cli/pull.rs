@@ -1,28 +1,31 @@
 //! `millrace pull`: prints the records of streams in commit order.
 
 mod below_minimum;
+mod by_offset;
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use cli_support::escape;
+use cli_support::{escape, units};
 use client::{Client, Delivered, PullFrom};
 use common::message::StreamState;
 use common::{Filter, Offset, StreamId, TimeKind, TimeRange, Version};
 use ingest::import::parse_time_us;
 use serde_json::json;
 
+use self::by_offset::Start;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::record_json;
-use super::retention::PullCursor;
+use super::retention::{PullCursor, now};
 
 /// Prints records by version.
 #[derive(Args, Debug)]
 #[command(
     after_help = "Examples:\n  millrace pull orders payments --from 0 --dir ./data -o json\n  \
+    millrace pull orders --last 10 --follow --dir ./data\n  \
     millrace pull orders --since 2024-03-01 --until 2024-04-01 --dir ./data\n  \
     millrace pull orders --key-prefix eu/ --key-prefix us/ --header kind=refund --dir ./data\n\n\
     Without --follow it stops at the latest version committed when it started."
@@ -37,6 +40,13 @@ pub(crate) struct PullArgs {
     /// Starts at this cursor and advances it past the printed records.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["from", "until"])]
     cursor: Option<String>,
+    /// Starts at the record with this offset, in one stream.
+    #[arg(long, value_name = "OFFSET", conflicts_with_all = ["from", "cursor"])]
+    offset: Option<u64>,
+    /// Starts with the last COUNT records of one stream.
+    #[arg(long, value_name = "COUNT")]
+    #[arg(conflicts_with_all = ["from", "cursor", "offset", "key_prefixes", "headers", "since", "until"])]
+    last: Option<u64>,
     /// Keeps printing new commits.
     #[arg(long, short)]
     follow: bool,
@@ -49,11 +59,12 @@ pub(crate) struct PullArgs {
     /// Only records with this header (any value if omitted); if repeated, all must match.
     #[arg(long = "header", value_name = "NAME[=VALUE]")]
     headers: Vec<String>,
-    /// Only records at or after this time: 2024-03-01 (UTC), 2024-03-01T12:30:00+01:00 or @SECONDS.
-    #[arg(long, value_name = "TIME", value_parser = parse_time_us)]
+    /// Only records at or after this time: 2024-03-01 (UTC), 2024-03-01T12:30:00+01:00, @SECONDS,
+    /// or an age such as 90s, 1h or 7d.
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age_us)]
     since: Option<i64>,
     /// Only records before this time.
-    #[arg(long, value_name = "TIME", value_parser = parse_time_us)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age_us)]
     until: Option<i64>,
     /// The time that --since and --until apply to.
     #[arg(long, value_enum, default_value_t = By::Event)]
@@ -92,6 +103,15 @@ impl PullArgs {
     }
 }
 
+fn parse_time_or_age_us(text: &str) -> Result<i64, String> {
+    match units::parse_duration_ms(text) {
+        Ok(age_ms) => Ok(now().0.saturating_sub(age_ms.saturating_mul(1000)) as i64),
+        Err(_) => {
+            parse_time_us(text).map_err(|expected| format!("{expected}, or an age such as 1h"))
+        }
+    }
+}
+
 /// Runs `pull`.
 ///
 /// # Errors
@@ -102,7 +122,7 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
     }
     block_on(async {
         let client = args.connect.open().await?;
-        let (names, until, shortage) = match look_up(&client, args).await {
+        let (names, mut until, shortage) = match look_up(&client, args).await {
             Ok((names, until)) => (names, until, None),
             Err(error) if below_minimum::is_cause_of(&error) => {
                 let (names, until) = below_minimum::look_up(&client, &args.streams, &error).await?;
@@ -111,7 +131,14 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
             Err(error) => return Err(error),
         };
         let streams: Vec<StreamId> = names.keys().copied().collect();
+        let by_offset = args.offset.map(Start::At).or(args.last.map(Start::Last));
+        let mut first_offset = Offset::ZERO;
         let (cursor, starts) = match (&args.cursor, args.from, &streams[..]) {
+            _ if let Some(start) = by_offset => {
+                let found = start.locate(&client, &streams, until, shortage.is_none()).await?;
+                (first_offset, until) = (found.offset, found.until);
+                (None, BTreeMap::from([(found.after, streams)]))
+            }
             (Some(name), _, &[stream]) => {
                 let (cursor, through) = PullCursor::find(&client, stream, name).await?;
                 (Some(cursor), BTreeMap::from([(through, streams)]))
@@ -136,7 +163,7 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 (None, by_trim_position(&states))
             }
         };
-        let mut printer = Printer { args, output, client, names, cursor, printed: 0 };
+        let mut printer = Printer { args, output, client, names, cursor, first_offset, printed: 0 };
         // A pull has one start for all its streams, so it is reopened wherever more streams begin.
         let ends = starts.keys().skip(1).copied().chain([until]);
         let mut begun = Vec::new();
@@ -226,6 +253,8 @@ struct Printer<'a> {
     client: Client,
     names: BTreeMap<StreamId, &'a str>,
     cursor: Option<PullCursor>,
+    /// The first version may have earlier records.
+    first_offset: Offset,
     printed: u64,
 }
 
@@ -241,7 +270,7 @@ impl Printer<'_> {
         let mut pull = self.client.pull_from(wanted).await?;
         // Without an end, wait for records rather than for a watermark.
         let want = if until == Version::MAX { Version::ZERO } else { until };
-        let mut through = from;
+        let (mut through, first_offset) = (from, self.first_offset);
         while through < until && !self.is_at_limit() {
             let next = pull.next_until(want);
             let pulled = match &mut self.cursor {
@@ -250,7 +279,7 @@ impl Printer<'_> {
             };
             through = pulled.through.min(until);
             for batch in pulled.batches.iter().filter(|batch| batch.version <= until) {
-                for record in batch.records()? {
+                for record in batch.records()?.into_iter().filter(|of| of.offset >= first_offset) {
                     // A cursor lies between versions: with one, the last version is printed whole.
                     if !self.is_at_limit() || self.cursor.is_some() {
                         self.print(&record)?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
+use cli_support::units::{self, parse_bytes, parse_duration_ms};
 use client::async_client::Client;
 use client::{CursorStart, NewCursor};
 use common::message::Place;
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
+use super::text::duration_ms;
 
 /// What to do with cursors.
 #[derive(Subcommand, Debug)]
@@ -34,7 +36,7 @@ pub(crate) enum CursorVerb {
         #[arg(long)]
         newest: bool,
         /// Expires if not advanced for this long, such as 90s, 10m, 6h or 7d; 0s never expires.
-        #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1d")]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration_ms, default_value = "1d")]
         lease: u64,
         /// Action when the lease expires.
         #[arg(long, value_enum, default_value_t = OnExpiry::Hold)]
@@ -86,17 +88,17 @@ pub(crate) enum OnExpiry {
 /// How long a stream's data stays.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  \
-        millrace stream retain orders --age 7d --bytes 10737418240 --dir ./data\n\n\
+        millrace stream retain orders --age 7d --bytes 10GB --dir ./data\n\n\
         Omit both --age and --bytes to remove the policy; then only cursors and trims release data.\n\
         A policy never deletes records that a cursor still needs.")]
 pub(crate) struct RetainArgs {
     /// Stream name, or an id such as `s17`.
     name: String,
     /// Trims records older than this, such as 90s, 10m, 6h or 7d.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_ms, default_value = "0s")]
     age: u64,
-    /// Trims the oldest records while at least this many bytes remain.
-    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    /// Trims the oldest records while at least this much remains: bytes, or a size such as 10GB.
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, default_value_t = 0)]
     bytes: u64,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -123,28 +125,14 @@ struct PlaceArgs {
     #[arg(long, value_name = "US")]
     time_us: Option<u64>,
     /// Starts this long ago, such as 90s, 10m, 6h or 7d.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
     ago: Option<u64>,
     /// Starts at this offset.
     #[arg(long, value_name = "OFFSET")]
     offset: Option<u64>,
-    /// Starts at least this many bytes before the end.
-    #[arg(long, value_name = "BYTES")]
+    /// Starts at least this far before the end: bytes, or a size such as 10MB.
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     bytes: Option<u64>,
-}
-
-/// A time with its unit: milliseconds.
-fn parse_time(text: &str) -> Result<u64, String> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let (_, factor) = units
-        .into_iter()
-        .find(|(unit, _)| text[digits.len()..] == **unit)
-        .ok_or("expected a number followed by ms, s, m, h or d")?;
-    let number: u64 = digits.parse().map_err(|error| format!("{digits:?}: {error}"))?;
-    number
-        .checked_mul(factor)
-        .ok_or_else(|| format!("duration {text} overflows 64 bits of milliseconds"))
 }
 
 /// Runs `cursor`.
@@ -239,18 +227,21 @@ async fn list(client: &Client, output: Output) -> Result<()> {
             "cursors": cursors,
         });
         output.print(&json, || {
-            let Policy { age_ms, bytes: policy_bytes } = retention.policy;
-            let mut line = format!("{stream} {name}: {bytes} bytes above {}", retention.floor);
-            if age_ms > 0 {
-                line += &format!(", kept for {} s", age_ms / 1000);
+            let mut line = format!("{stream} {name}: {}", units::bytes(bytes));
+            if retention.floor > Version::ZERO {
+                line += &format!(", trimmed through {}", retention.floor);
             }
-            if policy_bytes > 0 {
-                line += &format!(", {policy_bytes} bytes kept");
+            if !retention.policy.is_none() {
+                line += &format!(", {}", policy_text(retention.policy));
             }
             for (name, cursor) in &retention.cursors {
                 line += &format!("\n  {name} at {}", cursor.through);
                 if let Some(overdue_ms) = cursor.overdue_ms(now) {
-                    line += &format!(", overdue for {overdue_ms} ms: {}", cursor.expiry.name());
+                    line += &format!(
+                        ", overdue for {}: {}",
+                        duration_ms(overdue_ms),
+                        cursor.expiry.name()
+                    );
                 }
             }
             line
@@ -271,15 +262,19 @@ pub(crate) async fn retain(args: &RetainArgs, output: Output) -> Result<()> {
     let json = json!({"name": args.name, "age_ms": policy.age_ms, "bytes": policy.bytes});
     output.print(&json, || match policy.is_none() {
         true => format!("{} has no policy", args.name),
-        false => {
-            let age = (policy.age_ms > 0).then(|| format!("{} ms", policy.age_ms));
-            let bytes = (policy.bytes > 0).then(|| format!("{} bytes", policy.bytes));
-            let limits = age.into_iter().chain(bytes).collect::<Vec<_>>().join(" and ");
-            format!("{} keeps at most {limits}", args.name)
-        }
+        false => format!("{} {}", args.name, policy_text(policy)),
     })?;
     client.close().await;
     Ok(())
+}
+
+fn policy_text(policy: Policy) -> String {
+    let age = (policy.age_ms > 0).then(|| duration_ms(policy.age_ms));
+    let size = (1..u64::MAX).contains(&policy.bytes).then(|| units::bytes(policy.bytes));
+    match Vec::from_iter(age.into_iter().chain(size)).join(" and ") {
+        limits if limits.is_empty() => "keeps everything".to_owned(),
+        limits => format!("keeps at most {limits}"),
+    }
 }
 
 /// Runs `stream locate`.
@@ -391,23 +386,8 @@ impl PullCursor {
     }
 }
 
-fn now() -> WallTime {
+pub(super) fn now() -> WallTime {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let us = since.unwrap_or_default().as_micros();
     WallTime(u64::try_from(us).unwrap_or(u64::MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_have_units() {
-        assert_eq!(parse_time("250ms"), Ok(250));
-        assert_eq!(parse_time("90s"), Ok(90_000));
-        assert_eq!(parse_time("7d"), Ok(604_800_000));
-        for bad in ["", "7", "d", "-1s", "1w", "1.5h", "99999999999999999999d"] {
-            assert!(parse_time(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -14,6 +14,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
 use cli_support::toml_file;
+use cli_support::units;
 use common::transport::tls::{Identity, ServerTls};
 use common::{Halt, Knobs};
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
@@ -93,11 +94,11 @@ pub(crate) struct ServeArgs {
     /// none. The knobs audit_bytes_max and audit_age_ms set the retention.
     #[arg(long)]
     audit: bool,
-    /// Maximum disk space for the log, in bytes.
-    #[arg(long, value_name = "BYTES")]
+    /// Maximum disk space for the log: bytes, or a size such as 500GB.
+    #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes)]
     pub(crate) quota_bytes: Option<u64>,
-    /// Bytes to keep free on the file system, for metadata and other programs.
-    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20)]
+    /// Space to keep free on the file system, for metadata and other programs.
+    #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes, default_value = "64MiB")]
     reserve_free_bytes: u64,
     /// Microseconds to busy-poll before sleeping while requests keep arriving; 0 disables. Trades CPU for
     /// about 150 us of commit latency with few clients.

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use clap::Subcommand;
+use cli_support::units;
 use client::Error;
 use client::async_client::Client;
 use common::catalog::{Catalog, Kind};
@@ -141,7 +142,7 @@ async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     }
     let json = json!({"name": name, "through": through.0, "records": records, "bytes": bytes});
     output.print(&json, || {
-        format!("{name} is compacted through {through}: {records} records, {bytes} bytes")
+        format!("{name} is compacted through {through}: {records} records, {}", units::bytes(bytes))
     })
 }
 
@@ -197,10 +198,10 @@ async fn describe(client: &Client, names: &[String], output: Output) -> Result<(
             });
             output.print(&json, || {
                 format!(
-                    "{stream} {name}: offsets {}..{}, {} bytes, last {}, trimmed through {}",
+                    "{stream} {name}: offsets {}..{}, {}, last {}, trimmed through {}",
                     state.first_offset.0,
                     state.next_offset.0,
-                    state.bytes,
+                    units::bytes(state.bytes),
                     state.last_version,
                     state.trimmed_through
                 )

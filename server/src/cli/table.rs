@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use cli_support::escape;
-use common::catalog::Kind;
+use cli_support::{escape, units};
+use common::catalog::{Catalog, Kind};
 use millrace_client::{Bytes, Database, Limits, Range, Record, RunOptions, Table};
 use serde_json::{Value, json};
 
@@ -20,6 +20,9 @@ pub(crate) enum TableVerb {
     /// Creates a table. `stream delete` deletes it.
     #[command(after_help = "Example:\n  millrace table create seats --dir ./data")]
     Create(Target),
+    /// Lists the names and ids of all tables.
+    #[command(after_help = "Example:\n  millrace table list --dir ./data")]
+    List(ConnectArgs),
     /// Prints the value of a key. Exits with 1 if there is none.
     #[command(after_help = "Example:\n  millrace table get seats 12A --dir ./data")]
     Get {
@@ -65,8 +68,9 @@ pub(crate) struct Source {
     #[command(flatten)]
     target: Target,
     /// Memory for the table's rows, which are all loaded.
-    #[arg(long, value_name = "BYTES", default_value_t = Limits::default().table_bytes_max)]
-    table_bytes_max: usize,
+    #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes)]
+    #[arg(default_value_t = Limits::default().table_bytes_max as u64)]
+    table_bytes_max: u64,
 }
 
 #[derive(Args, Debug)]
@@ -94,6 +98,7 @@ pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
     block_on(async {
         match verb {
             TableVerb::Create(target) => create(target, output).await?,
+            TableVerb::List(connect) => list(connect, output).await?,
             TableVerb::Get { source, key } => return get(source, key.as_bytes(), output).await,
             TableVerb::Scan(args) => scan(args, output).await?,
             TableVerb::Put { target, key, value } => {
@@ -110,6 +115,14 @@ pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
 async fn create(Target { name, connect }: &Target, output: Output) -> Result<()> {
     let stream = connect.open().await?.handle().create_of_kind(name.clone(), Kind::Table).await?;
     output.print(&json!({"name": name, "stream": stream.0}), || format!("{name} is {stream}"))
+}
+
+async fn list(connect: &ConnectArgs, output: Output) -> Result<()> {
+    let catalog = connect.open().await?.handle().catalog(Catalog::clone).await?;
+    for (name, stream) in catalog.iter().filter(|(_, id)| catalog.kind(*id) == Some(Kind::Table)) {
+        output.print(&json!({"name": name, "stream": stream.0}), || format!("{stream} {name}"))?;
+    }
+    Ok(())
 }
 
 async fn get(source: &Source, key: &[u8], output: Output) -> Result<Exit> {
@@ -153,7 +166,7 @@ impl Target {
 impl Source {
     async fn open(&self) -> Result<(Database, Table)> {
         let mut limits = Limits::default();
-        limits.table_bytes_max = self.table_bytes_max;
+        limits.table_bytes_max = usize::try_from(self.table_bytes_max).unwrap_or(usize::MAX);
         self.target.open(limits).await
     }
 }

@@ -273,7 +273,10 @@ impl Draft {
                 let ranges = Vec::from_iter(BTreeSet::from_iter(ranges));
                 let name = error.code().name();
                 let json = json!({"outcome": name, "conflicting_reads": ranges});
-                output.print(&json, || format!("{name}: {error} (reads {ranges:?})"))?;
+                output.print(&json, || match ranges.is_empty() {
+                    true => error.to_string(),
+                    false => format!("{error} (reads {ranges:?})"),
+                })?;
                 Ok(Exit::No)
             }
             Err(error) => Err(error.into()),

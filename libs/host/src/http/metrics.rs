@@ -86,7 +86,7 @@ impl Scrape {
         let recorder = PrometheusBuilder::new().build_recorder();
         let others = [
             (BUILD, "The version, as a label"),
-            (RECOVERIES, "Recoveries that this node led, by why the epoch before ended"),
+            (RECOVERIES, "Recoveries that this node led, by cause"),
             (TOOK, "How long the last recovery took until clients were served"),
             (PHASES, "How long each phase of the last recovery took"),
             (HEALTH, "1 for this node's verdict on the cluster, 0 for the other verdicts"),

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Args;
+use cli_support::units::parse_seconds;
 use common::NodeId;
 use common::configuration::Reconfiguration;
 use serde_json::{Value, json};
@@ -39,7 +40,7 @@ pub(crate) struct ConfigureArgs {
     #[arg(long, value_name = "COUNT")]
     min_replicas: Option<u8>,
     /// Whether to keep a stream's replicas on nodes with different labels. If log servers then share a
-    /// label, clients of 894262b are refused.
+    /// label, clients of 0.1.0 are refused.
     #[arg(long, value_name = "BOOL")]
     spread: Option<bool>,
     /// Number of proxies.
@@ -54,8 +55,9 @@ pub(crate) struct ConfigureArgs {
     /// Abandons the change of placement in progress.
     #[arg(long)]
     cancel: bool,
-    /// Seconds to wait for the data to move; 0 returns once the request is recorded.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    /// Seconds, or a time such as 10m, to wait for the data to move; 0 returns once the
+    /// request is recorded.
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value_t = 0)]
     wait: u64,
     #[command(flatten)]
     connect: ConnectArgs,

@@ -11,7 +11,7 @@
 //! then asks each child by its pid. A child also stops when this process is gone: its stdin ends.
 
 use std::fs::{self, File};
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ const JOINERS: u64 = 2;
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Makes a cluster on this machine and runs its nodes.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:\n  \
     millrace cluster start-local --nodes 3 --dir ./local\n  \
     millrace cluster start-local --register postgres://millrace@127.0.0.1/log\n\n\
@@ -70,15 +70,34 @@ pub(crate) struct StartLocalArgs {
     /// clients then use QUIC.
     #[arg(long)]
     kafka: bool,
+    /// Serves each node's page and metrics over HTTP, on free ports or counting up from PORT.
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0")]
+    http: Option<u16>,
+    /// The HTTP address of each node.
+    #[arg(skip)]
+    http_addresses: Vec<String>,
 }
 
 impl StartLocalArgs {
-    fn serve_arguments(&self, address: &str) -> Vec<String> {
-        if self.kafka {
-            vec![format!("--kafka={address}"), "--no-tcp".to_owned()]
-        } else {
-            Vec::new()
-        }
+    fn serve_arguments(&self, index: usize, address: &str) -> Vec<String> {
+        let kafka = self.kafka.then(|| [format!("--kafka={address}"), "--no-tcp".to_owned()]);
+        let http = self.http_addresses.get(index).map(|http| format!("--http={http}"));
+        kafka.into_iter().flatten().chain(http).collect()
+    }
+
+    fn with_http_addresses(&self, node_count: usize) -> Result<Self> {
+        let Some(first) = self.http else { return Ok(self.clone()) };
+        let bind = |index: usize| {
+            let port = if first == 0 { Some(0) } else { first.checked_add(index as u16) };
+            let port =
+                port.ok_or_else(|| Failure::usage("--http is too high: the limit is 65535"))?;
+            TcpListener::bind(("127.0.0.1", port))
+                .with_context(|| format!("http_address: cannot listen on 127.0.0.1:{port}"))
+        };
+        // All at once, so that they differ.
+        let listeners: Vec<_> = (0..node_count).map(bind).collect::<Result<_>>()?;
+        let addresses = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string()));
+        Ok(Self { http_addresses: addresses.collect::<Result<_>>()?, ..self.clone() })
     }
 }
 
@@ -96,12 +115,13 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
     common::durable::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     let directory = directory.canonicalize()?;
     let definition = make(args, &directory)?;
+    let args = &args.with_http_addresses(definition.nodes.len())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let (lines, mut serving) = mpsc::unbounded_channel();
         let mut running: Vec<Running> = Vec::new();
-        let started = definition.nodes.iter().try_for_each(|node| {
-            let arguments = args.serve_arguments(&node.address);
+        let started = definition.nodes.iter().enumerate().try_for_each(|(index, node)| {
+            let arguments = args.serve_arguments(index, &node.address);
             running.push(start_with(
                 &args.knobs,
                 &arguments,
@@ -134,6 +154,8 @@ pub(crate) fn create(spec: bench::ClusterSpec, directory: &Path) -> Result<Vec<S
         register: spec.register,
         knobs: Vec::new(),
         kafka: false,
+        http: None,
+        http_addresses: Vec::new(),
     };
     Ok(make(&args, directory)?.nodes.into_iter().map(|node| node.address).collect())
 }
@@ -162,8 +184,7 @@ async fn watch(
             }
             () = tokio::time::sleep(LOOK) => {}
         }
-        for (node, defined) in
-            running.iter_mut().zip(&definition.nodes).filter(|(node, _)| node.ended.is_none())
+        for (index, node) in running.iter_mut().enumerate().filter(|(_, node)| node.ended.is_none())
         {
             let Some(status) = node.child.try_wait()? else { continue };
             node.ended = Some(status);
@@ -182,9 +203,12 @@ async fn watch(
                 "start it again with: millrace serve --cluster {} --node {} --dir {}",
                 again.display(),
                 node.id,
-                [vec![at.display().to_string()], args.serve_arguments(&defined.address)]
-                    .concat()
-                    .join(" ")
+                [
+                    vec![at.display().to_string()],
+                    args.serve_arguments(index, &definition.nodes[index].address)
+                ]
+                .concat()
+                .join(" ")
             ));
         }
         if running.iter().all(|node| node.ended.is_some()) {
@@ -204,11 +228,13 @@ fn tell(
         .nodes
         .iter()
         .zip(running)
-        .map(|(node, child)| {
+        .enumerate()
+        .map(|(index, (node, child))| {
             json!({
                 "node": node.id.to_string(),
                 "id": node.id.0,
                 "address": node.address,
+                "http": args.http_addresses.get(index),
                 "pid": child.child.id(),
                 "dir": node_directory(directory, node.id.0),
             })
@@ -227,8 +253,9 @@ fn tell(
     });
     output.print(&json, || {
         let mut text = format!("cluster {:?} serves", definition.cluster);
-        for (node, child) in definition.nodes.iter().zip(running) {
+        for (index, (node, child)) in definition.nodes.iter().zip(running).enumerate() {
             text += &format!("\n  {}  {}  pid {}", node.id, node.address, child.child.id());
+            text.extend(args.http_addresses.get(index).map(|http| format!("  http://{http}/")));
         }
         if args.kafka {
             text += &format!("\nKafka clients: {connect}");

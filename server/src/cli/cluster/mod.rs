@@ -10,6 +10,7 @@ mod survey;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use cli_support::units::parse_seconds;
 use common::membership::MemberChange;
 
 use super::connect::ConnectArgs;
@@ -66,8 +67,9 @@ pub(crate) struct MemberArgs {
     /// Node id, such as `2` or `n2`.
     #[arg(value_name = "NODE", value_parser = node_id)]
     pub(super) node: u64,
-    /// Seconds to wait for the replicas to move; 0 returns once the change is recorded.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    /// Seconds, or a time such as 10m, to wait for the replicas to move; 0 returns once the
+    /// change is recorded.
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value_t = 0)]
     pub(super) wait: u64,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,

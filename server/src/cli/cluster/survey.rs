@@ -13,6 +13,7 @@ use super::configure::change_text;
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::exit::Exit;
 use crate::cli::output::Output;
+use crate::cli::text::{phase, plain, words};
 
 /// How long one node is given to answer.
 const NODE_PATIENCE: Duration = Duration::from_secs(2);
@@ -88,16 +89,20 @@ impl Surveyed {
 
     fn text(&self) -> String {
         let Self { node, address, .. } = self;
-        let head = format!("{node:<6} {address:<22} {:<12}", self.state());
+        let head = format!("{node:<6} {address:<22} {:<12}", self.state().replace('_', " "));
         match &self.status {
             Err(why) => format!("{head} {why}"),
             Ok(status) => {
                 let roles = status["roles"].as_array().into_iter().flatten();
-                let roles: Vec<&str> = roles.filter_map(Value::as_str).collect();
+                let roles = Vec::from_iter(roles.map(words));
                 let label = status["cluster"]["label"].as_str().filter(|label| !label.is_empty());
                 let label = label.map(|label| format!("  [{label}]")).unwrap_or_default();
                 let alarms = alarms(status);
-                format!("{head} epoch {:<5} {}{label}{alarms}", status["epoch"], roles.join(", "))
+                format!(
+                    "{head} epoch {:<5} {}{label}{alarms}",
+                    plain(&status["epoch"]),
+                    roles.join(", ")
+                )
             }
         }
     }
@@ -174,29 +179,26 @@ fn description(nodes: &[Surveyed]) -> Value {
 
 fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
     let hosts = |role: &str| names(&json["plan"][role]).join(", ");
-    let word = |value: &Value| value.as_str().unwrap_or("?").to_owned();
+    let leader = match &json["phase"] {
+        Value::Null => "does not respond".to_owned(),
+        name => phase(name, &json["phase_ms"], &json["cause"], &json["waiting_for"]),
+    };
     let mut lines = vec![
-        format!("cluster      {}", json["cluster"].as_str().unwrap_or("none: a node alone")),
-        format!("epoch        {}, serving: {}", json["epoch"], json["serving"]),
-        format!(
-            "leader       {}: {} for {} ms, since {}{}",
-            word(&json["leader"]),
-            word(&json["phase"]),
-            json["phase_ms"],
-            word(&json["cause"]),
-            match json["waiting_for"].as_str() {
-                None | Some("") => String::new(),
-                Some(what) => format!(", waiting for {what}"),
-            }
-        ),
+        format!("cluster      {}", json["cluster"].as_str().unwrap_or("none: a standalone node")),
+        format!("epoch        {}, serving: {}", plain(&json["epoch"]), plain(&json["serving"])),
+        format!("leader       {}: {leader}", plain(&json["leader"])),
         format!(
             "register     {}, {}",
-            word(&json["register"]["at"]),
-            word(&json["register"]["state"])
+            plain(&json["register"]["at"]),
+            words(&json["register"]["state"])
         ),
         format!("proxies      {}", hosts("proxies")),
         format!("resolvers    {}", hosts("resolvers")),
-        format!("log servers  {}; {} copies", hosts("log_servers"), json["plan"]["replication"]),
+        format!(
+            "log servers  {}; replication {}",
+            hosts("log_servers"),
+            plain(&json["plan"]["replication"])
+        ),
     ];
     if !hosts("absent").is_empty() {
         lines.push(format!("absent       {}", hosts("absent")));
@@ -209,7 +211,7 @@ fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
         }
     }
     let waiting = json["members"]["seats_waiting"].as_array().into_iter().flatten();
-    lines.extend(waiting.filter_map(Value::as_str).map(|what| format!("seats        {what}")));
+    lines.extend(waiting.filter_map(Value::as_str).map(|what| format!("replacing    {what}")));
     if !json["change"].is_null() {
         lines.push(format!("changing     {}", change_text(&json["change"])));
     }
