@@ -1,7 +1,6 @@
 """Installs peers under target/interop on first use."""
 
 import hashlib
-import os
 import re
 import shutil
 from collections.abc import Callable
@@ -77,11 +76,6 @@ def prometheus_program(name: str) -> str | Path:
 
 @cache
 def chromedriver() -> str:
-    """The host's ChromeDriver. As root, Debian's is installed with Chromium if it is missing."""
-    if not shutil.which("chromedriver") and os.geteuid() == 0:
-        slowly("apt-get", "update")
-        packages = ("chromium", "chromium-driver", "fonts-dejavu-core")
-        slowly("apt-get", "install", "-y", "--no-install-recommends", *packages)
     if found := shutil.which("chromedriver"):
         return found
     raise Failure("chromedriver is not on PATH: install the packages chromium and chromium-driver")
@@ -90,7 +84,7 @@ def chromedriver() -> str:
 def unpack_debian(name: str, version: str, directory: Path) -> None:
     """Unpacks a package and those of its dependencies that the host lacks."""
     if not run("apt-cache", "policy", f"^{name}$"):
-        slowly("apt-get", "update")
+        raise Failure(f"apt does not know the package {name}: run apt-get update")
     wanted = f"{name}={version}*" if version else name
     plan = run("apt-get", "install", "--simulate", "--no-install-recommends", wanted)
     slowly("apt-get", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE), cwd=directory)
