@@ -2,7 +2,6 @@
 //! who does not belong.
 //!
 //! Where a node is to be lost for good the log is on others: a recovery still waits for every log server.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::cell::{Cell, RefCell};
 use std::fs;

@@ -1,5 +1,4 @@
 //! Nodes that no definition names: they join, inherit seats, and come back by themselves.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::fs;
 

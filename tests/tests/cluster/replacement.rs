@@ -1,7 +1,4 @@
-//! Nodes that are lost for good, removed or drained: a spare node copies the share and takes the seat.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
-
-mod recover;
+//! Nodes that are lost for good, removed or drained: a standby copies their streams and replaces them.
 
 use std::fs;
 
@@ -11,14 +8,14 @@ use common::StreamId;
 use tests::{Cluster, Records, Roles, run};
 
 const STREAMS: u64 = 12;
-const ROUNDS: u64 = 40;
+pub(crate) const ROUNDS: u64 = 40;
 
 /// Three log servers, two copies of each stream, and a spare node.
 fn with_spare() -> Roles {
     Roles { nodes: 4, log_servers: vec![1, 2, 3], proxies: vec![1, 4], ..Roles::all(4) }
 }
 
-async fn create(client: &Client) -> Vec<StreamId> {
+pub(crate) async fn create(client: &Client) -> Vec<StreamId> {
     let mut streams = Vec::new();
     for place in 0..STREAMS {
         streams.push(client.create_stream(&format!("s-{place}")).await.unwrap());
@@ -27,7 +24,7 @@ async fn create(client: &Client) -> Vec<StreamId> {
 }
 
 /// Appends the numbers from `from` on to each stream.
-async fn append(client: &Client, streams: &[StreamId], from: u64) {
+pub(crate) async fn append(client: &Client, streams: &[StreamId], from: u64) {
     for number in from..from + ROUNDS {
         let mut transaction = Transaction::new();
         for stream in streams {
@@ -37,7 +34,7 @@ async fn append(client: &Client, streams: &[StreamId], from: u64) {
     }
 }
 
-async fn expect(client: &Client, streams: &[StreamId], count: u64) {
+pub(crate) async fn expect(client: &Client, streams: &[StreamId], count: u64) {
     let records = Records::of(client, streams).await;
     let wanted: Vec<String> = (0..count).map(|number| number.to_string()).collect();
     for stream in streams {

@@ -1,5 +1,4 @@
 //! A stream that is behind, beside others that are trimmed: what a real disk holds then.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::fs;
 use std::path::Path;

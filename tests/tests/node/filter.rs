@@ -1,5 +1,4 @@
 //! Pulls with a filter, from a real node.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use client::{Client, PullFrom, Transaction};
 use common::record::Record;

@@ -1,5 +1,4 @@
 //! A stop in good order, a start, and who may start at all.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::fs;
 use std::path::Path;

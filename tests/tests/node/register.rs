@@ -1,5 +1,4 @@
 //! A node whose register is elsewhere: it needs it to recover, and only then.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 #[cfg(any(feature = "postgres", feature = "etcd"))]
 mod outage {

@@ -6,7 +6,6 @@
 //!                                  rot: the node does not start
 //!                                                                  torn by SIGKILL: cut, silently
 //! ```
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -1,5 +1,4 @@
 //! The dependency directions, read from `cargo metadata`.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;

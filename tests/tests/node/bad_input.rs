@@ -1,5 +1,4 @@
 //! Bad input: each kind has a code of its own, and the node goes on for everybody else.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::time::Duration;
 

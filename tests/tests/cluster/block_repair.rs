@@ -1,6 +1,5 @@
-//! A block that rots on one replica is mended from the other: by a pull that meets it, or by reading the log
-//! through. Whoever consumes sees nothing of it.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+//! A corrupt block is repaired from the other replica when a pull or the scrubber finds it. Consumers see no
+//! error.
 
 use std::fs;
 
@@ -84,13 +83,13 @@ fn rot_that_nobody_reads_is_found_and_repaired() {
     let frame = frame(&cluster, 3, 2);
     let before = bytes(&cluster, 3, &frame);
     frame.flip_a_bit(&cluster.node_directory(3), Place::Body);
-    cluster.wait_for(3, "that it has mended the block and finished a whole pass", |status| {
+    cluster.wait_for(3, "that it has repaired the block and finished a whole pass", |status| {
         let (damage, last) = (&status["log"]["damage"], &status["log"]["scrub"]["last"]);
         damage["mended"] == 1 && damage["damaged"] == 0 && last["blocks"].as_u64() > Some(30)
     });
     assert!(before == bytes(&cluster, 3, &frame), "every byte is as it was");
     let said = cluster.stderr(3);
-    assert!(said.contains("corrupt_block") && said.contains("mended"), "{said}");
+    assert!(said.contains("corrupt_block") && said.contains("repaired"), "{said}");
     check_sound(cluster);
 }
 

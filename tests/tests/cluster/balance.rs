@@ -1,5 +1,4 @@
 //! The borders of the resolvers' shares move with the load, and no verdict changes with them.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

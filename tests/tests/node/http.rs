@@ -1,5 +1,4 @@
 //! Health, status and metrics over HTTP: of a node that serves, of one that waits, and under too many askers.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -1,5 +1,4 @@
 //! The main job on the sample: real PostgreSQL DML, a SIGKILL in the middle, every row and sum.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::fs;
 

@@ -1,5 +1,4 @@
 //! House rules that no linter knows.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -28,7 +27,7 @@ fn sources() -> Vec<PathBuf> {
     out
 }
 
-fn check(rule: impl Fn(&Path, &str) -> Vec<String>) {
+pub(crate) fn check(rule: impl Fn(&Path, &str) -> Vec<String>) {
     let found: Vec<String> = sources()
         .iter()
         .flat_map(|path| {

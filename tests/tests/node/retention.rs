@@ -1,7 +1,5 @@
 //! Cursors, policies and their enforcement by the nodes themselves.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
-#[path = "retention/deletion.rs"]
 mod deletion;
 
 use std::time::Duration;

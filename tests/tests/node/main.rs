@@ -1,0 +1,13 @@
+//! One node in a real process: restarts, kills, damaged files, bad input, retention and HTTP.
+#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+
+mod bad_input;
+mod corrupt;
+mod filter;
+mod http;
+mod kill9;
+mod quickstart;
+mod register;
+mod restart;
+mod retention;
+mod segment_compaction;

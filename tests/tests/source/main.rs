@@ -1,0 +1,6 @@
+//! Checks of the source tree.
+#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
+
+mod layers;
+mod tidy;
+mod words;
