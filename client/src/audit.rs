@@ -2,7 +2,7 @@
 
 use common::{Code, StreamId, Version};
 
-use crate::handle::{SessionHandle, misfit};
+use crate::handle::{SessionHandle, unexpected_answer};
 use crate::session::Answer;
 use crate::{Error, PullFrom, TrimState};
 
@@ -71,7 +71,7 @@ impl SessionHandle {
     pub async fn trim_audit(&self, through: Version) -> Result<TrimState, Error> {
         match self.call(move |session, cx, call| session.trim_audit(cx, call, through)).await? {
             Answer::Trimmed(state) => Ok(state),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 }

@@ -23,7 +23,7 @@ macro_rules! expect_answer {
     ($answer:expr, $variant:path) => {
         match $answer {
             $variant(value) => Ok(value),
-            other => Err($crate::handle::misfit(&other)),
+            other => Err($crate::handle::unexpected_answer(&other)),
         }
     };
 }
@@ -113,7 +113,7 @@ impl SessionHandle {
             .await?
         {
             Answer::Located { through, next_offset } => Ok((through, next_offset)),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 
@@ -356,6 +356,6 @@ fn closed_while_waiting() -> Error {
     Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed"))
 }
 
-pub(crate) fn misfit(answer: &Answer) -> Error {
+pub(crate) fn unexpected_answer(answer: &Answer) -> Error {
     Error::new(Code::Internal, format!("unexpected response {answer:?}"))
 }

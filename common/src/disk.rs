@@ -40,7 +40,7 @@ pub enum File {
     /// `segment-<id, 16 hex digits>`: a part of the log.
     Segment(SegmentId),
     /// `condensed-<id, 16 hex digits>`: replaces the segment of that id after compaction.
-    Compacted(SegmentId),
+    Condensed(SegmentId),
     /// `recondensed-<id, 16 hex digits>`: likewise. Repeated compactions alternate between the two names.
     Recondensed(SegmentId),
     /// `spare-<number, 8 hex digits>`: new or recycled, ready to become a segment.
@@ -59,7 +59,7 @@ impl File {
     pub fn name(self) -> String {
         match self {
             Self::Segment(id) => format!("segment-{:016x}", id.0),
-            Self::Compacted(id) => format!("condensed-{:016x}", id.0),
+            Self::Condensed(id) => format!("condensed-{:016x}", id.0),
             Self::Recondensed(id) => format!("recondensed-{:016x}", id.0),
             Self::Spare(number) => format!("spare-{number:08x}"),
             Self::WITNESS => "witness".to_owned(),
@@ -70,7 +70,7 @@ impl File {
     /// Whether it holds a part of the log.
     #[must_use]
     pub const fn is_segment(&self) -> bool {
-        matches!(self, Self::Segment(_) | Self::Compacted(_) | Self::Recondensed(_))
+        matches!(self, Self::Segment(_) | Self::Condensed(_) | Self::Recondensed(_))
     }
 
     /// The inverse of [`File::name`]; `None` for a foreign file.
@@ -79,7 +79,7 @@ impl File {
         let file = if let Some(id) = name.strip_prefix("segment-") {
             Self::Segment(SegmentId(u64::from_str_radix(id, 16).ok()?))
         } else if let Some(id) = name.strip_prefix("condensed-") {
-            Self::Compacted(SegmentId(u64::from_str_radix(id, 16).ok()?))
+            Self::Condensed(SegmentId(u64::from_str_radix(id, 16).ok()?))
         } else if let Some(id) = name.strip_prefix("recondensed-") {
             Self::Recondensed(SegmentId(u64::from_str_radix(id, 16).ok()?))
         } else if let Some(number) = name.strip_prefix("spare-") {
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn names_round_trip_and_foreign_names_are_refused() {
         let id = SegmentId(0x1f);
-        let parts = [File::Segment(id), File::Compacted(id), File::Recondensed(id)];
+        let parts = [File::Segment(id), File::Condensed(id), File::Recondensed(id)];
         for file in parts.into_iter().chain([File::Spare(3), File::Meta(1), File::WITNESS]) {
             assert_eq!(File::parse(&file.name()), Some(file));
         }

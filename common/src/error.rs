@@ -100,7 +100,7 @@ codes! {
     206 Unsupported "unsupported" FixRequest,
     /// The two sides share no protocol version. Upgrade the older side.
     207 ProtocolMismatch "protocol_mismatch" FixRequest,
-    /// A frame exceeds `frame_bytes_max` (64 MiB). Send less per request.
+    /// A frame exceeds the limit of 64 MiB. Send less per request.
     208 FrameTooLarge "frame_too_large" FixRequest,
     /// A stream with this name or id exists. Use it, or choose another name.
     209 StreamExists "stream_exists" FixRequest,

@@ -55,7 +55,7 @@ macro_rules! knobs {
         #[derive(Clone, PartialEq, Eq, Debug, Hash)]
         pub struct Knobs {
             $($(#[$doc])* pub $name: u64,)*
-            /// Bugs that the simulator has switched on; see [`Cx::has_bug`](crate::Cx::planted).
+            /// Bugs that the simulator has switched on; see [`Cx::has_bug`](crate::Cx::has_bug).
             pub plants: InjectedBugs,
         }
 
@@ -217,7 +217,7 @@ knobs! {
     unsettled_bytes_max = 64 << 20, 256 => 64 << 10;
     /// On average one in this many ranges is sampled to choose split keys.
     sampled_ranges = 64, 1 => 4;
-    /// Entries checked for eviction after each batch, plus one per four entries written.
+    /// Scales how much of the expired conflict history is freed after each batch.
     eviction_entries = 256, 1 => 64;
     /// Memory of the conflict set above which the conflict window shrinks.
     conflict_set_bytes_max = 4 << 30, 4 << 30 => 4 << 30;
@@ -253,7 +253,7 @@ knobs! {
 
     ["Placement"]
     /// 1 keeps the replicas of a stream on nodes with different labels, in a new cluster and at each
-    /// change of placement. Clients of 894262b are then refused if log servers share a label.
+    /// change of placement. Clients of 0.1.0 are then refused if log servers share a label.
     spread_replicas = 0, 1 => 1;
     /// Time for which a log server must delay commits, or be the only full one, to be left out. A slow or
     /// hung disk is left out sooner. 0 never leaves one out.

@@ -1,4 +1,4 @@
-//! The types and messages that all of Millrace shares. A role crate depends on this crate and on no other role.
+//! The types and messages that all of Millrace shares. Role crates depend on this one, not on each other.
 //!
 //! | folder or module | contents |
 //! |---|---|

@@ -43,7 +43,7 @@ use common::transaction::{request_bytes, validate};
 use common::{Code, Cx, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role};
 
 use crate::batch::Transaction;
-use crate::catalog::{Gate, makes_room};
+use crate::catalog::{CatalogCheck, makes_room};
 use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
@@ -319,7 +319,7 @@ impl Proxy {
         match transaction.request.lane {
             Some(order) => self.enter_lane(cx, transaction, order),
             None => match self.approach_gate(cx, transaction) {
-                Gate::Open | Gate::Waits => {}
+                CatalogCheck::Open | CatalogCheck::Waits => {}
             },
         }
     }
@@ -397,7 +397,7 @@ impl Proxy {
         let state = self.admission.clients.get_mut(&client).expect("its request is pending");
         let lane_count_max = cx.knobs.client_requests_max as usize;
         if !state.lanes.contains_key(&order.lane) && state.lanes.len() >= lane_count_max {
-            let quiet = state.quiet_lane().expect("refused at the door without one");
+            let quiet = state.quiet_lane().expect("refused by admission control without one");
             cx.mark(Mark::LaneDropped);
             state.lanes.remove(&quiet);
         }
@@ -447,8 +447,8 @@ impl Proxy {
         {
             state.is_at_gate = true;
             match self.approach_gate(cx, transaction) {
-                Gate::Open => {}
-                Gate::Waits => return,
+                CatalogCheck::Open => {}
+                CatalogCheck::Waits => return,
             }
         }
     }

@@ -57,7 +57,8 @@ pub(crate) fn assemble(
         let mut start = 0;
         for section in &transaction.request.sections {
             let bytes = section.bytes as usize;
-            let records = payload.slice(start, bytes).expect("the door has checked the sections");
+            let records =
+                payload.slice(start, bytes).expect("admission control has checked the sections");
             start += bytes;
             let count = counts.entry(section.stream).or_default();
             transaction.ordinals.push(*count);

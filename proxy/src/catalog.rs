@@ -37,12 +37,12 @@ use common::{
 
 use crate::Proxy;
 use crate::batch::Transaction;
-use crate::read_version::Asker;
+use crate::read_version::Requester;
 
 /// The immediate result of the catalog check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub(crate) enum Gate {
+pub(crate) enum CatalogCheck {
     /// The transaction has passed or was refused.
     Open,
     /// The transaction waits for the view.
@@ -152,7 +152,11 @@ impl CatalogView {
 
 impl Proxy {
     /// Runs the catalog check: the transaction passes, is refused, or waits for the view.
-    pub(crate) fn approach_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) -> Gate {
+    pub(crate) fn approach_gate(
+        &mut self,
+        cx: &mut Cx<'_>,
+        mut transaction: Transaction,
+    ) -> CatalogCheck {
         match what_it_changes(&transaction) {
             Ok((definitions, changes)) => {
                 transaction.definitions = definitions;
@@ -162,13 +166,13 @@ impl Proxy {
             }
             Err(refusal) => {
                 self.refuse_at_gate(cx, transaction, refusal);
-                return Gate::Open;
+                return CatalogCheck::Open;
             }
         }
         let reserved = || crate::audit::refuse_name(cx.knobs, &transaction);
         if let Some(refusal) = self.catalog.existing(&transaction).or_else(reserved) {
             self.refuse_at_gate(cx, transaction, refusal);
-            return Gate::Open;
+            return CatalogCheck::Open;
         }
         // A partial replay may have a stream's creation without its deletion.
         let needs_replay = self.catalog.through < self.plan.recovery_version
@@ -178,14 +182,14 @@ impl Proxy {
             && self.catalog.unknown(&transaction).is_none()
         {
             self.pass_gate(cx, transaction);
-            return Gate::Open;
+            return CatalogCheck::Open;
         }
         cx.mark(Mark::CatalogWait);
         let ticket = self.catalog.next_ticket;
         self.catalog.next_ticket += 1;
         self.catalog.waiters.insert(ticket, Waiter { transaction, needs: None });
-        self.reads.ask(Asker::Gate { ticket });
-        Gate::Waits
+        self.reads.ask(Requester::CatalogCheck { ticket });
+        CatalogCheck::Waits
     }
 
     fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
@@ -398,8 +402,9 @@ fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>
         let bytes = section.bytes as usize;
         let of_system = || {
             let records = transaction.request.payload.slice(start, bytes);
-            let records = decode_records(&records.expect("the door has checked the sections"));
-            records.expect("the door has checked the records")
+            let records =
+                decode_records(&records.expect("admission control has checked the sections"));
+            records.expect("admission control has checked the records")
         };
         match section.stream {
             StreamId::CATALOG if section.record_count as usize > RECORDS_MAX => {

@@ -60,7 +60,7 @@ impl Proxy {
 
 /// Extracts one resolver's part of a batch.
 #[derive(Clone, Copy)]
-pub(crate) struct Cutter<'a> {
+pub(crate) struct ShardSplitter<'a> {
     shares: &'a Shares,
     resolver: usize,
     version: Version,
@@ -68,7 +68,7 @@ pub(crate) struct Cutter<'a> {
     newest_alone: bool,
 }
 
-impl<'a> Cutter<'a> {
+impl<'a> ShardSplitter<'a> {
     pub(crate) fn new(cx: &Cx<'_>, shares: &'a Shares, resolver: usize, version: Version) -> Self {
         let newest_alone = cx.has_bug(InjectedBug::NewestOwnerAlone);
         Self { shares, resolver, version, newest_alone }

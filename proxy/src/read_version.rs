@@ -30,7 +30,7 @@ use crate::{Proxy, RETRY_AFTER_MS};
 
 /// The source of a request for a liveness check.
 #[derive(Clone, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A client.
     Client {
         /// The client's address.
@@ -41,7 +41,7 @@ pub(crate) enum Asker {
         asked: Time,
     },
     /// A transaction that waits in the catalog check.
-    Gate {
+    CatalogCheck {
         /// Its ticket.
         ticket: u64,
     },
@@ -53,7 +53,7 @@ pub(crate) enum Asker {
 /// The running round, and the requests that wait for the next one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadVersions {
-    waiting: VecDeque<Asker>,
+    waiting: VecDeque<Requester>,
     round: Option<Round>,
     number: u64,
 }
@@ -65,12 +65,12 @@ struct Round {
     /// The known committed version at the round's start. It covers every commit that this proxy had
     /// acknowledged.
     floor: Version,
-    askers: VecDeque<Asker>,
+    askers: VecDeque<Requester>,
     answers: Gather<usize, Version>,
 }
 
 impl ReadVersions {
-    pub(crate) fn ask(&mut self, asker: Asker) {
+    pub(crate) fn ask(&mut self, asker: Requester) {
         self.waiting.push_back(asker);
     }
 
@@ -86,14 +86,12 @@ impl ReadVersions {
 
     pub(crate) fn asks_for(&self, wanted: u64) -> bool {
         let in_round = self.round.iter().flat_map(|round| &round.askers);
-        let is_wanted =
-            |asker: &Asker| matches!(asker, Asker::Gate { ticket } if *ticket == wanted);
+        let is_wanted = |asker: &Requester| matches!(asker, Requester::CatalogCheck { ticket } if *ticket == wanted);
         self.waiting.iter().chain(in_round).any(is_wanted)
     }
 
     pub(crate) fn forget(&mut self, peer: Peer) {
-        let stays =
-            |asker: &Asker| !matches!(asker, Asker::Client { client, .. } if client.peer() == peer);
+        let stays = |asker: &Requester| !matches!(asker, Requester::Client { client, .. } if client.peer() == peer);
         self.waiting.retain(stays);
         if let Some(round) = &mut self.round {
             round.askers.retain(stays);
@@ -131,9 +129,13 @@ impl Proxy {
             if let (true, Some(round)) =
                 (cx.has_bug(InjectedBug::StaleRound), &mut self.reads.round)
             {
-                return round.askers.push_back(Asker::Client { client, request, asked: cx.now });
+                return round.askers.push_back(Requester::Client {
+                    client,
+                    request,
+                    asked: cx.now,
+                });
             }
-            return self.reads.ask(Asker::Client { client, request, asked: cx.now });
+            return self.reads.ask(Requester::Client { client, request, asked: cx.now });
         };
         self.refuse_read(cx, from, request.request, refusal);
     }
@@ -148,7 +150,7 @@ impl Proxy {
         let round = self.reads.round.take();
         let waiting = core::mem::take(&mut self.reads.waiting);
         for asker in round.into_iter().flat_map(|round| round.askers).chain(waiting) {
-            if let Asker::Client { client, request, .. } = asker {
+            if let Requester::Client { client, request, .. } = asker {
                 self.refuse_read(cx, client, request, self.recovering());
             }
         }
@@ -207,12 +209,12 @@ impl Proxy {
         assert!(version >= round.floor, "I4: {version} is below {}", round.floor);
         for asker in round.askers {
             match asker {
-                Asker::Client { client, request, asked } => {
+                Requester::Client { client, request, asked } => {
                     cx.note(Note::ReadVersion { epoch: self.plan.epoch, version, asked });
                     cx.send(client, self.plan.epoch, ReadVersionReply { request, version });
                 }
-                Asker::Gate { ticket } => self.gate_proven(cx, ticket, version),
-                Asker::Stalled => {}
+                Requester::CatalogCheck { ticket } => self.gate_proven(cx, ticket, version),
+                Requester::Stalled => {}
             }
         }
     }
@@ -233,7 +235,7 @@ impl Proxy {
 
     pub(crate) fn check_reads(&self) {
         let Some(round) = &self.reads.round else {
-            assert!(self.reads.waiting.is_empty(), "questions wait and no round goes on");
+            assert!(self.reads.waiting.is_empty(), "requests wait and no round goes on");
             return;
         };
         assert!(!round.answers.is_enough(), "round {} has all it needs", round.number);

@@ -11,7 +11,7 @@ use common::{Cx, Endpoint, InjectedBug, Mark, NodeId, Role, Time};
 
 use crate::Proxy;
 use crate::batch::Phase;
-use crate::read_version::Asker;
+use crate::read_version::Requester;
 
 /// A smaller batch costs little more than a probe, and is simply resent.
 const PROBED_BYTES_MIN: u64 = 1024;
@@ -94,7 +94,7 @@ impl Proxy {
         // Other proxies' commits raise the known committed version, but the log servers' reports may have
         // been lost. A liveness check fetches their durable versions.
         if is_held && self.reads.waiting_count() == 0 {
-            self.reads.ask(Asker::Stalled);
+            self.reads.ask(Requester::Stalled);
         }
     }
 }

@@ -18,7 +18,7 @@ use common::{
 use crate::Proxy;
 use crate::admission::lane_broken;
 use crate::batch::{Pair, Phase, Transaction};
-use crate::cut::{ARENA_BYTES_USUAL, Cutter, system_keys, with_keys};
+use crate::cut::{ARENA_BYTES_USUAL, ShardSplitter, system_keys, with_keys};
 
 /// The resolvers' responses for a batch.
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl Proxy {
         let batch = &self.batches[place];
         let Pair { previous, version, .. } = batch.pair.expect("the batch has its version");
         assert!(answered < version, "{answered} is behind {version}");
-        let cutter = Cutter::new(cx, &self.shares, resolver, version);
+        let cutter = ShardSplitter::new(cx, &self.shares, resolver, version);
         let mut arena = BytesMut::with_capacity(batch.transactions.len() * ARENA_BYTES_USUAL);
         let transactions = batch.transactions.iter();
         let message = Resolve {
@@ -199,7 +199,7 @@ fn combine(
             Verdict::Conflict { ranges: local } => {
                 is_conflict = true;
                 if !local.is_empty() {
-                    let cutter = Cutter::new(cx, shares, resolver, version);
+                    let cutter = ShardSplitter::new(cx, shares, resolver, version);
                     let indexes = cutter.read_indexes(transaction);
                     ranges.extend(local.iter().filter_map(|read| indexes.get(*read as usize)));
                 }

@@ -40,7 +40,7 @@ impl Target {
             }
             5 | 6 => {
                 let (file, magic) = (any_file(disk, prng)?, *prng.pick(&MAGICS));
-                let is_compacted = matches!(file, File::Compacted(_) | File::Recondensed(_));
+                let is_compacted = matches!(file, File::Condensed(_) | File::Recondensed(_));
                 let kind = if is_compacted { "bad_disk.condensed" } else { "bad_disk.structure" };
                 (kind, vec![(file, page_with(disk, file, magic, prng)?)])
             }
@@ -99,7 +99,7 @@ impl Target {
 fn any_file(disk: &Disk, prng: &mut Prng) -> Option<File> {
     let is_wanted: fn(&File) -> bool = match prng.below(4) {
         0 => |_| true,
-        1 => |file| matches!(file, File::Compacted(_) | File::Recondensed(_)),
+        1 => |file| matches!(file, File::Condensed(_) | File::Recondensed(_)),
         _ => File::is_segment,
     };
     let wanted: Vec<File> = disk.files().into_iter().filter(is_wanted).collect();

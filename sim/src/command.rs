@@ -50,7 +50,7 @@ enum Verb {
         /// What to leave out, as `shrink` prints it
         #[arg(long)]
         edits: Option<String>,
-        /// The planted bug to switch on, e.g. P04
+        /// The injected bug to switch on, e.g. P04
         #[arg(long, alias = "plant")]
         bug: Option<String>,
         /// As in `run`
@@ -61,7 +61,7 @@ enum Verb {
     },
     /// Find the fewest faults and operations with which a failing seed still fails
     Shrink(minimize::ShrinkArgs),
-    /// Switch on each planted bug and run seeds until its oracle finds it
+    /// Switch on each injected bug and run seeds until its oracle finds it
     Bugs(bugs::BugsArgs),
     /// Go all ways that a small configuration can take, and check each state
     Explore(explore::ExploreArgs),

@@ -18,7 +18,7 @@ use crate::oracle::{Oracles, Violation};
 /// Checks a repair.
 ///
 /// # Errors
-/// `O7.repaired`: the block reads otherwise than it was written. `O7.around`: something else in its pages is
+/// `O7.mended`: the block reads otherwise than it was written. `O7.around`: something else in its pages is
 /// not what it was.
 pub(crate) fn judge(
     node: NodeId,
@@ -30,7 +30,7 @@ pub(crate) fn judge(
     let mut blocks = atlas.blocks(node, version).into_iter();
     let is_it = |block: &Block| block.stream == stream && reads_well(disk, block);
     let Some(block) = blocks.find(is_it) else {
-        let detail = format!("{} was mended and does not read as it was written", name());
+        let detail = format!("{} was repaired and does not read as it was written", name());
         return Err(Violation { rule: "O7.mended", detail });
     };
     let (first, end) = pages(&block);
@@ -46,7 +46,8 @@ pub(crate) fn judge(
             let held = held.and_then(|held| held.get(from..from + piece.len()).map(<[u8]>::to_vec));
             if held.as_deref() != Some(&piece[..]) {
                 let file = block.file;
-                let detail = format!("{} was mended, and {file:?} is not the same at {at}", name());
+                let detail =
+                    format!("{} was repaired, and {file:?} is not the same at {at}", name());
                 return Err(Violation { rule: "O7.around", detail });
             }
         }

@@ -68,8 +68,8 @@ pub(super) async fn run(
     let node = NodeId(entropy() | 1 << 63);
     let me = Endpoint { node, incarnation: Incarnation::ZERO, role: Role::Client };
     let started = Instant::now();
-    let takes_told_names = options.tls.server_name.is_none();
-    let mut links = Links::new(node, addresses, takes_told_names, started);
+    let uses_discovered_tls_names = options.tls.server_name.is_none();
+    let mut links = Links::new(node, addresses, uses_discovered_tls_names, started);
     links.learn(&options.known, started);
     let mut driver = Driver {
         session: Session::new(me),

@@ -72,7 +72,7 @@ pub(super) struct Links {
     incarnation: u64,
     /// Whether certificates must have the names that views list. False if one name is configured for all
     /// nodes.
-    takes_told_names: bool,
+    uses_discovered_tls_names: bool,
     /// For discovered addresses: that of the first given or known address.
     transport: Transport,
     slots: Vec<Slot>,
@@ -84,7 +84,7 @@ impl Links {
     pub(super) fn new(
         me: NodeId,
         addresses: Vec<String>,
-        takes_told_names: bool,
+        uses_discovered_tls_names: bool,
         now: Instant,
     ) -> Self {
         let split = addresses.iter().map(|address| Transport::split(address));
@@ -93,7 +93,7 @@ impl Links {
         Self {
             me,
             incarnation: 0,
-            takes_told_names,
+            uses_discovered_tls_names,
             transport: slots.first().map_or(Transport::Auto, |slot| slot.transport),
             slots,
             by_connection: BTreeMap::new(),
@@ -135,7 +135,7 @@ impl Links {
             let State::Idle(at) = slot.state else { continue };
             if at <= now {
                 slot.state = State::Dialling;
-                let told = slot.server_name.clone().filter(|_| self.takes_told_names);
+                let told = slot.server_name.clone().filter(|_| self.uses_discovered_tls_names);
                 endpoint.dial_over(slot.transport, token as u64, vec![slot.address.clone()], told);
             } else {
                 next = Some(next.map_or(at, |next: Instant| next.min(at)));

@@ -45,7 +45,7 @@ pub use live_view::LiveView;
 pub use pull::Pull;
 pub use retention::Tidied;
 
-use crate::handle::{SessionHandle, closed, expect_answer, misfit};
+use crate::handle::{SessionHandle, closed, expect_answer, unexpected_answer};
 use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Session};
 use crate::snapshot::{self, Compaction, Snapshot};
 use crate::{Error, Transaction};
@@ -355,7 +355,7 @@ impl Client {
         };
         match self.call(call).await? {
             Answer::MemberChanged => Ok(()),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 
@@ -368,7 +368,7 @@ impl Client {
     pub async fn configure(&self, wanted: Reconfiguration) -> Result<(), Error> {
         match self.call(move |session, cx, call| session.configure(cx, call, wanted)).await? {
             Answer::MemberChanged => Ok(()),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 

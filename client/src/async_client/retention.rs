@@ -8,7 +8,7 @@ use common::message::Place;
 use common::retention::{Cursor, Policy, Retention};
 use common::{Cx, Offset, StreamId, Version, WallTime};
 
-use super::{Client, expect_answer, misfit};
+use super::{Client, expect_answer, unexpected_answer};
 use crate::Error;
 use crate::session::{Answer, CallId, Enforced, NewCursor, Session, TrimState};
 
@@ -154,7 +154,7 @@ impl Client {
         match self.call(Session::tidy_retention).await? {
             Answer::Trimmed(_) => Ok(Tidied::More),
             Answer::Retained => Ok(Tidied::Done),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 
@@ -169,7 +169,7 @@ impl Client {
         };
         match self.call(call).await? {
             Answer::Located { through, next_offset } => Ok((through, next_offset)),
-            other => Err(misfit(&other)),
+            other => Err(unexpected_answer(&other)),
         }
     }
 }
@@ -177,6 +177,6 @@ impl Client {
 pub(super) fn done(answer: &Answer) -> Result<(), Error> {
     match answer {
         Answer::Retained => Ok(()),
-        other => Err(misfit(other)),
+        other => Err(unexpected_answer(other)),
     }
 }

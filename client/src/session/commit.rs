@@ -141,7 +141,7 @@ impl Commit {
     }
 
     /// Whether no request sent so far can have committed, or can still commit.
-    const fn is_harmless(&self) -> bool {
+    const fn cannot_have_committed(&self) -> bool {
         matches!(self.phase, Phase::Version | Phase::Check | Phase::Send)
     }
 
@@ -243,24 +243,24 @@ impl Session {
             cx.now.since(*since) < Duration::from_millis((life_ms / 2).max(1))
         });
         let commit = self.commits.get_mut(&key).expect("an attempt of a commit that is there");
-        assert!(commit.is_harmless(), "{key:?} begins again in {:?}", commit.phase);
+        assert!(commit.cannot_have_committed(), "{key:?} begins again in {:?}", commit.phase);
         if commit.request.id.is_some() && !commit.pinned {
             let Some((version, _)) = fresh else {
                 commit.phase = Phase::Version;
-                return self.ask_floor(cx);
+                return self.request_id_read_version(cx);
             };
             commit.request.read_version = version;
         }
         self.check_id(cx, key);
     }
 
-    fn ask_floor(&mut self, cx: &mut Cx<'_>) {
+    fn request_id_read_version(&mut self, cx: &mut Cx<'_>) {
         if self.floor.is_none() {
             self.floor = Some(self.ask(cx, Owner::Floor, Ask::ReadVersion, None));
         }
     }
 
-    pub(super) fn handle_floor(&mut self, cx: &mut Cx<'_>, reply: Reply) {
+    pub(super) fn handle_id_read_version(&mut self, cx: &mut Cx<'_>, reply: Reply) {
         self.floor = None;
         let waiting: Vec<Key> = self
             .commits
@@ -362,7 +362,7 @@ impl Session {
 
     pub(super) fn handle_commit_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
         let Some(commit) = self.commits.get_mut(&key) else { return };
-        if commit.is_harmless() {
+        if commit.cannot_have_committed() {
             if commit.deadline <= cx.now {
                 let ms = cx.knobs.client_timeout_ms;
                 let detail =

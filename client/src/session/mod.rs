@@ -749,7 +749,7 @@ impl Session {
     /// Asserts the invariants of the session's state.
     pub fn check(&self) {
         self.cluster.check();
-        assert!(self.asked.len() <= self.requests.len(), "a number without a question");
+        assert!(self.asked.len() <= self.requests.len(), "a number without a request");
         let held: u64 = self.commits.values().map(|commit| commit.bytes()).sum();
         assert!(held <= self.bytes, "{held} bytes of commits, {} counted", self.bytes);
         for lane in self.lanes.values() {

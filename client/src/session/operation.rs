@@ -219,7 +219,7 @@ impl Session {
         true
     }
 
-    pub(super) fn handle_operation_told(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
+    pub(super) fn handle_operation_response(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
         let Some(operation) = self.operations.get_mut(&key) else { return };
         operation.is_asking = false;
         match (&mut operation.work, reply) {
@@ -293,7 +293,7 @@ impl Session {
     }
 
     pub(super) fn finish_operation(&mut self, key: Key, result: Result<Answer, Error>) {
-        let operation = self.operations.remove(&key).expect("an errand ends once");
+        let operation = self.operations.remove(&key).expect("an operation ends once");
         self.alarms.clear(Item::Operation(key));
         let open: Vec<Key> = self
             .requests

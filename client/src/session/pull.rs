@@ -323,7 +323,7 @@ impl Session {
 
     /// Closes a puller. Its pending call fails as timed out.
     pub fn close_puller(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
-        self.scatter(cx, puller);
+        self.dissolve_groups(cx, puller);
         let Some(found) = self.pullers.remove(&puller) else { return };
         self.alarms.clear(Item::Puller(puller));
         self.ready.remove(&Item::Puller(puller));
@@ -413,7 +413,7 @@ impl Session {
     }
 
     /// Dissolves the groups and withdraws their requests. Undelivered versions will be fetched again.
-    fn scatter(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
+    fn dissolve_groups(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
         let Some(found) = self.pullers.get_mut(&puller) else { return };
         found.rotation = found.rotation.wrapping_add(1);
         let groups = core::mem::take(&mut found.groups);
@@ -438,7 +438,7 @@ impl Session {
             .filter(|(_, puller)| !puller.groups.iter().all(|group| is_good(&group.source)))
             .map(|(puller, _)| *puller)
             .collect();
-        cut.into_iter().for_each(|puller| self.scatter(cx, puller));
+        cut.into_iter().for_each(|puller| self.dissolve_groups(cx, puller));
     }
 
     fn fetch(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
@@ -484,7 +484,7 @@ impl Session {
             let group = &mut found.groups[place];
             let free = if group.request.is_none() { &mut group.request } else { &mut group.next };
             let replaced = free.replace(Asked { key: request, announced: None });
-            assert!(replaced.is_none(), "two questions at once");
+            assert!(replaced.is_none(), "two requests at once");
         }
     }
 
@@ -559,13 +559,13 @@ impl Session {
         reply: &Reply,
     ) -> Option<&mut Puller> {
         let group = &mut self.pullers.get_mut(&puller)?.groups[group as usize];
-        let request = group.request.as_mut().expect("a group with a question is answered");
+        let request = group.request.as_mut().expect("a group with a request is answered");
         let announced = request.announced.take();
         if group.next.take_if(|next| next.key == key).is_some() {
             // It was refused, or lost with its source. A later `fetch` repeats it.
             return None;
         }
-        assert_eq!(request.key, key, "a group has two questions at most");
+        assert_eq!(request.key, key, "a group has two requests at most");
         group.request = group.next.take();
         let reaches = match reply {
             Reply::Message(Message::Pulled(pulled)) => Some(pulled.through),
@@ -587,13 +587,13 @@ impl Session {
     }
 
     fn scatter_for_a_while(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
-        self.scatter(cx, puller);
+        self.dissolve_groups(cx, puller);
         self.ready.remove(&Item::Puller(puller));
         self.rest_puller(cx, puller);
     }
 
     fn fail_puller(&mut self, cx: &mut Cx<'_>, puller: PullerId, error: Error) {
-        self.scatter(cx, puller);
+        self.dissolve_groups(cx, puller);
         let found = self.pullers.get_mut(&puller).expect("the caller has looked it up");
         found.failed = Some(error);
         self.deliver_pulled(cx, puller);
@@ -610,7 +610,7 @@ impl Session {
                 Ok(Some(pulled)) => Ok(pulled),
                 Err(error) => {
                     found.failed = Some(error.clone());
-                    self.scatter(cx, puller);
+                    self.dissolve_groups(cx, puller);
                     Err(error)
                 }
             },

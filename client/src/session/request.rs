@@ -416,7 +416,7 @@ impl Session {
         };
         let refusal = refused.refusal;
         let passes = self.cluster.note_refusal(&refusal) || refusal.code() == Code::Overloaded;
-        let request = self.requests.get_mut(&key).expect("numbers lead to questions");
+        let request = self.requests.get_mut(&key).expect("numbers lead to requests");
         // Another replica may have the ids that this one could not read.
         let lacks_ids =
             matches!(request.ask, Ask::FindId { .. }) && refusal.code() == Code::Corrupt;
@@ -438,7 +438,7 @@ impl Session {
 
     /// Ends a request, and passes its outcome to its owner.
     fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
-        let Request { owner, .. } = self.forget_request(key).expect("a question is answered once");
+        let Request { owner, .. } = self.forget_request(key).expect("a request is answered once");
         if let Reply::Message(Message::ReadVersionReply(reply)) = &reply {
             self.cluster.replica_shortage = None;
             self.saw(reply.version, cx.now);
@@ -457,10 +457,10 @@ impl Session {
                 };
                 self.complete(call, result);
             }
-            Owner::Commit(key) => self.handle_commit_told(cx, key, reply),
-            Owner::Operation(key) => self.handle_operation_told(cx, key, reply),
+            Owner::Commit(key) => self.handle_commit_response(cx, key, reply),
+            Owner::Operation(key) => self.handle_operation_response(cx, key, reply),
             Owner::Puller(puller, group) => self.handle_pulled(cx, puller, group, key, reply),
-            Owner::Floor => self.handle_floor(cx, reply),
+            Owner::Floor => self.handle_id_read_version(cx, reply),
         }
     }
 

@@ -25,7 +25,7 @@ pub const NODE_ID_MAX: u64 = 1 << 32;
 
 const _: () = assert!(
     JOINED_MAX * (3 * CARD_TEXT_BYTES_MAX + 64) < crate::register::REGISTER_BYTES_MAX / 4,
-    "they leave the register room for generations and seats"
+    "they leave the register room for generations and placement slots"
 );
 
 /// Identifies a node's data directory before the node has an id.

@@ -72,8 +72,8 @@ impl SlotMap {
     /// The slot that a log server holds, or will hold.
     #[must_use]
     pub fn slot_of(&self, node: NodeId) -> SlotId {
-        let sitting = self.0.iter().find(|sitting| sitting.node == node);
-        sitting.map_or(SlotId(node.0), |sitting| sitting.seat)
+        let assignment = self.0.iter().find(|assignment| assignment.node == node);
+        assignment.map_or(SlotId(node.0), |assignment| assignment.seat)
     }
 
     /// Whether the change in progress has prepared this log server's placement slot, or is preparing it.
@@ -86,20 +86,20 @@ impl SlotMap {
     #[must_use]
     pub fn replacement(&self, node: NodeId) -> Option<NodeId> {
         let slot_id = self.slot_of(node);
-        let last = self.0.iter().rev().find(|sitting| sitting.seat == slot_id)?;
+        let last = self.0.iter().rev().find(|assignment| assignment.seat == slot_id)?;
         (last.node != node).then_some(last.node)
     }
 
     /// Whether `node` was ever named as a replacement, or a replacement was named for its own slot.
     #[must_use]
     pub fn has_moved(&self, node: NodeId) -> bool {
-        self.0.iter().any(|sitting| sitting.node == node || sitting.seat == SlotId(node.0))
+        self.0.iter().any(|assignment| assignment.node == node || assignment.seat == SlotId(node.0))
     }
 
     /// This map with only the assignments of `nodes`.
     #[must_use]
     pub fn among(&self, nodes: &[NodeId]) -> Self {
-        let sittings = self.0.iter().filter(|sitting| nodes.contains(&sitting.node));
+        let sittings = self.0.iter().filter(|assignment| nodes.contains(&assignment.node));
         Self(sittings.copied().collect(), self.1.clone())
     }
 
@@ -185,10 +185,14 @@ impl SlotMap {
     }
 
     /// Assigns a slot to a replacement node.
-    fn give(&mut self, sitting: SlotAssignment) {
-        assert!(!self.has_moved(sitting.node), "{} sits once, in {:?}", sitting.node, self.0);
-        assert_ne!(SlotId(sitting.node.0), sitting.seat, "a seat's first node is not its heir");
-        self.0.push(sitting);
+    fn give(&mut self, assignment: SlotAssignment) {
+        assert!(!self.has_moved(assignment.node), "{} sits once, in {:?}", assignment.node, self.0);
+        assert_ne!(
+            SlotId(assignment.node.0),
+            assignment.seat,
+            "a slot's first node is not its replacement"
+        );
+        self.0.push(assignment);
     }
 }
 
@@ -275,7 +279,7 @@ impl Membership {
         let given = self.joined.nodes().iter().map(|joined| joined.node);
         let known = self.drained.iter().chain(&self.removed).chain(others).copied();
         let assigned = self.seats.sittings().iter();
-        let assigned = assigned.flat_map(|sitting| [sitting.node, NodeId(sitting.seat.0)]);
+        let assigned = assigned.flat_map(|assignment| [assignment.node, NodeId(assignment.seat.0)]);
         let last = given.chain(known).chain(assigned).max().unwrap_or(NodeId::ZERO);
         self.joined.take(card, NodeId(last.0 + 1));
     }
@@ -292,7 +296,8 @@ impl Membership {
     /// # Errors
     /// A description of the violation.
     pub fn check(&self) -> Result<(), String> {
-        let nodes: BTreeSet<NodeId> = self.seats.0.iter().map(|sitting| sitting.node).collect();
+        let nodes: BTreeSet<NodeId> =
+            self.seats.0.iter().map(|assignment| assignment.node).collect();
         if nodes.len() != self.seats.0.len() {
             return Err(format!("a node holds two placement slots: {:?}", self.seats.0));
         }

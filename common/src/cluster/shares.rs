@@ -94,13 +94,13 @@ impl<'a> Share<'a> {
 
 /// The shard boundaries from one version on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Borders {
+struct Boundaries {
     since: Version,
     /// The first key of each shard.
     begins: Vec<Vec<u8>>,
 }
 
-impl Borders {
+impl Boundaries {
     fn share(&self, index: usize) -> Share<'_> {
         let end = self.begins.get(index + 1).map(|end| &end[..]);
         Share { begin: &self.begins[index], end }
@@ -111,7 +111,7 @@ impl Borders {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shares {
     /// Oldest first; never empty.
-    known: VecDeque<Borders>,
+    known: VecDeque<Boundaries>,
 }
 
 impl Shares {
@@ -119,7 +119,7 @@ impl Shares {
     #[must_use]
     pub fn new(resolvers: &[ResolverShare]) -> Self {
         let begins: Vec<Vec<u8>> = resolvers.iter().map(|share| share.begin.clone()).collect();
-        let first = Borders { since: Version::ZERO, begins };
+        let first = Boundaries { since: Version::ZERO, begins };
         let shares = Self { known: VecDeque::from([first]) };
         shares.check();
         shares
@@ -174,7 +174,7 @@ impl Shares {
         assert!(self.can_move(share, &moved.begin), "I6: {moved:?} does not fit {newest:?}");
         let mut begins = newest.begins.clone();
         begins[share] = moved.begin;
-        self.known.push_back(Borders { since: at, begins });
+        self.known.push_back(Boundaries { since: at, begins });
     }
 
     /// Forgets the boundaries that only read versions below `oldest` would need.
@@ -219,12 +219,12 @@ impl Shares {
         self.known.range(first.max(1) - 1..end).map(move |borders| borders.share(index))
     }
 
-    fn at(&self, version: Version) -> &Borders {
+    fn at(&self, version: Version) -> &Boundaries {
         let end = self.known.partition_point(|borders| borders.since <= version);
         &self.known[end.max(1) - 1]
     }
 
-    fn newest(&self) -> &Borders {
+    fn newest(&self) -> &Boundaries {
         self.known.back().expect("the newest borders are never forgotten")
     }
 

@@ -202,7 +202,7 @@ marks! {
     /// Catch-up got a block from the next replica, because the first could not read it.
     CatchUpElsewhere "logserver.catch_up_elsewhere" Rare,
     /// A corrupt block was repaired.
-    Repaired "logserver.mended" Uncommon,
+    Mended "logserver.mended" Uncommon,
     /// A corrupt block was repaired from memory.
     MendedFromTail "logserver.mended_from_tail" Rare,
     /// An unreadable block turned out to be readable, and needed no repair.

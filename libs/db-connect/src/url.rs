@@ -27,7 +27,7 @@ pub struct ServerUrl {
     pub hosts: Vec<(String, u16)>,
     /// The database or key prefix, without the leading slash.
     pub path: String,
-    /// `name=value` after the question mark; only names that the register knows. A PostgreSQL URL with
+    /// `name=value` in the query string; only names that the register knows. A PostgreSQL URL with
     /// one host and no port has an empty `port` here, which lets `PGPORT` apply.
     pub options: BTreeMap<String, String>,
 }

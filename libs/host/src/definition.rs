@@ -297,7 +297,7 @@ impl Definition {
     pub fn checksum(&self) -> u32 {
         let nodes: Vec<_> =
             self.nodes.iter().map(|node| (node.id, &node.address, &node.tls_name)).collect();
-        // An heir is chosen once, by the leader's labels, and the register remembers whom.
+        // The leader chooses a replacement once, by its own labels, and the register stores the choice.
         let topology = Topology { domains: BTreeMap::new(), ..self.topology.clone() };
         let text = format!("{} {} {nodes:?} {topology:?}", self.cluster, self.register);
         crc32c::crc32c(text.as_bytes())

@@ -1,8 +1,8 @@
-//! Runs a node in a process: [`host::Host`] connects a `node::Node` to sockets, the disk, the register and the
-//! clocks.
+//! Runs a node in a process: [`host::Host`] connects a `node::Node` to sockets, the disk, the register and
+//! the clocks.
 //!
-//! Programs use this crate through the re-exports of `millrace`. Hidden items exist for its command line only,
-//! and may change in any release.
+//! Programs use this crate through the re-exports of `millrace`. Hidden items exist for its command line
+//! only, and may change in any release.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]

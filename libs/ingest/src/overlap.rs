@@ -26,7 +26,8 @@ use crate::streams::{describe, find_stored};
 
 /// Stored changes in memory, for each table.
 const WINDOW_CHANGES_MAX: usize = 1 << 14;
-const ALREADY_STORED: &str = "its stream already has this change, from another or a removed source. Leave out what is stored";
+const ALREADY_STORED: &str = "its stream already has this change, from another or a removed \
+                              source. Leave out what is stored";
 
 pub(crate) struct OverlapCheck {
     sources: Sources,

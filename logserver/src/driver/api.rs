@@ -192,8 +192,8 @@ impl Driver {
 
     /// Replaces the descriptor of `file` with `fd`, so that tests can inject failures.
     #[cfg(test)]
-    pub(super) fn bug(&self, file: common::disk::File, fd: std::os::fd::OwnedFd) {
-        self.shared.directory.bug(file, fd);
+    pub(super) fn replace_fd(&self, file: common::disk::File, fd: std::os::fd::OwnedFd) {
+        self.shared.directory.replace_fd(file, fd);
     }
 
     /// Only the thread that creates a ring may use it, so the log thread chooses the engine and reports back.
@@ -237,7 +237,7 @@ impl Driver {
         let thread = thread::Builder::new()
             .name(name.into())
             .spawn(move || {
-                let _obituary = Obituary(&shared);
+                let _panic_guard = PanicGuard(&shared);
                 run(&shared);
             })
             .map_err(|source| OpenError::Io { call: "start a thread", source })?;
@@ -260,9 +260,9 @@ impl Drop for Driver {
 }
 
 /// Marks the driver as dead and wakes the server if its thread panics.
-struct Obituary<'a>(&'a Shared);
+struct PanicGuard<'a>(&'a Shared);
 
-impl Drop for Obituary<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
             self.0.dead.store(true, Ordering::Release);

@@ -10,7 +10,7 @@ use common::disk::{DiskCompletion, DiskError, DiskOp, DiskOutput, DiskRequest, F
 use super::handoff::{Inbox, WakeSignal};
 use super::plain;
 use super::shared::Shared;
-use super::space::{change_names, when_space_allows};
+use super::space::{run_directory_op, when_space_allows};
 use super::staging::{Staging, Write};
 
 /// These writes are not on the commit path, so a small staging area is enough.
@@ -25,7 +25,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
             write_one(shared, &mut staging, file, write, durable).map(|()| DiskOutput::Done)
         }
         DiskOp::Read { .. } => read_one(shared, &request),
-        op => change_names(shared, &op),
+        op => run_directory_op(shared, &op),
     });
 }
 
@@ -71,7 +71,7 @@ fn write_one(
     durable: bool,
 ) -> Result<(), DiskError> {
     let directory = &shared.directory;
-    directory.check_sound()?;
+    directory.check_not_failed()?;
     let handle = directory.handle(file)?;
     let bytes = write.padded_bytes();
     let end = handle.admit_write(file, write.offset, bytes)?;
@@ -83,7 +83,7 @@ fn write_one(
     if durable {
         handle.barrier().map_err(|error| directory.fail("fdatasync", file, error))?;
         // A barrier of the log queue may have failed meanwhile and consumed the kernel's error report (D3).
-        directory.check_sound()?;
+        directory.check_not_failed()?;
     }
     shared.counters.count_writes(1, bytes, durable);
     Ok(())

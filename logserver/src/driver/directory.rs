@@ -261,7 +261,7 @@ impl Directory {
     }
 
     /// Returns an error if a write or a barrier has ever failed (D3).
-    pub(super) fn check_sound(&self) -> Result<(), DiskError> {
+    pub(super) fn check_not_failed(&self) -> Result<(), DiskError> {
         self.failure.get().map_or(Ok(()), |first| {
             Err(DiskError::Io { detail: format!("refused after an earlier failure: {first}") })
         })
@@ -489,7 +489,7 @@ impl Directory {
 
     /// Replaces the descriptor of `file` with `fd`, so that tests can inject failures.
     #[cfg(test)]
-    pub(super) fn bug(&self, file: File, fd: OwnedFd) {
+    pub(super) fn replace_fd(&self, file: File, fd: OwnedFd) {
         let handle = Handle::new(fd, false).expect("an open file has a length");
         self.lock().insert(file, Arc::new(handle));
     }

@@ -24,7 +24,7 @@ use super::engine::Engine;
 use super::options::Barrier;
 use super::plain;
 use super::shared::Shared;
-use super::space::{change_names, when_space_allows};
+use super::space::{run_directory_op, when_space_allows};
 use super::staging::{RUN_BYTES_MAX, Write};
 
 /// The most writes in a group.
@@ -102,7 +102,7 @@ impl LogThread {
                 self.write_group(file, Write { id, offset, data }, durable);
             }
             op => {
-                let result = change_names(&self.shared, &op);
+                let result = run_directory_op(&self.shared, &op);
                 self.done.push(DiskCompletion { id, result });
             }
         }
@@ -110,7 +110,7 @@ impl LogThread {
     }
 
     fn write_group(&mut self, file: File, first: Write, durable: bool) {
-        let admitted = self.shared.directory.check_sound().and_then(|()| {
+        let admitted = self.shared.directory.check_not_failed().and_then(|()| {
             let handle = self.shared.directory.handle(file)?;
             handle.admit_write(file, first.offset, first.padded_bytes())?;
             Ok(handle)
@@ -149,7 +149,7 @@ impl LogThread {
         }
         if group.durable {
             // A background barrier may have failed meanwhile and consumed the kernel's error report (D3).
-            directory.check_sound()?;
+            directory.check_not_failed()?;
         }
         let bytes = group.writes.iter().map(Write::padded_bytes).sum();
         self.shared.counters.count_writes(group.writes.len() as u64, bytes, group.durable);
@@ -174,7 +174,7 @@ impl LogThread {
         }
         if let Engine::Ring(ring) = &mut self.engine {
             let advanced = ring.advance_reads(&mut self.done);
-            stay_alive(advanced, "advance the reads of");
+            expect_ring_ok(advanced, "advance the reads of");
         }
     }
 
@@ -206,13 +206,13 @@ impl LogThread {
     fn rest(&mut self) {
         let mut waited = Ok(());
         self.shared.log.sleep(|signal| waited = self.engine.wait(signal));
-        stay_alive(waited, "wait with");
+        expect_ring_ok(waited, "wait with");
     }
 }
 
 /// Panics if entering the ring has failed, because its requests can then never complete. The driver then
 /// refuses all requests (see `Driver::is_alive`).
-fn stay_alive(outcome: io::Result<()>, what: &str) {
+fn expect_ring_ok(outcome: io::Result<()>, what: &str) {
     if let Err(error) = outcome {
         panic!("can't {what} the ring: {error}");
     }

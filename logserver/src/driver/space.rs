@@ -42,7 +42,7 @@ pub(super) fn when_space_allows<T>(
 
 /// Executes a directory operation and waits for space if necessary. `Create` does not wait, because the log
 /// handles its `Full` error.
-pub(super) fn change_names(shared: &Shared, op: &DiskOp) -> Result<DiskOutput, DiskError> {
+pub(super) fn run_directory_op(shared: &Shared, op: &DiskOp) -> Result<DiskOutput, DiskError> {
     match op {
         DiskOp::Create { .. } => shared.directory.carry_out(op),
         _ => when_space_allows(shared, || shared.directory.carry_out(op)),

@@ -233,7 +233,7 @@ fn a_failed_write_ends_all_writing() {
             call(&mut disk, DiskOp::Create { file, bytes: 64 * PAGE_BYTES }).unwrap();
         }
         let read_only = std::fs::File::open(path.path().join(SEGMENT.name())).unwrap();
-        disk.driver().bug(SEGMENT, read_only.into());
+        disk.driver().replace_fd(SEGMENT, read_only.into());
         let Err(DiskError::Io { detail }) = call(&mut disk, page_write(0, true)) else {
             panic!("a write to a file that is open for reading went well")
         };

@@ -390,14 +390,14 @@ pub fn check_index_page(page: &[u8], owner: PageOwner, number: u32) -> Result<()
     }
     let is_it = (head.contents.get(), head.number.get()) == (contents, number)
         && usize::from(head.entry_count) <= PAGE_ENTRIES;
-    is_it.then_some(()).ok_or(SegmentError::Contradiction { what: "another leaf" })
+    is_it.then_some(()).ok_or(SegmentError::Contradiction { what: "another index page" })
 }
 
 /// Reads the segment's entry number `place` from the index page that holds it, which must have been checked.
 #[must_use]
 pub fn page_entry(page: &[u8], place: u32) -> PageEntry {
     let at = INDEX_PAGE_HEAD_BYTES + place as usize % PAGE_ENTRIES * ENTRY_BYTES;
-    let raw: &RawEntry = read(&page[at..]).expect("a leaf is a whole page");
+    let raw: &RawEntry = read(&page[at..]).expect("an index page is a whole page");
     raw.into()
 }
 

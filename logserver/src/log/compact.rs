@@ -24,7 +24,7 @@ use common::disk::{DiskError, DiskOp, DiskOutput, File, Lane, PAGE_BYTES, padded
 use common::message::LogState;
 use common::{Cx, Mark, Note, Payload, SegmentId, Sequence, StreamId, Time, Version};
 
-use super::segments::{Seal, Segment, Shelf};
+use super::segments::{Seal, Segment, SegmentIndex};
 use super::times::Times;
 use super::walk::Goal;
 use super::{COMPACT, Edition, Log, Phase, Purpose};
@@ -67,7 +67,7 @@ struct Made {
     spare: u32,
     file_bytes: u64,
     frames_end: u64,
-    shelf: Shelf,
+    segment_index: SegmentIndex,
     times: TimeIndex,
     /// The file's contents, until their write is submitted.
     data: Payload,
@@ -186,10 +186,10 @@ impl Log {
         let Some(contents) = contents else {
             let rest = Duration::from_millis(cx.knobs.condense_ms) * REST;
             self.compactor.thin.insert(id, cx.now.plus(rest));
-            return self.let_go(id);
+            return self.unpin_segment(id);
         };
         if contents.entry_count() == 0 {
-            return self.let_go(id);
+            return self.unpin_segment(id);
         }
         let (node, segment) = (self.node, &self.segments[&id]);
         let last = segment.last;
@@ -222,14 +222,14 @@ impl Log {
         }
         assert_eq!(data.len() as u64, file_bytes, "{id} has the length that its header says");
         let spare = self.files.take_number();
-        let shelf = Shelf { contents, index_pages_at, index_pages: None };
+        let segment_index = SegmentIndex { contents, index_pages_at, index_pages: None };
         self.compactor.made = Some(Made {
             segment: id,
             edition: segment.edition.next(),
             spare,
             file_bytes,
             frames_end,
-            shelf,
+            segment_index,
             times,
             data,
             is_there: false,
@@ -263,8 +263,9 @@ impl Log {
 
     /// Whether `contents` lists all live blocks of segment `id`.
     fn has_all(&self, id: SegmentId, contents: &Contents) -> bool {
-        let shelf = self.segments[&id].shelf.as_ref().expect("a filed segment is sealed");
-        shelf.contents.summaries().all(|old| {
+        let segment_index =
+            self.segments[&id].segment_index.as_ref().expect("a segment indexed on disk is sealed");
+        segment_index.contents.summaries().all(|old| {
             let stream = self.index.stream(old.stream).expect("what is listed is known");
             let is_there = contents.summary(old.stream).is_some_and(|new| {
                 (new.last, new.end_offset) == (old.last, old.end_offset)
@@ -297,7 +298,7 @@ impl Log {
             (CompactOp::Create, Err(DiskError::Full)) => {
                 self.compactor.made = None;
                 self.compactor.thin.insert(id, cx.now);
-                self.let_go(id);
+                self.unpin_segment(id);
             }
             (CompactOp::Write, Ok(_)) => {
                 let op = DiskOp::Rename { from: spare, to: made.edition.file(id) };
@@ -319,9 +320,12 @@ impl Log {
         let id = made.segment;
         let index = &mut self.index;
         let segment = self.segments.get_mut(&id).expect("a segment with readers stays");
-        assert_eq!(made.edition, segment.edition.next(), "{id} is condensed by one at a time");
-        let old = segment.shelf.replace(made.shelf).expect("a filed segment is sealed");
-        let new = &segment.shelf.as_ref().expect("it was just put there").contents;
+        assert_eq!(made.edition, segment.edition.next(), "{id} is compacted by one at a time");
+        let old = segment
+            .segment_index
+            .replace(made.segment_index)
+            .expect("a segment indexed on disk is sealed");
+        let new = &segment.segment_index.as_ref().expect("it was just put there").contents;
         let (streams, bytes) = index.list_anew(old.contents.summaries(), new.summaries());
         assert!(streams <= segment.live_streams, "{id} has {streams} streams");
         (segment.live_streams, segment.live_bytes, segment.kept_bytes) = (streams, bytes, bytes);
@@ -331,7 +335,7 @@ impl Log {
         segment.frames_end = made.frames_end;
         let file_bytes = core::mem::replace(&mut segment.file_bytes, made.file_bytes);
         self.index_pages.forget(id);
-        self.let_go(id);
+        self.unpin_segment(id);
         cx.mark(Mark::SegmentCondensed);
         cx.note(Note::Condensed { last_version: self.segments[&id].last.version });
         self.retire(cx, file, file_bytes);

@@ -24,7 +24,7 @@ use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
 use super::Log;
 use super::index::BlockRef;
-use super::segments::{Segment, Shelf};
+use super::segments::{Segment, SegmentIndex};
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, StreamSummary, page_entry};
 use crate::format::rows::bisect;
 
@@ -64,10 +64,10 @@ impl Log {
     }
 
     /// The segments that are indexed on disk and end above `after`, oldest first.
-    pub(super) fn on_disk_after_it(
+    pub(super) fn indexed_segments_after(
         &self,
         after: Version,
-    ) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment, &Shelf)> + Clone {
+    ) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment, &SegmentIndex)> + Clone {
         let last = self.on_disk.0.0 as usize;
         let oldest = self.segments.keys().next().map_or(last, |id| id.0 as usize);
         let from = |id| self.segments.range(SegmentId(id as u64)..=self.on_disk.0);
@@ -75,10 +75,9 @@ impl Log {
         let is_before = |id| from(id).next().is_some_and(|(_, segment)| segment.end <= after);
         let first = if is_before(last) { last + 1 } else { bisect(oldest..last, is_before) };
         let behind = (first <= last).then(|| from(first));
-        behind
-            .into_iter()
-            .flatten()
-            .map(|(id, of)| (*id, of, of.shelf.as_ref().expect("a filed segment is sealed")))
+        behind.into_iter().flatten().map(|(id, of)| {
+            (*id, of, of.segment_index.as_ref().expect("a segment indexed on disk is sealed"))
+        })
     }
 
     /// The summaries of `stream` that are indexed on disk and have untrimmed blocks above `after`, oldest
@@ -89,8 +88,9 @@ impl Log {
         after: Version,
     ) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment, StreamSummary)> + Clone {
         let after = after.max(self.index.trimmed_through(stream));
-        self.on_disk_after_it(after).filter_map(move |(id, segment, shelf)| {
-            let summary = shelf.contents.summary(stream).filter(|summary| summary.last > after)?;
+        self.indexed_segments_after(after).filter_map(move |(id, segment, segment_index)| {
+            let summary =
+                segment_index.contents.summary(stream).filter(|summary| summary.last > after)?;
             Some((id, segment, summary))
         })
     }
@@ -98,9 +98,9 @@ impl Log {
     /// Whether any of the streams has a block above `after` that is indexed on disk. Also true if the search
     /// exceeds `LOOKUPS_MAX`.
     pub(crate) fn has_on_disk_after(&self, streams: &[StreamId], after: Version) -> bool {
-        self.on_disk_after_it(after).enumerate().any(|(count, (_, _, shelf))| {
+        self.indexed_segments_after(after).enumerate().any(|(count, (_, _, segment_index))| {
             let is_much = count * streams.len() > LOOKUPS_MAX;
-            is_much || self.summaries_of(shelf, streams, after).next().is_some()
+            is_much || self.summaries_of(segment_index, streams, after).next().is_some()
         })
     }
 
@@ -108,11 +108,11 @@ impl Log {
     /// with the higher of `after` and the stream's trim.
     fn summaries_of<'a>(
         &'a self,
-        shelf: &'a Shelf,
+        segment_index: &'a SegmentIndex,
         streams: &'a [StreamId],
         after: Version,
     ) -> impl Iterator<Item = (Version, StreamSummary)> + 'a {
-        let summaries = streams.iter().filter_map(|stream| shelf.contents.summary(*stream));
+        let summaries = streams.iter().filter_map(|stream| segment_index.contents.summary(*stream));
         let summaries = summaries
             .map(move |summary| (after.max(self.index.trimmed_through(summary.stream)), summary));
         summaries.filter(|(after, summary)| summary.last > *after)
@@ -127,16 +127,16 @@ impl Log {
         after: Version,
         bytes_max: u64,
     ) -> Found<Option<Part<impl Iterator<Item = BlockRef>>>> {
-        let behind = self.on_disk_after_it(after);
+        let behind = self.indexed_segments_after(after);
         let mut through = after;
-        for (count, (id, segment, shelf)) in behind.enumerate() {
+        for (count, (id, segment, segment_index)) in behind.enumerate() {
             if count * streams.len() > LOOKUPS_MAX {
                 return Ok(Some(Part { blocks: Vec::new(), through }));
             }
             through = segment.end;
-            let summaries: Vec<_> = self.summaries_of(shelf, streams, after).collect();
+            let summaries: Vec<_> = self.summaries_of(segment_index, streams, after).collect();
             if !summaries.is_empty() {
-                let part = self.part(id, shelf, &summaries, bytes_max)?;
+                let part = self.part(id, segment_index, &summaries, bytes_max)?;
                 let through = part.through.min(through);
                 return Ok(Some(Part { through, ..part }));
             }
@@ -148,13 +148,13 @@ impl Log {
     fn part(
         &self,
         id: SegmentId,
-        shelf: &Shelf,
+        segment_index: &SegmentIndex,
         summaries: &[(Version, StreamSummary)],
         bytes_max: u64,
     ) -> Found<Part<impl Iterator<Item = BlockRef> + use<'_>>> {
         let bytes: u64 = summaries.iter().map(|(_, summary)| summary.bytes).sum();
         let windows = summaries.iter().map(|(after, summary)| {
-            let first = shelf
+            let first = segment_index
                 .contents
                 .page_of_last(summary, |fence_pointer| fence_pointer.version <= *after);
             let left = summary.index_pages().end - first;
@@ -177,7 +177,7 @@ impl Log {
             let is_cut = index_pages.end < summary.index_pages().end;
             // The entries at or below `after` end within the first page, or at its end.
             let begin = places_in(summary, index_pages.start..index_pages.start + 1);
-            let page = self.index_page(id, shelf, index_pages.start);
+            let page = self.index_page(id, segment_index, index_pages.start);
             let is_passed = |place| page_entry(page, place as u32).version <= *after;
             let first = bisect(begin.start as usize..begin.end as usize, is_passed) as u32;
             let places = first..places_in(summary, index_pages).end;
@@ -204,16 +204,17 @@ impl Log {
         version: Version,
         streams: &[StreamId],
     ) -> Found<Vec<Option<BlockRef>>> {
-        let holder = self.on_disk_after_it(version.minus_saturating(1)).next();
-        let Some((id, segment, shelf)) = holder.filter(|_| version <= self.on_disk_through())
+        let holder = self.indexed_segments_after(version.minus_saturating(1)).next();
+        let Some((id, segment, segment_index)) =
+            holder.filter(|_| version <= self.on_disk_through())
         else {
             let resident = streams.iter().map(|of| self.index.resident(*of, version).copied());
             return Ok(resident.collect());
         };
         let summary = |stream: &StreamId| {
             let is_live = version > self.index.trimmed_through(*stream);
-            let summary = shelf.contents.summary(*stream).filter(|_| is_live)?;
-            let index_page = shelf
+            let summary = segment_index.contents.summary(*stream).filter(|_| is_live)?;
+            let index_page = segment_index
                 .contents
                 .page_of_last(&summary, |fence_pointer| fence_pointer.version <= version);
             Some((summary, index_page))
@@ -243,7 +244,7 @@ impl Log {
     }
 
     /// Whether a block was neither trimmed nor dropped since it was found.
-    pub(crate) fn is_left(&self, stream: StreamId, block: &BlockRef) -> bool {
+    pub(crate) fn is_retained(&self, stream: StreamId, block: &BlockRef) -> bool {
         if block.version > self.on_disk_through() {
             return self.index.resident(stream, block.version) == Some(block);
         }
@@ -252,7 +253,7 @@ impl Log {
 
     /// Whether a block is neither trimmed nor dropped, and is still in the file where it was found.
     pub(crate) fn is_live(&self, stream: StreamId, block: &BlockRef) -> bool {
-        self.is_left(stream, block) && self.has_file_of(block)
+        self.is_retained(stream, block) && self.has_file_of(block)
     }
 
     /// Whether the file that a block was found in still holds its segment.
@@ -263,7 +264,7 @@ impl Log {
 
     /// The first offset that remains after a trim of `stream` through `through`. `None` if the stream is
     /// unknown, or already trimmed that far.
-    pub(super) fn offset_behind(
+    pub(super) fn first_offset_after_trim(
         &self,
         stream: StreamId,
         through: Version,
@@ -273,7 +274,7 @@ impl Log {
             return Ok(None);
         }
         let Some((id, _, summary)) = self.summaries_after(stream, through).next() else {
-            return Ok(Some(self.index.offset_behind(stream, through)));
+            return Ok(Some(self.index.first_offset_after_trim(stream, through)));
         };
         let begin = summary.base_offset.max(entry.first_offset());
         let before = self.segments.range(..id).next_back();
@@ -295,7 +296,7 @@ impl Log {
         match place {
             Place::Time(asked) => self.last_before_time(stream, asked, limit),
             Place::Offset(asked) => self.last_before_offset(stream, asked, limit),
-            Place::Bytes(kept) => Ok(self.behind_excess(stream, kept, limit)),
+            Place::Bytes(kept) => Ok(self.last_trimmable_by_size(stream, kept, limit)),
         }
     }
 
@@ -351,7 +352,7 @@ impl Log {
     }
 
     /// The last block that may be trimmed if `kept` bytes of the blocks through `limit` must remain.
-    fn behind_excess(
+    fn last_trimmable_by_size(
         &self,
         stream: StreamId,
         kept: u64,
@@ -380,9 +381,10 @@ impl Log {
     pub(crate) fn blocks_of(&self, id: SegmentId) -> Found<Vec<(StreamId, BlockRef)>> {
         let Some(segment) = self.segments.get(&id) else { return Ok(Vec::new()) };
         let mut blocks = Vec::new();
-        if let Some(shelf) = segment.shelf.as_ref().filter(|_| id <= self.on_disk.0) {
-            self.need(id, core::iter::once(0..shelf.contents.page_count()))?;
-            for entry in self.entries(id, 0..shelf.contents.entry_count()) {
+        if let Some(segment_index) = segment.segment_index.as_ref().filter(|_| id <= self.on_disk.0)
+        {
+            self.need(id, core::iter::once(0..segment_index.contents.page_count()))?;
+            for entry in self.entries(id, 0..segment_index.contents.entry_count()) {
                 if entry.version > self.index.trimmed_through(entry.stream) {
                     let block = BlockRef::new(id, segment.edition, &entry);
                     blocks.push((entry.stream, block));
@@ -417,9 +419,10 @@ impl Log {
     /// All index pages of a segment, cached or not, so that the scrub reads them from disk. `None` if the
     /// segment is not indexed on disk, or has no durable index pages.
     pub(crate) fn all_index_pages(&self, id: SegmentId) -> Option<Missing> {
-        let shelf = self.segments.get(&id)?.shelf.as_ref().filter(|_| id <= self.on_disk.0)?;
-        let count = shelf.contents.page_count();
-        (count > 0 && shelf.index_pages.is_none()).then(|| Missing {
+        let segment_index =
+            self.segments.get(&id)?.segment_index.as_ref().filter(|_| id <= self.on_disk.0)?;
+        let count = segment_index.contents.page_count();
+        (count > 0 && segment_index.index_pages.is_none()).then(|| Missing {
             segment: id,
             index_pages: core::iter::once(0..count).collect(),
             present: Vec::new(),
@@ -433,10 +436,11 @@ impl Log {
         summary: &StreamSummary,
         is_before: impl Fn(&PageEntry) -> bool,
     ) -> Found<Option<PageEntry>> {
-        let shelf = self.segments[&id].shelf.as_ref().expect("a filed segment is sealed");
+        let segment_index =
+            self.segments[&id].segment_index.as_ref().expect("a segment indexed on disk is sealed");
         // A fence pointer lacks its entry's record count, so assume one record. The page's real first entry
         // may then fail `is_before`, and the result is in the previous page.
-        let index_page = shelf.contents.page_of_last(summary, |fence_pointer| {
+        let index_page = segment_index.contents.page_of_last(summary, |fence_pointer| {
             is_before(&PageEntry {
                 stream: summary.stream,
                 version: fence_pointer.version,

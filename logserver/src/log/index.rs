@@ -214,7 +214,7 @@ impl Index {
         summary: &StreamSummary,
     ) -> Result<Option<u64>, NotDense> {
         let entry = self.streams.entry(summary.stream).or_default();
-        assert!(entry.blocks.is_empty(), "{} is filed behind its blocks", summary.stream);
+        assert!(entry.blocks.is_empty(), "{} is indexed on disk after its blocks", summary.stream);
         if summary.last <= entry.trimmed_through {
             return Ok(None);
         }
@@ -249,7 +249,7 @@ impl Index {
         let on_disk = entry.blocks.drain(..count);
         let (mut bytes, mut last) = (0, None);
         for block in on_disk {
-            assert_eq!(block.segment, segment, "{} is filed in order", summary.stream);
+            assert_eq!(block.segment, segment, "{} is indexed on disk in order", summary.stream);
             bytes += u64::from(block.bytes);
             last = Some((block.version, block.end_offset()));
         }
@@ -312,7 +312,7 @@ impl Index {
 
     /// The first offset that remains after a trim through `through`. The stream must have no block above
     /// `through` that is indexed on disk.
-    pub(crate) fn offset_behind(&self, stream: StreamId, through: Version) -> Offset {
+    pub(crate) fn first_offset_after_trim(&self, stream: StreamId, through: Version) -> Offset {
         let Some(entry) = self.streams.get(&stream) else { return Offset::ZERO };
         let count = entry.blocks.partition_point(|block| block.version <= through);
         match count.checked_sub(1) {
@@ -322,14 +322,14 @@ impl Index {
     }
 
     /// The value that [`Stream::last_gone`] will have after a trim.
-    pub(crate) fn last_gone_behind(
+    pub(crate) fn last_gone_after_trim(
         &self,
         stream: StreamId,
         through: Version,
         first_offset: Offset,
     ) -> Version {
         let unknown = Stream::default();
-        self.streams.get(&stream).unwrap_or(&unknown).last_gone_behind(through, first_offset)
+        self.streams.get(&stream).unwrap_or(&unknown).last_gone_after_trim(through, first_offset)
     }
 
     /// All known streams, ascending.
@@ -350,7 +350,7 @@ impl Index {
         mut left: impl FnMut(SegmentId),
     ) {
         let entry = self.streams.entry(stream).or_default();
-        entry.last_gone = entry.last_gone_behind(through, first_offset);
+        entry.last_gone = entry.last_gone_after_trim(through, first_offset);
         while let Some(block) = entry.blocks.pop_front_if(|block| block.version <= through) {
             entry.bytes -= u64::from(block.bytes);
             self.resident_count -= 1;
@@ -390,7 +390,7 @@ impl Index {
             entry.next_offset = entry.end_offset();
             assert!(
                 entry.on_disk.last <= version,
-                "I9: {stream} is filed through {}, above {version}",
+                "I9: {stream} is indexed on disk through {}, above {version}",
                 entry.on_disk.last
             );
             assert!(
@@ -465,8 +465,11 @@ impl Index {
             assert!(at <= entry.next_offset, "I12: {stream} has {at} of {}", entry.next_offset);
             let bytes: u64 = entry.blocks.iter().map(|block| u64::from(block.bytes)).sum();
             assert_eq!(bytes, entry.bytes, "{stream} counts its bytes");
-            let is_left = entry.on_disk.last > entry.trimmed_through;
-            assert!(is_left || entry.on_disk.bytes == 0, "{stream} has filed bytes: {entry:?}");
+            let is_retained = entry.on_disk.last > entry.trimmed_through;
+            assert!(
+                is_retained || entry.on_disk.bytes == 0,
+                "{stream} has bytes indexed on disk: {entry:?}"
+            );
         }
         assert_eq!(resident_count, self.resident_count, "the index counts its blocks");
     }
@@ -494,7 +497,7 @@ impl Stream {
     fn add_on_disk(&mut self, summary: &StreamSummary) -> u64 {
         assert!(
             summary.last > self.on_disk.last && summary.end_offset > self.on_disk.end_offset,
-            "{summary:?} is filed behind {:?}",
+            "{summary:?} is indexed on disk after {:?}",
             self.on_disk
         );
         let live = summary.bytes_from(self.trimmed_offset);
@@ -581,7 +584,7 @@ impl Stream {
         self.last_gone
     }
 
-    fn last_gone_behind(&self, through: Version, first_offset: Offset) -> Version {
+    fn last_gone_after_trim(&self, through: Version, first_offset: Offset) -> Version {
         if first_offset > self.next_offset {
             // Another replica has trimmed more than this one holds.
             return through;
@@ -656,7 +659,7 @@ mod tests {
     #[test]
     fn trims_keep_the_offsets_running() {
         let mut index = three_blocks();
-        assert_eq!(index.offset_behind(S, Version(25)), Offset(5));
+        assert_eq!(index.first_offset_after_trim(S, Version(25)), Offset(5));
         let mut left = Vec::new();
         index.trim(S, Version(25), Offset(5), |segment| left.push(segment.0));
         index.check();
@@ -715,13 +718,19 @@ mod tests {
         assert_eq!(index.file(SegmentId(1), &summary()), 20);
         index.check();
         assert_eq!((index.resident_count(), index.block_count()), (1, 4));
-        assert_eq!(index.stream(S).unwrap().bytes(), 30, "a third of the chapter is gone");
+        assert_eq!(index.stream(S).unwrap().bytes(), 30, "a third of the stream summary is gone");
         index.trim(S, Version(15), Offset(2), |segment| panic!("there is more in {segment}"));
         assert_eq!(index.stream(S).unwrap().last_gone(), Version(10), "nothing more went");
-        index.trim(S, Version(25), Offset(5), |segment| panic!("{segment} is filed"));
-        assert_eq!(index.stream(S).unwrap().last_gone(), Version(25), "of the filed ones");
+        index.trim(S, Version(25), Offset(5), |segment| panic!("{segment} is indexed on disk"));
+        assert_eq!(
+            index.stream(S).unwrap().last_gone(),
+            Version(25),
+            "of the segments indexed on disk"
+        );
         assert_eq!(index.trim_on_disk(&summary(), Offset(2), Offset(6)), 20);
-        index.trim(S, Version(35), Offset(6), |segment| panic!("{segment} has more, or is filed"));
+        index.trim(S, Version(35), Offset(6), |segment| {
+            panic!("{segment} has more, or is indexed on disk")
+        });
         index.check();
         assert_eq!((index.block_count(), index.stream(S).unwrap().bytes()), (1, 10));
     }

@@ -22,7 +22,7 @@ use common::{Cx, Mark, SegmentId};
 
 use super::disk_index::{Found, Missing};
 use super::index::BlockRef;
-use super::segments::Shelf;
+use super::segments::SegmentIndex;
 use super::{Log, LogEvent, Purpose};
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, PageOwner, check_index_page, page_entry};
 
@@ -77,7 +77,7 @@ impl IndexPages {
             }
         }
         for (number, page) in pages {
-            assert_eq!(page.len() as u64, PAGE_BYTES, "leaf {number} of {segment} is a page");
+            assert_eq!(page.len() as u64, PAGE_BYTES, "index page {number} of {segment} is a page");
             self.cached.insert((segment, number), (id, page));
             self.order.push_back((id, (segment, number)));
         }
@@ -93,7 +93,7 @@ impl IndexPages {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.cached.len() <= self.order.len(), "a leaf is never let go");
+        assert!(self.cached.len() <= self.order.len(), "an index page is never let go");
         for (id, running) in &self.running {
             assert!(
                 running.in_flight <= RUNS_IN_FLIGHT_MAX,
@@ -113,8 +113,11 @@ impl Log {
         segment: SegmentId,
         index_pages: impl Iterator<Item = Range<u32>>,
     ) -> Found<()> {
-        let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
-        if shelf.index_pages.is_some() {
+        let segment_index = self.segments[&segment]
+            .segment_index
+            .as_ref()
+            .expect("a segment indexed on disk is sealed");
+        if segment_index.index_pages.is_some() {
             return Ok(());
         }
         let mut missing = Missing { segment, index_pages: Vec::new(), present: Vec::new() };
@@ -139,10 +142,13 @@ impl Log {
         segment: SegmentId,
         places: Range<u32>,
     ) -> impl Iterator<Item = PageEntry> + '_ {
-        let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
+        let segment_index = self.segments[&segment]
+            .segment_index
+            .as_ref()
+            .expect("a segment indexed on disk is sealed");
         let size = PAGE_ENTRIES as u32;
         (places.start / size..places.end.div_ceil(size)).flat_map(move |index_page| {
-            let page = self.index_page(segment, shelf, index_page);
+            let page = self.index_page(segment, segment_index, index_page);
             let places =
                 places.start.max(index_page * size)..places.end.min((index_page + 1) * size);
             places.map(move |place| page_entry(page, place))
@@ -153,12 +159,15 @@ impl Log {
     pub(super) fn index_page<'a>(
         &'a self,
         segment: SegmentId,
-        shelf: &'a Shelf,
+        segment_index: &'a SegmentIndex,
         index_page: u32,
     ) -> &'a [u8] {
-        match &shelf.index_pages {
+        match &segment_index.index_pages {
             Some(pages) => &pages[index_page as usize * PAGE_BYTES as usize..],
-            None => self.index_pages.page(segment, index_page).expect("its leaf was needed before"),
+            None => self
+                .index_pages
+                .page(segment, index_page)
+                .expect("its index page was needed before"),
         }
     }
 
@@ -199,8 +208,11 @@ impl Log {
             running.in_flight += 1;
             let segment = running.segment;
             let holder = &self.segments[&segment];
-            let index_pages_at =
-                holder.shelf.as_ref().expect("a filed segment is sealed").index_pages_at;
+            let index_pages_at = holder
+                .segment_index
+                .as_ref()
+                .expect("a segment indexed on disk is sealed")
+                .index_pages_at;
             let file = holder.file(segment);
             let op = DiskOp::Read {
                 file,
@@ -233,7 +245,7 @@ impl Log {
                 let page =
                     bytes.get(at..at + PAGE_BYTES as usize).ok_or("the file is too short")?;
                 check_index_page(page, owner, index_page)
-                    .map_err(|error| format!("leaf {index_page}: {error}"))?;
+                    .map_err(|error| format!("index page {index_page}: {error}"))?;
                 running.pages.push((index_page, bytes.slice(at..at + PAGE_BYTES as usize)));
             }
             Ok(())
@@ -244,7 +256,7 @@ impl Log {
         if running.in_flight > 0 || !running.runs.is_empty() {
             return self.read_index_pages(cx, id);
         }
-        self.let_go(segment);
+        self.unpin_segment(segment);
         match &self.index_pages.running[&id].damage {
             Some(_) => self.reindex(cx, segment, id),
             None => self.end_lookup(cx, id, Ok(())),
@@ -253,8 +265,11 @@ impl Log {
 
     /// The identity against which a segment's index pages are checked.
     pub(super) fn page_owner(&self, segment: SegmentId) -> PageOwner {
-        let shelf = self.segments[&segment].shelf.as_ref().expect("a filed segment is sealed");
-        shelf.contents.page_owner(self.node, segment)
+        let segment_index = self.segments[&segment]
+            .segment_index
+            .as_ref()
+            .expect("a segment indexed on disk is sealed");
+        segment_index.contents.page_owner(self.node, segment)
     }
 
     /// Ends a lookup: caches the pages if they were intact, and reports `result` to the role.
@@ -271,8 +286,10 @@ impl Log {
 
     /// The approximate memory use of all indexes, in bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
-        let shelves = self.segments.values().filter_map(|segment| segment.shelf.as_ref());
-        let listed: usize = shelves.map(|shelf| shelf.contents.memory_bytes()).sum();
+        let segment_indexes =
+            self.segments.values().filter_map(|segment| segment.segment_index.as_ref());
+        let listed: usize =
+            segment_indexes.map(|segment_index| segment_index.contents.memory_bytes()).sum();
         let resident = self.index.resident_count() * size_of::<BlockRef>() as u64;
         let times: usize = self.segments.values().map(|segment| segment.times.memory_bytes()).sum();
         (listed + times) as u64 + resident + self.index_pages.bytes()

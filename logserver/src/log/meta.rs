@@ -335,7 +335,7 @@ impl Log {
             self.known_committed,
             self.durable
         );
-        let first_offset = self.offset_behind(stream, through)?;
+        let first_offset = self.first_offset_after_trim(stream, through)?;
         Ok(first_offset.map(|first| (self.persist_adopted_trim(stream, through, first), first)))
     }
 
@@ -347,7 +347,7 @@ impl Log {
         through: Version,
         first_offset: Offset,
     ) -> u64 {
-        let last_gone = self.index.last_gone_behind(stream, through, first_offset);
+        let last_gone = self.index.last_gone_after_trim(stream, through, first_offset);
         self.meta.trim(StreamTrim { stream, through, first_offset, last_gone })
     }
 

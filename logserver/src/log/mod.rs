@@ -76,7 +76,7 @@ use index_pages::IndexPages;
 use meta::MetaSlots;
 use open::Opening;
 use read::Reads;
-use reindex::Refiles;
+use reindex::FailedReindexes;
 use repair::{RepairOp, RepairsOnDisk};
 pub use segments::least_bytes;
 use segments::{Files, Segment};
@@ -181,7 +181,7 @@ enum Purpose {
     /// A step of writing a compacted segment.
     Compact(CompactOp),
     /// The rebuilt index pages of a segment.
-    Refiled(SegmentId),
+    Reindexed(SegmentId),
 }
 
 impl Purpose {
@@ -240,7 +240,7 @@ pub(crate) struct Log {
     /// The last segment that is indexed on disk, and its last version.
     on_disk: (SegmentId, Version),
     index_pages: IndexPages,
-    refiles: Refiles,
+    failed_reindexes: FailedReindexes,
     walks: Walks,
     compactor: Compactor,
     tail: Tail,
@@ -276,7 +276,7 @@ impl Log {
             index: Index::default(),
             on_disk: <_>::default(),
             index_pages: IndexPages::default(),
-            refiles: Refiles::default(),
+            failed_reindexes: FailedReindexes::default(),
             walks: Walks::default(),
             compactor: Compactor::default(),
             tail: Tail::default(),
@@ -314,7 +314,7 @@ impl Log {
             (Purpose::CreateSpare(number), result) => self.handle_created(cx, number, result),
             (Purpose::Read { id, run }, result) => self.handle_run(cx, id, run, result),
             (Purpose::Repair { id, op: RepairOp::Read { offset, bytes } }, result) => {
-                self.handle_look(cx, id, offset, bytes, result.map(data));
+                self.handle_recheck(cx, id, offset, bytes, result.map(data));
             }
             (Purpose::Repair { id, op: RepairOp::Write }, Ok(_)) => self.handle_rewritten(cx, id),
             (Purpose::IndexPages { id, index_pages }, result) => {
@@ -327,7 +327,7 @@ impl Log {
                 self.handle_walked(cx, id, bytes, result.map(data));
             }
             (Purpose::Compact(op), result) => self.handle_compacted(cx, op, result),
-            (Purpose::Refiled(segment), Ok(_)) => self.let_go(segment),
+            (Purpose::Reindexed(segment), Ok(_)) => self.unpin_segment(segment),
             (Purpose::Flush, Err(_)) if cx.has_bug(InjectedBug::IgnoreSyncError) => {
                 self.handle_flushed(cx);
             }
@@ -363,7 +363,7 @@ impl Log {
         }
         self.start_flush(cx);
         self.seal_closed(cx, self.on_disk.0);
-        self.file_sealed(cx);
+        self.index_sealed(cx);
         self.swap_compacted(cx);
         self.prepare_segments(cx);
         self.recycle(cx);
@@ -431,7 +431,7 @@ impl Log {
             | Purpose::Discard
             | Purpose::Trailer(_)
             | Purpose::Repair { .. }
-            | Purpose::Refiled(_)
+            | Purpose::Reindexed(_)
             | Purpose::Compact(CompactOp::Write) => "fsync_failed",
             _ => "write_failed",
         };
@@ -547,7 +547,7 @@ impl Log {
     fn drop_above(&mut self, version: Version) {
         assert!(
             version >= self.on_disk.1,
-            "I9: {version} is below {}, which is filed: that was committed",
+            "I9: {version} is below {}, which is indexed on disk: that was committed",
             self.on_disk.1
         );
         let segments = &mut self.segments;
@@ -593,8 +593,8 @@ impl Log {
             let has_blocks = |stream: &StreamId| {
                 self.index.stream(*stream).is_some_and(|of| of.within(*id).next().is_some())
             };
-            let live = match segment.shelf.as_ref().filter(|_| *id <= self.on_disk.0) {
-                Some(shelf) => shelf.contents.summaries().filter(is_listed).count(),
+            let live = match segment.segment_index.as_ref().filter(|_| *id <= self.on_disk.0) {
+                Some(segment_index) => segment_index.contents.summaries().filter(is_listed).count(),
                 None => segment.streams.iter().filter(|stream| has_blocks(stream)).count(),
             };
             assert_eq!(live as u64, segment.live_streams, "{id} counts its live streams");
@@ -622,12 +622,12 @@ impl Edition {
     pub(crate) const FIRST: Self = Self(0);
     /// The count is not persisted. Opening restarts it at 1 or 2, depending on the file's name.
     const COMPACTED: Self = Self(1);
-    const RECONDENSED: Self = Self(2);
+    const RECOMPACTED: Self = Self(2);
 
     const fn file(self, id: SegmentId) -> File {
         match self.0 {
             0 => File::Segment(id),
-            odd if odd % 2 == 1 => File::Compacted(id),
+            odd if odd % 2 == 1 => File::Condensed(id),
             _ => File::Recondensed(id),
         }
     }

@@ -173,7 +173,7 @@ impl Log {
         };
         let is_done = running.in_flight == 0 && running.asked == running.runs.len();
         (0..parts).for_each(|_| self.hold(segment));
-        self.let_go(segment);
+        self.unpin_segment(segment);
         if !is_done {
             return self.ask_runs(cx, id);
         }

@@ -26,7 +26,7 @@ use crate::format::scan::ScannedFrame;
 
 /// The segments whose index could not be rebuilt, with the time and the reason.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Refiles {
+pub(super) struct FailedReindexes {
     failed: BTreeMap<SegmentId, (Time, String)>,
 }
 
@@ -63,8 +63,8 @@ impl Log {
             }
         }
         let rest = Duration::from_millis(cx.knobs.mend_retry_ms);
-        self.refiles.failed.retain(|_, (at, _)| at.plus(rest) > cx.now);
-        if let Some((_, what)) = self.refiles.failed.get(&segment) {
+        self.failed_reindexes.failed.retain(|_, (at, _)| at.plus(rest) > cx.now);
+        if let Some((_, what)) = self.failed_reindexes.failed.get(&segment) {
             let what = what.clone();
             return self.end_lookup(cx, id, Err(what));
         }
@@ -83,15 +83,16 @@ impl Log {
         let Reindex { mut entries, waiting } = reindex;
         entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
         let holder = &self.segments[&segment];
-        let shelf = holder.shelf.as_ref().expect("a filed segment is sealed");
-        if Contents::of(&entries).as_ref() != Ok(&shelf.contents) {
+        let segment_index =
+            holder.segment_index.as_ref().expect("a segment indexed on disk is sealed");
+        if Contents::of(&entries).as_ref() != Ok(&segment_index.contents) {
             let whole = holder.last.sequence;
             let what = format!(
-                "a leaf of segment {segment} is damaged, and its frames, read up to {last} of {whole}, \
+                "an index page of segment {segment} is damaged, and its frames, read up to {last} of {whole}, \
                  do not replace it"
             );
-            self.let_go(segment);
-            self.refiles.failed.insert(segment, (cx.now, what.clone()));
+            self.unpin_segment(segment);
+            self.failed_reindexes.failed.insert(segment, (cx.now, what.clone()));
             waiting.into_iter().for_each(|id| self.end_lookup(cx, id, Err(what.clone())));
             return;
         }
@@ -100,8 +101,8 @@ impl Log {
             let at = index_page as usize * PAGE_BYTES as usize;
             (index_page, pages.slice(at..at + PAGE_BYTES as usize))
         };
-        let all = (0..shelf.contents.page_count()).map(page).collect();
-        let offset = shelf.index_pages_at;
+        let all = (0..segment_index.contents.page_count()).map(page).collect();
+        let offset = segment_index.index_pages_at;
         self.index_pages.keep(waiting[0], segment, all, cx.knobs.index_bytes_max);
         waiting.into_iter().for_each(|id| self.end_lookup(cx, id, Ok(())));
         let op = DiskOp::Write {
@@ -110,6 +111,6 @@ impl Log {
             data: Payload::from(pages),
             durable: true,
         };
-        self.request(cx, Lane::Background, Purpose::Refiled(segment), op);
+        self.request(cx, Lane::Background, Purpose::Reindexed(segment), op);
     }
 }

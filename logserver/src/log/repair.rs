@@ -177,12 +177,12 @@ impl Log {
     /// Rewrites the block with `body`, which must match its length and checksum.
     pub(crate) fn repair(&mut self, cx: &mut Cx<'_>, id: RepairId, body: Bytes) {
         let repair = &self.repairs.running[&id];
-        assert!(matches!(repair.pass, Pass::Idle), "{id:?} is mended once");
+        assert!(matches!(repair.pass, Pass::Idle), "{id:?} is repaired once");
         let is_compared = crc32c::crc32c(&body) == repair.block.checksum;
         assert!(
             body.len() == repair.block.bytes as usize
                 && (is_compared || cx.has_bug(InjectedBug::MendUncompared)),
-            "{} at {} is mended with another block",
+            "{} at {} is repaired with another block",
             repair.stream,
             repair.block.version
         );
@@ -191,9 +191,9 @@ impl Log {
 
     /// Ends a repair and releases its segment. The role calls this if no replica can supply the body.
     pub(crate) fn drop_repair(&mut self, id: RepairId) {
-        let repair = self.repairs.running.remove(&id).expect("a mend is dropped once");
+        let repair = self.repairs.running.remove(&id).expect("a repair is dropped once");
         assert_eq!(repair.in_flight, 0, "{id:?} is under way");
-        self.let_go(repair.block.segment);
+        self.unpin_segment(repair.block.segment);
     }
 
     /// The number of running repairs, each of which holds a segment.
@@ -202,7 +202,7 @@ impl Log {
     }
 
     fn begin_pass(&mut self, cx: &mut Cx<'_>, id: RepairId, pass: Pass) {
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         repair.pass = pass;
         repair.next = repair.start();
         repair.content = BytesMut::zeroed((repair.end() - repair.start()) as usize);
@@ -212,7 +212,7 @@ impl Log {
 
     /// Reads the next run of the block's pages, one run at a time. A run that fails is retried page by page.
     fn read_on(&mut self, cx: &mut Cx<'_>, id: RepairId) {
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         assert!(
             repair.in_flight == 0 && repair.next < repair.end(),
             "{id:?} reads at {}",
@@ -224,14 +224,14 @@ impl Log {
     }
 
     fn read_part(&mut self, cx: &mut Cx<'_>, id: RepairId, offset: u64, bytes: u64) {
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         repair.in_flight += 1;
         let op = DiskOp::Read { file: repair.block.file(), offset, bytes };
         let purpose = Purpose::Repair { id, op: RepairOp::Read { offset, bytes } };
         self.request(cx, Lane::Background, purpose, op);
     }
 
-    pub(super) fn handle_look(
+    pub(super) fn handle_recheck(
         &mut self,
         cx: &mut Cx<'_>,
         id: RepairId,
@@ -239,7 +239,7 @@ impl Log {
         bytes: u64,
         result: Result<Bytes, DiskError>,
     ) {
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         repair.in_flight -= 1;
         match result {
             Ok(data) => {
@@ -266,7 +266,7 @@ impl Log {
 
     fn end_pass(&mut self, cx: &mut Cx<'_>, id: RepairId) {
         let is_open = matches!(self.phase, Phase::Open);
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         let is_sound = repair.is_sound();
         match core::mem::replace(&mut repair.pass, Pass::Idle) {
             Pass::Look | Pass::Again(_) if !is_open => self.end_repair(id, RepairOutcome::Failed),
@@ -276,7 +276,7 @@ impl Log {
                 self.end_repair(id, RepairOutcome::Unsealed);
             }
             Pass::Look => {
-                let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+                let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
                 repair.around = Some(repair.around());
                 repair.content = BytesMut::new();
                 self.events.push(LogEvent::Repair { id, outcome: RepairOutcome::Damaged });
@@ -291,7 +291,7 @@ impl Log {
     }
 
     fn rewrite(&mut self, cx: &mut Cx<'_>, id: RepairId, body: &Bytes) {
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         let around = repair.around();
         if repair.around.as_ref() != Some(&around) {
             return self.end_repair(id, RepairOutcome::Failed);
@@ -314,7 +314,7 @@ impl Log {
     }
 
     pub(super) fn handle_rewritten(&mut self, cx: &mut Cx<'_>, id: RepairId) {
-        let repair = self.repairs.running.get_mut(&id).expect("the mend is running");
+        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         assert!(matches!(repair.pass, Pass::Writing), "{id:?} was not written");
         repair.in_flight -= 1;
         self.begin_pass(cx, id, Pass::Verify);
@@ -331,7 +331,7 @@ impl Log {
     }
 
     /// Removes a reader that `hold` added.
-    pub(super) fn let_go(&mut self, segment: SegmentId) {
+    pub(super) fn unpin_segment(&mut self, segment: SegmentId) {
         let holder = self.segments.get_mut(&segment).expect("a segment with readers stays");
         assert!(holder.readers > 0, "{segment} has no reader");
         holder.readers -= 1;

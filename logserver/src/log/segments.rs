@@ -104,13 +104,13 @@ pub(super) struct Segment {
     /// For the footer.
     pub(super) epoch_starts: Vec<EpochStart>,
     /// Its index, which is built when it is sealed.
-    pub(super) shelf: Option<Shelf>,
+    pub(super) segment_index: Option<SegmentIndex>,
     pub(super) times: Times,
 }
 
 /// The in-memory part of a sealed segment's index.
 #[derive(Clone, Debug)]
-pub(super) struct Shelf {
+pub(super) struct SegmentIndex {
     pub(super) contents: Contents,
     /// The file offset of the first index page.
     pub(super) index_pages_at: u64,
@@ -251,7 +251,7 @@ impl Segment {
             is_closing: false,
             streams: BTreeSet::new(),
             epoch_starts: Vec::new(),
-            shelf: None,
+            segment_index: None,
             times: Times::Unknown,
         }
     }
@@ -379,9 +379,9 @@ impl Log {
     }
 
     /// Builds a segment's summaries and index pages from the in-memory index.
-    pub(super) fn shelve(&mut self, id: SegmentId) {
+    pub(super) fn build_index(&mut self, id: SegmentId) {
         let segment = self.segments.get_mut(&id).expect("a segment that is sealed exists");
-        assert!(segment.shelf.is_none(), "{id} is listed once");
+        assert!(segment.segment_index.is_none(), "{id} is listed once");
         let mut entries = Vec::with_capacity(segment.block_count);
         for stream in &segment.streams {
             let within = self.index.stream(*stream).into_iter().flat_map(|of| of.within(id));
@@ -391,13 +391,13 @@ impl Log {
         assert_eq!(contents.summary_count() as u64, segment.live_streams, "{id} lists all streams");
         let owner = contents.page_owner(self.node, id);
         let index_pages = Some(encode_index_pages(owner, &entries));
-        segment.shelf = Some(Shelf { contents, index_pages_at: 0, index_pages });
+        segment.segment_index = Some(SegmentIndex { contents, index_pages_at: 0, index_pages });
     }
 
     /// Writes the footer, indexes and trailer of a segment whose frames are all durable and committed.
     pub(super) fn seal(&mut self, cx: &mut Cx<'_>, id: SegmentId) {
-        if self.segments[&id].shelf.is_none() {
-            self.shelve(id);
+        if self.segments[&id].segment_index.is_none() {
+            self.build_index(id);
         }
         let node = self.node;
         let segment = self.segments.get_mut(&id).expect("a segment that is sealed exists");
@@ -409,16 +409,18 @@ impl Log {
             // A compacted segment has no room for them.
             epoch_starts.clear();
         }
-        let contents = segment.shelf.as_ref().expect("it was just listed").contents.clone();
+        let contents = segment.segment_index.as_ref().expect("it was just listed").contents.clone();
         let footer = Footer { epoch_starts, ..segment.footer(node, id, contents) };
-        let shelf = segment.shelf.as_mut().expect("it was just listed");
+        let segment_index = segment.segment_index.as_mut().expect("it was just listed");
         let offset = padded(segment.frames_end);
         let trailer_at = trailer_offset(segment.file_bytes);
-        shelf.index_pages_at = footer.index_pages_offset(offset);
+        segment_index.index_pages_at = footer.index_pages_offset(offset);
         let encoded = footer.encode();
         let trailer = self.meta.witness().embed(&footer.trailer(offset, &encoded).encode());
         let mut data = Payload::from(encoded);
-        data.push(shelf.index_pages.clone().expect("leaves are in memory until they are durable"));
+        data.push(
+            segment_index.index_pages.clone().expect("leaves are in memory until they are durable"),
+        );
         assert!(
             offset + data.len() as u64 <= trailer_at,
             "the footer of {id} at {offset} reaches {trailer_at}"
@@ -443,11 +445,11 @@ impl Log {
         assert_eq!(segment.seal, Seal::Sealing, "{id} is sealed once");
         segment.seal = Seal::Sealed;
         self.may_recycle = true;
-        segment.shelf.as_mut().expect("it was listed").index_pages = None;
+        segment.segment_index.as_mut().expect("it was listed").index_pages = None;
     }
 
     /// Switches sealed segments to their index on disk, in order, once their blocks have left the tail.
-    pub(super) fn file_sealed(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn index_sealed(&mut self, cx: &mut Cx<'_>) {
         while let Some((id, segment)) = self.segments.range(self.on_disk.0.plus(1)..).next() {
             // Compaction needs a segment to be indexed on disk, and a full log gets no new blocks that would
             // push the old ones out of the tail.
@@ -465,11 +467,11 @@ impl Log {
 
     /// Removes a segment's blocks from the in-memory index. Queries use its index pages from now on.
     pub(super) fn file(&mut self, id: SegmentId) {
-        assert!(id > self.on_disk.0, "{id} is filed after {}", self.on_disk.0);
-        let segment = self.segments.get_mut(&id).expect("a segment that is filed exists");
+        assert!(id > self.on_disk.0, "{id} is indexed on disk after {}", self.on_disk.0);
+        let segment = self.segments.get_mut(&id).expect("a segment that is indexed on disk exists");
         segment.streams = BTreeSet::new();
-        let shelf = segment.shelf.as_ref().expect("a sealed segment is listed");
-        for summary in shelf.contents.summaries() {
+        let segment_index = segment.segment_index.as_ref().expect("a sealed segment is listed");
+        for summary in segment_index.contents.summaries() {
             segment.live_bytes += self.index.file(id, &summary);
         }
         self.on_disk = (id, self.on_disk.1.max(segment.end));
@@ -614,7 +616,10 @@ impl Log {
         for id in gone {
             let segment = self.segments.remove(&id).expect("it was just found");
             cx.mark(Mark::SegmentRecycled);
-            let listed = segment.shelf.iter().flat_map(|shelf| shelf.contents.summaries());
+            let listed = segment
+                .segment_index
+                .iter()
+                .flat_map(|segment_index| segment_index.contents.summaries());
             cx.note(Note::Recycled {
                 last_version: segment.last.version,
                 streams: listed.map(|summary| (summary.stream, summary.last)).collect(),

@@ -39,7 +39,7 @@ impl Log {
         mut after: Version,
         range: TimeRange,
     ) -> Candidates {
-        let on_disk = self.on_disk_after_it(after).map(|(_, segment, _)| segment);
+        let on_disk = self.indexed_segments_after(after).map(|(_, segment, _)| segment);
         let recent = self.segments.range(self.on_disk.0.plus(1)..).map(|(_, segment)| segment);
         let mut lookups = 0;
         for segment in on_disk.chain(recent) {
@@ -82,8 +82,10 @@ impl Log {
     /// The offset and length of the pages between the index pages and the trailer.
     fn times_extent(&self, id: SegmentId) -> (u64, u64) {
         let segment = &self.segments[&id];
-        let shelf = segment.shelf.as_ref().expect("only a sealed segment has unknown times");
-        let offset = shelf.index_pages_at + u64::from(shelf.contents.page_count()) * PAGE_BYTES;
+        let segment_index =
+            segment.segment_index.as_ref().expect("only a sealed segment has unknown times");
+        let offset = segment_index.index_pages_at
+            + u64::from(segment_index.contents.page_count()) * PAGE_BYTES;
         (offset, trailer_offset(segment.file_bytes).saturating_sub(offset))
     }
 
@@ -101,7 +103,7 @@ impl Log {
         bytes: u64,
         result: Result<Bytes, DiskError>,
     ) {
-        self.let_go(id);
+        self.unpin_segment(id);
         let (owner, room) = (self.page_owner(id), self.times_extent(id).1);
         let segment = self.segments.get_mut(&id).expect("a segment with readers stays");
         match result.map(|pages| TimeIndex::decode(&pages, owner, segment.last.hash)) {

@@ -30,7 +30,8 @@ impl Log {
             .collect();
         for (id, summary) in summaries {
             let gone = self.index.trim_on_disk(&summary, old_first, first_offset);
-            self.segments.get_mut(&id).expect("a filed segment is there").live_bytes -= gone;
+            self.segments.get_mut(&id).expect("a segment indexed on disk is there").live_bytes -=
+                gone;
             if summary.last <= through {
                 segments::release(&mut self.segments, id);
             }

@@ -139,7 +139,7 @@ impl Log {
             return;
         }
         let holder = &self.segments[&walk.segment];
-        let contents = &holder.shelf.as_ref().expect("a sealed segment is listed").contents;
+        let contents = &holder.segment_index.as_ref().expect("a sealed segment is listed").contents;
         match &mut walk.goal {
             Goal::Reindex(reindex) => reindex.take(contents, frame),
             Goal::Compact(compacting) => {

@@ -48,11 +48,11 @@ pub(super) enum Then {
 
 /// The pending index lookups. An entry is `None` if its requester has disconnected.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seeks {
+pub(super) struct IndexLookups {
     waiting: BTreeMap<LookupId, Option<Then>>,
 }
 
-impl Seeks {
+impl IndexLookups {
     pub(super) fn count(&self) -> usize {
         self.waiting.len()
     }
@@ -106,7 +106,7 @@ impl Seeks {
 
 impl LogServer {
     /// Loads the index pages that a request needs, and then handles the request again.
-    pub(super) fn hear_later(
+    pub(super) fn suspend_request(
         &mut self,
         cx: &mut Cx<'_>,
         missing: Missing,
@@ -114,7 +114,7 @@ impl LogServer {
         message: impl Into<Message>,
     ) {
         let message = message.into();
-        if self.seeks.count() >= WAITING_MAX {
+        if self.index_lookups.count() >= WAITING_MAX {
             // Only clients need a refusal. Roles retransmit.
             if let Some(request) = request_of(&message) {
                 let detail = format!("{WAITING_MAX} requests wait for the index");
@@ -127,7 +127,7 @@ impl LogServer {
 
     pub(super) fn seek(&mut self, cx: &mut Cx<'_>, missing: Missing, then: Then) {
         let id = self.log.look_up(cx, missing);
-        let before = self.seeks.waiting.insert(id, Some(then));
+        let before = self.index_lookups.waiting.insert(id, Some(then));
         assert!(before.is_none(), "{id:?} is looked up once");
     }
 
@@ -138,7 +138,7 @@ impl LogServer {
         segment: SegmentId,
         result: Result<(), String>,
     ) {
-        let then = self.seeks.waiting.remove(&id).expect("somebody has asked for it");
+        let then = self.index_lookups.waiting.remove(&id).expect("somebody has asked for it");
         match (then, result) {
             (None, _) => {}
             (Some(then), Ok(())) => self.go_on(cx, then),

@@ -67,7 +67,7 @@ use common::{
 use crate::log::{COMPACT, Log, LogEvent, SPARES, WITNESS};
 use epoch::{Generation, Takeover};
 use ids::Ids;
-use lookup::Seeks;
+use lookup::IndexLookups;
 use pull::Pulls;
 use repair::block::Repairs;
 use repair::copy::Copies;
@@ -89,7 +89,7 @@ const REPAIRS: Timer = Timer(4);
 /// The next step of the scrub.
 const SCRUB: Timer = Timer(5);
 /// A throttled pull may proceed.
-const PACE: Timer = Timer(7);
+const THROTTLE: Timer = Timer(7);
 /// Starts a deferred read-ahead.
 pub(crate) const AHEAD: Timer = Timer(10);
 /// The served limit has risen. Wakes waiting pulls in a later step, so that commits get their responses
@@ -136,7 +136,7 @@ pub struct LogServer {
     copies: Copies,
     repairs: Repairs,
     scrub: Scrub,
-    seeks: Seeks,
+    index_lookups: IndexLookups,
     pulls: Pulls,
     trims: Trims,
     ids: Ids,
@@ -166,7 +166,7 @@ impl LogServer {
             copies: Copies::default(),
             repairs: Repairs::default(),
             scrub: Scrub::default(),
-            seeks: Seeks::default(),
+            index_lookups: IndexLookups::default(),
             pulls: Pulls::default(),
             trims: Trims::default(),
             ids: Ids::default(),
@@ -205,7 +205,7 @@ impl LogServer {
             Event::Timer(COPIES) => self.handle_copies_timer(cx),
             Event::Timer(REPAIRS) => self.handle_repairs_timer(cx),
             Event::Timer(SCRUB) => self.handle_scrub_timer(cx),
-            Event::Timer(PACE) => self.handle_pace_timer(cx),
+            Event::Timer(THROTTLE) => self.handle_pace_timer(cx),
             Event::Timer(NEWS) => self.handle_news_timer(cx),
             Event::Timer(AHEAD) => self.handle_ahead_timer(cx),
             Event::Timer(RELOAD) => self.handle_reload_timer(cx),
@@ -218,7 +218,7 @@ impl LogServer {
             Event::Register(_) => {}
             Event::PeerDown(peer) => {
                 self.pulls.forget(peer);
-                self.seeks.forget(peer);
+                self.index_lookups.forget(peer);
                 self.ids.forget_asker(peer);
                 self.repairs.forget(peer);
             }
@@ -266,7 +266,7 @@ impl LogServer {
         self.copies.check();
         self.repairs.check(self.log.repair_count());
         self.scrub.check();
-        self.seeks.check();
+        self.index_lookups.check();
         self.ids.check();
         if let Some(generation) = &self.generation {
             generation.check(&self.log, self.locked);

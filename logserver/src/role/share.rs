@@ -42,7 +42,7 @@ impl LogServer {
     }
 
     /// Refuses streams that are not assigned to this server.
-    pub(super) fn judge_share(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
+    pub(super) fn check_assigned(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
         let Some(Share { slot, placement, epoch, .. }) = &self.share else { return Ok(()) };
         match streams.iter().find(|stream| !placement.holds(*slot, **stream)) {
             Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),

@@ -134,21 +134,21 @@ impl LogServer {
         let trims = self.trims.waiting_count();
         let finds = self.ids.waiting_count();
         let held = self.repairs.held_count();
-        let seeks = self.seeks.count();
+        let index_lookups = self.index_lookups.count();
         for (count, what) in [
             (early, "pushes wait for their predecessor or for room"),
             (trims, "trims wait for the disk"),
-            (held, "pulls wait for a damaged block to be mended"),
-            (seeks, "requests wait for places of old blocks"),
+            (held, "pulls wait for a damaged block to be repaired"),
+            (index_lookups, "requests wait for places of old blocks"),
             (copies, "copies for others wait for the disk"),
-            (finds, "questions after ids wait for a version to be committed"),
+            (finds, "lookups of ids wait for a version to be committed"),
         ] {
             if count > 0 {
                 waits.push(format!("{count} {what}"));
             }
         }
         if let Some((from, to)) = self.ids.reload.left() {
-            waits.push(format!("ids from {from} to {to} are read back; questions after them wait"));
+            waits.push(format!("ids from {from} to {to} are read back; lookups of them wait"));
         }
         waits
     }

@@ -68,7 +68,7 @@ impl LogServer {
             let detail = "this log server catches up: others have its share";
             return self.refuse(cx, from, trim.request, Code::NotHere, detail);
         }
-        if let Err((code, detail)) = self.judge_share(&[trim.stream]) {
+        if let Err((code, detail)) = self.check_assigned(&[trim.stream]) {
             return self.refuse(cx, from, trim.request, code, detail);
         }
         if self.trims.waiting.len() >= TRIMS_WAITING_MAX {
@@ -161,7 +161,7 @@ impl LogServer {
         match asker {
             Some((from, request)) => {
                 let asked = (from, self.epoch());
-                self.hear_later(cx, missing, asked, Trim { request, stream, through });
+                self.suspend_request(cx, missing, asked, Trim { request, stream, through });
             }
             None => self.seek(cx, missing, Then::Trim { stream, through }),
         }
@@ -223,7 +223,7 @@ impl LogServer {
         if self.generation.is_none() && from.role != Role::LogServer {
             return Err((Code::Recovering, "this log server is in no epoch".to_owned()));
         }
-        self.judge_share(streams)
+        self.check_assigned(streams)
     }
 
     /// The state of a stream, ignoring the versions above `limit`.
@@ -259,7 +259,7 @@ impl LogServer {
         let last = match self.log.last_before(stream, place, limit) {
             Ok(last) => last,
             Err(missing) => {
-                return self.hear_later(cx, missing, (from, self.epoch()), locate);
+                return self.suspend_request(cx, missing, (from, self.epoch()), locate);
             }
         };
         let entry = self.log.index().stream(stream);

@@ -46,7 +46,7 @@ pub(super) fn list(directory: &Path, node: NodeId) -> io::Result<Vec<SegmentFile
     let mut newest = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
         let file = entry?.file_name().to_str().and_then(File::parse);
-        if let Some(file @ (File::Segment(id) | File::Compacted(id) | File::Recondensed(id))) = file
+        if let Some(file @ (File::Segment(id) | File::Condensed(id) | File::Recondensed(id))) = file
         {
             let known = newest.entry(id).or_insert(file);
             *known = file.max(*known);

@@ -77,7 +77,7 @@ use common::message::{ResolveTransaction, Settlement, Verdict};
 use common::{Endpoint, Ranges, Version};
 
 use crate::conflict::{Candidate, ConflictSet, Decided, Touch};
-use unsettled::{Stand, Unsettled};
+use unsettled::{Unsettled, WriteState};
 
 /// The eviction budget for the filter of unsettled writes, in entries.
 const EVICTION_ENTRIES: usize = 256;
@@ -235,7 +235,7 @@ impl Settling {
             if self.unsettled.is_open(wait.version) {
                 return Ruling::Held(*wait);
             }
-        } else if self.unsettled.is_empty() && transactions.iter().all(is_last_word) {
+        } else if self.unsettled.is_empty() && transactions.iter().all(needs_no_settlement) {
             let candidates: Vec<Candidate<'_>> = transactions.iter().map(candidate).collect();
             return Ruling::Decided(self.set.decide(version, &candidates));
         }
@@ -340,10 +340,10 @@ impl Settling {
         let stands = transactions.iter_mut().zip(verdicts).map(|(one, verdict)| {
             let writes = core::mem::take(&mut one.writes);
             let stand = match verdict {
-                Verdict::Conflict { .. } | Verdict::TooOld => Stand::Out,
-                _ if writes.is_empty() => Stand::Out,
-                Verdict::Committed if one.is_final => Stand::In,
-                Verdict::Committed | Verdict::Yours => Stand::Open,
+                Verdict::Conflict { .. } | Verdict::TooOld => WriteState::Out,
+                _ if writes.is_empty() => WriteState::Out,
+                Verdict::Committed if one.is_final => WriteState::In,
+                Verdict::Committed | Verdict::Yours => WriteState::Open,
             };
             (writes, stand)
         });
@@ -389,7 +389,7 @@ impl Settling {
 }
 
 /// Whether the transaction needs no settlement: this resolver's verdict is final, or it writes nothing here.
-fn is_last_word(transaction: &ResolveTransaction) -> bool {
+fn needs_no_settlement(transaction: &ResolveTransaction) -> bool {
     transaction.is_final || transaction.writes.is_empty()
 }
 

@@ -22,7 +22,7 @@ const RANGE_BYTES: usize = 16;
 
 /// The state of a transaction's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stand {
+pub(super) enum WriteState {
     /// The transaction is aborted, or writes nothing.
     Out,
     /// Pending: only the proxy knows the outcome.
@@ -36,7 +36,7 @@ pub(super) enum Stand {
 pub(super) struct Batch {
     pub(super) version: Version,
     proxy: Endpoint,
-    transactions: Vec<(Ranges, Stand)>,
+    transactions: Vec<(Ranges, WriteState)>,
     is_open: bool,
     bytes: usize,
     /// Built on first use, and again after the settlement.
@@ -53,7 +53,7 @@ struct Sorted {
 impl Batch {
     /// The writes of the committed transactions.
     pub(super) fn committed(&self) -> impl Iterator<Item = &Ranges> {
-        let committed = self.transactions.iter().filter(|(_, stand)| *stand == Stand::In);
+        let committed = self.transactions.iter().filter(|(_, stand)| *stand == WriteState::In);
         committed.map(|(writes, _)| writes)
     }
 
@@ -62,9 +62,11 @@ impl Batch {
             let mut sorted = Sorted::default();
             for (writes, stand) in &self.transactions {
                 match stand {
-                    Stand::Out => {}
-                    Stand::Open => writes.iter().for_each(|range| sorted.open.insert(range)),
-                    Stand::In => writes.iter().for_each(|range| sorted.committed.insert(range)),
+                    WriteState::Out => {}
+                    WriteState::Open => writes.iter().for_each(|range| sorted.open.insert(range)),
+                    WriteState::In => {
+                        writes.iter().for_each(|range| sorted.committed.insert(range))
+                    }
                 }
             }
             sorted
@@ -167,11 +169,11 @@ impl Unsettled {
         &mut self,
         version: Version,
         proxy: Endpoint,
-        transactions: Vec<(Ranges, Stand)>,
+        transactions: Vec<(Ranges, WriteState)>,
     ) {
         let last = self.batches.back().map(|batch| batch.version);
         assert!(last.is_none_or(|last| last < version), "I1: {version} is decided after {last:?}");
-        let is_open = transactions.iter().any(|(_, stand)| *stand == Stand::Open);
+        let is_open = transactions.iter().any(|(_, stand)| *stand == WriteState::Open);
         let bytes = |writes: &Ranges| writes.key_bytes() + writes.len() * RANGE_BYTES;
         let bytes = transactions.iter().map(|(writes, _)| bytes(writes)).sum();
         self.bytes += bytes;
@@ -206,12 +208,13 @@ impl Unsettled {
         for (index, (_, stand)) in batch.transactions.iter_mut().enumerate() {
             let commits = settlement.has(index);
             assert!(
-                *stand != Stand::In || commits || slips.settles_next,
+                *stand != WriteState::In || commits || slips.settles_next,
                 "transaction {index} of {} was final and is aborted",
                 batch.version
             );
-            if *stand == Stand::Open {
-                *stand = if commits || slips.keeps_aborted { Stand::In } else { Stand::Out };
+            if *stand == WriteState::Open {
+                *stand =
+                    if commits || slips.keeps_aborted { WriteState::In } else { WriteState::Out };
             }
         }
         batch.is_open = false;

@@ -14,7 +14,7 @@ use common::message::{CatchUp, CaughtUp, EpochPlan};
 use common::register::Generation;
 use common::{Cx, Endpoint, Mark, NodeId, Peer, Role, Time};
 
-use super::lock::whoever;
+use super::lock::any_incarnation;
 use super::{Leader, Phase, doubled};
 
 /// The delay after the first failed return, in multiples of `finding_ms`.
@@ -58,7 +58,7 @@ impl Leader {
                 absent_since: absent.first_epoch,
                 absent_from: absent.begin,
             };
-            cx.send(whoever(*node, Role::LogServer), self.epoch, catch_up);
+            cx.send(any_incarnation(*node, Role::LogServer), self.epoch, catch_up);
         }
         self.ask_replacements_to_catch_up(cx);
     }

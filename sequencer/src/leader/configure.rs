@@ -30,23 +30,24 @@ impl Leader {
         let is_short = matches!(self.phase, Phase::Waiting) || self.catch_up_plan().is_some();
         let minimum = membership.seats.configuration().min_replicas;
         let lowers = is_short && wanted.min_replicas.is_some() && wanted.min_replicas < minimum;
-        let refusal =
-            if let Some(Judgement::No(code, detail)) = self.judge_standing().filter(|_| !lowers) {
-                Refusal::new(code, detail)
-            } else {
-                match self.reconfigured(cx, membership, &wanted) {
-                    // `state` comes from the register, so this configuration is already durable.
-                    Ok(new) if new == *membership.seats.configuration() => {
-                        return cx.send(from, epoch, MemberChanged { request });
-                    }
-                    Ok(_) => {
-                        self.changes.push(Change::Configure(Box::new(wanted)));
-                        self.recover(cx, "configured");
-                        Refusal::new(Code::Recovering, "the configuration is being changed")
-                    }
-                    Err(refusal) => refusal,
+        let refusal = if let Some(Judgement::No(code, detail)) =
+            self.refuse_unless_serving().filter(|_| !lowers)
+        {
+            Refusal::new(code, detail)
+        } else {
+            match self.reconfigured(cx, membership, &wanted) {
+                // `state` comes from the register, so this configuration is already durable.
+                Ok(new) if new == *membership.seats.configuration() => {
+                    return cx.send(from, epoch, MemberChanged { request });
                 }
-            };
+                Ok(_) => {
+                    self.changes.push(Change::Configure(Box::new(wanted)));
+                    self.recover(cx, "configured");
+                    Refusal::new(Code::Recovering, "the configuration is being changed")
+                }
+                Err(refusal) => refusal,
+            }
+        };
         cx.send(from, epoch, Refused { request, refusal });
     }
 

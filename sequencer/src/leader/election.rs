@@ -18,7 +18,7 @@ use common::connectivity::LinkState;
 use common::message::HandOver;
 use common::{Cx, Epoch, InjectedBug, Knobs, Mark, NodeId, Role, Time};
 
-use super::lock::whoever;
+use super::lock::any_incarnation;
 use super::{BEAT, Leader, Phase, list};
 
 /// How many times `leader_silence_ms` a better candidate has for its claim.
@@ -134,7 +134,7 @@ impl Leader {
         if self.is_leading {
             cx.mark(Mark::BetterCandidate);
         }
-        cx.send(whoever(candidate, Role::Leader), self.known_epoch(), HandOver {});
+        cx.send(any_incarnation(candidate, Role::Leader), self.known_epoch(), HandOver {});
     }
 
     /// The epoch of a leader that this node or a linked one hears, unless that leader is outdated.

@@ -18,13 +18,13 @@ use common::connectivity::LinkState;
 use common::message::{Beat, HandOver};
 use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Role};
 
-use super::lock::whoever;
+use super::lock::any_incarnation;
 use super::replicas::Replicas;
 use super::{BEAT, Leader, Phase};
 
 /// The follower's timeout doubles at most this many times.
 const DEAF_DOUBLINGS_MAX: u32 = 5;
-/// The initial `deaf_takeovers`. It doubles the timeout of a candidate that has just started, which may not
+/// The initial `takeovers_without_beat`. It doubles the timeout of a candidate that has just started, which may not
 /// be linked to the leader yet.
 pub(super) const DEAF_AT_START: u32 = 2;
 
@@ -53,7 +53,7 @@ impl Leader {
         (self.is_leading, self.plan) = (false, None);
         // Invalidates the pending register request, whose response could otherwise shorten the timeout.
         self.register_request += 1;
-        self.lives.clear();
+        self.incarnations.clear();
         self.changes.clear();
         self.heard_at.clear();
         self.doubted.clear();
@@ -72,7 +72,7 @@ impl Leader {
     /// once. A candidate that takes over repeatedly without hearing a leader may be cut off from a live
     /// leader. The two would keep deposing each other, so the timeout doubles each time.
     pub(super) fn patience(&self, cx: &mut Cx<'_>) -> Duration {
-        let doublings = self.deaf_takeovers.saturating_sub(1).min(DEAF_DOUBLINGS_MAX);
+        let doublings = self.takeovers_without_beat.saturating_sub(1).min(DEAF_DOUBLINGS_MAX);
         let silence_us = (cx.knobs.leader_silence_ms * 1000) << doublings;
         Duration::from_micros(silence_us + cx.rng.below(silence_us / 2 + 1))
     }
@@ -98,7 +98,7 @@ impl Leader {
         self.beat_at = cx.now;
         self.heard = epoch;
         self.yields = 0;
-        self.deaf_takeovers = 0;
+        self.takeovers_without_beat = 0;
         self.heard_from = Some(from.peer());
         match self.phase {
             // `follow` abandons a claim that is in flight. That claim's epoch is skipped.
@@ -114,7 +114,7 @@ impl Leader {
             cx.mark(Mark::LeaderHeardByOthers);
             return self.arm_retry(cx);
         }
-        self.deaf_takeovers = self.deaf_takeovers.saturating_add(1);
+        self.takeovers_without_beat = self.takeovers_without_beat.saturating_add(1);
         let leader = self.heard_from.map(|leader| leader.node);
         let is_gone = |node: &NodeId| *node != cx.me.node && !self.is_monitored(*node);
         self.gone.extend(leader.filter(is_gone));
@@ -124,7 +124,7 @@ impl Leader {
     /// Takes over as soon as the last linked node has stopped hearing the leader.
     pub(super) fn observe_as_follower(&mut self, cx: &mut Cx<'_>, had_leader: bool) {
         if let Some(epoch) = self.other_leader(cx) {
-            (self.heard, self.yields, self.deaf_takeovers) = (epoch, 0, 0);
+            (self.heard, self.yields, self.takeovers_without_beat) = (epoch, 0, 0);
             return;
         }
         let link = self.heard_from.map(|leader| self.connectivity.link(leader.node));
@@ -170,10 +170,10 @@ impl Leader {
     /// shutdown.
     pub fn hand_over(&mut self, cx: &mut Cx<'_>) {
         let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
-        let can_lead = |node: &NodeId| stays(node) && self.lives.contains_key(node);
+        let can_lead = |node: &NodeId| stays(node) && self.incarnations.contains_key(node);
         let replacement = self.rivals(cx.me.node).find(can_lead);
         if let Some(replacement) = replacement.filter(|_| matches!(self.phase, Phase::Serving)) {
-            cx.send(whoever(replacement, Role::Leader), self.epoch, HandOver {});
+            cx.send(any_incarnation(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "handed_over");
         }
     }
@@ -184,7 +184,7 @@ impl Leader {
         }
         if self.led_epoch(cx.now, cx.knobs).is_some() {
             for node in self.rivals(cx.me.node) {
-                cx.send(whoever(node, Role::Leader), self.epoch, Beat {});
+                cx.send(any_incarnation(node, Role::Leader), self.epoch, Beat {});
             }
         }
         cx.arm_after(BEAT, Duration::from_millis(cx.knobs.leader_beat_ms));

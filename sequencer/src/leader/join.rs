@@ -75,7 +75,7 @@ impl Leader {
             Phase::Finding { .. } => self.is_late(cx),
             _ => matches!(self.phase, Phase::Waiting),
         };
-        if let Some(no) = self.judge_standing().filter(|_| !(is_known && is_missed)) {
+        if let Some(no) = self.refuse_unless_serving().filter(|_| !(is_known && is_missed)) {
             return no;
         }
         if let Err(what) = card.check() {

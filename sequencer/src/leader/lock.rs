@@ -50,7 +50,7 @@ impl Distance {
 impl Leader {
     /// Requests the current incarnation of every node, including the old log servers.
     pub(super) fn find_nodes(&mut self, cx: &mut Cx<'_>) {
-        self.lives.clear();
+        self.incarnations.clear();
         self.doubted.clear();
         self.pause_silent_log_servers(cx);
         let old = self.old_log_servers();
@@ -63,7 +63,7 @@ impl Leader {
         nodes.extend(old);
         let count = nodes.iter().collect::<BTreeSet<_>>().len();
         self.distance = self.distance.begin(cx.now);
-        self.enter(cx, Phase::Finding { lives: Gather::new(nodes, count) });
+        self.enter(cx, Phase::Finding { incarnations: Gather::new(nodes, count) });
         self.ask_for_signs_of_life(cx);
     }
 
@@ -108,19 +108,19 @@ impl Leader {
     }
 
     /// Whether all silent nodes are known to be gone or down, and the recovery can do without them.
-    fn lacks_only_gone(&self, cx: &Cx<'_>, lives: &Gather<NodeId, Endpoint>) -> bool {
-        lives.answered_count() > 0
-            && lives
+    fn lacks_only_gone(&self, cx: &Cx<'_>, incarnations: &Gather<NodeId, Endpoint>) -> bool {
+        incarnations.answered_count() > 0
+            && incarnations
                 .silent()
                 .all(|node| self.gone.contains(&node) || self.connectivity.link(node).is_down())
-            && self.judge_silence(cx, lives.silent()) == Silence::Bearable
+            && self.judge_silence(cx, incarnations.silent()) == Silence::Bearable
     }
 
     pub(super) fn ask_for_signs_of_life(&mut self, cx: &mut Cx<'_>) {
-        let Phase::Finding { lives } = &self.phase else { return };
+        let Phase::Finding { incarnations } = &self.phase else { return };
         let request = self.request;
-        for node in lives.silent() {
-            cx.send(whoever(node, Role::Node), self.epoch, FindCluster { request });
+        for node in incarnations.silent() {
+            cx.send(any_incarnation(node, Role::Node), self.epoch, FindCluster { request });
         }
     }
 
@@ -132,8 +132,8 @@ impl Leader {
     ) {
         self.tell_members(cx, from, view);
         self.note_alive(cx, from, view.epoch);
-        let Phase::Finding { lives } = &mut self.phase else { return };
-        if lives.answer(from.node, from) == Gathered::Enough {
+        let Phase::Finding { incarnations } = &mut self.phase else { return };
+        if incarnations.answer(from.node, from) == Gathered::Enough {
             return self.lock_logs(cx);
         }
         self.end_finding_early(cx);
@@ -141,8 +141,8 @@ impl Leader {
 
     /// Ends Finding if only nodes that are known to be gone have not responded.
     pub(super) fn end_finding_early(&mut self, cx: &mut Cx<'_>) {
-        let Phase::Finding { lives } = &self.phase else { return };
-        if self.lacks_only_gone(cx, lives) {
+        let Phase::Finding { incarnations } = &self.phase else { return };
+        if self.lacks_only_gone(cx, incarnations) {
             cx.mark(Mark::RecoveredWithoutNode);
             self.lock_logs(cx);
         }
@@ -150,17 +150,17 @@ impl Leader {
 
     /// Ends Finding after its timeout. Candidates, resolvers and proxies may be missing, because other nodes
     /// can take their roles. Old log servers may be missing as long as every stream keeps a replica.
-    pub(super) fn find_no_longer(&mut self, cx: &mut Cx<'_>) {
-        let Phase::Finding { lives } = &self.phase else { return };
-        let is_heard = lives.answered_count() > 0;
+    pub(super) fn end_finding_on_timeout(&mut self, cx: &mut Cx<'_>) {
+        let Phase::Finding { incarnations } = &self.phase else { return };
+        let is_heard = incarnations.answered_count() > 0;
         // A node whose heartbeats arrive is only slow, and leaving it out would cost another epoch.
         let is_coming = |node| self.connectivity.link(node) == LinkState::Up;
-        let waits_on = lives.silent().any(is_coming)
+        let waits_on = incarnations.silent().any(is_coming)
             && cx.now.since(self.since) < self.scaled(LATE_FINDINGS * cx.knobs.finding_ms);
         if self.is_late(cx)
             && !waits_on
             && is_heard
-            && self.judge_silence(cx, lives.silent()) == Silence::Bearable
+            && self.judge_silence(cx, incarnations.silent()) == Silence::Bearable
         {
             cx.mark(Mark::RecoveredWithoutNode);
             self.lock_logs(cx);
@@ -168,7 +168,7 @@ impl Leader {
     }
 
     /// Ends Locking after its timeout, if every stream has a replica on a log server that has responded.
-    pub(super) fn lock_no_longer(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn end_locking_on_timeout(&mut self, cx: &mut Cx<'_>) {
         let Phase::Locking { locks } = &self.phase else { return };
         let is_heard = locks.answered_count() > 0;
         let silent = self.not_locked(locks);
@@ -217,16 +217,17 @@ impl Leader {
         let Phase::Locking { locks } = &self.phase else { return false };
         let is_waiting = locks.silent().next().is_none() || self.catch_up_plan().is_some();
         is_waiting
-            && !self.lives.contains_key(&node)
+            && !self.incarnations.contains_key(&node)
             && self.not_locked(locks).any(|silent| silent == node)
     }
 
     fn lock_logs(&mut self, cx: &mut Cx<'_>) {
-        let Phase::Finding { lives } = &self.phase else {
+        let Phase::Finding { incarnations } = &self.phase else {
             panic!("logs are locked once nodes were found, not in {}", self.phase.name())
         };
-        self.lives = lives.answered().map(|(node, life)| (node, life.peer())).collect();
-        assert!(!self.lives.is_empty(), "somebody was found");
+        self.incarnations =
+            incarnations.answered().map(|(node, life)| (node, life.peer())).collect();
+        assert!(!self.incarnations.is_empty(), "somebody was found");
         self.gone.clear();
         self.replicas.begin_attempt();
         let old = self.old_log_servers();
@@ -236,7 +237,7 @@ impl Leader {
             return self.recruit(cx, Start::first(whole));
         }
         let servers: Vec<NodeId> =
-            old.into_iter().filter(|node| self.lives.contains_key(node)).collect();
+            old.into_iter().filter(|node| self.incarnations.contains_key(node)).collect();
         let count = servers.len();
         self.enter(cx, Phase::Locking { locks: Gather::new(servers, count) });
         self.ask_for_locks(cx);
@@ -267,7 +268,9 @@ impl Leader {
 
     /// The endpoint of a role on the node's known incarnation, or on any incarnation if none is known.
     pub(super) fn life(&self, node: NodeId, role: Role) -> Endpoint {
-        self.lives.get(&node).map_or_else(|| whoever(node, role), |peer| peer.endpoint(role))
+        self.incarnations
+            .get(&node)
+            .map_or_else(|| any_incarnation(node, role), |peer| peer.endpoint(role))
     }
 }
 
@@ -283,6 +286,6 @@ enum Silence {
 }
 
 /// The endpoint of a role on any incarnation of a node.
-pub(super) const fn whoever(node: NodeId, role: Role) -> Endpoint {
+pub(super) const fn any_incarnation(node: NodeId, role: Role) -> Endpoint {
     Endpoint { node, incarnation: common::Incarnation::ZERO, role }
 }

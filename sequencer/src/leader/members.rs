@@ -25,7 +25,7 @@ use common::membership::{MEMBERS_PAST_MAX, MemberChange, Membership, SlotId};
 use common::message::{CatchUp, ChangeMember, EpochPlan, HandOver, MemberChanged, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal, Role, Time, Version};
 
-use super::lock::whoever;
+use super::lock::any_incarnation;
 use super::{Leader, Phase};
 
 /// The most decisions that one recovery writes.
@@ -86,7 +86,7 @@ impl Leader {
 
     fn judge(&self, node: NodeId, change: MemberChange) -> Judgement {
         let membership = &self.state.membership;
-        if let Some(no) = self.judge_standing() {
+        if let Some(no) = self.refuse_unless_serving() {
             return no;
         }
         if !self.nodes().contains(&node) && !self.placed().contains(&node) {
@@ -106,7 +106,7 @@ impl Leader {
     }
 
     /// The refusal for a request if this node is not the leader, or its epoch is not serving.
-    pub(super) fn judge_standing(&self) -> Option<Judgement> {
+    pub(super) fn refuse_unless_serving(&self) -> Option<Judgement> {
         if !self.is_leading && self.has_rivals() {
             let leader = self.heard_from.map(|leader| leader.node.to_string());
             let detail =
@@ -130,7 +130,7 @@ impl Leader {
                 ),
             );
         }
-        let can_lead = |other: &NodeId| stays(other) && self.lives.contains_key(other);
+        let can_lead = |other: &NodeId| stays(other) && self.incarnations.contains_key(other);
         if !self.topology.candidates.iter().any(can_lead) {
             let detail = format!("{node} is the last live leader candidate");
             return Judgement::No(Code::NodeNeeded, detail);
@@ -226,10 +226,10 @@ impl Leader {
         }
         let membership = &self.state.membership;
         let can_lead =
-            |node: &NodeId| self.lives.contains_key(node) && !membership.is_leaving(*node);
+            |node: &NodeId| self.incarnations.contains_key(node) && !membership.is_leaving(*node);
         let replacement = self.topology.candidates.iter().copied().find(can_lead);
         if let Some(replacement) = replacement.filter(|_| membership.is_leaving(cx.me.node)) {
-            cx.send(whoever(replacement, Role::Leader), self.epoch, HandOver {});
+            cx.send(any_incarnation(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "leader_leaves");
         }
     }
@@ -293,7 +293,7 @@ impl Leader {
             )
         };
         let is_free = |node: &NodeId| {
-            let is_alive = self.lives.contains_key(node)
+            let is_alive = self.incarnations.contains_key(node)
                 && self.silent_ticks.get(node).is_some_and(|ticks| *ticks <= 1);
             let has_sat = placed.contains(node)
                 || membership.seats.has_moved(*node)
@@ -320,7 +320,7 @@ impl Leader {
                     absent_since: Epoch(1),
                     absent_from: Version::ZERO,
                 };
-                cx.send(whoever(replacement, Role::LogServer), self.epoch, catch_up);
+                cx.send(any_incarnation(replacement, Role::LogServer), self.epoch, catch_up);
             }
         }
     }

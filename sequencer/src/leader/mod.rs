@@ -142,7 +142,7 @@ enum Phase {
     /// Waiting for the compare-and-set that claims the new epoch.
     Claiming { wanted: RegisterState },
     /// Waiting for each node to report its incarnation.
-    Finding { lives: Gather<NodeId, Endpoint> },
+    Finding { incarnations: Gather<NodeId, Endpoint> },
     /// Waiting for the old log servers to lock.
     Locking { locks: Gather<NodeId, Locked> },
     /// Waiting for the roles of the plan.
@@ -224,7 +224,7 @@ pub struct Leader {
     /// log.
     pacing: Backoff,
     /// The current incarnation of each live node, from Finding on.
-    lives: BTreeMap<NodeId, Peer>,
+    incarnations: BTreeMap<NodeId, Peer>,
     distance: Distance,
     plan: Option<EpochPlan>,
     /// The id of the leader's requests to proxies and nodes.
@@ -250,7 +250,7 @@ pub struct Leader {
     /// How often in a row this node has let other candidates lead because it is leaving.
     yields: u32,
     /// Takeovers since this node last heard a leader. Starts at [`follow::DEAF_AT_START`].
-    deaf_takeovers: u32,
+    takeovers_without_beat: u32,
     /// Nodes without heartbeats whose connection broke, and that have not responded since.
     doubted: BTreeSet<NodeId>,
     last_cause: &'static str,
@@ -310,7 +310,7 @@ impl Leader {
             published: Published::default(),
             replicas: Replicas::default(),
             pacing: Backoff::default(),
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             plan: None,
             request: RequestId::ZERO,
             silent_ticks: BTreeMap::new(),
@@ -326,7 +326,7 @@ impl Leader {
             shunned: BTreeSet::new(),
             overdue: BTreeSet::new(),
             yields: 0,
-            deaf_takeovers: follow::DEAF_AT_START,
+            takeovers_without_beat: follow::DEAF_AT_START,
             doubted: BTreeSet::new(),
             last_cause: "start",
             history: History::default(),
@@ -405,7 +405,7 @@ impl Leader {
             return self.recover(cx, "newer_generation");
         }
         let is_fenced = matches!(code, Code::WrongEpoch | Code::Locked);
-        if is_fenced && self.is_past_finding() && self.lives.contains_key(&from.node) {
+        if is_fenced && self.is_past_finding() && self.incarnations.contains_key(&from.node) {
             self.give_way(cx, "fenced");
         }
     }
@@ -492,12 +492,12 @@ impl Leader {
             }
             Phase::Finding { .. } => {
                 self.ask_for_signs_of_life(cx);
-                self.find_no_longer(cx);
+                self.end_finding_on_timeout(cx);
             }
             Phase::Locking { .. } => {
                 self.ask_for_locks(cx);
                 self.ask_to_catch_up(cx);
-                self.lock_no_longer(cx);
+                self.end_locking_on_timeout(cx);
             }
             Phase::Recruiting { .. } => self.ask_for_roles(cx),
             Phase::Proving => self.ask_for_proof(cx),
@@ -505,7 +505,7 @@ impl Leader {
             Phase::Serving => self.watch(cx),
         }
         if self.is_past_finding() && !matches!(self.phase, Phase::Serving) {
-            self.ask_after_lives(cx);
+            self.poll_nodes(cx);
             self.start_over_when_late(cx);
         }
         if !matches!(self.phase, Phase::Idle) {
@@ -535,7 +535,7 @@ impl Leader {
             Phase::Locking { .. } if self.catch_up_plan().is_some() => {
                 "absent log servers to catch up, because of min_replicas".to_owned()
             }
-            Phase::Finding { lives } => list("nodes", lives.silent()),
+            Phase::Finding { incarnations } => list("nodes", incarnations.silent()),
             Phase::Locking { locks } => list("log servers", self.not_locked(locks)),
             Phase::Recruiting { roles } => {
                 format!("roles {:?}", roles.silent().collect::<Vec<_>>())

@@ -49,7 +49,7 @@ impl Leader {
 
     /// Called once the generation is in the register. Only now may clients learn of it (I10).
     pub(super) fn announce(&mut self, cx: &mut Cx<'_>) {
-        let nodes: Vec<_> = self.lives.keys().copied().collect();
+        let nodes: Vec<_> = self.incarnations.keys().copied().collect();
         let count = nodes.len();
         self.enter(cx, Phase::Announcing { nodes: Gather::new(nodes, count) });
         self.ask_to_serve(cx);

@@ -16,7 +16,7 @@ use common::configuration::{PlacementChange, Sources};
 use common::message::{CatchUp, EpochPlan};
 use common::{Cx, Endpoint, Epoch, Mark, NodeId, Peer, Role, Time, Version};
 
-use super::lock::whoever;
+use super::lock::any_incarnation;
 use super::members::Change;
 use super::{Leader, Phase, doubled, list};
 
@@ -75,7 +75,7 @@ impl Leader {
                 absent_since: Epoch(1),
                 absent_from: Version::ZERO,
             };
-            cx.send(whoever(node, Role::LogServer), self.epoch, catch_up);
+            cx.send(any_incarnation(node, Role::LogServer), self.epoch, catch_up);
         }
         let Ok(step) = self.next_step(change, &self.old_log_servers()) else { return };
         if self.rebalance.may_try(cx, step) {
@@ -171,7 +171,10 @@ impl Leader {
         }
         let mut copying = self.being_added(change);
         copying.retain(|node| {
-            self.rebalance.near.get(node).is_none_or(|life| self.lives.get(node) != Some(life))
+            self.rebalance
+                .near
+                .get(node)
+                .is_none_or(|life| self.incarnations.get(node) != Some(life))
         });
         if copying.is_empty() {
             return Ok(Step::Switch);

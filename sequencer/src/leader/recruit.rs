@@ -20,7 +20,8 @@ impl Leader {
         );
         let ready = self.returns.take_ready();
         let is_expected = !ready.is_empty();
-        let is_there = |(node, peer): &(NodeId, common::Peer)| self.lives.get(node) == Some(peer);
+        let is_there =
+            |(node, peer): &(NodeId, common::Peer)| self.incarnations.get(node) == Some(peer);
         let caught_up = ready.into_iter().filter(is_there).map(|(node, _)| node);
         let returning = caught_up.chain(start.lagging.iter().copied()).collect();
         let mut plan = self.plan_epoch(cx, &start, returning);
@@ -72,7 +73,7 @@ impl Leader {
         let configuration = seats.configuration();
         let homes = resized(topology.proxies.clone(), configuration.proxy_count);
         // The epoch may switch to log servers that are being added.
-        let added = self.lives.keys().copied().filter(|node| self.is_being_added(*node));
+        let added = self.incarnations.keys().copied().filter(|node| self.is_being_added(*node));
         let needed = placed.iter().copied().filter(is_present).chain(added).chain([leader.node]);
         let proxies = self.place_roles(cx, &homes, &needed.collect::<Vec<_>>(), &self.shunned);
         let homes = topology.resolvers.iter().map(|(node, _)| *node).collect();
@@ -144,7 +145,7 @@ impl Leader {
         let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
         let is_fit =
             |node: &NodeId| stays(node) && !shunned.contains(node) && !self.is_starved(cx, *node);
-        let alive = || self.lives.keys().copied();
+        let alive = || self.incarnations.keys().copied();
         let linked = || alive().filter(|node| self.is_linked_to_all(cx, *node, needed));
         let fit: Vec<NodeId> = linked().filter(is_fit).collect();
         let staying: Vec<NodeId> = linked().filter(stays).collect();

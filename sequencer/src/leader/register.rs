@@ -163,7 +163,7 @@ impl Leader {
                     self.wait(cx, wait);
                     // The polls' responses show which nodes need the list of joined nodes in order to
                     // connect.
-                    self.ask_after_lives(cx);
+                    self.poll_nodes(cx);
                 }
             },
         }

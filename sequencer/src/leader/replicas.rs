@@ -89,7 +89,7 @@ impl Leader {
             return;
         }
         let mut ready = self.returns.ready.clone();
-        ready.retain(|node, life| self.lives.get(node) == Some(life));
+        ready.retain(|node, life| self.incarnations.get(node) == Some(life));
         if !self.has_minimum_with(cx, &ready) {
             return self.wait_for_replicas(cx, logs.iter().map(|log| log.node).collect());
         }

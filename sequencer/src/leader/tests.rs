@@ -337,7 +337,7 @@ fn a_node_that_lived_anew_while_others_were_being_found_is_noticed() {
         // The connection was seen to break during Finding, so that no PeerDown comes any more.
         world.incarnation = 2;
         world.run_until_serving();
-        assert_eq!(world.leader.lives[&NODE].incarnation, Incarnation(2), "{lost}");
+        assert_eq!(world.leader.incarnations[&NODE].incarnation, Incarnation(2), "{lost}");
         assert_eq!(world.leader.status().cause, "node_restarted");
     }
 }
@@ -457,7 +457,7 @@ fn a_recovery_goes_on_without_a_node_that_only_leads_and_tells_it_later() {
     assert_eq!(world.leader.status().phase, "finding_nodes");
     assert_eq!(world.leader.status().waiting_for, "nodes n9");
     serve_alone(&mut world);
-    assert!(!world.leader.lives.contains_key(&RIVAL));
+    assert!(!world.leader.incarnations.contains_key(&RIVAL));
     world.elsewhere.clear();
     let view = sign_of_life(&mut world);
     world.run(Some(from_rival(Role::Node, 1, view)));

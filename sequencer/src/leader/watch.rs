@@ -18,7 +18,7 @@ use common::connectivity::SILENT_TICKS_MAX;
 use common::message::{EpochPlan, FindCluster, Serve};
 use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Peer, Role};
 
-use super::lock::whoever;
+use super::lock::any_incarnation;
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
@@ -28,20 +28,20 @@ pub(super) const LATE_FINDINGS: u64 = 10;
 impl Leader {
     /// One tick of the serving epoch. Polls every node, and gives up on nodes that have been silent too long.
     pub(super) fn watch(&mut self, cx: &mut Cx<'_>) {
-        self.lives.retain(|node, _| {
+        self.incarnations.retain(|node, _| {
             // A silent node without a role is only forgotten. It does not end the epoch.
             self.silent_ticks.get(node).is_none_or(|ticks| *ticks <= SILENT_TICKS_MAX)
                 || has_role(self.plan.as_ref(), *node)
         });
         // A forgotten node is no longer doubted, so the other nodes' ticks count again.
-        self.doubted.retain(|node| self.lives.contains_key(node));
+        self.doubted.retain(|node| self.incarnations.contains_key(node));
         let only_doubted = !self.doubted.is_empty();
-        for node in self.lives.keys() {
+        for node in self.incarnations.keys() {
             // While a node is doubted, ticks are too short to count against the other nodes.
             let counts = !only_doubted || self.doubted.contains(node);
             *self.silent_ticks.entry(*node).or_insert(0) += u32::from(counts);
         }
-        self.ask_after_lives(cx);
+        self.poll_nodes(cx);
         self.ask_to_catch_up(cx);
         self.tend_members(cx);
         self.tend_placement(cx);
@@ -113,8 +113,8 @@ impl Leader {
 
     /// Polls the nodes for their incarnations. A node that has restarted since its response in Finding drops
     /// all messages for its old incarnation, so only a poll reveals the restart.
-    pub(super) fn ask_after_lives(&self, cx: &mut Cx<'_>) {
-        let mut nodes: BTreeSet<NodeId> = self.lives.keys().copied().collect();
+    pub(super) fn poll_nodes(&self, cx: &mut Cx<'_>) {
+        let mut nodes: BTreeSet<NodeId> = self.incarnations.keys().copied().collect();
         match self.phase {
             Phase::Serving | Phase::Waiting => nodes.extend(self.nodes()),
             Phase::Locking { .. } => nodes.extend(self.old_log_servers()),
@@ -122,7 +122,7 @@ impl Leader {
         }
         for node in nodes {
             let find = FindCluster { request: self.request };
-            cx.send(whoever(node, Role::Node), self.epoch, find);
+            cx.send(any_incarnation(node, Role::Node), self.epoch, find);
         }
     }
 
@@ -140,7 +140,7 @@ impl Leader {
         }
         self.silent_ticks.insert(from.node, 0);
         self.heard_at.insert(from.node, cx.now);
-        let known = self.lives.get(&from.node).copied();
+        let known = self.incarnations.get(&from.node).copied();
         if self.doubted.remove(&from.node) && known == Some(from.peer()) {
             cx.mark(Mark::PeerLivesOn);
         }
@@ -163,7 +163,7 @@ impl Leader {
             cx.send(from, self.epoch, Serve { plan: plan.clone() });
         }
         if epoch < self.epoch || known.is_none() {
-            self.lives.insert(from.node, from.peer());
+            self.incarnations.insert(from.node, from.peer());
         }
     }
 
@@ -176,10 +176,11 @@ impl Leader {
 
     pub(super) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
         let is_ignored = cx.has_bug(InjectedBug::DeadRoleIgnored);
-        if !self.is_past_finding() || self.lives.get(&peer.node) != Some(&peer) || is_ignored {
+        if !self.is_past_finding() || self.incarnations.get(&peer.node) != Some(&peer) || is_ignored
+        {
             return;
         }
-        self.ask_after_lives(cx);
+        self.poll_nodes(cx);
         if self.is_monitored(peer.node) {
             return;
         }

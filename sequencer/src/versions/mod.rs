@@ -72,7 +72,7 @@ pub const fn step_max(life_versions: u64) -> u64 {
 
 /// The state of one proxy's requests.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct Asker {
+struct ProxyRequests {
     /// The last number that was served.
     served: u64,
     /// Numbers that wait for an earlier one.
@@ -90,7 +90,7 @@ pub struct Sequencer {
     /// The chain's end: RV before the first pair.
     last: Version,
     last_at: Time,
-    askers: BTreeMap<Endpoint, Asker>,
+    askers: BTreeMap<Endpoint, ProxyRequests>,
     balance: Balance,
 }
 
@@ -120,7 +120,7 @@ impl Sequencer {
             first_version: plan.first_version,
             last: plan.recovery_version,
             last_at: Time::ZERO,
-            askers: plan.proxies.iter().map(|proxy| (*proxy, Asker::default())).collect(),
+            askers: plan.proxies.iter().map(|proxy| (*proxy, ProxyRequests::default())).collect(),
             balance: Balance::new(plan),
         }
     }
@@ -245,7 +245,7 @@ impl Sequencer {
         );
         self.balance.check(self.last);
         for (proxy, asker) in &self.askers {
-            let Asker { served, early, replies } = asker;
+            let ProxyRequests { served, early, replies } = asker;
             assert!(
                 early.first().is_none_or(|first| first > served)
                     && replies.last_key_value().is_none_or(|(last, _)| last <= served),

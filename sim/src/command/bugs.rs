@@ -85,9 +85,9 @@ fn all_bugs() -> impl Iterator<Item = Bug> {
 pub(super) fn bug_named(id: Option<&str>) -> Result<InjectedBugs, String> {
     let Some(id) = id else { return Ok(InjectedBugs::NONE) };
     let found = all_bugs().find(|bug| bug.id == id);
-    let bug = found.ok_or_else(|| format!("no planted bug is called {id}"))?;
+    let bug = found.ok_or_else(|| format!("no injected bug is called {id}"))?;
     if !cfg!(feature = "plants") {
-        return Err("this build has no planted bugs; build with --features plants".to_owned());
+        return Err("this build has no injected bugs; build with --features plants".to_owned());
     }
     Ok(bug.plants)
 }
@@ -193,7 +193,7 @@ fn is_of(rule: &str, oracle: &str) -> bool {
 fn run_with_bugs() -> ExitCode {
     let Some(cargo) = std::env::var_os("CARGO") else {
         say(
-            "this build has no planted bugs: cargo run --profile sim -p sim --features plants -- bugs",
+            "this build has no injected bugs: cargo run --profile sim -p sim --features plants -- bugs",
         );
         return ExitCode::from(2);
     };

@@ -16,7 +16,7 @@ pub(super) struct ExploreArgs {
     /// States of each configuration that are looked at, at most
     #[arg(long, default_value_t = 100_000)]
     states: usize,
-    /// The planted bug to switch on, e.g. M12
+    /// The injected bug to switch on, e.g. M12
     #[arg(long, alias = "plant")]
     bug: Option<String>,
     /// Messages that may be lost on one way

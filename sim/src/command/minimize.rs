@@ -15,7 +15,7 @@ pub(super) struct ShrinkArgs {
     /// Runs that it may take
     #[arg(long, default_value_t = 600)]
     runs: u64,
-    /// The planted bug to switch on, e.g. P04
+    /// The injected bug to switch on, e.g. P04
     #[arg(long, alias = "plant")]
     bug: Option<String>,
 }
@@ -48,7 +48,7 @@ pub(super) fn shrink_seed(args: &ShrinkArgs) -> ExitCode {
         shrunk.edits.plainer
     ));
     let edits = serde_json::to_string(&shrunk.edits).expect("plain data serializes");
-    let bug = args.bug.as_ref().map(|bug| format!(" --plant {bug}")).unwrap_or_default();
+    let bug = args.bug.as_ref().map(|bug| format!(" --bug {bug}")).unwrap_or_default();
     say(&format!("commit={} sim replay {}{bug} --edits '{edits}'", commit(), args.seed));
     ExitCode::from(FAILED)
 }

@@ -384,7 +384,7 @@ impl Small {
     fn keep_silent(&mut self, name: Name) {
         let posted = self.letters.remove(&name).expect("a choice is of a letter");
         let Letter::Ask { from, request, .. } = &*posted.letter else {
-            panic!("only questions have no answer")
+            panic!("only requests have no answer")
         };
         let outcome = if posted.letter.is_write() {
             RegisterOutcome::Indeterminate("explored".to_owned())

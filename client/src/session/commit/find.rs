@@ -60,7 +60,7 @@ impl Session {
     }
 
     /// Handles a log server's response to a commit's id lookup or offset lookup.
-    pub(in crate::session) fn handle_commit_told(
+    pub(in crate::session) fn handle_commit_response(
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,

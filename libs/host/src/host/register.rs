@@ -1,7 +1,7 @@
 //! The register's own thread: no disk, name look-up or handshake of a register ever holds the loop up.
 //!
 //! ```text
-//!  the loop --RegisterRequest--> [questions, bounded] --> thread: one apply() at a time
+//!  the loop --RegisterRequest--> [requests, bounded] --> thread: one apply() at a time
 //!           <--RegisterAnswer--- [answers]            <--         and how it went, for status
 //!                                                            --> a read of its own where nobody asks
 //! ```
@@ -9,7 +9,7 @@
 //! A healthy epoch asks nothing, so that the thread looks after a server by itself: status says that it has
 //! gone long before a recovery needs it.
 //!
-//! Questions are carried out in their order, also those that the leader has given up: it goes by what it
+//! Requests are carried out in their order, also those that the leader has given up: it goes by what it
 //! reads after them. Dropping this ends the thread: at once while it waits for a server, after the write
 //! while it waits for the file's disk.
 
@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::register::{Register, RegisterOptions, RegisterUrl};
 
-/// Questions that wait; the leader has one at a time, and gives a few up while a server hangs.
+/// Requests that wait; the leader has one at a time, and gives a few up while a server hangs.
 const REQUESTS_MAX: usize = 16;
 /// Answers that wait for the loop.
 const ANSWERS_MAX: usize = 16;
@@ -119,7 +119,7 @@ impl RegisterThread {
         })
     }
 
-    /// Puts a question; [`RegisterThread::answer`] brings the answer. What there is no room for is
+    /// Submits a request; [`RegisterThread::answer`] brings the answer. What there is no room for is
     /// unavailable.
     pub(super) fn ask(&mut self, request: RegisterRequest) -> Result<(), Ended> {
         let requests = self.requests.as_ref().ok_or(Ended)?;

@@ -42,7 +42,7 @@ impl Meters {
                 tracing::info!(%durable, torn_frames, segments, "the log is open");
             }
             Note::Mended { stream, version, from } => {
-                tracing::info!(%stream, %version, %from, "a damaged block was mended");
+                tracing::info!(%stream, %version, %from, "a damaged block was repaired");
             }
             Note::Scrubbed { blocks, damaged } => {
                 tracing::info!(blocks, damaged, "the log was read through");

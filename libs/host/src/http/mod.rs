@@ -8,7 +8,7 @@
 //!  GET /         the read-only page: see `page`
 //!
 //!  connections, CONNECTIONS_MAX --> a thread and runtime of their own
-//!                                    --question--> [QUESTIONS_MAX] --> the node's loop
+//!                                    --request---> [REQUESTS_MAX] --> the node's loop
 //!                                    <--its status, one JSON value-----'
 //! ```
 //!
@@ -42,7 +42,7 @@ use crate::access::Access;
 
 /// Connections at a time; the next ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
-/// Questions that wait for the loop; more are refused.
+/// Requests that wait for the loop; more are refused.
 const REQUESTS_MAX: usize = 16;
 /// How long the loop is given to answer.
 const LOOP_PATIENCE: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The TLS settings of new connections; `None` serves plain HTTP.
 type Tls = Option<Arc<ServerConfig>>;
 
-/// A question to the node's loop: its status.
+/// A request to the node's loop: its status.
 pub(crate) struct StatusRequest(oneshot::Sender<Value>);
 
 impl StatusRequest {
@@ -71,7 +71,7 @@ pub(crate) struct HttpThread {
 }
 
 impl HttpThread {
-    /// Listens, and serves from a thread of its own. The loop takes the questions from the receiver.
+    /// Listens, and serves from a thread of its own. The loop takes the requests from the receiver.
     ///
     /// # Errors
     /// When the address can't be listened on.

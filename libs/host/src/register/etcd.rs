@@ -69,7 +69,7 @@ impl fmt::Debug for EtcdRegister {
 }
 
 impl EtcdRegister {
-    /// Reads the certificates. Connects at the first question.
+    /// Reads the certificates. Connects at the first request.
     ///
     /// # Errors
     /// See [`RegisterSetupError`].

@@ -7,14 +7,14 @@
 //!                        `-- EtcdRegister        one key
 //! ```
 //!
-//! All keep one contract, as the simulated one does; `tests/tests/register_contract.rs` tests it on the real
+//! All keep one contract, as the simulated one does; `tests/tests/register_contract` tests it on the real
 //! things:
 //!
 //! - *Written* and *lost* are facts that the register itself has stated.
 //! - *Unavailable* is a promise: this request was not carried out and never will be.
 //! - Whatever lies between, a cut connection, silence, a server that ends, is *indeterminate*. No write is
 //!   sent twice, since the second could lose against the first.
-//! - A question is answered within [`ANSWER_TIMEOUT`] or what the URL says; the file's takes as long as its
+//! - A request is answered within [`ANSWER_TIMEOUT`] or what the URL says; the file's takes as long as its
 //!   disk.
 
 #[cfg(feature = "etcd")]

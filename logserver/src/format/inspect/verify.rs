@@ -371,7 +371,7 @@ impl<'a> Check<'a> {
     ) {
         let found = match found {
             Ok(found) => found,
-            Err(error) => return self.find(FindingKind::Footer, format!("a leaf: {error}")),
+            Err(error) => return self.find(FindingKind::Footer, format!("an index page: {error}")),
         };
         for (index, entry) in found.iter().enumerate() {
             if built.remove(&(entry.stream, entry.version)).as_ref() != Some(entry) {

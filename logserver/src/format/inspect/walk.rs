@@ -54,7 +54,7 @@ pub(super) struct SegmentFile {
 
 impl SegmentFile {
     pub(super) const fn is_compacted(&self) -> bool {
-        matches!(self.name, File::Compacted(_) | File::Recondensed(_))
+        matches!(self.name, File::Condensed(_) | File::Recondensed(_))
     }
 
     /// The tip that the next segment continues from, once this one has been read up to `tip`.
@@ -105,7 +105,7 @@ impl Directory {
             match File::parse(&name) {
                 Some(
                     file @ (File::Segment(segment)
-                    | File::Compacted(segment)
+                    | File::Condensed(segment)
                     | File::Recondensed(segment)),
                 ) => {
                     directory.add_segment(file, segment, bytes)?;
@@ -120,7 +120,7 @@ impl Directory {
         directory.segments.dedup_by_key(|file| file.segment);
         directory.spares.sort();
         directory.foreign.sort();
-        directory.spread_proof();
+        directory.infer_durable_ends();
         Ok(directory)
     }
 
@@ -161,14 +161,14 @@ impl Directory {
 
     /// Sets `durable_at_least` for the segments without a valid footer. A later segment is started only after
     /// the frames of the earlier ones are durable, so its header proves that they were.
-    fn spread_proof(&mut self) {
+    fn infer_durable_ends(&mut self) {
         let (mut later, ends) = match &self.meta {
             MetaChoice::Found { meta, .. } => (meta.clean_shutdown, &meta.ends[..]),
             _ => (None, &[][..]),
         };
         let end_of = |id| ends.iter().find(|end| end.segment == id).map(|end| end.last_sequence);
         // True while the loop is still in the preallocated segments at the end, which have no header yet.
-        let mut is_behind_log = true;
+        let mut is_after_log_end = true;
         for file in self.segments.iter_mut().rev() {
             // A segment without a footer ends where the next one begins. If the next one has been recycled,
             // the meta records the end.
@@ -177,8 +177,8 @@ impl Directory {
                 file.durable_at_least = last;
             }
             let header = file.header.as_ref().ok();
-            is_behind_log &= header.is_none();
-            if !is_behind_log {
+            is_after_log_end &= header.is_none();
+            if !is_after_log_end {
                 later = header.map(|header| header.first_sequence.minus_saturating(1));
             }
         }

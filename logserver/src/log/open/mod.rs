@@ -280,8 +280,8 @@ impl Log {
                     self.files.found_spare(number, *bytes == cx.knobs.segment_bytes)
                 }
                 File::Segment(id) => self.find_segment(id, Edition::FIRST, *bytes),
-                File::Compacted(id) => self.find_segment(id, Edition::COMPACTED, *bytes),
-                File::Recondensed(id) => self.find_segment(id, Edition::RECONDENSED, *bytes),
+                File::Condensed(id) => self.find_segment(id, Edition::COMPACTED, *bytes),
+                File::Recondensed(id) => self.find_segment(id, Edition::RECOMPACTED, *bytes),
             }
         }
         self.opening().files = files.iter().copied().collect();

@@ -22,7 +22,7 @@ use crate::format::witness::Witness;
 use crate::format::zones::Zones;
 use crate::log::discard::Prefix;
 use crate::log::index::{BlockRef, NotDense};
-use crate::log::segments::{Seal, Segment, Shelf};
+use crate::log::segments::{Seal, Segment, SegmentIndex};
 use crate::log::times::Times;
 use crate::log::{Tip, append};
 
@@ -232,7 +232,7 @@ impl Log {
     }
 
     fn restore_footer(&mut self, id: SegmentId, found: &Found, footer: &Footer) -> Judged<()> {
-        self.file_scanned();
+        self.index_scanned();
         let mut segment = Segment::new(found.file_bytes, &self.tip);
         if let Some(header) = &found.header {
             segment.hash_before = header.previous_hash;
@@ -256,7 +256,7 @@ impl Log {
             known_committed: footer.last_known_committed,
         };
         let trailer = found.trailer.expect("it named the footer");
-        segment.shelf = Some(Shelf {
+        segment.segment_index = Some(SegmentIndex {
             contents: footer.contents.clone(),
             index_pages_at: footer.index_pages_offset(trailer.footer_offset),
             index_pages: None,
@@ -286,11 +286,11 @@ impl Log {
 
     /// Treats the scanned segments before a sealed one as indexed on disk. Segments are sealed in order, so
     /// they are committed too. Their footers are rewritten after all segments have been read.
-    fn file_scanned(&mut self) {
+    fn index_scanned(&mut self) {
         let scanned: Vec<SegmentId> =
             self.segments.range(self.on_disk.0.plus(1)..).map(|(id, _)| *id).collect();
         for id in scanned {
-            self.shelve(id);
+            self.build_index(id);
             self.file(id);
         }
     }
@@ -560,7 +560,7 @@ impl Log {
         if !is_complete && !matches!(end, ScanEnd::Rot(_)) {
             let after = self.tip.version;
             return corrupt(format!(
-                "condensed segment {id} has lost its footer and frames after {after}"
+                "compacted segment {id} has lost its footer and frames after {after}"
             ));
         }
         self.opening().in_doubt.clear();

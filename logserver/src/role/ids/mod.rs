@@ -96,7 +96,7 @@ impl Ids {
 
     /// Adds a pushed or copied block of ids. During a reload it is queued, to keep the version order.
     pub(super) fn take(&mut self, cx: &mut Cx<'_>, version: Version, body: &Bytes) {
-        if !self.is_recalling() {
+        if !self.is_reloading() {
             return self.enter(cx, version, body);
         }
         self.reload.push_behind(version, body);
@@ -148,7 +148,7 @@ impl Ids {
     pub(super) fn check(&self) {
         self.known.check();
         self.reload.check();
-        assert_eq!(self.deadlines.len(), self.waiting.len(), "each question has a deadline");
+        assert_eq!(self.deadlines.len(), self.waiting.len(), "each request has a deadline");
     }
 
     pub(super) fn arm(&mut self, cx: &mut Cx<'_>) {
@@ -178,11 +178,11 @@ impl LogServer {
             let answer = IdFound { request, found, through, forgotten_through };
             return cx.send(from, self.epoch(), answer);
         }
-        if limit >= find.at_least && !self.ids.is_recalling() {
+        if limit >= find.at_least && !self.ids.is_reloading() {
             return self.answer_find(cx, from, find, limit);
         }
         if self.ids.waiting.len() as u64 >= cx.knobs.pulls_waiting_max {
-            let detail = format!("{} questions after ids wait", self.ids.waiting.len());
+            let detail = format!("{} lookups of ids wait", self.ids.waiting.len());
             return self.refuse(cx, from, find.request, Code::Overloaded, detail);
         }
         let deadline = cx.now.plus(Duration::from_millis(cx.knobs.pull_wait_ms_max));
@@ -194,7 +194,7 @@ impl LogServer {
 
     /// Responds to the `FindId` requests that waited for a version at or below `limit`.
     pub(super) fn wake_finds(&mut self, cx: &mut Cx<'_>, limit: Version) {
-        if self.ids.is_recalling() {
+        if self.ids.is_reloading() {
             return;
         }
         while let Some(first) = self.ids.waiting.first_entry().filter(|e| e.key().0 <= limit) {
@@ -211,7 +211,7 @@ impl LogServer {
                 break;
             }
             self.ids.deadlines.remove(&(deadline, key));
-            let waiting = self.ids.waiting.remove(&key).expect("a deadline is of a question");
+            let waiting = self.ids.waiting.remove(&key).expect("a deadline is of a request");
             let (at_least, limit) = (waiting.find.at_least, self.served_limit());
             let detail = match self.ids.reload.left() {
                 None => format!("{at_least} is not known committed; the log is at {limit}"),
@@ -223,7 +223,7 @@ impl LogServer {
 
     /// Responds to a `FindId`, after reading the id's record if necessary.
     fn answer_find(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId, through: Version) {
-        if let Err((code, detail)) = self.judge_share(&[StreamId::IDS]) {
+        if let Err((code, detail)) = self.check_assigned(&[StreamId::IDS]) {
             return self.refuse(cx, from, find.request, code, detail);
         }
         // A recovery may still replace the versions above `through`.
@@ -233,7 +233,7 @@ impl LogServer {
         let block = match self.log.block(StreamId::IDS, version) {
             Ok(Some(block)) => block,
             Ok(None) => return self.tell_found(cx, from, find, None, through),
-            Err(missing) => return self.hear_later(cx, missing, (from, self.epoch()), find),
+            Err(missing) => return self.suspend_request(cx, missing, (from, self.epoch()), find),
         };
         let asked = Asked { from, find, through, block };
         if let Some(body) = self.log.tail().body(StreamId::IDS, version) {
@@ -241,7 +241,7 @@ impl LogServer {
             return self.tell_asked(cx, asked, body);
         }
         if self.ids.reading.len() >= READING_MAX {
-            let detail = format!("{READING_MAX} questions after ids read");
+            let detail = format!("{READING_MAX} lookups of ids read");
             return self.refuse(cx, from, find.request, Code::Overloaded, detail);
         }
         let read = self.log.read(cx, vec![(StreamId::IDS, block)]);
@@ -255,7 +255,7 @@ impl LogServer {
         read: ReadId,
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     ) {
-        let asked = self.ids.reading.remove(&read).expect("a question has read");
+        let asked = self.ids.reading.remove(&read).expect("a request has read");
         match result {
             Ok(mut bodies) => {
                 let body = bodies.pop().expect("one block was read");

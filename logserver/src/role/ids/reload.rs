@@ -106,7 +106,7 @@ impl IdReload {
         let behind = self.behind.front().map_or(Version(u64::MAX), |(version, _)| *version);
         assert!(
             self.through < behind,
-            "ids of {behind} came while those up to {} were recalled",
+            "ids of {behind} came while those up to {} were reloaded",
             self.through
         );
         assert!(self.behind.is_empty() || self.is_going_on(), "ids wait behind nothing");
@@ -160,19 +160,19 @@ impl LogServer {
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     ) {
         let Step::Reading(_, blocks) = core::mem::take(&mut self.ids.reload.step) else {
-            panic!("a recall has read")
+            panic!("a reload has read")
         };
         match result {
             Ok(bodies) => {
                 (self.ids.reload.tries, self.ids.reload.count_max) = (0, None);
                 for (block, body) in blocks.iter().zip(bodies) {
                     // The block may have been trimmed, dropped or skipped during the read.
-                    let is_left = block.version > self.ids.reload.after;
-                    if is_left && self.log.is_left(StreamId::IDS, block) {
+                    let is_retained = block.version > self.ids.reload.after;
+                    if is_retained && self.log.is_retained(StreamId::IDS, block) {
                         self.ids.enter(cx, block.version, &body);
                     }
                 }
-                let last = blocks.last().expect("a recall reads something").version;
+                let last = blocks.last().expect("a reload reads something").version;
                 self.ids.reload.after = self.ids.reload.after.max(last);
             }
             Err(failures) => {
@@ -230,7 +230,7 @@ impl LogServer {
 
 impl Ids {
     /// Whether the reload is in progress, so that ids may be missing.
-    pub(in crate::role) fn is_recalling(&self) -> bool {
+    pub(in crate::role) fn is_reloading(&self) -> bool {
         self.reload.is_going_on()
     }
 }

@@ -240,7 +240,7 @@ impl LogServer {
         after: Version,
     ) {
         assert!(after >= pull.after, "{after} lies before the pull's {}", pull.after);
-        if self.seeks.is_ahead_of(from) {
+        if self.index_lookups.is_ahead_of(from) {
             return;
         }
         let (count, end) = self.extent_ahead(from, &pull, after);

@@ -37,8 +37,8 @@ use common::{
 use self::ahead::{Ahead, Read};
 use self::filtering::{Filtered, apply_filter};
 use self::gather::{Gathered, Room, gather, gather_within};
-use self::throttle::Pace;
-use self::waiters::{Entered, PullId};
+use self::throttle::Throttle;
+use self::waiters::{PullId, WaitersByStream};
 use super::lookup::Then;
 use super::repair::block::Finder;
 use super::{LogServer, NEWS, PULLS};
@@ -96,7 +96,7 @@ pub(super) struct Pulls {
     waiting: BTreeMap<PullId, Waiting>,
     /// The waiting pulls, by sender and request id.
     numbers: BTreeMap<(Endpoint, RequestId), PullId>,
-    entered: Entered,
+    entered: WaitersByStream,
     deadlines: BTreeSet<(Time, PullId)>,
     /// The waiting pulls that need a response, even an empty one, once this version is visible.
     wants: BTreeSet<(Version, PullId)>,
@@ -104,7 +104,7 @@ pub(super) struct Pulls {
     queued: VecDeque<(Endpoint, Pull)>,
     pub(super) reading: BTreeMap<ReadId, Reading>,
     pub(super) ahead: Ahead,
-    pub(super) pace: Pace,
+    pub(super) pace: Throttle,
     /// Accepted versions that are not visible yet, with their streams.
     expected: VecDeque<(Version, Vec<StreamId>)>,
     /// Versions through this one were accepted by an earlier incarnation, and are not in `expected`.
@@ -360,7 +360,7 @@ impl LogServer {
     }
 
     pub(super) fn judge_trims(&self, pull: &Pull) -> Result<(), (Code, String)> {
-        self.judge_share(&pull.streams)?;
+        self.check_assigned(&pull.streams)?;
         let index = self.log.index();
         if pull.after >= index.newest_trim() {
             return Ok(());
@@ -430,14 +430,14 @@ impl LogServer {
 
     /// Whether at least `limit` pulls are reading, including those in an index lookup.
     pub(super) fn is_reading_full(&self, limit: usize) -> bool {
-        self.pulls.reading.len() + self.seeks.pull_count() >= limit
+        self.pulls.reading.len() + self.index_lookups.pull_count() >= limit
     }
 
     /// Responds from memory if possible. Otherwise starts a read or queues the pull.
     fn serve(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
         let Some(pull) = self.pace(cx, from, pull) else { return };
         let Some(pull) = self.serve_ahead(cx, from, pull) else { return };
-        let Some(pull) = self.seeks.take_over(from, pull) else { return };
+        let Some(pull) = self.index_lookups.take_over(from, pull) else { return };
         let mut answer = match self.plan(cx, &pull) {
             Ok(answer) => answer,
             Err(_) if self.is_reading_full(READING_MAX) => return self.pulls.enqueue(from, pull),
@@ -473,7 +473,7 @@ impl LogServer {
         bodies: &BTreeMap<(StreamId, Version), Bytes>,
     ) {
         // The streams may have moved while the answer was being read.
-        if let Err((code, detail)) = self.judge_share(&pull.streams) {
+        if let Err((code, detail)) = self.check_assigned(&pull.streams) {
             return self.refuse(cx, from, pull.request, code, detail);
         }
         let (mut blocks, payload) = self.join(&answer, bodies);
@@ -612,7 +612,7 @@ impl LogServer {
     /// deadline.
     pub(super) fn refuse_moved_pulls(&mut self, cx: &mut Cx<'_>) {
         let waiting = self.pulls.waiting.iter();
-        let moved = waiting.filter(|(_, of)| self.judge_share(&of.pull.streams).is_err());
+        let moved = waiting.filter(|(_, of)| self.check_assigned(&of.pull.streams).is_err());
         for id in moved.map(|(id, _)| *id).collect::<Vec<_>>() {
             let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
             self.serve_again(cx, from, pull);

@@ -28,7 +28,7 @@ use common::{Cx, Endpoint, Mark, Time};
 
 use super::gather::Room;
 use crate::role::pull::is_urgent;
-use crate::role::{LogServer, PACE};
+use crate::role::{LogServer, THROTTLE};
 
 /// A server counts as busy for this long after a push with records.
 const BUSY: Duration = Duration::from_millis(20);
@@ -55,7 +55,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Decides when the next response from disk may be sent.
 #[derive(Clone, Debug, Default)]
-pub(in crate::role) struct Pace {
+pub(in crate::role) struct Throttle {
     last_push: Option<Time>,
     window_began: Time,
     /// Pushed since `window_began`: bytes, and blocks of user streams, each of which may need its own read.
@@ -68,7 +68,7 @@ pub(in crate::role) struct Pace {
     is_armed: bool,
 }
 
-impl Pace {
+impl Throttle {
     /// Records an accepted push with records.
     pub(in crate::role) fn pushed(&mut self, now: Time, bytes: u64, block_count: u64) {
         let passed = now.since(self.window_began);
@@ -183,14 +183,14 @@ impl LogServer {
 
     pub(in crate::role) fn arm_pace(&mut self, cx: &mut Cx<'_>) {
         if !core::mem::replace(&mut self.pulls.pace.is_armed, true) {
-            cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
+            cx.arm(THROTTLE, self.held_until(cx.now).unwrap_or(cx.now));
         }
     }
 
     /// Lets throttled pulls proceed sooner if no write is in progress any more.
     pub(in crate::role) fn use_gap(&mut self, cx: &mut Cx<'_>) {
         if self.pulls.pace.is_armed && !self.is_writing() {
-            cx.arm(PACE, self.held_until(cx.now).unwrap_or(cx.now));
+            cx.arm(THROTTLE, self.held_until(cx.now).unwrap_or(cx.now));
         }
     }
 
@@ -209,12 +209,12 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     /// Charges a response of 1 MiB that spans 125 ms of commits. Returns the ms until the next one is due.
-    fn next_after_a_mebibyte(pace: &mut Pace, knobs: &Knobs, now_ms: u64) -> u64 {
+    fn next_after_a_mebibyte(pace: &mut Throttle, knobs: &Knobs, now_ms: u64) -> u64 {
         next_for(1, pace, knobs, now_ms)
     }
 
     /// The same with `behind` lagging consumers.
-    fn next_for(behind: u64, pace: &mut Pace, knobs: &Knobs, now_ms: u64) -> u64 {
+    fn next_for(behind: u64, pace: &mut Throttle, knobs: &Knobs, now_ms: u64) -> u64 {
         let mut rng = Prng::new(1);
         let me = common::Peer { node: NodeId(1), incarnation: common::Incarnation(1) };
         let cx = Cx {
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn only_a_busy_server_holds_back_and_who_is_behind_gets_more_than_is_pushed() {
         let knobs = Knobs { pull_disk_bytes_per_second: 1 << 20, ..Knobs::small() };
-        let mut pace = Pace::default();
+        let mut pace = Throttle::default();
         assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 5), 0, "nobody commits");
         pace.pushed(Time(110 * MS), 100, 1);
         assert_eq!(next_after_a_mebibyte(&mut pace, &knobs, 115), 980, "it came late");

@@ -23,7 +23,7 @@ type Key = (Endpoint, StreamId);
 
 /// The waiting and resting pulls, by stream.
 #[derive(Clone, Debug, Default)]
-pub(in crate::role) struct Entered {
+pub(in crate::role) struct WaitersByStream {
     by_stream: BTreeMap<StreamId, BTreeSet<PullId>>,
     resting: BTreeMap<Key, Rest>,
     /// The resting pulls, oldest first.
@@ -40,7 +40,7 @@ struct Rest {
     place: u64,
 }
 
-impl Entered {
+impl WaitersByStream {
     /// The waiting and resting pulls that name `stream`.
     pub(in crate::role) fn of(&self, stream: StreamId) -> impl Iterator<Item = PullId> + '_ {
         self.by_stream.get(&stream).into_iter().flatten().copied()

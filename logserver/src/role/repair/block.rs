@@ -166,26 +166,26 @@ impl Repairs {
     pub(in crate::role) fn check(&self, repairs_on_disk: usize) {
         assert!(
             self.corrupt_blocks.len() <= CORRUPT_BLOCKS_MAX,
-            "{} wounds",
+            "{} corrupt blocks",
             self.corrupt_blocks.len()
         );
-        assert!(self.under_way.len() <= REPAIRS_MAX, "{} mends", self.under_way.len());
-        assert_eq!(self.under_way.len(), repairs_on_disk, "each mend is of a wound");
+        assert!(self.under_way.len() <= REPAIRS_MAX, "{} repairs", self.under_way.len());
+        assert_eq!(self.under_way.len(), repairs_on_disk, "each repair is of a corrupt block");
         assert_eq!(
             self.queue.len() + self.under_way.len(),
             self.corrupt_blocks.len(),
-            "a wound waits or is mended"
+            "a corrupt block waits or is repaired"
         );
         let segments =
             self.under_way.values().map(|place| self.corrupt_blocks[place].block.segment);
         let segments: BTreeSet<SegmentId> = segments.collect();
-        assert_eq!(segments.len(), self.under_way.len(), "one mend at a time in a segment");
+        assert_eq!(segments.len(), self.under_way.len(), "one repair at a time in a segment");
         assert!(self.fetching.len() <= FETCHES_READING_MAX, "{} fetched", self.fetching.len());
     }
 
     fn queue_again(&mut self, place: Place, at: Time) {
         let corrupt_block =
-            self.corrupt_blocks.get_mut(&place).expect("a wound that is queued is known");
+            self.corrupt_blocks.get_mut(&place).expect("a corrupt block that is queued is known");
         corrupt_block.step = Step::Queued;
         self.queue.insert((at, place));
     }
@@ -345,9 +345,9 @@ impl LogServer {
             }
             RepairOutcome::Repaired => {
                 let Step::Writing { from } = self.repairs.corrupt_blocks[&place].step else {
-                    panic!("{stream} at {version} was mended and not written")
+                    panic!("{stream} at {version} was repaired and not written")
                 };
-                cx.mark(Mark::Repaired);
+                cx.mark(Mark::Mended);
                 cx.note(Note::Mended { stream, version, from });
                 self.repairs.repaired += 1;
                 self.repairs.under_way.remove(&id);
@@ -380,7 +380,7 @@ impl LogServer {
         from: NodeId,
     ) {
         let corrupt_block =
-            self.repairs.corrupt_blocks.get_mut(&place).expect("a mend is of a wound");
+            self.repairs.corrupt_blocks.get_mut(&place).expect("a repair is of a corrupt block");
         assert!(
             matches!(corrupt_block.step, Step::Looking | Step::Asking { .. }),
             "{} at {} is written once",
@@ -402,7 +402,7 @@ impl LogServer {
         let number = self.repairs.next_number;
         self.repairs.next_number += 1;
         let corrupt_block =
-            self.repairs.corrupt_blocks.get_mut(&place).expect("a mend is of a wound");
+            self.repairs.corrupt_blocks.get_mut(&place).expect("a repair is of a corrupt block");
         let patience_ms = cx.knobs.retransmit_ms << corrupt_block.late.min(PATIENCE_DOUBLINGS_MAX);
         let deadline = cx.now.plus(Duration::from_millis(patience_ms));
         assert!(
@@ -457,7 +457,7 @@ impl LogServer {
 
     /// Forgets a block that is intact again or no longer live, and serves the pulls that waited for it.
     fn heal(&mut self, cx: &mut Cx<'_>, place: Place) {
-        self.repairs.corrupt_blocks.remove(&place).expect("a wound heals once");
+        self.repairs.corrupt_blocks.remove(&place).expect("a corrupt block is repaired once");
         let (healed, held): (Vec<Held>, Vec<Held>) = core::mem::take(&mut self.repairs.held)
             .into_iter()
             .partition(|held| held.place == place);
@@ -478,7 +478,11 @@ impl LogServer {
         };
         let late: Vec<_> = self.repairs.under_way.values().filter_map(late).collect();
         for (id, place, rest) in late {
-            self.repairs.corrupt_blocks.get_mut(&place).expect("a mend is of a wound").late += 1;
+            self.repairs
+                .corrupt_blocks
+                .get_mut(&place)
+                .expect("a repair is of a corrupt block")
+                .late += 1;
             self.ask_next(cx, id, place, rest);
         }
         let (late, held): (Vec<Held>, Vec<Held>) = core::mem::take(&mut self.repairs.held)
@@ -507,7 +511,7 @@ impl LogServer {
         let is_committed = version <= self.served_limit();
         let mut block = match self.log.block(stream, version) {
             Ok(block) => block.filter(|_| is_committed),
-            Err(missing) => return self.hear_later(cx, missing, (from, epoch), fetch),
+            Err(missing) => return self.suspend_request(cx, missing, (from, epoch), fetch),
         };
         if cx.has_bug(InjectedBug::MendUncompared) {
             let other = self.log.index().stream(stream).and_then(|of| of.after(version).next());

@@ -95,7 +95,7 @@ impl LogServer {
         let mut answer = match gather(&self.log, &streams, copy.after, limit, bytes_max) {
             Ok(answer) => answer,
             Err(missing) => {
-                return self.hear_later(
+                return self.suspend_request(
                     cx,
                     missing,
                     (from, epoch),

@@ -369,7 +369,7 @@ fn what_is_compacted_is_compacted_again_once_little_of_that_is_left() {
     let last = run.last;
     run.trim_to(17, last);
     (0..10).for_each(|_| run.compact());
-    assert!(count(&run, |file| matches!(file, File::Compacted(_))) > 3);
+    assert!(count(&run, |file| matches!(file, File::Condensed(_))) > 3);
     run.ask_everything();
     STREAMS[2..].iter().for_each(|stream| run.trim_to(*stream, last));
     (0..10).for_each(|_| run.compact());
