@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::fingerprint::fingerprint;
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 
 /// A transaction that the upstream has committed.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@ use common::record::Record;
 use common::{Code, Refusal, StreamId, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::ingester::{client_code, retry};
 use crate::position::{Gap, position_stream};
+use crate::retry::{client_code, retry};
 use crate::streams::{ensure_internal, scan};
 
 const FORMAT: u32 = 1;
@@ -134,7 +134,7 @@ fn decode(value: &[u8]) -> Result<Fact, Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::position::Lsn;
+    use crate::lsn::Lsn;
 
     #[test]
     fn format_1_is_stable_and_a_newer_one_is_refused() {

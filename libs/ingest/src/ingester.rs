@@ -17,19 +17,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use client::Transaction;
 use client::async_client::{Client, CommitFuture, Lane};
-use client::{Error, Transaction};
 use common::{Code, Refusal, StreamId, Version};
 
 use crate::position::{FORMAT, Position, position_stream};
+use crate::retry::retry;
 use crate::streams::{ensure_internal, ensure_stream, scan, trimmed_through};
 use crate::wal2json::SourceTransaction;
 
 /// Commits in flight.
 pub(crate) const PIPELINE_MAX: usize = 64;
-/// Attempts at a request. Each waits for the cluster until the client's timeout.
-pub(crate) const ATTEMPTS_MAX: u32 = 50;
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) const OWNER_KEY: &str = "owner";
 const POSITION_KEY: &str = "position";
 
@@ -295,26 +293,4 @@ impl Source {
     fn conflict_key(&self, name: &str) -> Vec<u8> {
         format!("ingest/{}/{name}", self.name).into_bytes()
     }
-}
-
-/// Repeats an idempotent request while it fails with a transient error.
-pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
-    for _ in 1..ATTEMPTS_MAX {
-        match request().await {
-            Err(error) if transient(&error).is_some() => {}
-            outcome => return outcome,
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-    request().await
-}
-
-pub(crate) fn client_code(error: &anyhow::Error) -> Option<Code> {
-    error.downcast_ref().map(Error::code)
-}
-
-/// The client's error, if ingestion can continue after it.
-pub(crate) fn transient(error: &anyhow::Error) -> Option<&Error> {
-    let error = error.downcast_ref::<Error>()?;
-    (error.is_retryable() || matches!(error, Error::Unknown(_))).then_some(error)
 }

@@ -19,8 +19,8 @@ use common::{Code, Offset, Refusal, StreamId};
 
 use crate::fingerprint::fingerprint;
 use crate::import;
-use crate::ingester::retry;
 use crate::position::Position;
+use crate::retry::retry;
 use crate::sources::{Coverage, Sources};
 use crate::streams::{describe, find_stored};
 

@@ -11,8 +11,9 @@ use anyhow::{Context, Result};
 use client::Transaction;
 use common::{Code, Refusal};
 
-use crate::ingester::{ATTEMPTS_MAX, Ingester, PIPELINE_MAX, RETRY_DELAY, transient};
+use crate::ingester::{Ingester, PIPELINE_MAX};
 use crate::position::Position;
+use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, transient};
 
 /// Record bytes in flight. A larger transaction is sent alone.
 const PIPELINE_BYTES_MAX: usize = 4 << 20;

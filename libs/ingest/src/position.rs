@@ -10,14 +10,13 @@
 //! Format 2 only adds keys, so readers of format 1 can parse it. Format 3 is for live sources, whose ordinal
 //! counts commits. Format 4 adds optional keys to the checkpoint and to the source's table states.
 
-use std::fmt;
-
 use anyhow::{Context, Result};
 use common::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::live::Checkpoint;
+use crate::lsn::Lsn;
 
 /// The format of a live source's position, and the newest one.
 pub(crate) const LIVE_FORMAT: u32 = 4;
@@ -114,33 +113,5 @@ impl Position {
 
     pub(crate) const fn began_in_format_1(&self) -> bool {
         self.upgraded || (self.format.is_none() && self.ordinal > 0)
-    }
-}
-
-/// A PostgreSQL log sequence number, written as `16/B374D848`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub(crate) struct Lsn(pub(crate) u64);
-
-impl TryFrom<String> for Lsn {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        let half = |hex| u32::from_str_radix(hex, 16).ok().map(u64::from);
-        text.split_once('/')
-            .and_then(|(high, low)| Some(Self((half(high)? << 32) | half(low)?)))
-            .ok_or("expected an LSN such as 16/B374D848")
-    }
-}
-
-impl From<Lsn> for String {
-    fn from(lsn: Lsn) -> Self {
-        lsn.to_string()
-    }
-}
-
-impl fmt::Display for Lsn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:X}/{:X}", self.0 >> 32, self.0 as u32)
     }
 }

@@ -14,7 +14,8 @@ use common::{Code, Refusal};
 
 use crate::change::UpstreamTransaction;
 use crate::fingerprint::fingerprint;
-use crate::position::{FORMAT, Gap, Lsn, Position};
+use crate::lsn::Lsn;
+use crate::position::{FORMAT, Gap, Position};
 
 /// How many transactions back a repeat is recognized in a capture with xids but no LSNs.
 pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;

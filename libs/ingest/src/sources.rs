@@ -13,9 +13,9 @@ use common::message::StreamState;
 use common::{Code, StreamId, Version, WallTime};
 
 use crate::history::{HISTORY_SUFFIX, Period};
-use crate::ingester::{client_code, retry};
 use crate::position::{FORMAT, Position, STREAM_PREFIX};
 use crate::resume::CLOCK_SKEW_US_MAX;
+use crate::retry::{client_code, retry};
 use crate::streams::{describe, scan_batches};
 
 const DESCRIBED_STREAMS_MAX: usize = 256;

@@ -11,7 +11,7 @@ use common::{Code, Filter, Refusal, StreamId, TimeKind, TimeRange, Version};
 
 use crate::change::TableName;
 use crate::fingerprint::fingerprint;
-use crate::ingester::{ATTEMPTS_MAX, RETRY_DELAY, client_code, retry, transient};
+use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, client_code, retry, transient};
 
 /// Characters of a schema or table name that a sanitized name keeps: PostgreSQL's identifier limit.
 const IDENTIFIER_CHARS_MAX: usize = 63;

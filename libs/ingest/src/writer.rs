@@ -13,11 +13,12 @@ use crate::change::{Action, RowChange, UpstreamTransaction};
 use crate::encode::Encoders;
 use crate::history::{Fact, History, Recorded};
 use crate::identity::IdentityIndex;
-use crate::ingester::{Ingester, Source, retry};
+use crate::ingester::{Ingester, Source};
 use crate::layout::KeyLayout;
 use crate::overlap::OverlapCheck;
 use crate::pipeline::Pipeline;
 use crate::position::{Gap, Position};
+use crate::retry::retry;
 use crate::sources::Sources;
 use crate::streams::{first_row, fold_retained, last_row, warn_of_renaming};
 

@@ -6,10 +6,12 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, Result};
 use common::Refusal;
 
-use super::file::Format;
+use super::errors::{ambiguous, malformed};
+use super::format::Format;
+use super::options::Import;
 use super::rows::{Cell, Row, RowBuilder, is_same_name};
 use super::splitter::{Fields, Splitter};
-use super::{Import, Quoting, ambiguous, dialect, malformed};
+use super::{Quoting, dialect};
 
 /// Recognizes later rows that are headers.
 struct Header<'a> {

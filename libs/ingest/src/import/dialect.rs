@@ -2,8 +2,10 @@
 
 use common::Refusal;
 
+use super::Quoting;
+use super::errors::{ambiguous, malformed, quoted};
+use super::options::Import;
 use super::rows::is_same_name;
-use super::{Import, Quoting, ambiguous, malformed, quoted};
 
 const DELIMITERS: &[u8] = b",;\t|";
 const SAMPLE_ROWS_MAX: usize = 200;

@@ -6,12 +6,15 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use common::{Code, Refusal};
+use common::Refusal;
 use flate2::bufread::MultiGzDecoder;
 
 use super::digests::{DigestReader, Pass};
+use super::errors::{malformed, unsupported};
+use super::format::Format;
+use super::options::Import;
 use super::rows::Row;
-use super::{Import, delimited, encoding, json, malformed};
+use super::{delimited, encoding, json};
 
 /// The CSV header must lie within this many bytes.
 const SAMPLE_BYTES: u64 = 1 << 20;
@@ -52,18 +55,6 @@ pub(super) fn spool(path: &Path) -> Result<Option<File>> {
         tempfile::tempfile().and_then(|mut file| io::copy(&mut input, &mut file).map(|_| file));
     let failed = |error| malformed(format!("cannot copy the input to a file in TMPDIR: {error}"));
     Ok(Some(copy.map_err(failed)?))
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Format {
-    Csv {
-        header_line: u64,
-        /// The last row's line, if it has no line end.
-        unterminated_line: Option<u64>,
-        /// The first row that has every column, and no value in any.
-        blank_line: Option<u64>,
-    },
-    JsonLines,
 }
 
 fn has_json_extension(path: &Path) -> bool {
@@ -113,10 +104,6 @@ const fn binary_format(sample: &[u8]) -> Option<&'static str> {
         [b'A', b'R', b'R', b'O', b'W', b'1', 0, ..] => "Arrow; export it as JSON Lines or CSV",
         _ => return None,
     })
-}
-
-pub(super) fn unsupported(what: &str) -> Refusal {
-    Refusal::new(Code::Unsupported, format!("the file is {what}"))
 }
 
 fn unreadable(error: io::Error) -> Refusal {

@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::errors::{malformed, quoted};
+use super::options::Import;
 use super::rows::{Cell, ROW_BYTES_MAX, Row, RowBuilder, check_size, not_utf8};
-use super::{Import, malformed, quoted};
 use crate::lines::Lines;
 
 const DEPTH_MAX: u32 = 64;

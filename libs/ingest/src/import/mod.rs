@@ -12,11 +12,15 @@ mod delimited;
 mod dialect;
 mod digests;
 mod encoding;
+mod errors;
 mod file;
+mod format;
 mod json;
 mod ledger;
+mod options;
 mod overlap;
 mod plan;
+mod position;
 mod quoting;
 mod rows;
 mod splitter;
@@ -26,75 +30,24 @@ mod tests;
 mod throttle;
 mod time;
 
-use std::fs::File;
-use std::num::NonZeroU64;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
 use client::Client;
-use common::{Code, Refusal, StreamId};
+use common::{Code, StreamId};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 pub use self::encoding::Encoding;
 use self::ledger::Ledger;
+pub use self::options::{BACKFILL, Import};
 use self::plan::{Batch, Plan};
 pub use self::quoting::Quoting;
 use self::throttle::{BATCHES_MAX, Throttle};
 pub use self::time::{TimeFormat, TimeZone, parse_offset, parse_time_us};
 use crate::ensure_stream;
-use crate::ingester::{client_code, retry};
-
-/// Name and value of the header of every imported record.
-pub const BACKFILL: (&str, &str) = ("backfill", "true");
-
-/// A file and how to read it.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Import {
-    /// A file, a pipe, or `-` for standard input: plain, gzip or zstd.
-    pub path: PathBuf,
-    /// The column with the records' keys.
-    pub key: Option<String>,
-    /// Writes puts instead of appends.
-    pub puts: bool,
-    /// Writes puts although the stream has other writers, whose newer values they replace.
-    pub overwrites: bool,
-    /// The column with the records' event times.
-    pub event_time: Option<String>,
-    /// The spelling of event times.
-    pub time_format: TimeFormat,
-    /// Keeps the text of the event time column, instead of rewriting it as RFC 3339 in UTC.
-    pub keeps_time_text: bool,
-    /// The zone of times that name none. Default: UTC, with a warning.
-    pub utc_offset_seconds: Option<i32>,
-    /// The same, with daylight saving time. It takes precedence.
-    pub time_zone: Option<TimeZone>,
-    /// Default: UTF-8, or UTF-16 with a byte order mark.
-    pub encoding: Option<Encoding>,
-    /// Default: CSV's, unless the file is as valid with another, and differs.
-    pub quoting: Option<Quoting>,
-    /// Whether an empty CSV cell without quotes is null. Default: no, unless the file is ambiguous.
-    pub empty_is_null: Option<bool>,
-    /// Takes every row after the header for data, even one that looks like a header.
-    pub has_one_header: bool,
-    /// Imports a last CSV row that has no line end, although it may be cut off.
-    pub allows_unterminated: bool,
-    /// The CSV delimiter. Default: detected.
-    pub delimiter: Option<u8>,
-    /// The line of the CSV header. Default: detected.
-    pub header_line: Option<NonZeroU64>,
-    /// Imports a file although it resembles an earlier one that it does not continue.
-    pub allows_overlap: bool,
-    /// A limit on rows per second.
-    pub rate: Option<NonZeroU64>,
-    /// Validates the file and writes nothing.
-    pub is_dry_run: bool,
-    /// The content of `path`, if that cannot be read twice.
-    spooled: Option<Arc<File>>,
-}
+use crate::retry::{client_code, retry};
 
 /// The state of an import, in rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -168,10 +121,6 @@ impl Import {
         Ok(progress)
     }
 
-    fn default_zone(&self) -> Option<TimeZone> {
-        self.time_zone.or(self.utc_offset_seconds.map(TimeZone::fixed))
-    }
-
     async fn plan(
         &self,
         client: &Client,
@@ -226,21 +175,4 @@ impl Import {
 /// The rows that imports have put into a stream, trimmed or not.
 pub(crate) async fn imported_rows(client: &Client, stream: StreamId) -> Result<u64> {
     Ok(ledger::total_rows(&retry(|| ledger::read(client, stream)).await?))
-}
-
-fn malformed(detail: impl Into<String>) -> Refusal {
-    Refusal::new(Code::Malformed, detail)
-}
-
-fn ambiguous(detail: impl Into<String>) -> Refusal {
-    Refusal::new(Code::AmbiguousInput, detail)
-}
-
-/// A value for a message: quoted, escaped and short.
-fn quoted(text: &str) -> String {
-    const CHARS_MAX: usize = 60;
-    match text.char_indices().nth(CHARS_MAX) {
-        Some((end, _)) => format!("{:?}...", &text[..end]),
-        None => format!("{text:?}"),
-    }
 }

@@ -12,10 +12,11 @@ use client::{Client, Delivered};
 use common::{Code, Offset, Refusal, StreamId};
 use tokio::task::spawn_blocking;
 
-use super::ledger::{self, Unchecked};
+use super::ledger::{self};
 use super::plan::Plan;
+use super::position::Unchecked;
 use super::rows::record_fingerprint;
-use crate::ingester::retry;
+use crate::retry::retry;
 use crate::streams::{describe, find_stored};
 
 /// The average size of a partition. It takes about 10 bytes for each row, and 30 more for each stored one.

@@ -6,12 +6,15 @@ use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
 use common::{Code, Refusal};
 
+use super::TimeFormat;
 use super::digests::{Digest, Pass};
-use super::file::{self, Format};
-use super::ledger::{Position, Prefix};
+use super::errors::ambiguous;
+use super::file::{self};
+use super::format::Format;
+use super::options::Import;
+use super::position::{Position, Prefix};
 use super::rows::Row;
 use super::time::ZoneError;
-use super::{Import, TimeFormat, ambiguous};
 
 /// Small, because a live commit may have to wait for one batch. A larger row is a batch of its own.
 const BATCH_BYTES_MAX: usize = 48 << 10;

@@ -6,8 +6,7 @@ use std::str::FromStr;
 
 use common::Refusal;
 
-use super::ambiguous;
-use super::dialect::Dialect;
+use super::errors::ambiguous;
 
 /// What quotes and backslashes mean in a delimited file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +24,8 @@ pub enum Quoting {
 
 /// Collected while a file is read as CSV. Lines are those of the first occurrence.
 pub(super) struct Evidence {
-    dialect: Dialect,
+    delimiter: u8,
+    header_line: u64,
     opening_quote_line: Option<u64>,
     quoted_line_end_line: Option<u64>,
     escape_line: Option<u64>,
@@ -88,9 +88,10 @@ pub(super) const fn unescape(byte: u8, delimiter: u8) -> Option<u8> {
 }
 
 impl Evidence {
-    pub(super) const fn new(dialect: Dialect) -> Self {
+    pub(super) const fn new(delimiter: u8, header_line: u64) -> Self {
         Self {
-            dialect,
+            delimiter,
+            header_line,
             opening_quote_line: None,
             quoted_line_end_line: None,
             escape_line: None,
@@ -115,7 +116,7 @@ impl Evidence {
                  text, and backslash or csv-backslash otherwise"
             )));
         }
-        let is_header_quoted = self.opening_quote_line == Some(self.dialect.header_line);
+        let is_header_quoted = self.opening_quote_line == Some(self.header_line);
         let may_be_text =
             self.has_bare_quote || (self.is_often_unquoted() && !is_csv && !self.has_empty_quotes);
         let doubted = self.opening_quote_line.filter(|_| may_be_text).or(self.quoted_line_end_line);
@@ -130,7 +131,7 @@ impl Evidence {
     pub(super) fn note_byte(&mut self, byte: u8, line: u64) {
         if !take(&mut self.is_after_backslash) {
             self.is_after_backslash = byte == b'\\';
-        } else if unescape(byte, self.dialect.delimiter).is_none() {
+        } else if unescape(byte, self.delimiter).is_none() {
             self.has_bare_backslash = true;
         } else if self.is_often_unquoted() || !byte.is_ascii_alphanumeric() || byte == b'N' {
             // Among commas, `\n` is ordinary text: the writers of that escape use tabs.
@@ -140,7 +141,7 @@ impl Evidence {
             let fitting = take(&mut self.width)..=take(&mut self.delimiter_count) + 1;
             let header_width = self.header_width.get_or_insert(*fitting.start());
             self.needs_quotes |= *fitting.start() > 0 && !fitting.contains(header_width);
-        } else if byte == self.dialect.delimiter {
+        } else if byte == self.delimiter {
             self.delimiter_count += 1;
         } else if !byte.is_ascii_whitespace() {
             self.width = self.delimiter_count + 1;
@@ -170,6 +171,6 @@ impl Evidence {
 
     /// Databases export with these delimiters, and without quotes.
     const fn is_often_unquoted(&self) -> bool {
-        matches!(self.dialect.delimiter, b'\t' | b'|')
+        matches!(self.delimiter, b'\t' | b'|')
     }
 }

@@ -7,8 +7,9 @@ use bytes::BytesMut;
 use common::record::{Op, encode_fields};
 use common::{Code, Refusal};
 
+use super::errors::{ambiguous, malformed, quoted};
+use super::options::{BACKFILL, Import};
 use super::time::{self, Timestamp};
-use super::{BACKFILL, Import, ambiguous, malformed, quoted};
 use crate::fingerprint::fingerprint;
 
 pub(super) const ROW_BYTES_MAX: usize = 16 << 20;

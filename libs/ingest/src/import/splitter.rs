@@ -6,7 +6,7 @@ use std::io::BufRead;
 use anyhow::{Context, Result};
 
 use super::dialect::Dialect;
-use super::malformed;
+use super::errors::malformed;
 use super::quoting::{Evidence, Quoting, unescape};
 use super::rows::{Cell, ROW_BYTES_MAX, not_utf8};
 
@@ -72,7 +72,7 @@ impl<R: BufRead> Splitter<R> {
             line: dialect.header_line,
             row_line: dialect.header_line,
             null_at: None,
-            evidence: Evidence::new(dialect),
+            evidence: Evidence::new(dialect.delimiter, dialect.header_line),
         };
         Self { reader, machine }
     }

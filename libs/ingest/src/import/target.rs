@@ -5,7 +5,7 @@ use client::Client;
 use common::catalog::Kind;
 use common::{Code, Refusal, StreamId};
 
-use super::Import;
+use super::options::Import;
 use crate::streams::target_kind;
 
 pub(super) async fn check_kind(client: &Client, stream: StreamId, import: &Import) -> Result<()> {

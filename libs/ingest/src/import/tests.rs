@@ -2,13 +2,15 @@
 
 use std::fs;
 use std::io::Write;
+use std::num::NonZeroU64;
 
 use common::Offset;
+use common::Refusal;
 use common::record::{Record, decode_records};
 use tempfile::NamedTempFile;
 
-use super::ledger::Position;
 use super::overlap::{Matches, Partition};
+use super::position::Position;
 use super::*;
 
 const PLAIN: &str = "id,at,note\n007,2024-03-01T12:30:00Z,\"a, \"\"b\"\"\"\n8,2024-03-13,1.10\n";

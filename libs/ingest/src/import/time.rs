@@ -9,7 +9,7 @@ use chrono::{
 use chrono_tz::Tz;
 use common::Refusal;
 
-use super::{ambiguous, malformed, quoted};
+use super::errors::{ambiguous, malformed, quoted};
 
 const NANOSECOND_DIGITS: u32 = 9;
 const NS_PER_SECOND: i128 = 1_000_000_000;

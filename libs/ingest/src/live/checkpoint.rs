@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::mysql::{Domains, GtidSet};
 use crate::change::TableName;
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {

@@ -9,7 +9,7 @@ use super::metrics::now_us;
 use super::values::Json;
 use crate::change::TableName;
 use crate::keyed::{Image, KeyedChange};
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 
 /// Writes the envelopes of one table.
 pub(super) struct Envelopes {

@@ -4,7 +4,7 @@ use anyhow::Result;
 use common::Code;
 
 use super::database::Table;
-use super::refuse;
+use super::errors::refuse;
 use crate::change::TableName;
 
 /// Patterns of the form `SCHEMA.TABLE` or `TABLE`, in which `*` matches any text.

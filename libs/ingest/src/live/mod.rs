@@ -13,10 +13,12 @@ mod checkpoint;
 mod coalesce;
 mod database;
 mod debezium;
+mod errors;
 mod filter;
 mod follow;
 mod metrics;
 mod mysql;
+mod options;
 mod postgres;
 mod reconcile;
 mod session;
@@ -29,73 +31,23 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::async_client::Client;
-use common::{Code, Refusal};
-use db_connect::SettingsError;
-use db_connect::url::UrlError;
-use serde::{Deserialize, Serialize};
+use common::Code;
 
 pub(crate) use self::checkpoint::Checkpoint;
 use self::database::{Database, is_interruption};
 pub use self::filter::TableFilter;
 pub use self::metrics::{Metrics, Progress};
 pub use self::mysql::MysqlSource;
+pub use self::options::{Format, Options};
 pub use self::postgres::PostgresSource;
 use self::session::Session;
 use self::sink::Sink;
 use self::state::Settings;
 pub use self::state::remove_source;
-use crate::Source;
-use crate::ingester::client_code;
+use crate::retry::client_code;
 
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
-
-/// What to capture, and how.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Options {
-    /// The source's name and stream prefix.
-    pub source: Source,
-    /// The format of the records.
-    pub format: Format,
-    /// The tables to capture.
-    pub tables: TableFilter,
-    /// Return after catching up, instead of following.
-    pub once: bool,
-    /// Discard the stored checkpoint, and compare all tables with their streams.
-    pub resnapshot: bool,
-    /// Do not update the existing rows of a keyed table after its columns change.
-    pub ignores_column_changes: bool,
-    /// How often to look for new, altered and dropped tables.
-    pub catalog_interval: Duration,
-}
-
-/// The format of a table's records.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Format {
-    /// Puts and deletes of JSON rows; see [`client::row`].
-    Rows,
-    /// Debezium's JSON envelope, without a schema.
-    Debezium,
-}
-
-impl Options {
-    /// Follows all tables in [`Format::Rows`].
-    #[must_use]
-    pub fn new(source: Source) -> Self {
-        Self {
-            source,
-            format: Format::Rows,
-            tables: TableFilter::default(),
-            once: false,
-            resnapshot: false,
-            ignores_column_changes: false,
-            catalog_interval: Duration::from_secs(5),
-        }
-    }
-}
 
 /// Takes over the source, and runs one session for each connection to the database.
 async fn run<D: Database>(
@@ -161,23 +113,4 @@ async fn check(
     tables.retain(|table| options.tables.selects(&table.name, &table.definition.parents));
     session::refuse_blocked(&tables)?;
     Ok(settings)
-}
-
-fn refuse<T>(code: Code, detail: impl Into<String>) -> Result<T> {
-    Err(Refusal::new(code, detail).into())
-}
-
-/// The text after one of the schemes. No error repeats the URL, which may hold a password.
-fn strip_scheme<'a>(url: &'a str, schemes: [&str; 2]) -> Result<&'a str, Refusal> {
-    let rest = schemes.iter().find_map(|scheme| url.strip_prefix(scheme));
-    let expected = || format!("the URL must have the form {}USER@HOST:PORT/DATABASE", schemes[0]);
-    rest.ok_or_else(|| Refusal::new(Code::Malformed, expected()))
-}
-
-fn invalid_url(error: impl Into<SettingsError>) -> Refusal {
-    let detail = match error.into() {
-        SettingsError::Url(UrlError::Value { name, rule }) => format!("{name} {rule}"),
-        other => other.to_string(),
-    };
-    Refusal::new(Code::Malformed, format!("database URL: {detail}"))
 }

@@ -20,7 +20,7 @@ use common::record::{Op, Record};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::Format;
+use super::options::Format;
 use crate::change::Columns;
 use crate::keyed::{Image, KeyedChange};
 

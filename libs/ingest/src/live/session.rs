@@ -13,9 +13,10 @@ use common::Code;
 
 use super::checkpoint::Point;
 use super::database::{Database, Definition, Table};
+use super::errors::refuse;
+use super::options::{Format, Options};
 use super::sink::Sink;
 use super::state::TableState;
-use super::{Format, Options, refuse};
 use crate::change::TableName;
 use crate::keyed::KeyedChange;
 

@@ -19,11 +19,13 @@ use serde_json::json;
 
 use super::checkpoint::Header;
 use super::database::{Definition, Origin, Relation};
-use super::{Format, Options, refuse};
+use super::errors::refuse;
+use super::options::{Format, Options};
 use crate::change::TableName;
 use crate::history::history_stream;
-use crate::ingester::{OWNER_KEY, retry};
+use crate::ingester::OWNER_KEY;
 use crate::position::position_stream;
+use crate::retry::retry;
 use crate::streams::{scan, stream_name, trimmed_through};
 
 const TABLE_PREFIX: &str = "table/";

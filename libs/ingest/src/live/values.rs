@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 
-use super::Format;
+use super::options::Format;
 use crate::key::spelling;
 use crate::keyed::Image;
 

@@ -11,7 +11,7 @@ use super::message::{Message, malformed, timestamp_us};
 use super::multiline::Multiline;
 use crate::change::{Action, UpstreamTransaction};
 use crate::lines::Lines;
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 use crate::resume::REPEAT_WINDOW_MAX;
 
 /// Memory for a transaction, including the old rows that are not stored.

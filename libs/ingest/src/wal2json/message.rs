@@ -18,7 +18,7 @@ use serde::Deserialize;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::change::{Action, Row, RowChange, TableName};
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 
 /// A top-level object of either format.
 #[derive(Default, Deserialize)]

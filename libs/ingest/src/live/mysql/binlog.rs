@@ -23,8 +23,9 @@ use crate::change::TableName;
 use crate::keyed::KeyedChange;
 use crate::live::checkpoint::{Header, Point};
 use crate::live::database::{BinlogPosition, Event, Synced, unexpected};
+use crate::live::errors::refuse;
+use crate::live::options::Format;
 use crate::live::socket::{Reader, utf8};
-use crate::live::{Format, refuse};
 
 pub(super) const HEADER_BYTES: usize = 19;
 /// The statement used a temporary table, which may have the name of a captured one.

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use common::Code;
 
-use super::MysqlSource;
 use super::charset::Charsets;
 use super::connection::Connection;
+use super::source::MysqlSource;
 use super::types::Selected;
 use crate::change::TableName;
 use crate::live::database::{Column, Definition, Table};
-use crate::live::refuse;
+use crate::live::errors::refuse;
 
 /// Variables and their required values. One that the server lacks does not apply to it.
 const REQUIRED: [(&str, &str); 8] = [

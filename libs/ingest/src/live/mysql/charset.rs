@@ -12,7 +12,7 @@ use anyhow::{Error, Result};
 use common::{Code, Refusal};
 
 use super::connection::Connection;
-use super::quote;
+use super::connection::quote;
 
 const BINARY_COLLATION: usize = 63;
 /// MariaDB's `uca1400` collations of UTF-8, which its catalog lists without ids.

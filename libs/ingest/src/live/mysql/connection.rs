@@ -12,9 +12,9 @@ use mysql_common::proto::MySerialize;
 use mysql_common::proto::codec::PacketCodec;
 use tokio_postgres::config::SslMode;
 
-use super::MysqlSource;
+use super::source::MysqlSource;
 use crate::live::database::{diverged, history_lost, interrupted, unexpected};
-use crate::live::refuse;
+use crate::live::errors::refuse;
 use crate::live::socket::{MESSAGE_BYTES_MAX, Reader, Socket, first_login};
 
 /// These override the server's settings, so that a value always has the same text and no limit ends a
@@ -330,4 +330,8 @@ fn server_error(number: u16, text: &str) -> Error {
         _ => "",
     };
     Refusal::new(Code::SourceRefused, format!("{text}{remedy}")).into()
+}
+
+pub(super) fn quote(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
 }

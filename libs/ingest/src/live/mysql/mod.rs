@@ -8,6 +8,7 @@ mod feed;
 mod gtid;
 mod json;
 mod rows;
+mod source;
 mod statement;
 mod types;
 
@@ -16,44 +17,31 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::async_client::Client;
-use common::{Code, Refusal};
-use db_connect::url::{ServerUrl, UrlError};
-use db_connect::{Secret, libpq};
-use tokio_postgres::config::SslMode;
-use tokio_rustls::rustls::ClientConfig;
+use common::Code;
 
 use self::binlog::Decoder;
 use self::catalog::Server;
 use self::charset::Charset;
-use self::connection::Connection;
+use self::connection::{Connection, quote};
 use self::feed::BinlogFeed;
 pub(super) use self::gtid::{Domains, GtidSet};
+pub use self::source::MysqlSource;
 use self::types::Selected;
+use super::Metrics;
 use super::checkpoint::{Checkpoint, Point};
 use super::database::{
     Database, Origin, Synced, Table, diverged, has_code, interrupted, unexpected,
 };
+use super::options::{Format, Options};
 use super::socket::{Reader, within};
 use super::values::{Shape, Values};
-use super::{Format, Metrics, Options, invalid_url, strip_scheme};
 use crate::change::TableName;
 use crate::keyed::Image;
 
-const PORT: u16 = 3306;
-const URL_OPTIONS: [&str; 5] = ["sslmode", "ssl-mode", "sslrootcert", "sslcert", "sslkey"];
 /// MySQL sends a transaction just before it counts it as executed.
 const COMMIT_WAIT_S: u32 = 3;
 /// The time for finding and reading a transaction that precedes a new source.
 const LOOKBACK_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A MySQL or MariaDB database to capture.
-pub struct MysqlSource {
-    url: ServerUrl,
-    attempts: &'static [SslMode],
-    tls: Option<ClientConfig>,
-    /// Capture tables even if foreign keys change their rows without writing to the binlog.
-    pub ignores_cascades: bool,
-}
 
 struct Mysql<'a> {
     source: &'a MysqlSource,
@@ -64,32 +52,6 @@ struct Mysql<'a> {
 }
 
 impl MysqlSource {
-    /// Parses `mysql://USER@HOST:PORT/DATABASE`, which takes libpq's TLS options.
-    ///
-    /// # Errors
-    /// When the URL, or a file that it names, is unusable.
-    pub fn new(url: &str, password: Option<&Secret>) -> Result<Self, Refusal> {
-        let rest = strip_scheme(url, ["mysql://", "mariadb://"])?;
-        let mut url = ServerUrl::parse(rest, PORT, |name| URL_OPTIONS.contains(&name))
-            .map_err(invalid_url)?;
-        let parts = [
-            ("user", url.user.is_none()),
-            ("host", url.hosts.is_empty()),
-            ("database", url.path.is_empty()),
-        ];
-        if let Some((name, _)) = parts.into_iter().find(|(_, is_missing)| *is_missing) {
-            return Err(invalid_url(UrlError::Value { name, rule: "is required" }));
-        }
-        if let Some(mode) = url.options.remove("ssl-mode") {
-            url.options
-                .entry("sslmode".to_owned())
-                .or_insert(libpq_mode(&mode.to_lowercase()).to_owned());
-        }
-        url.password = password.cloned().or(url.password);
-        let (attempts, tls) = libpq::tls_of(&url).map_err(invalid_url)?;
-        Ok(Self { url, attempts, tls, ignores_cascades: false })
-    }
-
     /// Captures the database, like [`PostgresSource::ingest`](super::PostgresSource::ingest).
     ///
     /// # Errors
@@ -279,20 +241,4 @@ impl<'a> Mysql<'a> {
         let decoder = Decoder::new(start.clone(), tables, server, self.format);
         BinlogFeed::open(self.source, connection, start, decoder).await
     }
-}
-
-/// Translates a value of MySQL's `ssl-mode`.
-fn libpq_mode(mode: &str) -> &str {
-    match mode {
-        "disabled" => "disable",
-        "preferred" => "prefer",
-        "required" => "require",
-        "verify_ca" => "verify-ca",
-        "verify_identity" => "verify-full",
-        other => other,
-    }
-}
-
-fn quote(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
 }

@@ -12,8 +12,8 @@ use super::catalog::Server;
 use super::charset::Charset;
 use super::types::Stored;
 use crate::keyed::{Image, KeyedChange};
-use crate::live::Format;
 use crate::live::database::{Definition, unexpected};
+use crate::live::options::Format;
 use crate::live::socket::{MESSAGE_BYTES_MAX, Reader, utf8};
 use crate::live::values::{Shape, Values};
 

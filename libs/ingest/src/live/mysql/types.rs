@@ -8,8 +8,8 @@ use mysql_common::binlog::time::MysqlTime;
 use super::charset::Charset;
 use super::connection::field;
 use super::json;
-use crate::live::Format;
 use crate::live::database::unexpected;
+use crate::live::options::Format;
 use crate::live::socket::{Reader, utf8};
 use crate::live::values::Json;
 

@@ -17,7 +17,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc5912 as oids;
 
 use crate::live::database::{history_lost, interrupted, unexpected};
-use crate::live::refuse;
+use crate::live::errors::refuse;
 use crate::live::socket::{MESSAGE_BYTES_MAX, Reader, Socket, first_login, utf8};
 
 /// These override the server's and the role's settings, so that a value always has the same text, no

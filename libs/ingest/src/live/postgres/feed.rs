@@ -12,12 +12,12 @@ use postgres_protocol::message::frontend;
 
 use super::connection::Connection;
 use super::pgoutput::{Decoder, EPOCH_US};
-use super::{FAILOVER_VERSION, parse_point};
+use super::server::{FAILOVER_VERSION, parse_point};
 use crate::live::checkpoint::{Checkpoint, Point};
 use crate::live::database::{Event, Feed, diverged, history_lost, interrupted, unexpected};
 use crate::live::metrics::now_us;
 use crate::live::socket::{Reader, within};
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 
 /// The wait for a walsender to release the slot.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,6 +3,7 @@
 mod connection;
 mod feed;
 mod pgoutput;
+mod server;
 mod snapshot;
 mod types;
 
@@ -19,19 +20,18 @@ use postgres_protocol::message::frontend;
 use self::connection::{Connection, field};
 use self::feed::SlotFeed;
 use self::pgoutput::Decoder;
+use self::server::{FAILOVER_VERSION, GENERATED_VERSION, parse_point};
 use self::snapshot::Blockers;
+use super::Metrics;
 use super::checkpoint::{Checkpoint, Point};
 use super::database::{Database, Origin, Synced, Table, history_lost, interrupted, unexpected};
+use super::errors::{invalid_url, refuse, strip_scheme};
+use super::options::{Format, Options};
 use super::socket::{Reader, reporting};
 use super::values::{Shape, Values};
-use super::{Format, Metrics, Options, invalid_url, refuse, strip_scheme};
 use crate::change::TableName;
 use crate::keyed::Image;
-use crate::position::Lsn;
 
-/// The first versions with failover slots, and with generated columns in publications.
-const FAILOVER_VERSION: u32 = 17;
-const GENERATED_VERSION: u32 = 18;
 const NAME_BYTES_MAX: usize = 63;
 
 /// A PostgreSQL database to capture.
@@ -332,8 +332,4 @@ fn check_name<'a>(flag: &str, name: &'a str) -> Result<&'a str> {
 
 fn quote(table: &TableName) -> String {
     format!("{}.{}", escape_identifier(&table.schema), escape_identifier(&table.name))
-}
-
-fn parse_point(lsn: String) -> Result<Point> {
-    Lsn::try_from(lsn).map(Point::Lsn).map_err(|_| unexpected("an invalid LSN"))
 }

@@ -9,12 +9,12 @@ use super::connection::field;
 use super::types;
 use crate::change::TableName;
 use crate::keyed::KeyedChange;
-use crate::live::Format;
 use crate::live::checkpoint::{Header, Point};
 use crate::live::database::{Column, Definition, Event, Synced, unexpected};
+use crate::live::options::Format;
 use crate::live::socket::{Reader, utf8};
 use crate::live::values::{Shape, Values};
-use crate::position::Lsn;
+use crate::lsn::Lsn;
 
 /// PostgreSQL counts time from the year 2000.
 pub(super) const EPOCH_US: i64 = 946_684_800_000_000;

@@ -11,7 +11,7 @@ use anyhow::Result;
 use common::Code;
 
 use super::connection::Connection;
-use super::parse_point;
+use super::server::parse_point;
 use crate::live::checkpoint::Point;
 use crate::live::database::has_code;
 use crate::live::socket::{REPORT_INTERVAL, reporting};

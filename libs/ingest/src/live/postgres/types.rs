@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 
-use crate::live::Format;
 use crate::live::database::unexpected;
+use crate::live::options::Format;
 use crate::live::socket::utf8;
 use crate::live::values::Json;
 

@@ -241,7 +241,7 @@ mod tests {
     use common::record::decode_records;
 
     use super::*;
-    use crate::position::Lsn;
+    use crate::lsn::Lsn;
 
     const STATE: StreamId = StreamId(16);
     const SIZES: [u64; 6] = [1, 90, 3, 0, 10, 200];

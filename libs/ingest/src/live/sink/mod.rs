@@ -14,17 +14,19 @@ use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
 use self::batcher::{Batcher, Counts};
+use super::Metrics;
 use super::checkpoint::Checkpoint;
 use super::database::{BinlogPosition, Synced};
 use super::debezium::{Envelopes, Logged};
 use super::metrics::now_us;
+use super::options::{Format, Options};
 use super::state::{self, Settings, TableState, state_stream, table_record};
-use super::{Format, Metrics, Options};
 use crate::change::TableName;
-use crate::ingester::{Ingester, retry};
+use crate::ingester::Ingester;
 use crate::keyed::KeyedChange;
 use crate::pipeline::Pipeline;
 use crate::position::{LIVE_FORMAT, Position};
+use crate::retry::retry;
 use crate::streams::ensure_internal;
 
 /// A source whose transactions are this old is draining a backlog, where throughput matters most.

@@ -8,12 +8,13 @@ use common::{Code, StreamId};
 
 use super::Sink;
 use crate::change::TableName;
-use crate::ingester::{client_code, retry};
 use crate::keyed::KeyedChange;
 use crate::live::database::Table;
 use crate::live::debezium::Envelopes;
+use crate::live::errors::refuse;
+use crate::live::options::Format;
 use crate::live::reconcile::Reconciler;
-use crate::live::{Format, refuse};
+use crate::retry::{client_code, retry};
 use crate::streams::{fold_all, stream_name, target_kind};
 
 impl Sink<'_> {
