@@ -45,6 +45,7 @@ mod lane;
 mod operation;
 mod pull;
 mod request;
+mod results;
 mod retention;
 mod shared_read;
 #[cfg(test)]
@@ -56,19 +57,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
-use common::message::{ClusterView, FindCluster, Message, Place, Refused, StreamState};
-use common::retention::{Cursor, Retention};
+use common::message::{ClusterView, FindCluster, Message, Place, Refused};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, InjectedBug, NodeId, Offset, Peer, Position, RequestId, Role,
-    StreamId, Time, Version, WallTime,
+    Code, Cx, Endpoint, Epoch, Event, InjectedBug, NodeId, Peer, RequestId, Role, StreamId, Time,
+    Version, WallTime,
 };
 
 pub use lane::LaneId;
 pub use pull::{PullFrom, PullerId};
 pub use retention::{CursorStart, Enforced, NewCursor};
 
+pub use self::results::{Answer, Committed, Completion, Pulled, TrimState};
 use crate::transaction::Sealed;
-use crate::{Batch, Error, Transaction};
+use crate::{Error, Transaction};
 use alarms::{Alarms, TICK};
 use call_start::CallStart;
 use cluster::{Cluster, Learned, REQUEST_NUMBERS};
@@ -133,99 +134,6 @@ enum Owner {
     Puller(PullerId, u32),
     /// Commits that need a read version for their ids.
     Floor,
-}
-
-/// A transaction that committed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    /// Its position in the commit order.
-    pub position: Position,
-    /// The sequencer's wall clock when it issued the version.
-    pub commit_time: WallTime,
-    /// Each stream's first offset, by stream. An offset is `None` only if the commit was found by its id and
-    /// the block could not be read, because it was trimmed or corrupt, or no replica responded.
-    pub offsets: Vec<(StreamId, Option<Offset>)>,
-}
-
-impl Committed {
-    /// The position as 10 sortable bytes.
-    #[must_use]
-    pub fn versionstamp(&self) -> [u8; 10] {
-        self.position.versionstamp()
-    }
-}
-
-/// The result of a pull: all records of its streams in `after < version <= through`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pulled {
-    /// The watermark of the previous pull (exclusive).
-    pub after: Version,
-    /// The watermark (inclusive): these streams have no other records at or below it.
-    pub through: Version,
-    /// The versions that have records, ascending.
-    pub batches: Vec<Batch>,
-}
-
-/// A stream's trim position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TrimState {
-    /// Everything at or below is trimmed on every log server that holds the stream.
-    pub through: Version,
-    /// The lowest offset that a replica still holds, or the next offset if all records are trimmed.
-    pub first_offset: Offset,
-}
-
-/// The result of a successful call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The result of a commit.
-    Committed(Committed),
-    /// Reads at this version see every commit that was acknowledged before the call.
-    ReadVersion(Version),
-    /// The result of a pull.
-    Pulled(Pulled),
-    /// The result of a trim.
-    Trimmed(TrimState),
-    /// The states of streams, in the requested order.
-    Described(Vec<StreamState>),
-    /// The current epoch, proxies and log servers.
-    Cluster(ClusterView),
-    /// A node's report: one JSON object.
-    Status(String),
-    /// The membership or configuration change is durably recorded.
-    MemberChanged,
-    /// A node has joined, under this number.
-    Joined(NodeId),
-    /// The new stream's id.
-    Created(StreamId),
-    /// All streams, by name.
-    Streams(Vec<(String, StreamId)>),
-    /// The stream of a name, if there is one.
-    Resolved(Option<StreamId>),
-    /// A pull after `through` begins at the requested seek target, with `next_offset`.
-    Located {
-        /// All records through this version precede the target.
-        through: Version,
-        /// The first offset after `through`.
-        next_offset: Offset,
-    },
-    /// The cursor's current state.
-    Cursor(Cursor),
-    /// A cursor was dropped, a policy was set, streams were deleted, or the ledger needs no more tidying.
-    Retained,
-    /// Each stream's cursors, policy and floor.
-    Retention(Vec<(StreamId, Retention)>),
-    /// Retention is enforced.
-    Enforced(Enforced),
-}
-
-/// The end of a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Completion {
-    /// The call.
-    pub call: CallId,
-    /// Its result.
-    pub result: Result<Answer, Error>,
 }
 
 /// A call that waits for its turn.

@@ -3,6 +3,7 @@
 use common::configuration::Reconfiguration;
 
 use super::*;
+use crate::disk::Crash;
 use crate::layout::Layout;
 
 /// A calm run on five nodes, four of which are log servers with three replicas, past its warm-up.

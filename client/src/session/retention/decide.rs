@@ -1,0 +1,265 @@
+//! Decides, from the retention ledger, which changes and trims a retention call needs.
+
+use core::time::Duration;
+
+use common::retention::{
+    CHANGES_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Retention,
+};
+use common::{Code, Cx, InjectedBug, Mark, StreamId, Version, WallTime};
+
+use super::{
+    AGAIN_MAX, Clock, CursorStart, Decision, Enforced, NewCursor, Outcome, RetentionWork,
+    STALE_MIN, Want, places,
+};
+use crate::Error;
+use crate::session::Answer;
+use crate::session::request::Ask;
+use crate::session::{Key, Session};
+
+impl Session {
+    pub(super) fn decide(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) -> Decision {
+        let stream = self.retention_work(key).stream;
+        let entry = self.retention.ledger.stream(stream).cloned().unwrap_or_default();
+        let work = self.retention_work(key);
+        // The policy may have changed during a lookup, and a result for one limit does not fit another.
+        if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
+            work.located.clear();
+        }
+        let RetentionWork { want, located, has_written, .. } = work.clone();
+        let no_cursor = |name: &str| {
+            let error =
+                Error::new(Code::UnknownCursor, format!("{stream} has no cursor named {name:?}"));
+            Decision::Answer(Err(error))
+        };
+        match want {
+            Want::List => {
+                let all = self.retention.ledger.iter();
+                let all = all.map(|(stream, entry)| (stream, entry.clone())).collect();
+                Decision::Answer(Ok(Answer::Retention(all)))
+            }
+            Want::Create(NewCursor { name, start, lease_ms, expiry, .. }) => {
+                let through = match start {
+                    CursorStart::Oldest => entry.floor,
+                    CursorStart::Newest => read_version,
+                    CursorStart::Behind(version) => version,
+                };
+                let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
+                let entry_count = self.retention.ledger.entry_count();
+                match judge_new(&entry, entry_count, &name, through, read_version) {
+                    Err(error) => Decision::Answer(Err(error)),
+                    Ok(()) => {
+                        let change = Change::begin_cursor(stream, &name, cursor);
+                        Decision::Commit(vec![change], Outcome::Cursor(cursor))
+                    }
+                }
+            }
+            Want::Advance { name, through, from } => match entry.cursors.get(&name) {
+                None => no_cursor(&name),
+                Some(_) if through > read_version => {
+                    let detail = format!(
+                        "cannot advance cursor {name:?} to {through}: the latest committed \
+                        version is {read_version}"
+                    );
+                    Decision::Answer(Err(Error::new(Code::FutureVersion, detail)))
+                }
+                Some(Cursor { through: found, .. }) if from.is_some_and(|from| *found > from) => {
+                    let detail = format!("another consumer has moved cursor {name:?} to {found}");
+                    Decision::Answer(Err(Error::new(Code::CursorMoved, detail)))
+                }
+                Some(cursor)
+                    if from.is_none() && cursor.lease_ms == 0 && through <= cursor.through =>
+                {
+                    Decision::Answer(Ok(Answer::Cursor(*cursor)))
+                }
+                Some(cursor) => {
+                    let through = through.max(cursor.through);
+                    let cursor = Cursor { through, renewed: WallTime(0), ..*cursor };
+                    let change = Change::cursor(stream, &name, cursor);
+                    Decision::Commit(vec![change], Outcome::Cursor(cursor))
+                }
+            },
+            Want::Drop { name } if !entry.cursors.contains_key(&name) => no_cursor(&name),
+            Want::Drop { name } => {
+                Decision::Commit(vec![Change::drop_cursor(stream, &name)], Outcome::Done)
+            }
+            Want::Policy(policy) | Want::ManagedPolicy(policy) if policy == entry.policy => {
+                Decision::Answer(Ok(Answer::Retained))
+            }
+            Want::Policy(policy) | Want::ManagedPolicy(policy) => {
+                Decision::Commit(vec![Change::policy(stream, policy)], Outcome::Done)
+            }
+            Want::Trim { through } | Want::ManagedTrim { through } => {
+                decide_trim(cx, stream, &entry, through.min(read_version))
+            }
+            Want::Enforce(clock, read_through) => {
+                let limit = if entry.policy.is_none() { read_through } else { Version::MAX };
+                self.decide_enforce(cx, stream, (entry, &clock), &located, read_version.min(limit))
+            }
+            Want::Tidy => self.decide_tidy(read_version, has_written),
+        }
+    }
+
+    /// Drops overdue cursors with `Expiry::Drop`, and raises the floor as far as the others allow (I13). The
+    /// cluster was unavailable before the epoch began, so a lease runs from that time at the earliest.
+    pub(super) fn decide_enforce(
+        &self,
+        cx: &mut Cx<'_>,
+        stream: StreamId,
+        (mut entry, clock): (Retention, &Clock),
+        located: &[Version],
+        floor_max: Version,
+    ) -> Decision {
+        // A concurrent change of the policy makes the commit conflict.
+        if let Some(place) = places(&entry.policy, clock, cx.wall).nth(located.len()) {
+            return match self.cluster.holders(stream).first().copied() {
+                Some(at) => Decision::Ask(Ask::Locate { at, stream, place }),
+                None => Decision::Wait,
+            };
+        }
+        let over = entry.cursors.iter().filter(|(name, cursor)| {
+            cursor.expiry == Expiry::Drop
+                && self.is_lease_over(cx, clock, (stream, name.as_str()), cursor)
+        });
+        // The drops and the floor must fit one transaction. Other overdue cursors wait for the next call.
+        let over = over.take(CHANGES_MAX - 1);
+        let dropped: Vec<String> = over.map(|(name, _)| name.clone()).collect();
+        entry.cursors.retain(|name, _| !dropped.contains(name));
+        if !dropped.is_empty() {
+            cx.mark(Mark::CursorOverdue);
+        }
+        let mut bounds = located.to_vec();
+        if let (Clock::Measured { ages, .. }, Some(by_age)) = (clock, bounds.first_mut())
+            && entry.policy.age_ms > 0
+        {
+            *by_age = ages.older_than(Duration::from_millis(entry.policy.age_ms)).min(*by_age);
+        }
+        let by_policy = bounds.into_iter().max();
+        let mut floor = entry.allowed(by_policy).min(floor_max).max(entry.floor);
+        if cx.has_bug(InjectedBug::FloorOverCursors) {
+            let highest = entry.cursors.values().map(|cursor| cursor.through).max();
+            floor = floor.max(highest.unwrap_or(floor));
+        } else {
+            assert!(
+                floor == entry.floor || entry.lowest().is_none_or(|(_, c)| floor <= c.through),
+                "I13: the floor {floor} of {stream} is above a cursor"
+            );
+        }
+        let mut changes: Vec<Change> =
+            dropped.iter().map(|name| Change::drop_cursor(stream, name)).collect();
+        if floor > entry.floor {
+            changes.push(Change::floor(stream, floor));
+        }
+        let enforced = Enforced { floor, dropped };
+        if !changes.is_empty() {
+            return Decision::Commit(changes, Outcome::Enforced(enforced));
+        }
+        if self.retention.trimmed.get(&stream).is_some_and(|done| *done >= floor) {
+            return Decision::Answer(Ok(Answer::Enforced(enforced)));
+        }
+        Decision::Trim(stream, floor, Some(enforced))
+    }
+
+    pub(super) fn is_lease_over(
+        &self,
+        cx: &Cx<'_>,
+        clock: &Clock,
+        (stream, name): (StreamId, &str),
+        cursor: &Cursor,
+    ) -> bool {
+        let (epoch_wall, epoch_time) = self.serves_since;
+        match clock {
+            Clock::Wall { served_since } => {
+                let renewed = cursor.renewed.max(*served_since).max(epoch_wall);
+                Cursor { renewed, ..*cursor }.overdue_ms(cx.wall).is_some()
+            }
+            Clock::Measured { ages, served_for } => {
+                let lease = Duration::from_millis(cursor.lease_ms);
+                let renewed = self.retention.ledger.renewed_by(stream, name);
+                !lease.is_zero()
+                    && cx.now.since(epoch_time).min(*served_for) > lease
+                    && renewed.is_some_and(|version| version <= ages.older_than(lease))
+            }
+        }
+    }
+
+    /// Trims the ledger's unneeded records, first rewriting old entries that block the trim. One step per
+    /// call.
+    pub(super) fn decide_tidy(&self, read_version: Version, has_written: bool) -> Decision {
+        let ledger = &self.retention.ledger;
+        let stale_max = STALE_MIN.max(ledger.entry_count() as u64);
+        let known = self.retention.trimmed.get(&StreamId::RETENTION).copied().unwrap_or_default();
+        let settled = ledger.settled_through(read_version).min(read_version);
+        let is_worth_it = has_written || ledger.settled_count() > stale_max / 4;
+        if is_worth_it && settled > known {
+            return Decision::Trim(StreamId::RETENTION, settled, None);
+        }
+        let again =
+            if ledger.stale_count() > stale_max { ledger.oldest(AGAIN_MAX) } else { vec![] };
+        if again.is_empty() || has_written {
+            return Decision::Answer(Ok(Answer::Retained));
+        }
+        Decision::Commit(again, Outcome::Again)
+    }
+}
+
+/// Checks that a cursor of this name may be created at `through`.
+pub(super) fn judge_new(
+    entry: &Retention,
+    entry_count: usize,
+    name: &str,
+    through: Version,
+    read_version: Version,
+) -> Result<(), Error> {
+    let error = |code, detail| Err(Error::new(code, detail));
+    if let Some(found) = entry.cursors.get(name) {
+        return error(
+            Code::CursorExists,
+            format!("cursor {name:?} already exists at {}", found.through),
+        );
+    }
+    let count = entry.cursors.len();
+    if count >= CURSORS_OF_STREAM_MAX || entry_count >= ENTRIES_MAX {
+        return error(
+            Code::LimitExceeded,
+            format!(
+                "the stream has {count} cursors (limit {CURSORS_OF_STREAM_MAX}) and the cluster \
+            {entry_count} retention entries (limit {ENTRIES_MAX})"
+            ),
+        );
+    }
+    if through < entry.floor {
+        let detail = format!(
+            "cannot create cursor {name:?} at {through}: the stream is trimmed through {}",
+            entry.floor
+        );
+        return error(Code::Trimmed, detail);
+    }
+    if through > read_version {
+        let detail = format!(
+            "cannot create cursor {name:?} at {through}: the latest committed version is \
+            {read_version}"
+        );
+        return error(Code::FutureVersion, detail);
+    }
+    Ok(())
+}
+
+pub(super) fn decide_trim(
+    cx: &mut Cx<'_>,
+    stream: StreamId,
+    entry: &Retention,
+    through: Version,
+) -> Decision {
+    if through <= entry.floor {
+        return Decision::Trim(stream, through, None);
+    }
+    if let Some((name, cursor)) = entry.lowest()
+        && cursor.through < through
+    {
+        cx.mark(Mark::TrimHeld);
+        let detail =
+            format!("cannot trim through {through}: cursor {name:?} is at {}", cursor.through);
+        return Decision::Answer(Err(Error::new(Code::CursorHolds, detail)));
+    }
+    Decision::Commit(vec![Change::floor(stream, through)], Outcome::Trim(through))
+}
