@@ -368,18 +368,17 @@ async fn serve(
         output.say(&format!("{scheme}://{http}: / /livez /readyz /status /metrics"));
         tracing::info!(%http, "serving health and metrics");
     }
-    let halt = host
-        .run_until_halt(stop, |address| {
-            let (directory, place) = (&options.directory, options.place.as_ref());
-            let bound = place.map_or(Ok(()), |place| belong_to(directory, &place.cluster));
-            for error in
-                [bound, publish_address(directory, address)].into_iter().filter_map(Result::err)
-            {
-                complain(&format!("millrace: {error:#}"));
-            }
-            announce(address.to_owned(), http, kafka, output);
-        })
-        .await;
+    let serving = |address: &str| {
+        let (directory, place) = (&options.directory, options.place.as_ref());
+        let bound = place.map_or(Ok(()), |place| belong_to(directory, &place.cluster));
+        for error in
+            [bound, publish_address(directory, address)].into_iter().filter_map(Result::err)
+        {
+            complain(&format!("millrace: {error:#}"));
+        }
+        announce(address.to_owned(), http, kafka, output);
+    };
+    let halt = host.run_until_halt(Box::pin(stop), Box::new(serving)).await;
     // Kept under another name, so that the next start needs no space for it.
     let _ = std::fs::rename(
         options.directory.join(ADDRESS_FILE),

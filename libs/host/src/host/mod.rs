@@ -89,6 +89,8 @@ use crate::register::{RegisterOptions, corruption};
 pub use cli_support::layout::development_tls;
 pub use cli_support::process;
 
+type LocalBoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + 'a>>;
+
 /// Network events that one turn takes before timers get theirs.
 const EVENTS_PER_TURN: usize = 64;
 /// Requests that wait for room in the disk's driver: far above what the roles ask for at once.
@@ -368,12 +370,22 @@ impl Host {
     /// Runs until the node halts. `stop` asks for an end in good order; the halt's reason is then `stopped`.
     /// `serving` is called once, when the first epoch serves.
     pub async fn run(mut self, stop: impl Future<Output = ()>, serving: impl FnOnce(&str)) -> Halt {
-        self.run_until_halt(stop, serving).await
+        self.run_loop(stop, serving).await
     }
 
-    /// Like [`Host::run`], but the directory stays locked afterwards.
+    /// Like [`Host::run`], but the directory stays locked afterwards. The boxes make this crate compile the
+    /// loop, so it is optimised even where the caller is not.
     #[doc(hidden)]
-    pub async fn run_until_halt(
+    #[inline(never)]
+    pub fn run_until_halt<'a>(
+        &'a mut self,
+        stop: LocalBoxFuture<'a, ()>,
+        serving: Box<dyn FnOnce(&str) + 'a>,
+    ) -> LocalBoxFuture<'a, Halt> {
+        Box::pin(self.run_loop(stop, serving))
+    }
+
+    async fn run_loop(
         &mut self,
         stop: impl Future<Output = ()>,
         serving: impl FnOnce(&str),
