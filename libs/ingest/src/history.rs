@@ -1,6 +1,6 @@
-//! The facts about a capture's source that outgrow its position, in the stream `ingest/SOURCE/history`.
+//! The facts about a capture's source that outgrow its position, in the stream `ingest/SOURCE/__history`.
 //!
-//! A fact is appended in the commit of a position, and never changes. Most sources have none, and no stream.
+//! A fact is appended in the commit of a position, and never changes. The stream is created for the first.
 
 use anyhow::{Context, Result};
 use client::Transaction;
@@ -14,7 +14,7 @@ use crate::retry::{client_code, retry};
 use crate::streams::{ensure_internal, scan};
 
 const FORMAT: u32 = 1;
-pub(crate) const HISTORY_SUFFIX: &str = "/history";
+pub(crate) const HISTORY_SUFFIX: &str = "/__history";
 
 /// The versions after the first, through the second.
 pub(crate) type Period = (u64, u64);

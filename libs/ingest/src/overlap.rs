@@ -95,11 +95,11 @@ async fn check_first(
         return Ok(());
     }
     // Imported rows can have any event time.
-    let change = |Delivered { record, .. }: &Delivered| {
-        row::header(record, import::BACKFILL.0).is_none().then(|| record.clone())
+    let time_of_change = |Delivered { record, .. }: &Delivered| {
+        row::header(record, import::BACKFILL.0).is_none().then_some(record.event_time_us)
     };
-    let oldest = find_stored(client, state.stream, None, change).await?;
-    let times_us = first.event_time_us.zip(oldest.as_ref().and_then(|oldest| oldest.event_time_us));
+    let oldest_us = find_stored(client, state.stream, None, time_of_change).await?.flatten();
+    let times_us = first.event_time_us.zip(oldest_us);
     let is_trimmed = state.first_offset > Offset::ZERO;
     if times_us.is_some_and(|(first_us, oldest_us)| !is_trimmed || first_us >= oldest_us) {
         return Ok(());
@@ -108,16 +108,22 @@ async fn check_first(
         Coverage::Covered(source) => {
             format!("the source {source:?} has passed this transaction. Continue that source")
         }
-        Coverage::Unknown(_) if oldest.as_ref().map(digest) == Some(digest(first)) => {
-            ALREADY_STORED.to_owned()
-        }
         Coverage::Unknown(source) if is_trimmed => format!(
             "the source {source:?} may have stored this change in the trimmed part of its stream. Leave \
              out what is stored"
         ),
+        Coverage::Unknown(_) if has_equal(client, state.stream, first).await? => {
+            ALREADY_STORED.to_owned()
+        }
         Coverage::Unknown(_) | Coverage::New => return Ok(()),
     };
     bail!(refusal(&cause))
+}
+
+async fn has_equal(client: &Client, stream: StreamId, record: &Record) -> Result<bool> {
+    let wanted = digest(record);
+    let is_equal = |found: &Delivered| (digest(&found.record) == wanted).then_some(());
+    Ok(find_stored(client, stream, None, is_equal).await?.is_some())
 }
 
 impl StoredChanges {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use client::{Batch, Client};
-use common::catalog::Entry;
+use common::catalog::{Entry, Kind};
 use common::message::StreamState;
 use common::{Code, StreamId, Version, WallTime};
 
@@ -147,9 +147,9 @@ impl Sources {
             return;
         };
         self.created.insert(entry.stream, version);
-        let is_position =
-            |name: &&str| !name.ends_with(HISTORY_SUFFIX) && !name.ends_with("/state");
-        if let Some(name) = name.strip_prefix(STREAM_PREFIX).filter(is_position) {
+        let is_state = [HISTORY_SUFFIX, "/state"].iter().any(|suffix| name.ends_with(suffix));
+        let is_position = !(is_state && entry.kind == Kind::Internal);
+        if let Some(name) = name.strip_prefix(STREAM_PREFIX).filter(|_| is_position) {
             let (name, active) = (name.to_owned(), (version, self.loaded_at));
             self.others
                 .insert(entry.stream, OtherSource { name, active, progress: Progress::Unread });

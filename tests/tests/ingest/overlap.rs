@@ -27,12 +27,13 @@ fn a_renamed_or_removed_source_does_not_store_its_input_again() {
 }
 
 #[test]
-fn a_capture_without_timestamps_is_judged_by_the_oldest_record_and_by_lsn() {
+fn a_capture_without_timestamps_is_judged_by_lsn_or_by_equal_records() {
     let harness = Harness::start();
     assert_committed(ingest(&harness, "a", capture([1, 2])), 2);
     assert_refused(ingest(&harness, "b", capture([2, 3])), 1, PASSED);
     harness.node.cli(&["ingest", "remove", "a"]);
     assert_refused(ingest(&harness, "a", capture([1, 2])), 1, STORED);
+    assert_refused(ingest(&harness, "a", capture([2, 3])), 1, STORED);
     assert_committed(ingest_with(&harness, "a", capture([1, 2]), &["--allow-overlap"]), 2);
 }
 

@@ -6,8 +6,7 @@ use std::str::FromStr;
 use common::Refusal;
 use encoding_rs::{Decoder, DecoderResult, UTF_8};
 
-use super::errors::ambiguous;
-use super::errors::unsupported;
+use super::errors::{ambiguous, unsupported};
 
 /// A character encoding by one of its WHATWG labels, such as `windows-1252` or `utf-16le`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,11 +9,8 @@ use super::encoding::Encoding;
 use super::quoting::Quoting;
 use super::time::{TimeFormat, TimeZone};
 
-impl Import {
-    pub(super) fn default_zone(&self) -> Option<TimeZone> {
-        self.time_zone.or(self.utc_offset_seconds.map(TimeZone::fixed))
-    }
-}
+/// Name and value of the header of every imported record.
+pub const BACKFILL: (&str, &str) = ("backfill", "true");
 
 /// A file and how to read it.
 #[derive(Clone, Debug, Default)]
@@ -61,5 +58,8 @@ pub struct Import {
     pub(super) spooled: Option<Arc<File>>,
 }
 
-/// Name and value of the header of every imported record.
-pub const BACKFILL: (&str, &str) = ("backfill", "true");
+impl Import {
+    pub(super) fn default_zone(&self) -> Option<TimeZone> {
+        self.time_zone.or(self.utc_offset_seconds.map(TimeZone::fixed))
+    }
+}

@@ -4,9 +4,8 @@ use std::fs;
 use std::io::Write;
 use std::num::NonZeroU64;
 
-use common::Offset;
-use common::Refusal;
 use common::record::{Record, decode_records};
+use common::{Offset, Refusal};
 use tempfile::NamedTempFile;
 
 use super::overlap::{Matches, Partition};

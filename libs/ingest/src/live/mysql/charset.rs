@@ -11,8 +11,7 @@ use std::sync::Arc;
 use anyhow::{Error, Result};
 use common::{Code, Refusal};
 
-use super::connection::Connection;
-use super::connection::quote;
+use super::connection::{Connection, quote};
 
 const BINARY_COLLATION: usize = 63;
 /// MariaDB's `uca1400` collations of UTF-8, which its catalog lists without ids.

@@ -9,6 +9,19 @@ use tokio_rustls::rustls::ClientConfig;
 
 use crate::live::errors::{invalid_url, strip_scheme};
 
+const PORT: u16 = 3306;
+
+const URL_OPTIONS: [&str; 5] = ["sslmode", "ssl-mode", "sslrootcert", "sslcert", "sslkey"];
+
+/// A MySQL or MariaDB database to capture.
+pub struct MysqlSource {
+    pub(super) url: ServerUrl,
+    pub(super) attempts: &'static [SslMode],
+    pub(super) tls: Option<ClientConfig>,
+    /// Capture tables even if foreign keys change their rows without writing to the binlog.
+    pub ignores_cascades: bool,
+}
+
 impl MysqlSource {
     /// Parses `mysql://USER@HOST:PORT/DATABASE`, which takes libpq's TLS options.
     ///
@@ -37,22 +50,8 @@ impl MysqlSource {
     }
 }
 
-pub(super) const PORT: u16 = 3306;
-
-pub(super) const URL_OPTIONS: [&str; 5] =
-    ["sslmode", "ssl-mode", "sslrootcert", "sslcert", "sslkey"];
-
-/// A MySQL or MariaDB database to capture.
-pub struct MysqlSource {
-    pub(super) url: ServerUrl,
-    pub(super) attempts: &'static [SslMode],
-    pub(super) tls: Option<ClientConfig>,
-    /// Capture tables even if foreign keys change their rows without writing to the binlog.
-    pub ignores_cascades: bool,
-}
-
 /// Translates a value of MySQL's `ssl-mode`.
-pub(super) fn libpq_mode(mode: &str) -> &str {
+fn libpq_mode(mode: &str) -> &str {
     match mode {
         "disabled" => "disable",
         "preferred" => "prefer",
