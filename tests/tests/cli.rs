@@ -7,6 +7,7 @@ mod cli {
     mod readme;
     mod reference;
     mod shell;
+    mod text;
 }
 
 use std::io::{BufRead, BufReader};

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use cli_support::layout::DEFINITION_FILE;
 use cli_support::toml_file;
 use common::transport::tls;
+use millrace_host::small_file;
 use rcgen::KeyPair;
 use serde_json::json;
 
@@ -18,7 +19,6 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::definition::Definition;
 use crate::host::not_after;
-use millrace_host::small_file;
 
 /// The limit of a common name in RFC 5280.
 const NAME_BYTES_MAX: usize = 64;

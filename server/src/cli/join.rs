@@ -15,15 +15,14 @@ use clap::Args;
 use client::async_client::{Client, ConnectOptions};
 use common::joined::{DiskId, NodeCard};
 use common::message::ClusterView;
-use common::transport;
 use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Identity};
-use common::{Code, Epoch, NodeId};
+use common::{Code, Epoch, NodeId, transport};
+use millrace_host::member::{Card, Member, MemberLock, Standing};
 
 use super::connect::is_development;
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::host::Place;
-use millrace_host::member::{Card, Member, MemberLock, Standing};
 
 /// How long a node that has joined before waits for news of the cluster, when it starts.
 const REFRESH_PATIENCE: Duration = Duration::from_secs(2);

@@ -5,9 +5,8 @@ use std::io::Write;
 use clap::{Args, ValueEnum};
 use cli_support::escape;
 use cli_support::output::{Severity, log_stderr_with};
-use tracing_subscriber::EnvFilter;
-
 use millrace_host::stderr::{self, Stderr};
+use tracing_subscriber::EnvFilter;
 
 const FILTER: &str = "warn";
 const SERVE_FILTER: &str = "warn,millrace::events=info";
@@ -15,7 +14,9 @@ const SERVE_FILTER: &str = "warn,millrace::events=info";
 const MESSAGES: &str = "millrace::messages";
 
 /// Modules that have moved since a release, whose filters keep working.
-const MOVED_TARGETS: [(&str, &str); 7] = [
+const MOVED_TARGETS: [(&str, &str); 9] = [
+    ("millrace::host::keeper", "millrace::host::enforcer"),
+    ("millrace::member", "millrace_host::member"),
     ("millrace::access", "millrace_host::access"),
     ("millrace::health", "millrace_host::health"),
     ("millrace::host", "millrace_host::host"),

@@ -13,11 +13,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
-use cli_support::toml_file;
-use cli_support::units;
+use cli_support::{toml_file, units};
 use common::transport::tls::{Identity, ServerTls};
 use common::{Halt, Knobs};
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
+use millrace_host::access::{Access, warn_if_open};
+use millrace_host::small_file;
 use serde_json::json;
 
 use self::network::NetworkArgs;
@@ -30,8 +31,6 @@ use crate::definition::{Definition, DefinitionError};
 use crate::host::{
     Hangups, Host, HostOptions, Loader, Place, Rejoin, ReloadOptions, ServeOptions, belong_to,
 };
-use millrace_host::access::{Access, warn_if_open};
-use millrace_host::small_file;
 
 /// The address file of a node that has stopped.
 const OLD_ADDRESS_FILE: &str = "address.old";

@@ -5,12 +5,11 @@ use std::time::Duration;
 use cli_support::{escape, units};
 use serde_json::Value;
 
-/// A string without quotes, a number, or `unknown`.
+/// A string without quotes, a number or boolean, or `unknown`.
 pub(super) fn plain(value: &Value) -> String {
     match value {
         Value::String(text) => escape::bytes(text.as_bytes()),
         Value::Null => "unknown".to_owned(),
-        Value::Bool(is_so) => if *is_so { "yes" } else { "no" }.to_owned(),
         other => other.to_string(),
     }
 }

@@ -5,7 +5,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
@@ -405,7 +406,7 @@ struct Local {
 impl Local {
     fn start(directory: &Path) -> Self {
         let mut child = Command::new(tests::binary())
-            .args(["cluster", "start-local", "--nodes", "3", "-o", "json", "--dir"])
+            .args(["cluster", "start-local", "--nodes", "3", "--http", "-o", "json", "--dir"])
             .arg(directory)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -471,6 +472,12 @@ fn a_local_cluster_starts_stops_and_goes_on_with_one_command() {
     }
 
     let local = Local::start(&path);
+    for node in local.ready["nodes"].as_array().unwrap() {
+        let mut http = TcpStream::connect(node["http"].as_str().unwrap()).unwrap();
+        http.write_all(b"GET /livez HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+        let status = BufReader::new(http).lines().next().unwrap().unwrap();
+        assert!(status.ends_with("200 OK"), "{status}");
+    }
     let appended = cli(&["append", "orders"], "three\n").one_json();
     assert_eq!(appended["offset"], 2, "{appended}");
     assert_eq!(local.end(Signal::INT), Some(0));

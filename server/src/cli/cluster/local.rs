@@ -87,6 +87,10 @@ impl StartLocalArgs {
 
     fn with_http_addresses(&self, node_count: usize) -> Result<Self> {
         let Some(first) = self.http else { return Ok(self.clone()) };
+        if first > 0 && self.port.is_some_and(|port| usize::from(port.abs_diff(first)) < node_count)
+        {
+            return Err(Failure::usage("the ports of --http overlap those of --port").into());
+        }
         let bind = |index: usize| {
             let port = if first == 0 { Some(0) } else { first.checked_add(index as u16) };
             let port =

@@ -180,7 +180,7 @@ fn description(nodes: &[Surveyed]) -> Value {
 fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
     let hosts = |role: &str| names(&json["plan"][role]).join(", ");
     let leader = match &json["phase"] {
-        Value::Null => "does not respond".to_owned(),
+        Value::Null => "no node reports that it leads".to_owned(),
         name => phase(name, &json["phase_ms"], &json["cause"], &json["waiting_for"]),
     };
     let mut lines = vec![
@@ -195,7 +195,7 @@ fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
         format!("proxies      {}", hosts("proxies")),
         format!("resolvers    {}", hosts("resolvers")),
         format!(
-            "log servers  {}; replication {}",
+            "log servers  {}; {} copies",
             hosts("log_servers"),
             plain(&json["plan"]["replication"])
         ),

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use cli_support::escape;
 use kafka::report::{GroupReport, PartitionLag};
 use kafka_listener::{TokioRuntime, Users};
+use millrace_host::access::{bad_users, read_users};
 use serde_json::json;
 use tokio::task::LocalSet;
 
@@ -18,7 +19,6 @@ pub(crate) use self::options::KafkaArgs;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use millrace_host::access::{bad_users, read_users};
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use kafka_listener::Users;
+use millrace_host::access::read_users;
 
 use crate::cli::exit::Failure;
 use crate::host::{GatewayOptions, Loader};
-use millrace_host::access::read_users;
 
 /// Of a node that is not part of a cluster.
 const BROKER_ID: i32 = 1;

@@ -38,6 +38,9 @@ impl Start {
         };
         let latest = if has_catalog { client.read_version().await? } else { Version::ZERO };
         let state = client.describe_at([stream], latest).await?.remove(0);
+        if has_catalog {
+            client.handle().check_not_deleted(vec![stream]).await?;
+        }
         let (first, next) = (state.first_offset.0, state.next_offset.0);
         let offset = match self {
             Self::At(offset) if offset < first => {
@@ -58,10 +61,13 @@ impl Start {
                 next.saturating_sub(count).max(first)
             }
         };
-        let after = match offset == next {
-            true => state.last_version.max(state.trimmed_through),
-            false => client.locate(stream, Place::Offset(Offset(offset))).await?.0,
+        let (after, located) = match offset == next {
+            true => (state.last_version.max(state.trimmed_through), state.next_offset),
+            false => client.locate(stream, Place::Offset(Offset(offset))).await?,
         };
+        if located.0 > offset {
+            bail!(Refusal::new(Code::Trimmed, format!("offset {offset} has just been trimmed")));
+        }
         Ok(Found { after, offset: Offset(offset), until: until.max(state.last_version) })
     }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use common::{Epoch, NodeId, Version};
 use logserver::salvage::{Salvage, Survey};
+use millrace_host::member::Member;
 use serde::{Deserialize, Serialize};
 
 use super::switch;
@@ -15,7 +16,6 @@ use crate::cli::cluster::node_id;
 use crate::cli::exit::Failure;
 use crate::definition::Definition;
 use crate::host::{id_in_log, identity_of};
-use millrace_host::member::Member;
 
 const SUMMARY_FORMAT: u32 = 1;
 const SUMMARY_BYTES_MAX: u64 = 256 << 20;
