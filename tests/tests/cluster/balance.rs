@@ -80,7 +80,7 @@ fn borders_move_to_where_the_load_is_and_every_verdict_stays_true() {
             let busy = shares(status).iter().filter(|share| share["ranges"].as_u64() > Some(0));
             moves(status) >= MOVES && busy.count() == 3
         };
-        // The writers share this thread: they go on between the questions.
+        // The writers share this thread: they go on between the status requests.
         let moved = loop {
             tokio::time::sleep(PAUSE).await;
             let status = cluster.try_status(leader);

@@ -9,7 +9,7 @@ use crate::deployment::{Deployment, Failure, assert_error};
 
 /// Streams that are never trimmed. With two replicas, every node holds some of them.
 pub(crate) const KEPT: &[&str] = &["events", "rows", "audit"];
-/// A stream of large records. Trimming it leaves segments to condense.
+/// A stream of large records. Trimming it leaves segments to compact.
 pub(crate) const BULK: &str = "bulk";
 pub(crate) const ALL: &[&str] = &["events", "rows", "audit", BULK];
 

@@ -406,7 +406,7 @@ fn a_full_disk_refuses_commits_until_a_trim_makes_room() {
             serde_json::from_str(&client.status().await.unwrap()).unwrap();
         assert_eq!(status["log"]["state"], "full");
 
-        // What is there can be read, and questions be asked.
+        // Stored records can be read, and other requests get responses.
         let records = Records::of(&client, &[stream]).await;
         assert_eq!(records.values(stream), kept);
         assert_eq!(append("late".to_owned()).await.unwrap_err().code(), Code::DiskFull);

@@ -69,7 +69,7 @@ async fn read(register: &mut impl Kept) -> (u64, Bytes) {
     }
 }
 
-/// Reads until the register is there: a server that has just started may not take questions yet.
+/// Reads until the register is there: a server that has just started may not take requests yet.
 async fn read_patiently(register: &mut impl Kept) -> (u64, Bytes) {
     loop {
         match register.apply(RegisterOp::Read).await {

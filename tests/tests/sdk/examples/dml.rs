@@ -29,7 +29,11 @@ fn the_engine_applies_each_statement_once_across_crashes() {
     }
     assert_eq!(frontend.call(0, "flush"), "ok");
     drop(engine);
-    wait_until(|| node.cli(&["pull", "orders"]).stdout.is_empty());
+    // A pull would fail if the trim overtook it.
+    wait_until(|| {
+        let orders = node.cli(&["stream", "describe", "orders"]).one_json();
+        orders["first_offset"] == orders["next_offset"]
+    });
 
     // Now the first 30 statements are only in the checkpoint, and the next 10 only in the log.
     let mut engine = start("engine --checkpoint-ms 3600000");
