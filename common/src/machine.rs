@@ -33,7 +33,7 @@ pub enum Event {
     Message {
         /// The sender, to which responses go.
         from: Endpoint,
-        /// The sender's epoch; [`Epoch::ZERO`] for clients.
+        /// The sender's epoch; [`Epoch::ZERO`] in a client's requests, except commits and trims.
         epoch: Epoch,
         /// The message.
         message: Message,

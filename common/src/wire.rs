@@ -14,7 +14,7 @@
 //!  16     2  to            role kind, role index
 //!  18     2  flags         1: the body has checksums of the payload, so `checksum` omits the payload
 //!  20     4  body bytes    the payload begins after the body
-//!  24     8  epoch         of the sender; 0 for clients
+//!  24     8  epoch         of the sender; 0 in a client's requests, except commits and trims
 //!  32     8  incarnation   of the intended receiver; 0 = any
 //!  40     -  body, payload
 //! ```

@@ -11,17 +11,22 @@
 //!               ^ next
 //! ```
 //!
-//! Every outcome is stored until the client's `answered_below` passes it, because a late duplicate of a
-//! refused request must not commit. The open requests of a client, pending or stored, are therefore limited.
-//! Up to `client_requests_max` are served, and as many again are refused. Further requests are ignored,
-//! except for the client's oldest. `outcomes` limits the bytes stored for all clients together.
+//! A client numbers its requests. Each carries `answered_below`, which *confirms* that all lower numbers were
+//! answered or given up. An outcome is stored until it is confirmed, because a late duplicate of a refused
+//! request must not commit. A duplicate of a confirmed request is ignored. The outcomes end with the client's
+//! connection, and a new client beyond `proxy_clients_max` is refused without storing any. The open requests
+//! of a client, pending or stored, are therefore limited. Up to `client_requests_max` are served, and as many
+//! again are refused. Further requests are ignored, except for number `answered_below`, without whose
+//! response the client can confirm nothing more. The `outcomes` module limits the bytes stored for all
+//! clients together.
 //!
 //! # Lanes
-//! The commits of an ordered lane are decided in the order of their sequence numbers. A failed commit
-//! *breaks* the lane: all later ones are refused, whichever stage they have reached. Those that are already
-//! in a batch are aborted when the batch is decided. With several resolvers, the settlement reports that
-//! abort. A single resolver gets no settlements, so the aborted write ranges stay in its conflict set. This
-//! is the only case in which an aborted transaction can cause a conflict.
+//! An ordered lane is a series of one client's commits, with its own sequence numbers from 0. They are
+//! decided in that order. A failed commit *breaks* the lane: all later ones are refused, whichever stage they
+//! have reached. Those that are already in a batch are aborted when the batch is decided. With several
+//! resolvers, the proxy's *settlement*, which tells them the outcomes of a batch, reports that abort. A
+//! single resolver gets no settlements, so the aborted write ranges stay in its conflict set. This is the
+//! only case in which an aborted transaction can cause a conflict.
 //!
 //! A broken lane is forgotten once none of its requests can still commit. Let N be the first request in which
 //! the client confirms the response to the failed commit. The client then knows that the lane is broken, so

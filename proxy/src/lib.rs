@@ -38,8 +38,8 @@
 //! # Invariants
 //! - I1: batches keep the order of their numbers in every phase, so each is pushed in chain order.
 //! - I3: a commit is acknowledged only after every log server has reported the batch's version durable.
-//! - I4: a liveness check starts after the requests that it serves, and needs responses from `replication`
-//!   unlocked log servers, minus the number of absent ones.
+//! - I4: a liveness check starts after the requests that it serves, and needs responses from more log servers
+//!   than a recovery can leave unlocked.
 //! - I6: a batch is split by the key shards in effect at its version. A read goes to every resolver that has
 //!   owned part of it since the read version.
 //! - I12: the replicas of a stream agree on a block's first offset, or the process halts.
@@ -235,7 +235,7 @@ impl Proxy {
         self.id_scope = scope;
     }
 
-    /// Clients send epoch zero. Every other message must carry this proxy's epoch, or it is dropped.
+    /// A message must carry this proxy's epoch, or it is dropped. Only a client may send epoch zero instead.
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
         let is_client = from.role == Role::Client && epoch == Epoch::ZERO;
         if !is_client && epoch != self.plan.epoch {

@@ -86,12 +86,13 @@ impl ReadVersions {
 
     pub(crate) fn asks_for(&self, wanted: u64) -> bool {
         let in_round = self.round.iter().flat_map(|round| &round.askers);
-        let is_wanted = |asker: &Requester| matches!(asker, Requester::CatalogCheck { ticket } if *ticket == wanted);
+        let is_wanted =
+            |of: &Requester| matches!(of, Requester::CatalogCheck { ticket } if *ticket == wanted);
         self.waiting.iter().chain(in_round).any(is_wanted)
     }
 
     pub(crate) fn forget(&mut self, peer: Peer) {
-        let stays = |asker: &Requester| !matches!(asker, Requester::Client { client, .. } if client.peer() == peer);
+        let stays = |of: &Requester| !matches!(of, Requester::Client { client, .. } if client.peer() == peer);
         self.waiting.retain(stays);
         if let Some(round) = &mut self.round {
             round.askers.retain(stays);

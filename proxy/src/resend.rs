@@ -1,8 +1,8 @@
 //! Resends the requests of a batch that have gone unanswered, without flooding a slow link.
 //!
-//! A connection's stream delivers messages in order. So the response to a probe that was sent after a request
-//! shows that the request has arrived or is lost. A large request is resent only then, and less often each
-//! time.
+//! Each lane of a connection delivers its messages in order. So the response to a probe that was sent after a
+//! request shows that the request has arrived or is lost. A large request is resent only then, and less often
+//! each time.
 
 use core::time::Duration;
 

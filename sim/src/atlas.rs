@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! segment  | header | group 1 | group 2 | ... | group n |  footer | trailer |
-//!            as the   allowed: a later group    never:     allowed once a later
+//!            same as  allowed: a later group    never:     allowed once a later
 //!            footer   proves that it was        may be     segment has frames;
 //!                     durable                   torn       loses no data
 //! meta     the older slot only
@@ -17,8 +17,9 @@
 //! - *One replica stays intact.* In each window, fewer than `replication` log servers are corrupt at a time.
 //!   The intact replica serves every reader and is the source for repairs. Once a node has repaired all its
 //!   damage in a window, it no longer counts there, and it or another node may be corrupted again.
-//! - *A segment loses its frames or its metadata, never both.* The log server can recover from the loss of
-//!   either by using the other. So a file is corrupted on one side only, until an operator repairs it.
+//! - *A segment loses its frames or its metadata, never both.* Lost metadata is rebuilt from the frames, and
+//!   the footer and index stand in for lost frame heads. Block bodies must come from another replica. So a
+//!   file is corrupted on one side only, until an operator repairs it.
 //! - *With a single replica, data is lost, and the loss must be reported.* The other limits still apply. The
 //!   node must refuse the read or halt, naming the corruption. The simulator then acts as the operator and
 //!   restores the page.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! `Note::Mended` --> read back at once: the block equals its first write; nothing around it has changed
-//! the end        --> no block that anybody wants reads otherwise, where another log server has it whole
+//! the end        --> no needed block is still corrupt if another log server has it intact
 //! ```
 //!
 //! The atlas records the data written to each page, and the disk gives the data that a read returns. If a

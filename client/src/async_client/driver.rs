@@ -97,7 +97,7 @@ pub(super) async fn run(
     endpoint.wait_idle(DRAIN_DEADLINE).await;
 }
 
-/// The send queue limit for each stream of a connection: all commits that may be in flight, with their
+/// The send queue limit for each lane of a connection: all commits that may be in flight, with their
 /// headers, and one other frame. A message that does not fit is dropped, and only a timeout detects that.
 fn queue_bytes_max(knobs: &Knobs) -> usize {
     let bytes = usize::try_from(knobs.proxy_bytes_max.saturating_mul(5) / 4).unwrap_or(usize::MAX);

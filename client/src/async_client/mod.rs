@@ -41,14 +41,13 @@ use common::transport::{self, BindError};
 use common::{Code, Cx, Knobs, NodeId, Refusal, StreamId, Version};
 use tokio::sync::{mpsc, oneshot};
 
-pub use live_view::LiveView;
-pub use pull::Pull;
-pub use retention::Tidied;
-
 use crate::handle::{SessionHandle, closed, expect_answer, unexpected_answer};
 use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Session};
 use crate::snapshot::{self, Compaction, Snapshot};
 use crate::{Error, Transaction};
+pub use live_view::LiveView;
+pub use pull::Pull;
+pub use retention::Tidied;
 
 /// The capacity of the driver's command queue. Callers wait while it is full.
 const COMMANDS_MAX: usize = 4096;

@@ -13,27 +13,32 @@
 //!                                          locate missing offsets --> done
 //! ```
 //!
-//! A transaction carries an idempotency id, which the proxy adds to its read and write ranges. The outcome is
-//! *unknown* if the request was sent and the connection broke, the epoch changed or the request timed out
-//! before a verdict arrived. The session then sends a *fence*, an empty transaction with the same id and read
-//! version, until the fence gets a verdict at some version v. The original cannot commit after v:
+//! A transaction normally carries an idempotency id, which the proxy adds to its read and write ranges.
+//! Without one, a lost response fails as unknown. A caller's id is looked up before the first send, unless it
+//! is declared fresh. The outcome is *unknown* if the request was sent and the connection broke, the epoch
+//! changed or the request timed out before a verdict arrived. The session then sends a *fence*, an empty
+//! transaction with the same id and read version, until the fence gets a verdict at some version v. The
+//! original cannot commit after v:
 //!
 //! - If the fence committed, the original's read of the id conflicts with the fence's write.
 //! - If the fence conflicted, the id was written after the read version, so the original conflicts too.
 //! - If the fence was too old, the original is too old at every version after v.
 //!
-//! A lookup in an id index that is complete through v is therefore final, unless the id may have expired. If
-//! the id is absent, the session resends the transaction where that is safe:
+//! A lookup in an id index that is complete through v is therefore final, unless the id may have expired;
+//! then the commit fails as unknown. If the id is absent, the session resends the transaction where that is
+//! safe:
 //!
-//! - A blind transaction keeps its id and takes the lookup's version as its read version. The lookup has
-//!   shown the id to be unused through that version, and the resolvers check the later ones.
-//! - A transaction with reads must keep its read version, at which the old id would conflict with the fence.
+//! - A *blind* transaction, which has no reads and writes no system stream, keeps its id and takes the
+//!   lookup's version as its read version. The lookup has shown the id to be unused through that version, and
+//!   the resolvers check the later ones.
+//! - Any other transaction must keep its read version, at which the old id would conflict with the fence.
 //!   It gets a new id if the session chose the old one. With a caller's id, it fails as a conflict.
 //! - A transaction in an ordered lane is not resent, and fails with `lane_broken`.
 //!
 //! A request carries the epoch in which it was first sent. A refusal for the wrong epoch, or a negative
 //! verdict from a later epoch, proves nothing about an earlier transmission: proxies of two epochs can have
-//! the same address, and the older proxy may have accepted the original.
+//! the same address, and the older proxy may have accepted the original. The session therefore treats both as
+//! an unknown outcome.
 
 mod find;
 
@@ -56,8 +61,9 @@ use crate::transaction::{IdChoice, Repeat, Sealed};
 
 /// The most attempts of one commit. Refusals, proven absences and failed offset lookups all count.
 const ATTEMPTS_MAX: u32 = 16;
-/// If another call began a commit this many versions before a read version, that commit is below the read
-/// version or will be too old. Its wait after the read and its push each take at most one conflict window.
+/// A commit that another call began this many versions before a read version either commits below that
+/// version or fails as too old. The bound is two conflict windows: one for its wait after the read, and one
+/// for its push.
 const OTHER_CALL_VERSIONS: u64 = 2 * LIFE_VERSIONS_MAX;
 /// Larger requests are not sent again on the same connection, where they would flood a slow link.
 const RESEND_BYTES_MAX: u64 = 1 << 10;

@@ -12,7 +12,8 @@
 //!
 //! A lane never moves to another proxy or connection, and no element is resent under another request number.
 //! When the connection or the epoch ends, the lane breaks and the session determines each sent element's
-//! outcome. A successful element therefore proves that all earlier elements committed before it.
+//! outcome. A successful element therefore proves that all earlier elements committed before it, unless
+//! it is a repeat, which the session may find without sending it.
 
 use std::collections::VecDeque;
 

@@ -63,10 +63,6 @@ use common::{
     Version, WallTime,
 };
 
-pub use lane::LaneId;
-pub use pull::{PullFrom, PullerId};
-pub use retention::{CursorStart, Enforced, NewCursor};
-
 pub use self::results::{Answer, Committed, Completion, Pulled, TrimState};
 use crate::transaction::Sealed;
 use crate::{Error, Transaction};
@@ -75,9 +71,12 @@ use call_start::CallStart;
 use cluster::{Cluster, Learned, REQUEST_NUMBERS};
 use commit::Commit;
 use lane::Lane;
+pub use lane::LaneId;
 use operation::Operation;
 use pull::Puller;
+pub use pull::{PullFrom, PullerId};
 use request::Request;
+pub use retention::{CursorStart, Enforced, NewCursor};
 use shared_read::SharedReads;
 use window::Window;
 

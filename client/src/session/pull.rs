@@ -14,8 +14,8 @@
 //!    versions are fetched again. So sources need to agree only on the contents of the log.
 //!
 //! A puller prefetches at most two responses ahead of the consumer, then stops until the next call. A log
-//! server announces the watermark of a large response in `Pulling`, which overtakes the response on another
-//! stream of the connection. The puller can then send its next request at once.
+//! server announces the watermark of a large response in `Pulling`, which overtakes the response in another
+//! lane of the connection. The puller can then send its next request at once.
 //!
 //! ```text
 //!  after 10 -->  <-- Pulling through 20  <-- Pulled (10, 20]  ............  taken, delivered
@@ -41,8 +41,7 @@ use common::{
 
 use super::catalog::StartCheck;
 use super::request::{Ask, Reply, unexpected};
-use super::{Answer, Pulled};
-use super::{CallId, Item, Key, Owner, Session};
+use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
 use crate::{Batch, Block, Error};
 
 /// This many corrupt responses without a delivery fail the puller. Before that, it tries another replica.

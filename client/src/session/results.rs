@@ -1,11 +1,11 @@
 //! The results of calls.
 
-use super::retention::Enforced;
 use common::message::{ClusterView, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{NodeId, Offset, Position, StreamId, Version, WallTime};
 
 use super::CallId;
+use super::retention::Enforced;
 use crate::{Batch, Error};
 
 /// A transaction that committed.

@@ -26,8 +26,7 @@ use common::{Code, Cx, Mark, StreamId, Version, WallTime};
 use super::operation::{Operation, TrimWork, Work};
 use super::pull::{PullFrom, PullerId, Waiter};
 use super::request::Ask;
-use super::{Answer, Pulled};
-use super::{CallId, Item, Key, Owner, Session, Task};
+use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
 use crate::{Error, Transaction};
 
 /// The most attempts of one call. Each conflict means that another change of the stream has committed.

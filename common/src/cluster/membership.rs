@@ -14,9 +14,9 @@
 //!
 //! # Invariants
 //! - A node is named as a replacement at most once, and a replaced node gets no slot again, although it can
-//!   play other roles. So a replacement cannot mistake the log of another slot for its own. The exception is
-//!   a former log server that a change of placement made a standby; its old log is discarded (I18).
-//! - A removed node never returns under the same id.
+//!   play other roles. So a replacement has no log of another slot, unless it is a former log server that a
+//!   change of placement made a standby. That old log is discarded (I18).
+//! - A *drained* node gets no role until it is restored. A *removed* node never returns under the same id.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! write stays with the resolver that owned its key at the write's version.
 //!
 //! ```text
-//!  versions   RTV ............ 70 ............ 95 ......
+//!  versions   start .......... 70 ............ 95 ......
 //!  shard 0    [ "" ... g )     [ "" ..... m )  [ "" .. k )
 //!  shard 1    [ g ....... )    [ m ....... )   [ k ..... )
 //!
@@ -22,7 +22,7 @@
 //! - Boundaries ascend strictly, so no shard is empty.
 //! - The keys that a resolver has owned over any span of versions form one range. A move changes only one
 //!   boundary, so each of the resolver's shards keeps the begin or the end of the previous one, and the two
-//!   overlap.
+//!   overlap. So a read is clipped to one range for each resolver.
 //! - The history is bounded. The sequencer makes at most [`SHARE_MOVES_MAX`] moves within the longest
 //!   conflict window, and older boundaries are forgotten. That is safe because every resolver refuses a read
 //!   version below that window as too old.

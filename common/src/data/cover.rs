@@ -79,7 +79,7 @@ impl OwnBatch {
 
 /// The committed writes of a proxy's batches, kept while a resolver may not know that they committed.
 ///
-/// If a read overlaps an unsettled write of the same proxy, the resolver leaves the decision to that proxy.
+/// If a read overlaps a pending write of the same proxy, the resolver leaves the decision to that proxy.
 /// The proxy always knows the write's outcome by then, because it decides its batches in version order.
 #[derive(Clone, Debug, Default)]
 pub struct OwnWrites {

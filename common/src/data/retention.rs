@@ -122,7 +122,7 @@ impl Policy {
     /// Keeps everything. Without any policy, a stream is trimmed to its lowest cursor.
     pub const UNLIMITED: Self = Self { age_ms: 0, bytes: u64::MAX };
 
-    /// Whether it has no limits, which is the same as having no policy.
+    /// Whether both limits are 0, which means no policy. This is false for [`Policy::UNLIMITED`].
     #[must_use]
     pub const fn is_none(self) -> bool {
         self.age_ms == 0 && self.bytes == 0
@@ -191,7 +191,7 @@ impl Change {
         Self { stream, subject: Subject::Floor, value: Some(Value::Floor(through)) }
     }
 
-    /// A new policy. One without limits deletes the stream's policy.
+    /// A new policy. If both of its limits are 0, the change deletes the stream's policy.
     #[must_use]
     pub fn policy(stream: StreamId, policy: Policy) -> Self {
         let value = (!policy.is_none()).then_some(Value::Policy(policy));

@@ -52,7 +52,8 @@ pub struct CommitRequest {
     pub answered_below: RequestId,
     /// What it is for.
     pub kind: CommitKind,
-    /// The snapshot of the reads; ignored without read ranges.
+    /// The snapshot of the reads. It is needed even without read ranges if the proxy adds conflict keys: for
+    /// an id, a created or deleted stream, or a retention change.
     pub read_version: Version,
     /// Whether a conflict response should name the conflicting read ranges.
     pub report_conflicts: bool,

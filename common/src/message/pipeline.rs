@@ -41,8 +41,8 @@ pub struct ResolveTransaction {
     pub writes: Ranges,
     /// Whether to name the conflicting read ranges.
     pub report_conflicts: bool,
-    /// Whether this resolver's verdict is the outcome: no other resolver checks the transaction, and it is in
-    /// no ordered lane. It then needs no settlement.
+    /// Whether the transaction needs no settlement: this is the only resolver, or no other resolver checks
+    /// the transaction and it is in no ordered lane.
     pub is_final: bool,
 }
 
@@ -103,9 +103,9 @@ pub enum Verdict {
     },
     /// The read version is below the conflict window.
     TooOld,
-    /// No conflict with a write that this resolver knows to be committed. But a read overlaps an unsettled
-    /// write of the requesting proxy, in this batch or an earlier one. The proxy knows that write's outcome,
-    /// and decides.
+    /// No conflict with a write that this resolver knows to be committed. But a read overlaps a write of the
+    /// requesting proxy, in this batch or in an earlier one that awaits its settlement. The proxy knows that
+    /// write's outcome, and decides.
     Yours,
 }
 

@@ -13,7 +13,8 @@ use crate::{Endpoint, Epoch, NodeId, Peer, Role, StreamId, Version, placement};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Beat {}
 
-/// Leader to candidate: take over now, because the sender is stopping or the candidate is better.
+/// Leader or candidate to candidate: take over now, because the leader is stopping or the receiver is a
+/// better candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct HandOver {}
 

@@ -13,8 +13,8 @@
 //! # Routing rules
 //! - A message for another incarnation of this node is dropped.
 //! - The sequencer, proxies and resolvers receive only messages of their own epoch. A message of an older
-//!   epoch is refused with `wrong_epoch`. A message of a newer epoch is dropped, because its sender
-//!   retransmits it; only a client's is refused too.
+//!   epoch is refused with `wrong_epoch`. So is a client's message of a newer epoch. A role's message of a
+//!   newer epoch is dropped, because the role retransmits it.
 //! - The log server outlives epochs. It receives the messages of all epochs and checks them itself.
 //! - Clients learn of an epoch's proxies only after its generation is in the register (I10).
 #![forbid(unsafe_code)]

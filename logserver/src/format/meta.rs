@@ -437,7 +437,8 @@ mod tests {
     }
 
     const GOLDEN_CHECKSUM: u32 = 0xecc3_45cb;
-    /// The checksum of the same slot with an empty list of ends.
+    /// The checksum of the same slot with an empty list of ends. It must equal that of a slot without the
+    /// list.
     const ENDLESS_CHECKSUM: u32 = 0xfec5_5c2c;
 
     #[test]

@@ -24,7 +24,7 @@
 //!
 //! # Invariants
 //! 1. A frame's hash covers its header, the header covers the block table, and the table covers each body.
-//!    The next frame stores that hash, so an intact frame determines the contents of all earlier frames.
+//!    The next frame stores that hash, so an intact frame serves as a checksum of all earlier frames.
 //! 2. No decoder trusts a length before its checksum and its bounds have been checked, and no decoder panics.
 
 pub mod contents;

@@ -88,8 +88,8 @@ impl Log {
         if Contents::of(&entries).as_ref() != Ok(&segment_index.contents) {
             let whole = holder.last.sequence;
             let what = format!(
-                "an index page of segment {segment} is damaged, and its frames, read up to {last} of {whole}, \
-                 do not replace it"
+                "an index page of segment {segment} is damaged, and its frames, read up to {last} of \
+                 {whole}, do not replace it"
             );
             self.unpin_segment(segment);
             self.failed_reindexes.failed.insert(segment, (cx.now, what.clone()));

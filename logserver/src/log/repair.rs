@@ -1,5 +1,8 @@
 //! Repairs a corrupt block by rewriting it in place.
 //!
+//! `Log::look` reads the block again. If it is corrupt, the caller gets its body from memory or from another
+//! replica, and calls `Log::repair`. The body must match the length and the checksum in the index.
+//!
 //! ```text
 //! look --> read the block's pages --> intact: nothing to repair
 //!                                `--> corrupt ... repair(body) --> reread: surrounding bytes unchanged?
@@ -12,11 +15,11 @@
 //! ```
 //!
 //! # Why a crash is harmless
-//! No other write touches these pages: a page holds frames of only one flush, that flush is durable, and a
-//! segment has one repair at a time. The block itself is already corrupt, so it has nothing to lose. The
-//! surrounding bytes are overwritten with their own values, and a device writes a sector completely or not at
-//! all (`open::doubt` relies on that too). An interrupted repair leaves the block corrupt, and a later read
-//! or scrub finds it again.
+//! No other write touches these pages: a page holds frames of only one flush, that flush is durable, and the
+//! caller runs one repair at a time in a segment. The block itself is already corrupt, so it has nothing to
+//! lose. The surrounding bytes are overwritten with their own values, and a device writes a sector completely
+//! or not at all (`open::doubt` relies on that too). An interrupted repair leaves the block corrupt, and a
+//! later read or scrub finds it again.
 //!
 //! # Unreadable pages
 //! A page that fails to read may also hold frame heads and parts of other blocks. Those bytes are already

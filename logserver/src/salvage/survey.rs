@@ -171,8 +171,8 @@ impl Survey {
             self.commit_time = self.commit_time.max(header.commit_time);
             self.known_committed = self.known_committed.max(header.known_committed);
             self.starts.entry(epoch).or_insert(previous);
-            // An epoch's frames are copied ones, which are never empty, then the empty recovery transaction.
-            // Blocks after that come from clients, so they prove that the epoch was published.
+            // An epoch starts with any copied frames, which are never empty. The empty recovery transaction
+            // follows. Blocks after that come from clients, so they prove that the epoch was published.
             if header.block_count == 0 {
                 walk.proven = epoch;
             } else if walk.proven == epoch {

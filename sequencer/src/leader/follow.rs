@@ -24,8 +24,8 @@ use super::{BEAT, Leader, Phase};
 
 /// The follower's timeout doubles at most this many times.
 const DEAF_DOUBLINGS_MAX: u32 = 5;
-/// The initial `takeovers_without_beat`. It doubles the timeout of a candidate that has just started, which may not
-/// be linked to the leader yet.
+/// The initial `takeovers_without_beat`. It doubles the timeout of a candidate that has just started, which
+/// may not be linked to the leader yet.
 pub(super) const DEAF_AT_START: u32 = 2;
 
 impl Leader {

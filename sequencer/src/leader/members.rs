@@ -279,8 +279,8 @@ impl Leader {
         }
     }
 
-    /// Chooses a live node that never had a slot to replace `of`. Prefers a failure domain without log
-    /// servers, and then the domain of `of`.
+    /// Chooses a replacement for `of`: a live node that has no slot, and was never a replacement or replaced.
+    /// Prefers a failure domain without log servers, and then the domain of `of`.
     fn spare(&self, of: NodeId) -> Option<NodeId> {
         let membership = &self.state.membership;
         let placed = self.placed();

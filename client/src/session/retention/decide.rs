@@ -12,9 +12,8 @@ use super::{
     STALE_MIN, Want, places,
 };
 use crate::Error;
-use crate::session::Answer;
 use crate::session::request::Ask;
-use crate::session::{Key, Session};
+use crate::session::{Answer, Key, Session};
 
 impl Session {
     pub(super) fn decide(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) -> Decision {

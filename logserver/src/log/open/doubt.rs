@@ -15,7 +15,7 @@
 //!     all others                   none: rewrite them, then a barrier, and only then the footer
 //! footer of an earlier segment     none needed: without it, the frames are scanned again
 //! the newest meta slot             none: rewrite it before the other slot is overwritten
-//! the older meta slot              the newest slot, which was written after it was durable
+//! the older meta slot              the newest slot, written only after the older one was durable
 //! ```
 //!
 //! The frames need their own barrier before the footer. A trailer asserts that the frames before it are

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! Every transaction adds an id, but few ids are ever looked up. An insert is therefore an append, plus an
-//! amortized sort of small runs that fit the CPU cache. One ordered map of millions of random ids would take
-//! a fifth of a busy log server's time. A lookup scans `young` and does a binary search in each run.
+//! amortized sort of small runs that fit the CPU cache. One ordered map of millions of random ids was
+//! measured to take a fifth of a busy log server's time. A lookup scans `young` and does a binary search in
+//! each run.
 //!
 //! # Invariants
 //! ```text

@@ -501,8 +501,8 @@ impl LogServer {
         let pulled = Pulled { request, after, through, versions, blocks, payload };
         cx.send(from, self.epoch(), pulled);
         if is_announced {
-            // The announcement overtakes the response on another QUIC stream. It is sent second so that it
-            // cannot overtake the refusal that replaces a response for which there is no room.
+            // The announcement overtakes the response in another lane of the connection. It is sent second so
+            // that it cannot overtake the refusal that replaces a response for which there is no room.
             cx.mark(Mark::PullAnnounced);
             cx.send(from, self.epoch(), Pulling { request, through });
         }

@@ -36,8 +36,9 @@
 //!   diverged, and the node halts.
 //! - I13: an adopted trim is persisted before any frame that follows it.
 //! - I13: once recruited, this server has every trim that was acknowledged without it. The sources accept no
-//!   trims from their lock until the new epoch serves, and a return copies all trims in that interval.
-//!   Afterwards, they accept trims only from clients that know the new epoch's log servers.
+//!   trims from their lock until the new epoch serves, and the returning server fetches their complete list
+//!   of trims during that time. Afterwards, they accept trims only from clients that know the new epoch's log
+//!   servers.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

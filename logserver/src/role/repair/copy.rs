@@ -1,4 +1,4 @@
-//! Serves `Copy` requests: sends a log server that catches up the versions that it has missed.
+//! Serves `Copy` requests, with which a log server fetches the versions that it has missed.
 //!
 //! Each of the requester's streams is sent by one source: its first replica among the servers in
 //! `Copy::whole`.
