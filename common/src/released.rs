@@ -14,7 +14,12 @@ pub(crate) mod root {
 }
 
 pub(crate) mod membership {
-    pub use crate::membership::{SlotAssignment as Sitting, SlotId as Seat, SlotMap as Seats};
+    pub use crate::membership::{
+        ArchivedSlotAssignment as ArchivedSitting, ArchivedSlotId as ArchivedSeat,
+        ArchivedSlotMap as ArchivedSeats, SlotAssignment as Sitting,
+        SlotAssignmentResolver as SittingResolver, SlotId as Seat, SlotIdResolver as SeatResolver,
+        SlotMap as Seats, SlotMapResolver as SeatsResolver,
+    };
 }
 
 #[doc(hidden)]

@@ -22,7 +22,6 @@ mod upload;
 
 pub use capture::back_up;
 pub use chain::Chain;
-pub use client::discovery::layout::RESTORE_MARKER;
 pub use error::{Error, ErrorKind};
 pub use manifest::{Gap, Manifest};
 pub use object::Batch;
@@ -31,3 +30,6 @@ pub use restore::{CutStream, Restore, RestorePoint, Trim};
 pub use store::{S3Options, Store};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A file in a data directory that keeps a node from starting until the restore is complete.
+pub const RESTORE_MARKER: &str = client::discovery::layout::RESTORE_MARKER;

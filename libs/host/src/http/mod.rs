@@ -13,7 +13,7 @@
 //! ```
 //!
 //! A scrape costs the loop what one `status` costs; the text is made on this thread. With `--http-tls`
-//! connections use TLS. A request's extensions hold its [`connection::Peer`].
+//! connections use TLS. A request's extensions hold its `connection::Peer`.
 
 pub(crate) mod connection;
 mod histograms;

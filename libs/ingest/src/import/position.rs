@@ -14,13 +14,13 @@ const UNCHECKED_FORMAT: u32 = 2;
 /// How much of a file is in the stream. Stored as JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Position {
-    format: u32,
+    pub(super) format: u32,
     pub(super) first_row: u128,
     pub(super) first_event: Option<u128>,
     /// Tells files with the same first row apart.
     pub(super) ordinal: usize,
     pub(super) path: String,
-    mapping: Mapping,
+    pub(super) mapping: Mapping,
     pub(super) prefix: Prefix,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) unchecked: Option<Unchecked>,
@@ -37,7 +37,7 @@ pub(super) struct Unchecked {
 
 /// The options that change records but perhaps not their values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Mapping {
+pub(super) struct Mapping {
     key: Option<String>,
     put: bool,
     event_time: Option<String>,
