@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn every_task_has_a_summary() {
         let tasks = super::tasks().expect("the scripts are readable");
-        assert_eq!(tasks["test"], "Runs every test that this host supports");
+        assert_eq!(tasks["test"], "Runs the tests that this host supports");
         assert!(tasks.values().all(|summary| summary.len() > 20), "{tasks:?}");
     }
 }
