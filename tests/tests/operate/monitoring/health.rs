@@ -121,7 +121,7 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     let roles =
         Roles { leaders: vec![1], proxies: vec![3], log_servers: vec![1, 2], ..Roles::all(3) };
     let mut cluster = Cluster::new(directory.path(), roles);
-    // The leader starts last: it would give the proxy of a late node to another one.
+    // The leader starts last, so that it finds every node.
     for id in [3, 2, 1] {
         start(&mut cluster, id);
         cluster.wait_for(id, "anything", |_| true);
@@ -129,13 +129,14 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     (1..=3).for_each(|id| cluster.wait_until_serving(id));
     let (leader, proxy) = (cluster.address(1), cluster.address(3));
     let has_proxy = |http: &str| get(http, "/metrics").body.contains("millrace_proxy_");
-    wait_until(|| has_proxy(&proxy));
     wait_for_event(&cluster, &[1], &[r#"event="recovery_finished""#, r#"cause="start""#]);
 
     cluster.start_joining(4);
     cluster.wait_until_serving(4);
     wait_for_event(&cluster, &[1], &[r#"event="node_joined" node="n4""#]);
     wait_for_health(&cluster, 4, "healthy", &["single_candidate"]);
+    // The first epoch may have begun before the leader knew the links of n3, and placed the proxy elsewhere.
+    wait_until(|| has_proxy(&proxy));
 
     let grow = ["cluster", "configure", "--add-log-server", "4", "--replication", "3"];
     let _ = cluster.cli(&grow).with_code(0);
