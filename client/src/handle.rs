@@ -44,7 +44,22 @@ type Work = dyn FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> +
 
 /// Receives the result of a call.
 #[derive(Debug)]
-pub struct Responder(oneshot::Sender<Result<Answer, Error>>);
+pub struct Responder {
+    result: oneshot::Sender<Result<Answer, Error>>,
+    #[cfg_attr(not(feature = "face"), expect(dead_code, reason = "only the async client closes"))]
+    on_close: OnClose,
+}
+
+/// What a closing client does about an open call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OnClose {
+    #[cfg_attr(not(feature = "face"), expect(dead_code, reason = "only the async client closes"))]
+    Wait,
+    Abandon,
+}
+
+/// The result of a started call. It is cancelled if the shell stops first.
+pub(crate) type PendingCall = oneshot::Receiver<Result<Answer, Error>>;
 
 /// An open puller, closed on drop.
 #[derive(Debug)]
@@ -52,7 +67,9 @@ pub struct Reader {
     handle: SessionHandle,
     puller: PullerId,
     /// The pull that a dropped future has left waiting.
-    pending: Option<oneshot::Receiver<Result<Answer, Error>>>,
+    pending: Option<PendingCall>,
+    /// The pending pull completes once the watermark reaches this version.
+    want: Version,
 }
 
 impl SessionHandle {
@@ -68,7 +85,7 @@ impl SessionHandle {
         &self,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> Result<Answer, Error> {
-        self.start(start).await.map_err(|_| closed_while_waiting())?
+        self.start(OnClose::Abandon, start).await.map_err(|_| closed_while_waiting())?
     }
 
     /// Runs `access` on the session.
@@ -77,9 +94,8 @@ impl SessionHandle {
         access: impl FnOnce(&mut Session, &mut Cx<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let (sender, result) = oneshot::channel();
-        self.send(move |session, cx, _| {
+        self.notify(move |session, cx| {
             let _cancelled = sender.send(access(session, cx));
-            None
         });
         result.await.map_err(|_| closed())
     }
@@ -261,7 +277,8 @@ impl SessionHandle {
     pub async fn reader(&self, from: PullFrom) -> Result<Reader, Error> {
         let handle = self.clone();
         self.with(|session, cx| {
-            Ok(Reader { handle, puller: session.open_puller(cx, from)?, pending: None })
+            let puller = session.open_puller(cx, from)?;
+            Ok(Reader { handle, puller, pending: None, want: Version::ZERO })
         })
         .await?
     }
@@ -278,16 +295,26 @@ impl SessionHandle {
         Ok(batch.map(|batch| batch.runs().collect()).unwrap_or_default())
     }
 
-    fn start(
+    /// Queues a call.
+    pub(crate) fn start(
         &self,
+        on_close: OnClose,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
-    ) -> oneshot::Receiver<Result<Answer, Error>> {
-        let (sender, answer) = oneshot::channel();
+    ) -> PendingCall {
+        let (result, pending) = oneshot::channel();
         self.send(move |session, cx, call| {
             start(session, cx, call);
-            Some(Responder(sender))
+            Some(Responder { result, on_close })
         });
-        answer
+        pending
+    }
+
+    /// Queues work that has no result.
+    pub(crate) fn notify(&self, work: impl FnOnce(&mut Session, &mut Cx<'_>) + Send + 'static) {
+        self.send(move |session, cx, _| {
+            work(session, cx);
+            None
+        });
     }
 
     fn send(
@@ -303,34 +330,37 @@ impl Reader {
     /// Waits for records, or until the log is known through `want`; zero waits for records only.
     /// Dropping this future loses nothing, but its `want` still applies to the next call.
     pub async fn next(&mut self, want: Version) -> Result<Pulled, Error> {
-        let puller = self.puller;
-        if self.pending.is_some() {
-            self.handle.send(move |session, cx, _| {
-                session.raise_pull(cx, puller, want);
-                None
-            });
-        }
         loop {
-            let pull =
-                || self.handle.start(move |session, cx, call| session.pull(cx, call, puller, want));
-            let answer = self.pending.get_or_insert_with(pull).await;
-            self.pending = None;
-            let pulled =
-                expect_answer!(answer.map_err(|_| closed_while_waiting())??, Answer::Pulled)?;
+            let pulled = self.pull(want).await.ok_or_else(closed_while_waiting)??;
             if !pulled.batches.is_empty() || (want > Version::ZERO && pulled.through >= want) {
                 return Ok(pulled);
             }
         }
+    }
+
+    /// Waits for one pull, which may bring only a watermark. Returns `None` if the shell has stopped.
+    pub(crate) async fn pull(&mut self, want: Version) -> Option<Result<Pulled, Error>> {
+        let puller = self.puller;
+        if self.pending.is_some() && want > self.want {
+            self.want = want;
+            self.handle.notify(move |session, cx| session.raise_pull(cx, puller, want));
+        }
+        let pending = self.pending.get_or_insert_with(|| {
+            self.want = want;
+            self.handle.start(OnClose::Abandon, move |session, cx, call| {
+                session.pull(cx, call, puller, want)
+            })
+        });
+        let result = pending.await;
+        self.pending = None;
+        Some(result.ok()?.and_then(|answer| expect_answer!(answer, Answer::Pulled)))
     }
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
         let puller = self.puller;
-        self.handle.send(move |session, cx, _| {
-            session.close_puller(cx, puller);
-            None
-        });
+        self.handle.notify(move |session, cx| session.close_puller(cx, puller));
     }
 }
 
@@ -344,7 +374,13 @@ impl Job {
 impl Responder {
     /// Wakes the caller, if it still waits.
     pub fn respond(self, result: Result<Answer, Error>) {
-        let _cancelled = self.0.send(result);
+        let _cancelled = self.result.send(result);
+    }
+
+    /// Whether a closing client must wait for this call.
+    #[cfg(feature = "face")]
+    pub(crate) fn delays_close(&self) -> bool {
+        self.on_close == OnClose::Wait && !self.result.is_canceled()
     }
 }
 
@@ -352,7 +388,7 @@ pub(crate) fn closed() -> Error {
     Error::new(Code::TimedOut, "the client is closed")
 }
 
-fn closed_while_waiting() -> Error {
+pub(crate) fn closed_while_waiting() -> Error {
     Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed"))
 }
 

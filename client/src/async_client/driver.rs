@@ -1,8 +1,8 @@
-//! The task that runs the session: it passes in commands and transport events, and sends out frames and
+//! The task that runs the session: it passes in jobs and transport events, and sends out frames and
 //! results.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,23 +14,23 @@ use common::{
 };
 use futures_util::StreamExt;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
+use super::ConnectOptions;
 use super::links::{Heard, Links};
-use super::{COMMANDS_MAX, Command, ConnectOptions, Ended, Lane, Pull, Reply};
 use crate::handle::{Job, Jobs, Responder};
 use crate::session::{CallId, Session};
 
-/// The most commands or events that one loop iteration takes.
+/// The most jobs or events that one loop iteration takes.
 const TAKEN_MAX: usize = 256;
 /// How long shutdown waits for unsent frames.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
 
 pub(super) struct Inputs {
-    pub(super) commands: mpsc::Receiver<Command>,
-    pub(super) ends: mpsc::UnboundedReceiver<Ended>,
     pub(super) jobs: Jobs,
     pub(super) events: mpsc::Receiver<QuicEvent>,
+    pub(super) close_request: mpsc::Receiver<()>,
 }
 
 struct Driver {
@@ -41,11 +41,7 @@ struct Driver {
     started: Instant,
     out: Vec<Output>,
     alarm: Option<(Timer, Instant)>,
-    calls: BTreeMap<CallId, Reply>,
-    /// The pulls among `calls`. They can wait indefinitely, so they do not keep a closing client open.
-    pulls: BTreeSet<CallId>,
-    /// Calls of session handles. They do not keep a closing client open.
-    responders: BTreeMap<CallId, Responder>,
+    calls: BTreeMap<CallId, Responder>,
     last_call: u64,
     first: Option<oneshot::Sender<Result<(), String>>>,
     is_closing: bool,
@@ -80,15 +76,13 @@ pub(super) async fn run(
         out: Vec::new(),
         alarm: None,
         calls: BTreeMap::new(),
-        pulls: BTreeSet::new(),
-        responders: BTreeMap::new(),
         last_call: 0,
         first: Some(first),
         is_closing: false,
         discovers: options.discover,
     };
     driver.serve(&endpoint, &mut inputs, options.connect_timeout).await;
-    inputs.commands.close();
+    inputs.close_request.close();
     for connection in driver.links.connections() {
         let _ =
             connection.drain(CloseCode::SHUTDOWN, "the client is closing", DRAIN_DEADLINE).await;
@@ -106,7 +100,6 @@ fn queue_bytes_max(knobs: &Knobs) -> usize {
 
 impl Driver {
     async fn serve(&mut self, endpoint: &QuicEndpoint, inputs: &mut Inputs, patience: Duration) {
-        let mut commands = Vec::with_capacity(TAKEN_MAX);
         let mut events = Vec::with_capacity(TAKEN_MAX);
         let given_up = sleep(patience);
         let sleeping = sleep(patience);
@@ -128,21 +121,12 @@ impl Driver {
                     assert!(count > 0, "the endpoint outlives its events");
                     events.drain(..).for_each(|event| self.handle_quic(event));
                 }
-                Some(ended) = inputs.ends.recv() => {
-                    // Commits submitted before the lane was dropped are queued. Start them first.
-                    if !self.is_closing {
-                        let taken = core::iter::from_fn(|| inputs.commands.try_recv().ok());
-                        taken.take(COMMANDS_MAX).for_each(|command| self.handle_command(command));
-                    }
-                    self.handle_ended(ended);
-                }
-                count = inputs.commands.recv_many(&mut commands, TAKEN_MAX), if !self.is_closing => {
-                    commands.drain(..).for_each(|command| self.handle_command(command));
-                    self.is_closing |= count == 0;
-                }
+                _ = inputs.close_request.recv(), if !self.is_closing => self.is_closing = true,
                 Some(job) = inputs.jobs.next() => {
                     let more = core::iter::from_fn(|| inputs.jobs.try_recv().ok());
                     [job].into_iter().chain(more.take(TAKEN_MAX)).for_each(|job| self.handle_job(job));
+                    // This queue is not Tokio's, so a steady flow of jobs would never yield to the transport.
+                    consume_budget().await;
                 }
                 () = &mut given_up, if self.first.is_some() => {
                     let first = self.first.take().expect("the branch's condition");
@@ -158,15 +142,10 @@ impl Driver {
                 self.handle_wake();
             }
             self.answer();
-            if self.is_closing && self.is_idle() {
+            if self.is_closing && !self.calls.values().any(Responder::delays_close) {
                 return;
             }
         }
-    }
-
-    /// Whether no caller waits for a result any more, apart from pulls.
-    fn is_idle(&self) -> bool {
-        self.calls.iter().all(|(call, reply)| reply.is_closed() || self.pulls.contains(call))
     }
 
     fn drive<R>(&mut self, act: impl FnOnce(&mut Session, &mut Cx<'_>) -> R) -> R {
@@ -206,11 +185,7 @@ impl Driver {
 
     fn answer(&mut self) {
         for done in self.session.drain() {
-            self.pulls.remove(&done.call);
-            if let Some(reply) = self.calls.remove(&done.call) {
-                // The send fails only if the caller has dropped its future.
-                let _ = reply.send(done.result);
-            } else if let Some(responder) = self.responders.remove(&done.call) {
+            if let Some(responder) = self.calls.remove(&done.call) {
                 responder.respond(done.result);
             }
         }
@@ -273,59 +248,11 @@ impl Driver {
         }
     }
 
-    fn handle_ended(&mut self, ended: Ended) {
-        match ended {
-            Ended::Lane(lane) => self.session.close_lane(lane),
-            Ended::Puller(puller) => self.drive(|session, cx| session.close_puller(cx, puller)),
-        }
-    }
-
     fn handle_job(&mut self, job: Job) {
         self.last_call += 1;
         let call = CallId(self.last_call);
         if let Some(responder) = self.drive(|session, cx| job.run(session, cx, call)) {
-            self.responders.insert(call, responder);
-        }
-    }
-
-    fn handle_command(&mut self, command: Command) {
-        self.last_call += 1;
-        let call = CallId(self.last_call);
-        match command {
-            Command::Commit(transaction, lane, reply) => {
-                self.calls.insert(call, reply);
-                self.drive(|session, cx| match lane {
-                    Some(lane) => session.commit_ordered(cx, call, lane, *transaction),
-                    None => session.commit(cx, call, *transaction),
-                });
-            }
-            Command::ReadVersion(reply) => {
-                self.calls.insert(call, reply);
-                self.drive(|session, cx| session.read_version_shared(cx, call));
-            }
-            Command::Call(start, reply) => {
-                self.calls.insert(call, reply);
-                self.drive(|session, cx| start(session, cx, call));
-            }
-            Command::Pull(puller, want, reply) => {
-                self.calls.insert(call, reply);
-                self.pulls.insert(call);
-                self.drive(|session, cx| session.pull(cx, call, puller, want));
-            }
-            Command::RaisePull(puller, want) => {
-                self.drive(|session, cx| session.raise_pull(cx, puller, want));
-            }
-            Command::OpenPuller(from, client, reply) => {
-                let opened = self.drive(|session, cx| session.open_puller(cx, *from));
-                // The send fails only if the caller has dropped its future.
-                let _ = reply.send(opened.map(|puller| Pull::new(client, puller)));
-            }
-            Command::OpenLane(client, reply) => {
-                let opened = self.session.open_lane();
-                // As above.
-                let _ = reply.send(opened.map(|lane| Lane { client, lane }));
-            }
-            Command::Close => self.is_closing = true,
+            self.calls.insert(call, responder);
         }
     }
 }

@@ -2,10 +2,13 @@
 //!
 //! ```text
 //!  Client, Lane, Pull ..           driver task (one for all clones of a client)
-//!   call --bounded channel--> [ take all there is -> session -> frames, one try_send each ]
+//!   call --SessionHandle's queue--> [ take all there is -> session -> frames, one try_send each ]
 //!    ^                                ^    ^                          |
-//!    '-------- oneshot ---------------'    '--- QUIC events, timer ---'
+//!    '-------- oneshot ---------------'    '-- transport events, timer'
 //! ```
+//!
+//! Every call is a job of a [`SessionHandle`], and jobs run in the order in which they were queued. A
+//! [`Client`] adds two things: its callers wait while too many calls are queued, and closing waits for them.
 //!
 //! A call costs a channel send and a oneshot, never a task. The driver takes queued calls in batches, so that
 //! the requests of many callers leave in one packet.
@@ -31,6 +34,7 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
@@ -38,19 +42,22 @@ use common::membership::MemberChange;
 use common::message::{ClusterView, NodeAddress, StreamState};
 use common::transport::tls::ClientTls;
 use common::transport::{self, BindError};
-use common::{Code, Cx, Knobs, NodeId, Refusal, StreamId, Version};
-use tokio::sync::{mpsc, oneshot};
+use common::{Cx, Knobs, NodeId, StreamId, Version};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::handle::{SessionHandle, closed, expect_answer, unexpected_answer};
-use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Session};
+use crate::handle::{
+    OnClose, PendingCall, SessionHandle, closed, closed_while_waiting, expect_answer,
+    unexpected_answer,
+};
+use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, Session};
 use crate::snapshot::{self, Compaction, Snapshot};
 use crate::{Error, Transaction};
 pub use live_view::LiveView;
 pub use pull::Pull;
 pub use retention::Tidied;
 
-/// The capacity of the driver's command queue. Callers wait while it is full.
-const COMMANDS_MAX: usize = 4096;
+/// The most calls of a client that wait for the driver. Further callers wait for a slot.
+const QUEUED_CALLS_MAX: usize = 4096;
 
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
@@ -96,39 +103,20 @@ pub enum ConnectError {
     Unreachable(String),
 }
 
-/// A call as it travels to the driver.
-enum Command {
-    Commit(Box<Transaction>, Option<LaneId>, Reply),
-    ReadVersion(Reply),
-    /// Any infrequent call.
-    Call(SessionCall, Reply),
-    Pull(PullerId, Version, Reply),
-    /// Lets the pending pull also complete once its watermark reaches this version.
-    RaisePull(PullerId, Version),
-    /// The response is a handle that closes the puller on drop, so a caller that drops its future leaks
-    /// nothing.
-    OpenPuller(Box<PullFrom>, Client, oneshot::Sender<Result<Pull, Error>>),
-    OpenLane(Client, oneshot::Sender<Result<Lane, Error>>),
-    Close,
-}
-
-/// A dropped lane or puller. These use an unbounded channel of their own, because a drop cannot wait. It
-/// holds at most one message for each lane and puller.
-enum Ended {
-    Lane(LaneId),
-    Puller(PullerId),
-}
-
-/// Starts a session call with the given id.
-type SessionCall = Box<dyn FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send>;
-type Reply = oneshot::Sender<Result<Answer, Error>>;
-
 /// A cluster, as an application sees it. Cheap to clone; the last clone's drop ends the connections.
 #[derive(Clone, Debug)]
 pub struct Client {
-    commands: mpsc::Sender<Command>,
-    ended: mpsc::UnboundedSender<Ended>,
     handle: SessionHandle,
+    shared: Arc<Shared>,
+}
+
+/// What the clones of a client and their queued calls share.
+#[derive(Debug)]
+struct Shared {
+    /// One permit for each free slot in the queue. Closed once the client is closing.
+    slots: Semaphore,
+    /// A message tells the driver to close, and so does the drop of this sender.
+    close: mpsc::Sender<()>,
 }
 
 impl Client {
@@ -146,16 +134,16 @@ impl Client {
         options: ConnectOptions,
     ) -> Result<Self, ConnectError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
-        let (ended, ends) = mpsc::unbounded_channel();
+        let (close, close_request) = mpsc::channel(1);
+        let shared = Arc::new(Shared { slots: Semaphore::new(QUEUED_CALLS_MAX), close });
         let (first, connected) = oneshot::channel();
         let (endpoint, events) =
             transport::QuicEndpoint::client(&options.tls, options.quic.clone())?;
         let (handle, jobs) = SessionHandle::new();
-        let inputs = driver::Inputs { commands: inbox, ends, jobs, events };
+        let inputs = driver::Inputs { jobs, events, close_request };
         tokio::spawn(driver::run(endpoint, inputs, addresses, options, first));
         match connected.await {
-            Ok(Ok(())) => Ok(Self { commands, ended, handle }),
+            Ok(Ok(())) => Ok(Self { handle, shared }),
             Ok(Err(why)) => Err(ConnectError::Unreachable(why)),
             Err(_) => Err(ConnectError::Unreachable(
                 "the client's background task has stopped".to_owned(),
@@ -179,32 +167,40 @@ impl Client {
     /// # Errors
     /// The transaction has not committed, unless the error is [`Error::Unknown`].
     pub async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
-        self.submit_to(None, Box::new(transaction)).await.await
+        self.submit(transaction).await.await
     }
 
     /// Submits a transaction, and returns a future for its verdict. Waits only while the driver's queue is
     /// full.
     pub async fn submit(&self, transaction: Transaction) -> CommitFuture {
-        self.submit_to(None, Box::new(transaction)).await
-    }
-
-    async fn submit_to(&self, lane: Option<LaneId>, transaction: Box<Transaction>) -> CommitFuture {
-        let (reply, verdict) = oneshot::channel();
-        let taken = self.commands.send(Command::Commit(transaction, lane, reply)).await;
-        CommitFuture { verdict: taken.ok().map(|()| verdict) }
-    }
-
-    async fn ask(&self, command: impl FnOnce(Reply) -> Command) -> Result<Answer, Error> {
-        let (reply, answer) = oneshot::channel();
-        self.commands.send(command(reply)).await.map_err(|_| closed())?;
-        answer.await.map_err(|_| closed())?
+        let verdict = self.start(|session, cx, call| session.commit(cx, call, transaction)).await;
+        CommitFuture { verdict }
     }
 
     async fn call(
         &self,
         call: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> Result<Answer, Error> {
-        self.ask(|reply| Command::Call(Box::new(call), reply)).await
+        self.start(call).await.ok_or_else(closed)?.await.map_err(|_| closed())?
+    }
+
+    /// Queues a call once there is a slot. Returns `None` if the client is closed.
+    async fn start(
+        &self,
+        start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
+    ) -> Option<PendingCall> {
+        tokio::select! {
+            biased;
+            slot = self.shared.slots.acquire(), if !self.shared.close.is_closed() => slot.ok()?.forget(),
+            // The driver also stops with its runtime, and then frees no more slots.
+            () = self.shared.close.closed() => return None,
+        }
+        // The job holds `shared`, so that it runs even if the last client is dropped first.
+        let shared = Arc::clone(&self.shared);
+        Some(self.handle.start(OnClose::Wait, move |session, cx, call| {
+            shared.slots.add_permits(1);
+            start(session, cx, call);
+        }))
     }
 
     /// Returns a read version, which includes every commit acknowledged before this call.
@@ -212,7 +208,7 @@ impl Client {
     /// # Errors
     /// When no proxy responds in time.
     pub async fn read_version(&self) -> Result<Version, Error> {
-        expect_answer!(self.ask(Command::ReadVersion).await?, Answer::ReadVersion)
+        expect_answer!(self.call(Session::read_version_shared).await?, Answer::ReadVersion)
     }
 
     /// Pulls all versions above `after` (exclusive) of some streams.
@@ -234,10 +230,7 @@ impl Client {
     /// # Errors
     /// As [`Client::pull`].
     pub async fn pull_from(&self, from: PullFrom) -> Result<Pull, Error> {
-        let (reply, opened) = oneshot::channel();
-        let command = Command::OpenPuller(Box::new(from.until_deleted()), self.clone(), reply);
-        self.commands.send(command).await.map_err(|_| closed())?;
-        opened.await.map_err(|_| closed())?
+        Ok(Pull::new(self.clone(), self.handle.reader(from.until_deleted()).await?))
     }
 
     /// A view of some streams that follows the log from its beginning, or from their snapshots.
@@ -263,7 +256,7 @@ impl Client {
     /// Like [`Client::describe_streams`], but includes at least every commit through `version`.
     ///
     /// # Errors
-    /// [`Code::TimedOut`].
+    /// [`TimedOut`](common::Code::TimedOut).
     pub async fn describe_at(
         &self,
         streams: impl IntoIterator<Item = StreamId>,
@@ -275,7 +268,7 @@ impl Client {
     /// Creates a stream.
     ///
     /// # Errors
-    /// [`Code::StreamExists`], [`Code::BadName`].
+    /// [`StreamExists`](common::Code::StreamExists), [`BadName`](common::Code::BadName).
     pub async fn create_stream(&self, name: &str) -> Result<StreamId, Error> {
         let name = name.to_owned();
         let answer =
@@ -321,10 +314,9 @@ impl Client {
     /// # Errors
     /// When there are too many.
     pub async fn ordered_lane(&self) -> Result<Lane, Error> {
-        let (reply, opened) = oneshot::channel();
-        let command = Command::OpenLane(self.clone(), reply);
-        self.commands.send(command).await.map_err(|_| closed())?;
-        opened.await.map_err(|_| closed())?
+        // The job builds the `Lane`, whose drop closes it even if this future is dropped.
+        let client = self.clone();
+        self.handle.with(|session, _| Ok(Lane { client, lane: session.open_lane()? })).await?
     }
 
     /// A view of the cluster: its epoch, proxies and log servers.
@@ -346,8 +338,8 @@ impl Client {
     /// Drains, restores or removes a node. Repeating a recorded change has no further effect.
     ///
     /// # Errors
-    /// [`Code::UnknownNode`], [`Code::NodeNeeded`] and [`Code::NodeRemoved`] when it is refused;
-    /// [`Code::TimedOut`] when no leader has responded in time.
+    /// [`UnknownNode`](common::Code::UnknownNode), [`NodeNeeded`](common::Code::NodeNeeded) and [`NodeRemoved`](common::Code::NodeRemoved) when it is refused;
+    /// [`TimedOut`](common::Code::TimedOut) when no leader has responded in time.
     pub async fn change_member(&self, node: NodeId, change: MemberChange) -> Result<(), Error> {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call| {
             session.change_member(cx, call, node, change);
@@ -362,8 +354,8 @@ impl Client {
     /// moves afterwards. Repeating a request has no further effect.
     ///
     /// # Errors
-    /// [`Code::InvalidConfiguration`], [`Code::UnknownNode`] or [`Code::NodeNeeded`] when it is refused;
-    /// [`Code::TimedOut`] when no leader has responded in time.
+    /// [`InvalidConfiguration`](common::Code::InvalidConfiguration), [`UnknownNode`](common::Code::UnknownNode) or [`NodeNeeded`](common::Code::NodeNeeded) when it is refused;
+    /// [`TimedOut`](common::Code::TimedOut) when no leader has responded in time.
     pub async fn configure(&self, wanted: Reconfiguration) -> Result<(), Error> {
         match self.call(move |session, cx, call| session.configure(cx, call, wanted)).await? {
             Answer::MemberChanged => Ok(()),
@@ -374,9 +366,9 @@ impl Client {
     /// Requests a node id in the cluster. A repeat with the same directory returns the same id.
     ///
     /// # Errors
-    /// [`Code::NotVouched`] when the connection's certificate is not the card's,
-    /// [`Code::NodeRemoved`] when the node was removed,
-    /// [`Code::TimedOut`] when no leader has responded in time.
+    /// [`NotVouched`](common::Code::NotVouched) when the connection's certificate is not the card's,
+    /// [`NodeRemoved`](common::Code::NodeRemoved) when the node was removed,
+    /// [`TimedOut`](common::Code::TimedOut) when no leader has responded in time.
     pub async fn join(&self, card: NodeCard) -> Result<NodeId, Error> {
         expect_answer!(
             self.call(move |session, cx, call| session.join(cx, call, card)).await?,
@@ -387,9 +379,13 @@ impl Client {
     /// Closes the connections after the open calls have completed, and waits for that. It does not wait for
     /// pulls, or for calls made through a session handle.
     pub async fn close(self) {
-        // An error means that the driver has already stopped.
-        let _ = self.commands.send(Command::Close).await;
-        self.commands.closed().await;
+        self.shared.slots.close();
+        // As a job, the request follows the calls that are already queued.
+        let close = self.shared.close.clone();
+        self.handle.notify(move |_, _| {
+            let _already_requested = close.try_send(());
+        });
+        self.shared.close.closed().await;
     }
 }
 
@@ -429,8 +425,8 @@ impl DerefMut for PendingTransaction {
 #[derive(Debug)]
 #[must_use = "the verdict is lost with the future"]
 pub struct CommitFuture {
-    /// `None` when the driver was gone before it took the transaction.
-    verdict: Option<oneshot::Receiver<Result<Answer, Error>>>,
+    /// `None` if the client was closed before the transaction was queued.
+    verdict: Option<PendingCall>,
 }
 
 impl Future for CommitFuture {
@@ -440,14 +436,13 @@ impl Future for CommitFuture {
         let Some(verdict) = &mut self.verdict else { return Poll::Ready(Err(closed())) };
         Pin::new(verdict).poll(cx).map(|answered| match answered {
             Ok(answer) => expect_answer!(answer?, Answer::Committed),
-            // The driver stopped while the commit was in progress.
-            Err(_) => Err(Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed"))),
+            Err(_) => Err(closed_while_waiting()),
         })
     }
 }
 
 /// An ordered lane: commits are decided in the order of their [`Lane::submit`]. After one fails, all later
-/// ones fail with [`Code::LaneBroken`], and the caller needs a new lane.
+/// ones fail with [`LaneBroken`](common::Code::LaneBroken), and the caller needs a new lane.
 #[derive(Debug)]
 pub struct Lane {
     client: Client,
@@ -457,13 +452,17 @@ pub struct Lane {
 impl Lane {
     /// Submits a transaction after the earlier ones, without waiting for their verdicts.
     pub async fn submit(&mut self, transaction: Transaction) -> CommitFuture {
-        self.client.submit_to(Some(self.lane), Box::new(transaction)).await
+        let lane = self.lane;
+        let commit = self
+            .client
+            .start(move |session, cx, call| session.commit_ordered(cx, call, lane, transaction));
+        CommitFuture { verdict: commit.await }
     }
 }
 
 impl Drop for Lane {
     fn drop(&mut self) {
-        // A driver that is gone has no lanes.
-        let _ = self.client.ended.send(Ended::Lane(self.lane));
+        let lane = self.lane;
+        self.client.handle.notify(move |session, _| session.close_lane(lane));
     }
 }

@@ -1,26 +1,22 @@
 //! The async client's pull: a consumer's position in the log.
 
 use common::Version;
-use tokio::sync::oneshot;
 
-use super::{Client, Command, Ended, closed, expect_answer};
+use super::Client;
 use crate::Error;
-use crate::session::{Answer, Pulled, PullerId};
+use crate::handle::{Reader, closed};
+use crate::session::Pulled;
 
 /// Whole versions of some streams, delivered in order.
 #[derive(Debug)]
 pub struct Pull {
+    reader: Reader,
     client: Client,
-    puller: PullerId,
-    /// The pending result, which survives a dropped [`Pull::next`].
-    pending: Option<oneshot::Receiver<Result<Answer, Error>>>,
-    /// The pending call completes once the watermark reaches this version.
-    want: Version,
 }
 
 impl Pull {
-    pub(super) const fn new(client: Client, puller: PullerId) -> Self {
-        Self { client, puller, pending: None, want: Version::ZERO }
+    pub(super) const fn new(client: Client, reader: Reader) -> Self {
+        Self { reader, client }
     }
 
     /// Waits for the next versions, or returns only a watermark if none arrive for a while. The future may be
@@ -39,30 +35,10 @@ impl Pull {
     /// # Errors
     /// As [`Pull::next`].
     pub async fn next_until(&mut self, want: Version) -> Result<Pulled, Error> {
-        if self.pending.is_none() {
-            let (reply, answer) = oneshot::channel();
-            let command = Command::Pull(self.puller, want, reply);
-            self.client.commands.send(command).await.map_err(|_| closed())?;
-            (self.pending, self.want) = (Some(answer), want);
-        } else if want > self.want {
-            let command = Command::RaisePull(self.puller, want);
-            self.client.commands.send(command).await.map_err(|_| closed())?;
-            self.want = want;
-        }
-        let pending = self.pending.as_mut().expect("set above");
-        let answered = pending.await;
-        self.pending = None;
-        expect_answer!(answered.map_err(|_| closed())??, Answer::Pulled)
+        self.reader.pull(want).await.ok_or_else(closed)?
     }
 
     pub(super) const fn client(&self) -> &Client {
         &self.client
-    }
-}
-
-impl Drop for Pull {
-    fn drop(&mut self) {
-        // A driver that is gone has no pullers.
-        let _ = self.client.ended.send(Ended::Puller(self.puller));
     }
 }

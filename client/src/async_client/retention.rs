@@ -104,6 +104,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::trim`].
+    #[deprecated(note = "a wrong wall clock drops data early; use `enforce_retention_measured`")]
     pub async fn enforce_retention(
         &self,
         stream: StreamId,

@@ -354,6 +354,37 @@ async fn what_was_submitted_to_a_lane_commits_though_the_lane_is_dropped() {
 }
 
 #[tokio::test]
+async fn submitted_commits_finish_when_the_client_is_closed_or_dropped() {
+    timeout(HANG, async {
+        for is_dropped in [false, true] {
+            let rig = rig();
+            let client = rig.client().await;
+            let mut verdicts = Vec::new();
+            // More than the driver takes in one iteration.
+            for _ in 0..600 {
+                verdicts.push(tokio::task::coop::unconstrained(client.submit(line("x"))).await);
+            }
+            if is_dropped {
+                drop(client);
+            } else {
+                let other = client.clone();
+                client.close().await;
+                let refused = other.commit(line("late")).await.unwrap_err();
+                assert!(
+                    !matches!(refused, crate::Error::Unknown(_)),
+                    "it was never queued: {refused}"
+                );
+            }
+            for verdict in verdicts {
+                verdict.await.unwrap();
+            }
+        }
+    })
+    .await
+    .unwrap();
+}
+
+#[tokio::test]
 async fn a_pull_whose_opening_was_given_up_takes_no_place() {
     timeout(HANG, async {
         let rig = rig();
