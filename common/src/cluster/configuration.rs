@@ -19,8 +19,7 @@ use bytes::Bytes;
 use rkyv::rancor::{Error, Source};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::membership::SlotId;
-use crate::placement::{Placement, Slot};
+use super::slots::{Placement, Slot, SlotId};
 use crate::{Endpoint, Epoch, NodeId, StreamId};
 
 /// The maximum number of proxies in an epoch, and of resolvers.

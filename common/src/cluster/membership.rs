@@ -24,21 +24,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::slots::Domain;
+#[doc(hidden)]
+pub use super::slots::{ArchivedSlotId, SlotId, SlotIdResolver};
 use crate::NodeId;
 use crate::configuration::Configuration;
 use crate::joined::{JoinedNodes, NodeCard};
-use crate::placement::Domain;
-#[doc(hidden)]
 pub use crate::released::membership::*;
 
 /// The limit of each list in the register: slot assignments, drained nodes and removed nodes.
 pub const MEMBERS_PAST_MAX: usize = 1024;
-
-/// Identifies a placement slot by the id of the first node that held it.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
-)]
-pub struct SlotId(pub u64);
 
 /// The assignment of a placement slot to a replacement node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]

@@ -7,3 +7,4 @@ pub mod membership;
 pub mod placement;
 pub mod register;
 pub(crate) mod shares;
+mod slots;

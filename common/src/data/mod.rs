@@ -10,6 +10,7 @@ pub mod packed;
 pub(crate) mod payload;
 pub(crate) mod range;
 pub mod record;
+mod record_error;
 pub mod retention;
 pub mod table;
 pub(crate) mod time;

@@ -14,7 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::record::RecordError;
+use super::record_error::RecordError;
 
 const MARKER: u16 = 0xffff;
 const LZ4: u16 = 1;

@@ -26,8 +26,8 @@
 //! A block may be compressed: see [`crate::packed`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use thiserror::Error;
 
+pub use super::record_error::RecordError;
 use crate::packed::{is_packed, unpack};
 
 /// The format byte of the layout above.
@@ -76,16 +76,6 @@ pub struct Record {
     pub value: Bytes,
     /// Names and values.
     pub headers: Vec<(Bytes, Bytes)>,
-}
-
-/// A defect in encoded records.
-#[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("record at byte {at}: {what}")]
-pub struct RecordError {
-    /// The byte offset of the defect.
-    pub at: usize,
-    /// A description of the defect.
-    pub what: &'static str,
 }
 
 impl Record {

@@ -8,46 +8,15 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 
 use super::close::{CloseCode, CloseReason};
-use super::endpoint::Context;
 use super::frame::claimed_bytes;
-use super::{ConnectionId, FRAME_BYTES_MIN, Lane, Transport, quic, tcp};
+use super::quic::link::Shared;
+use super::stats::{Drained, SendError, Stats};
+use super::tcp::link::Link as TcpLink;
+use super::{ConnectionId, FRAME_BYTES_MIN, Lane, Transport};
 use crate::wire::Frame;
-
-/// Why a frame was not taken.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[must_use]
-pub enum SendError {
-    /// The lane's queue is at its limit of bytes or frames: the peer or the network is slower.
-    #[error("the lane's send queue is full")]
-    Full,
-    /// The connection is over or draining.
-    #[error("the connection is closed")]
-    Closed,
-    /// The frame is longer than `frame_bytes_max`; the peer would close the connection.
-    #[error("the frame exceeds frame_bytes_max")]
-    TooLong,
-}
-
-/// What a connection has moved so far.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Stats {
-    /// Frames handed to the transport.
-    pub frames_sent: u64,
-    /// Writes that took: `frames_sent / writes` is the coalescing.
-    pub writes: u64,
-    /// Their bytes.
-    pub bytes_sent: u64,
-    /// Frames received whole.
-    pub frames_received: u64,
-    /// Batches that they came in.
-    pub batches: u64,
-    /// Their bytes.
-    pub bytes_received: u64,
-}
 
 /// A handle on a connection with all its lanes open.
 #[derive(Clone, Debug)]
@@ -57,8 +26,8 @@ pub struct Connection {
 
 #[derive(Clone, Debug)]
 enum Link {
-    Quic(Arc<quic::Shared>),
-    Tcp(Arc<tcp::Link>),
+    Quic(Arc<Shared>),
+    Tcp(Arc<TcpLink>),
 }
 
 /// Evaluates the same expression for either transport.
@@ -72,11 +41,11 @@ macro_rules! either {
 }
 
 impl Connection {
-    pub(super) const fn quic(shared: Arc<quic::Shared>) -> Self {
+    pub(super) const fn quic(shared: Arc<Shared>) -> Self {
         Self { link: Link::Quic(shared) }
     }
 
-    pub(super) const fn tcp(link: Arc<tcp::Link>) -> Self {
+    pub(super) const fn tcp(link: Arc<TcpLink>) -> Self {
         Self { link: Link::Tcp(link) }
     }
 
@@ -200,62 +169,5 @@ impl Connection {
     /// it closes all the same; the answer says whether everything had gone.
     pub async fn drain(&self, code: CloseCode, reason: &str, deadline: Duration) -> Drained {
         either!(self, link => link.drain(code, reason, deadline).await)
-    }
-}
-
-/// How a [`Connection::drain`] ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[must_use]
-pub enum Drained {
-    /// The peer's transport has acknowledged every queued frame.
-    Whole,
-    /// The deadline or the end of the connection came first.
-    Cut,
-}
-
-#[derive(Default, Debug)]
-pub(super) struct Counters {
-    frames_sent: AtomicU64,
-    writes: AtomicU64,
-    bytes_sent: AtomicU64,
-    frames_received: AtomicU64,
-    batches: AtomicU64,
-    bytes_received: AtomicU64,
-}
-
-impl Counters {
-    pub(super) fn count_sent(&self, frame_count: usize, bytes: usize) {
-        self.frames_sent.fetch_add(frame_count as u64, Ordering::Relaxed);
-        self.writes.fetch_add(1, Ordering::Relaxed);
-        self.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    pub(super) fn count_received(&self, frames: &[Bytes]) {
-        let bytes: usize = frames.iter().map(Bytes::len).sum();
-        self.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
-        self.batches.fetch_add(1, Ordering::Relaxed);
-        self.bytes_received.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-}
-
-/// A connection whose tasks have not begun.
-pub(super) enum Unstarted {
-    Quic(quic::Unstarted),
-    Tcp(tcp::Unstarted),
-}
-
-impl Unstarted {
-    pub(super) fn connection(&self) -> Connection {
-        match self {
-            Self::Quic(unstarted) => unstarted.connection(),
-            Self::Tcp(unstarted) => unstarted.connection(),
-        }
-    }
-
-    pub(super) fn start(self, context: &Arc<Context>) {
-        match self {
-            Self::Quic(unstarted) => unstarted.start(context),
-            Self::Tcp(unstarted) => unstarted.start(),
-        }
     }
 }

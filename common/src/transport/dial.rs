@@ -10,9 +10,7 @@
 //! The second TCP attempt is for a node that has started meanwhile. Without it, every client that waited for
 //! a restart would stay on QUIC.
 
-use core::fmt;
 use core::net::SocketAddr;
-use core::str::FromStr;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -21,9 +19,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::connection::Unstarted;
-use super::endpoint::{ConnectError, ConnectFailure, Context, QuicEndpoint, host};
-use super::{CloseCode, quic, tcp};
+use super::address::Transport;
+use super::context::Context;
+use super::endpoint::QuicEndpoint;
+use super::error::{ConnectError, ConnectFailure};
+use super::unstarted::Unstarted;
+use super::{CloseCode, Connection, Event, host, quic, tcp};
 
 /// Addresses of one name that are tried.
 const ADDRESSES_PER_NAME_MAX: usize = 8;
@@ -34,52 +35,54 @@ const TCP_PATIENCE: Duration = Duration::from_millis(500);
 /// The same for the second attempt, beside two round trips.
 const TCP_RETRY_PATIENCE: Duration = Duration::from_millis(50);
 
-/// What a connection runs on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Transport {
-    /// TCP if the peer accepts it, otherwise QUIC.
-    #[default]
-    Auto,
-    /// TLS on TCP.
-    Tcp,
-    /// QUIC on UDP.
-    Quic,
-}
-
-impl Transport {
-    /// Splits the `tcp://` or `quic://` off an address. Without either, the transport is `Auto`.
-    #[must_use]
-    pub fn split(address: &str) -> (Self, &str) {
-        let split = address.split_once("://");
-        let known = split.and_then(|(scheme, rest)| Some((scheme.parse().ok()?, rest)));
-        known.unwrap_or((Self::Auto, address))
+impl QuicEndpoint {
+    /// Tries the addresses (`host:port`) in turn over QUIC, each with a deadline of its own, until one opens
+    /// all lanes. The IP addresses of one host are tried concurrently. Frames may reach the events before
+    /// this returns: use [`dial`](Self::dial) where that matters.
+    ///
+    /// # Errors
+    /// What happened at each address.
+    pub async fn connect(&self, addresses: &[String]) -> Result<Connection, ConnectError> {
+        let unstarted = establish(self, Transport::Quic, addresses, None).await?;
+        let connection = unstarted.connection();
+        unstarted.start(&self.context);
+        Ok(connection)
     }
-}
 
-impl FromStr for Transport {
-    type Err = &'static str;
-
-    fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let is_named = |transport: &Self| name.eq_ignore_ascii_case(&transport.to_string());
-        [Self::Auto, Self::Tcp, Self::Quic]
-            .into_iter()
-            .find(is_named)
-            .ok_or("expected auto, tcp or quic")
+    /// Like [`connect`](Self::connect), on its own; the end comes as [`Event::Dialed`], before any
+    /// frame of the connection.
+    pub fn dial(&self, token: u64, addresses: Vec<String>) {
+        self.dial_as(token, addresses, None);
     }
-}
 
-impl fmt::Display for Transport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Auto => "auto",
-            Self::Tcp => "tcp",
-            Self::Quic => "quic",
-        })
+    /// Like [`dial`](Self::dial); the peer's certificate must have this name.
+    pub fn dial_as(&self, token: u64, addresses: Vec<String>, server_name: Option<String>) {
+        self.dial_over(Transport::Quic, token, addresses, server_name);
+    }
+
+    /// Like [`dial_as`](Self::dial_as), over this transport.
+    pub fn dial_over(
+        &self,
+        transport: Transport,
+        token: u64,
+        addresses: Vec<String>,
+        server_name: Option<String>,
+    ) {
+        let endpoint = self.clone();
+        tokio::spawn(async move {
+            let established =
+                establish(&endpoint, transport, &addresses, server_name.as_deref()).await;
+            let outcome = established.as_ref().map(Unstarted::connection).map_err(Clone::clone);
+            let told = endpoint.context.events.send(Event::Dialed { token, outcome }).await;
+            if let (Ok(()), Ok(unstarted)) = (told, established) {
+                unstarted.start(&endpoint.context);
+            }
+        });
     }
 }
 
 /// Tries the addresses in turn.
-pub(super) async fn establish(
+async fn establish(
     endpoint: &QuicEndpoint,
     transport: Transport,
     addresses: &[String],

@@ -12,27 +12,25 @@
 //! The server checks a client's certificate after the client's side of the handshake has ended. So only the
 //! echo proves to the client that the server accepted the connection.
 
-use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{ClientConfig, Endpoint, Incoming, RecvStream, ServerConfig, TokioRuntime, VarInt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use quinn::{Endpoint, Incoming, RecvStream, ServerConfig, TokioRuntime, VarInt};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 
 use super::close::{CloseCode, CloseReason};
-use super::connection::{self, Connection};
-use super::dial::{Transport, establish};
-use super::frame::{self, Buffers};
+use super::context::Context;
+use super::error::{BindError, ConnectFailure};
+use super::event::Event;
 use super::quic::{Streams, Unstarted, socket, tuning};
+use super::settings::{Accepting, Dialing};
 use super::tcp::{self, NetworkThreads};
-use super::tls::{self, ClientTls, CurrentClientTls, LoadedServerTls, ServerTls, TlsError};
-use super::{ConnectionId, Event, Inbound, LANES, Lane, Options, PROTOCOL_PROBE};
+use super::tls::{self, ClientTls, LoadedServerTls, ServerTls};
+use super::{LANES, Lane, Options, PROTOCOL_PROBE};
 
 /// A UDP socket with its connections. Cheap to clone. It lives until [`close`](Self::close) or
 /// until the receiver of its events is dropped.
@@ -43,92 +41,6 @@ pub struct QuicEndpoint {
     dialing: Option<Arc<Dialing>>,
     pub(super) context: Arc<Context>,
 }
-
-/// What all connections of an endpoint share.
-pub(super) struct Context {
-    pub(super) options: Options,
-    pub(super) events: mpsc::Sender<Event>,
-    /// Bytes that received frames may take until their owner has them.
-    inbound_budget: Arc<Semaphore>,
-    pub(super) buffers: Buffers,
-    pub(super) slots: Arc<Semaphore>,
-    pub(super) dials: Arc<Semaphore>,
-    pub(super) tcp: tcp::Connections,
-    next_id: AtomicU64,
-}
-
-pub(super) struct Dialing {
-    tls: CurrentClientTls,
-    pub(super) server_name: Option<String>,
-}
-
-pub(super) struct Accepting {
-    pub(super) tcp: Arc<rustls::ServerConfig>,
-    loopback: Arc<ServerConfig>,
-    routed: Arc<ServerConfig>,
-}
-
-/// Why an endpoint can't start.
-#[derive(Debug, thiserror::Error)]
-pub enum BindError {
-    /// The options do not fit together.
-    #[error("transport options: {0}")]
-    Options(String),
-    /// A certificate is of no use.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The socket can't be bound.
-    #[error("UDP socket at {address}: {source}")]
-    Socket {
-        /// The address asked for.
-        address: SocketAddr,
-        /// What the system says.
-        source: io::Error,
-    },
-}
-
-/// No address answered as it should.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConnectError {
-    /// What happened at each address, in the order of trying.
-    pub attempts: Vec<(String, ConnectFailure)>,
-}
-
-/// Why one attempt failed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ConnectFailure {
-    /// The name has no address.
-    #[error("name: {0}")]
-    Name(String),
-    /// No connection with open lanes within the time.
-    #[error("no response within {0:?}")]
-    Deadline(Duration),
-    /// The connection ended before its lanes were open.
-    #[error(transparent)]
-    Closed(CloseReason),
-    /// This endpoint has dialed `connections_max` connections.
-    #[error("connections_max ({0}) is reached")]
-    TooMany(usize),
-    /// This endpoint is closed, or it was bound without `ClientTls`, the server name is no name, or the
-    /// system could not make the TCP connection.
-    #[error("cannot connect: {0}")]
-    Local(String),
-}
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no connection")?;
-        if self.attempts.is_empty() {
-            return f.write_str(": no address given");
-        }
-        for (index, (address, failure)) in self.attempts.iter().enumerate() {
-            write!(f, "{} {address}: {failure}", if index == 0 { ":" } else { ";" })?;
-        }
-        Ok(())
-    }
-}
-
-impl core::error::Error for ConnectError {}
 
 impl QuicEndpoint {
     /// Binds a server's socket (port 0: the system picks one) and accepts from now on. With
@@ -191,17 +103,7 @@ impl QuicEndpoint {
         )
         .map_err(at_address)?;
         let (sender, events) = mpsc::channel(options.events_max);
-        let context = Context {
-            events: sender,
-            inbound_budget: Arc::new(Semaphore::new(options.inbound_bytes_max)),
-            buffers: frame::buffers(),
-            slots: Arc::new(Semaphore::new(options.connections_max)),
-            dials: Arc::new(Semaphore::new(options.connections_max)),
-            tcp: tcp::Connections::new(),
-            next_id: AtomicU64::new(1),
-            options,
-        };
-        let context = Arc::new(context);
+        let context = Arc::new(Context::new(options, sender));
         // Who drops the receiver wants no more of this endpoint.
         let (endpoint, owner) = (quinn.clone(), Arc::clone(&context));
         tokio::spawn(async move {
@@ -244,51 +146,6 @@ impl QuicEndpoint {
     /// When the system does not say.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.quinn.local_addr()
-    }
-
-    /// Tries the addresses (`host:port`) in turn over QUIC, each with a deadline of its own, until one opens
-    /// all lanes. The IP addresses of one host are tried concurrently. Frames may reach the events before
-    /// this returns: use [`dial`](Self::dial) where that matters.
-    ///
-    /// # Errors
-    /// What happened at each address.
-    pub async fn connect(&self, addresses: &[String]) -> Result<Connection, ConnectError> {
-        let unstarted = establish(self, Transport::Quic, addresses, None).await?;
-        let connection = unstarted.connection();
-        unstarted.start(&self.context);
-        Ok(connection)
-    }
-
-    /// Like [`connect`](Self::connect), on its own; the end comes as [`Event::Dialed`], before any
-    /// frame of the connection.
-    pub fn dial(&self, token: u64, addresses: Vec<String>) {
-        self.dial_as(token, addresses, None);
-    }
-
-    /// Like [`dial`](Self::dial); the peer's certificate must have this name.
-    pub fn dial_as(&self, token: u64, addresses: Vec<String>, server_name: Option<String>) {
-        self.dial_over(Transport::Quic, token, addresses, server_name);
-    }
-
-    /// Like [`dial_as`](Self::dial_as), over this transport.
-    pub fn dial_over(
-        &self,
-        transport: Transport,
-        token: u64,
-        addresses: Vec<String>,
-        server_name: Option<String>,
-    ) {
-        let endpoint = self.clone();
-        tokio::spawn(async move {
-            let established =
-                establish(&endpoint, transport, &addresses, server_name.as_deref()).await;
-            let outcome =
-                established.as_ref().map(connection::Unstarted::connection).map_err(Clone::clone);
-            let told = endpoint.context.events.send(Event::Dialed { token, outcome }).await;
-            if let (Ok(()), Ok(unstarted)) = (told, established) {
-                unstarted.start(&endpoint.context);
-            }
-        });
     }
 
     /// Closes every connection with this code and reason, and takes and makes no more.
@@ -340,84 +197,6 @@ impl QuicEndpoint {
             Ok(opened) => opened.map_err(ConnectFailure::Closed),
             Err(_) => Err(ConnectFailure::Deadline(context.options.attempt_deadline)),
         }
-    }
-}
-
-impl Context {
-    pub(super) fn next_id(&self) -> ConnectionId {
-        ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed))
-    }
-
-    pub(super) fn reason(&self, error: &quinn::ConnectionError) -> CloseReason {
-        CloseReason::from_quinn(error, &self.options.protocols)
-    }
-
-    /// Gives received frames to the owner, once there is budget and room among the events. False: the owner
-    /// is gone.
-    pub(super) async fn deliver(
-        &self,
-        connection: ConnectionId,
-        lane: Lane,
-        frames: Vec<Bytes>,
-    ) -> bool {
-        let budget = Arc::clone(&self.inbound_budget).acquire_many_owned(self.budget_for(&frames));
-        let Ok(budget) = budget.await else { return false };
-        let inbound = Inbound { connection, lane, frames, budget: Some(budget) };
-        self.events.send(Event::Frames(inbound)).await.is_ok()
-    }
-
-    /// Like [`Context::deliver`], but returns the frames instead of waiting.
-    pub(super) fn try_deliver(
-        &self,
-        connection: ConnectionId,
-        lane: Lane,
-        frames: Vec<Bytes>,
-    ) -> Result<(), Vec<Bytes>> {
-        let budget =
-            Arc::clone(&self.inbound_budget).try_acquire_many_owned(self.budget_for(&frames));
-        let (Ok(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
-            return Err(frames);
-        };
-        room.send(Event::Frames(Inbound { connection, lane, frames, budget: Some(budget) }));
-        Ok(())
-    }
-
-    /// A batch above the whole budget takes all of it.
-    fn budget_for(&self, frames: &[Bytes]) -> u32 {
-        let bytes =
-            frames.iter().map(Bytes::len).sum::<usize>().min(self.options.inbound_bytes_max);
-        u32::try_from(bytes).expect("Options::check keeps the budget within 32 bits")
-    }
-}
-
-impl Dialing {
-    fn new(tls: &ClientTls) -> Result<Self, TlsError> {
-        Ok(Self { tls: CurrentClientTls::open(tls)?, server_name: tls.server_name.clone() })
-    }
-
-    pub(super) fn tcp_config(&self, options: &Options) -> rustls::ClientConfig {
-        tls::with_client_alpn(self.tls.loaded(), &options.protocols)
-    }
-
-    fn config(&self, options: &Options, remote: SocketAddr) -> ClientConfig {
-        let crypto = tls::client_config(self.tls.loaded(), &options.protocols);
-        let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(tuning::transport(options, tuning::is_loopback(remote)));
-        config
-    }
-}
-
-impl Accepting {
-    fn new(tls: LoadedServerTls, options: &Options) -> Self {
-        let tcp = Arc::new(tls::with_server_alpn(tls, &options.protocols));
-        let crypto = Arc::new(tls::server_config(Arc::clone(&tcp)));
-        let config = |loopback| {
-            let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);
-            config.transport_config(tuning::transport(options, loopback));
-            config.max_incoming(options.connections_max);
-            Arc::new(config)
-        };
-        Self { tcp, loopback: config(true), routed: config(false) }
     }
 }
 
@@ -548,26 +327,4 @@ fn all_lanes(streams: Vec<(Lane, quinn::SendStream, RecvStream)>) -> Streams {
         panic!("{count} streams for {LANES} lanes");
     };
     streams
-}
-
-/// The host of `host:port`, without a transport prefix or the brackets of an IPv6 address.
-#[must_use]
-pub fn host(address: &str) -> &str {
-    let (_, address) = Transport::split(address);
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::host;
-
-    #[test]
-    fn the_host_of_an_address() {
-        assert_eq!(host("db-1.example:7400"), "db-1.example");
-        assert_eq!(host("10.0.0.1:7400"), "10.0.0.1");
-        assert_eq!(host("[::1]:7400"), "::1");
-        assert_eq!(host("tcp://[::1]:7400"), "::1");
-        assert_eq!(host("bare"), "bare");
-    }
 }

@@ -41,33 +41,39 @@
 //! A received frame may be a slice of a larger receive buffer (up to 64 KiB). Code that keeps a small frame
 //! for long should copy it.
 
+mod address;
 mod close;
 mod connection;
+mod context;
 mod dial;
 mod endpoint;
+mod error;
+mod event;
 mod frame;
 mod quic;
 #[cfg(test)]
 mod rig;
+mod settings;
+mod stats;
 mod tcp;
 #[cfg(test)]
 mod tests;
 pub mod tls;
+mod unstarted;
 
 use core::fmt;
-use core::net::SocketAddr;
 use core::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
-
+pub use self::event::{Event, Inbound};
 use crate::wire::FRAME_BYTES_MAX;
 
+pub use address::{Transport, host};
 pub use close::{CloseCode, CloseReason};
-pub use connection::{Connection, Drained, SendError, Stats};
-pub use dial::Transport;
-pub use endpoint::{BindError, ConnectError, ConnectFailure, QuicEndpoint, host};
+pub use connection::Connection;
+pub use endpoint::QuicEndpoint;
+pub use error::{BindError, ConnectError, ConnectFailure};
 pub use frame::FRAME_BYTES_MIN;
+pub use stats::{Drained, SendError, Stats};
 pub use tcp::NetworkThreads;
 
 /// The protocols that this build speaks, the best first. The number is the major version: peers
@@ -135,61 +141,6 @@ pub struct ConnectionId(pub u64);
 impl fmt::Display for ConnectionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "connection {}", self.0)
-    }
-}
-
-/// What an endpoint tells its owner, in order.
-///
-/// `Opened` or a good `Dialed` comes before the first `Frames` of its connection, `Closed` once
-/// after the last. A connection made by [`QuicEndpoint::connect`] has no opening event.
-#[derive(Debug)]
-pub enum Event {
-    /// A peer has connected and all its lanes are open.
-    Opened(Connection),
-    /// The end of [`QuicEndpoint::dial`].
-    Dialed {
-        /// What the caller of `dial` gave.
-        token: u64,
-        /// The connection, or what happened at each address.
-        outcome: Result<Connection, ConnectError>,
-    },
-    /// Frames of one lane, in order.
-    Frames(Inbound),
-    /// A connection is over.
-    Closed {
-        /// Which one.
-        connection: ConnectionId,
-        /// Why.
-        reason: CloseReason,
-    },
-    /// A peer tried to connect and never got as far as `Opened`. For logs and metrics.
-    Refused {
-        /// The peer's address.
-        remote: SocketAddr,
-        /// Why.
-        reason: CloseReason,
-    },
-}
-
-/// A batch of whole frames. Drop it as soon as the frames are taken: it holds its share of
-/// [`Options::inbound_bytes_max`].
-#[derive(Debug)]
-pub struct Inbound {
-    /// Where they came from.
-    pub connection: ConnectionId,
-    /// On which lane.
-    pub lane: Lane,
-    /// The frames, each with its length prefix; never empty.
-    pub frames: Vec<Bytes>,
-    budget: Option<OwnedSemaphorePermit>,
-}
-
-impl Inbound {
-    /// Takes the frames and gives the budget back.
-    #[must_use]
-    pub fn into_frames(self) -> Vec<Bytes> {
-        drop(self.budget);
-        self.frames
     }
 }
 

@@ -15,104 +15,35 @@
 //! Dropping the handles does not close the connection. Only `close`, the peer or the end of the endpoint
 //! does.
 
+pub(super) mod link;
 pub(super) mod socket;
 pub(super) mod tuning;
 
-use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
-use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
-use tokio::sync::mpsc::{self, error::TrySendError};
+use quinn::{ReadError, RecvStream, SendStream, WriteError};
+use tokio::sync::mpsc;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
+use self::link::{Queue, Shared};
 use super::close::{CloseCode, CloseReason};
-use super::connection::{Connection, Counters, Drained, SendError};
-use super::endpoint::Context;
+use super::connection::Connection;
+use super::context::Context;
+use super::event::Event;
 use super::frame::{Cutter, next_turn, turn_bytes};
-use super::{ConnectionId, Event, LANES, Lane};
+use super::stats::Counters;
+use super::{LANES, Lane};
 use crate::wire::Frame;
 
 /// Frames that one write takes from the queue at most; more go with the next one.
 const WRITE_FRAMES_MAX: usize = 4096;
 /// Chunks, a packet's payload each, that a reader takes from quinn at once.
 const READ_CHUNKS_MAX: usize = 256;
-
-/// What the handles and the tasks of a QUIC connection share.
-#[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) id: ConnectionId,
-    pub(super) remote: SocketAddr,
-    pub(super) quinn: quinn::Connection,
-    queues: [Queue; LANES],
-    pub(super) queue_bytes_max: AtomicUsize,
-    pub(super) frame_bytes_max: usize,
-    /// True once `drain` was called.
-    draining: watch::Sender<bool>,
-    /// Writers that have not ended.
-    writers: watch::Sender<usize>,
-    /// Why this side closed, if it was this side. The first reason stays.
-    local_reason: Mutex<Option<CloseReason>>,
-    pub(super) counters: Counters,
-}
-
-#[derive(Debug)]
-struct Queue {
-    frames: mpsc::Sender<Frame>,
-    /// Bytes queued or in the write that is under way.
-    bytes: AtomicUsize,
-}
-
-impl Shared {
-    pub(super) fn try_send(&self, lane: Lane, frame: Frame) -> Result<(), SendError> {
-        let (queue, bytes) = (&self.queues[lane.index()], frame.len());
-        let before = queue.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let refused = if before + bytes > self.queue_bytes_max.load(Ordering::Relaxed)
-            && !queue.frames.is_closed()
-        {
-            SendError::Full
-        } else {
-            match queue.frames.try_send(frame) {
-                Ok(()) => return Ok(()),
-                Err(TrySendError::Full(_)) => SendError::Full,
-                Err(TrySendError::Closed(_)) => SendError::Closed,
-            }
-        };
-        queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Err(refused)
-    }
-
-    pub(super) fn queued_bytes(&self, lane: Lane) -> usize {
-        self.queues[lane.index()].bytes.load(Ordering::Relaxed)
-    }
-
-    pub(super) async fn drain(&self, code: CloseCode, reason: &str, deadline: Duration) -> Drained {
-        self.draining.send_replace(true);
-        let mut writers = self.writers.subscribe();
-        let all_ended = timeout(deadline, writers.wait_for(|&running| running == 0)).await;
-        let was_open = self.quinn.close_reason().is_none();
-        self.close(CloseReason::Local, code, reason);
-        if all_ended.is_ok() && was_open { Drained::Whole } else { Drained::Cut }
-    }
-
-    pub(super) fn close(&self, why: CloseReason, code: CloseCode, reason: &str) {
-        let mut local = self.local_reason.lock().unwrap_or_else(PoisonError::into_inner);
-        if local.is_none() && self.quinn.close_reason().is_none() {
-            *local = Some(why);
-        }
-        drop(local);
-        self.quinn.close(VarInt::from(code), reason.as_bytes());
-    }
-
-    fn close_for_protocol(&self, what: &str) {
-        self.close(CloseReason::protocol(what), CloseCode::PROTOCOL, what);
-    }
-}
 
 /// A lane whose task has panicked would hang in silence: its connection ends instead.
 struct PanicGuard<'a>(&'a Shared);

@@ -10,6 +10,7 @@
 //! The accepting side's open chunk proves that it has accepted the client's certificate.
 
 use core::net::SocketAddr;
+use core::sync::atomic::AtomicUsize;
 use core::time::Duration;
 use std::io;
 use std::sync::Arc;
@@ -22,10 +23,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::super::endpoint::{Accepting, Context};
-use super::super::{CloseCode, CloseReason, Event, PROTOCOL_PROBE};
-use super::Unstarted;
+use super::super::stats::Counters;
+use super::super::{CloseCode, CloseReason, Connection, PROTOCOL_PROBE};
 use super::chunk::{Control, HEADER_BYTES};
+use super::link::Link;
+use super::queue::SendQueue;
+use super::task::{Registration, Task};
+use crate::transport::context::Context;
+use crate::transport::event::Event;
+use crate::transport::settings::Accepting;
 
 /// Connections that the kernel has completed and the endpoint has not accepted yet.
 const BACKLOG: u32 = 4096;
@@ -71,6 +77,51 @@ pub(in crate::transport) async fn connect(
     let _ = send(&mut stream, &Control::Open { idle: context.options.idle }).await;
     let idle = receive_open(&mut stream, context).await?;
     detach(stream, idle, sent.elapsed()).map_err(reason)
+}
+
+/// A connection whose task has not begun: the owner hears of it before its first frame.
+pub(in crate::transport) struct Unstarted {
+    registration: Registration,
+    opened: Opened,
+}
+
+impl Unstarted {
+    pub(in crate::transport) fn new(
+        context: &Arc<Context>,
+        opened: Opened,
+        slots: Vec<OwnedSemaphorePermit>,
+    ) -> Self {
+        let options = &context.options;
+        let link = Arc::new(Link {
+            id: context.next_id(),
+            remote: opened.remote,
+            certificates: opened.tls.peer_certificates().unwrap_or_default().to_vec(),
+            rtt: opened.rtt,
+            segment_bytes: opened.segment_bytes,
+            frame_bytes_max: options.frame_bytes_max,
+            queue_bytes_max: AtomicUsize::new(options.queue_bytes_max),
+            counters: Counters::default(),
+            queue: SendQueue::new(options.queue_frames_max),
+            queued: Default::default(),
+            drained: watch::Sender::new(None),
+        });
+        context.tcp.insert(&link);
+        Self {
+            registration: Registration { link, context: Arc::clone(context), _slots: slots },
+            opened,
+        }
+    }
+
+    pub(in crate::transport) fn connection(&self) -> Connection {
+        Connection::tcp(Arc::clone(&self.registration.link))
+    }
+
+    pub(in crate::transport) fn start(self) {
+        let Opened { stream, tls, idle, .. } = self.opened;
+        let placement = self.registration.context.tcp.placement();
+        let (runtime, local_slot) = placement.first();
+        Task::new(self.registration, local_slot, idle).spawn(runtime, Ok(stream), tls);
+    }
 }
 
 pub(in crate::transport) fn listen(address: SocketAddr) -> io::Result<TcpListener> {

@@ -25,12 +25,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
+use super::super::context::Context;
 use super::super::frame::turn_bytes;
-use super::super::{CloseCode, CloseReason, Drained, Event, LANES, Lane};
+use super::super::{CloseCode, CloseReason, Drained, LANES, Lane};
 use super::chunk::{self, Control, Decoder, Stop};
+use super::link::{Ending, Link};
 use super::queue::State;
 use super::socket::TlsSocket;
-use super::{Ending, Registration};
+use crate::transport::event::Event;
 use crate::wire::Frame;
 
 /// Bytes read before other tasks get their turn.
@@ -328,4 +330,25 @@ async fn notify(mut socket: TlsSocket, notice: Control) -> io::Result<()> {
     poll_fn(|cx| socket.poll_flush(cx)).await?;
     socket.stream.shutdown().await?;
     tokio::io::copy(&mut socket.stream, &mut tokio::io::sink()).await.map(drop)
+}
+
+/// A connection's entry in its endpoint, and its share of the connection limits.
+pub(super) struct Registration {
+    pub(super) link: Arc<Link>,
+    pub(super) context: Arc<Context>,
+    pub(super) _slots: Vec<OwnedSemaphorePermit>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let reason = CloseReason::Internal("the TCP connection's task has ended".to_owned());
+        self.link.queue.close(Ending::silent(reason.clone()));
+        self.context.tcp.remove(self.link.id);
+        // Without the event, the owner would keep using the connection.
+        if std::thread::panicking() {
+            let (events, connection) = (self.context.events.clone(), self.link.id);
+            let report = async move { events.send(Event::Closed { connection, reason }).await };
+            self.context.tcp.placement().busy().spawn(report);
+        }
+    }
 }

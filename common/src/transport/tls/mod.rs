@@ -15,7 +15,7 @@
 //! use the same certificate.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,9 +26,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, cipher_suite};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::crypto::ring;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -36,10 +34,14 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use super::PROTOCOL_PROBE;
 use crate::durable;
 
+mod crypto;
+mod files;
 mod nodes;
 mod pinned;
 mod reload;
 
+use self::crypto::provider;
+pub use self::files::{TlsError, certificates, key, roots};
 use pinned::{OrItself, Pinned};
 
 pub use nodes::{Voucher, make_development_cluster};
@@ -52,7 +54,6 @@ pub const DEVELOPMENT_NAME: &str = "millrace";
 const CA_FILE: &str = "ca.pem";
 const CERTIFICATE_FILE: &str = "server.pem";
 const KEY_FILE: &str = "server.key";
-const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// A certificate chain and its key, as PEM files.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,44 +86,6 @@ pub struct ClientTls {
     pub server_name: Option<String>,
     /// `ca` begins with the server's own certificate: no other one is taken, and its names don't count.
     pub is_pinned: bool,
-}
-
-/// Why a certificate, a key or a directory of them can't be used.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    /// A PEM file is missing, unreadable or not PEM.
-    #[error("{}: {source}", path.display())]
-    Pem {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        source: pem::Error,
-    },
-    /// A file holds no certificate.
-    #[error("{}: the file contains no certificate", path.display())]
-    Empty {
-        /// The file.
-        path: PathBuf,
-    },
-    /// A certificate, or the pair of certificate and key, is of no use.
-    #[error("{}: {why}", path.display())]
-    Unusable {
-        /// The certificate's file.
-        path: PathBuf,
-        /// In TLS's words.
-        why: String,
-    },
-    /// The development directory can't be made or is not whole.
-    #[error("development certificate in {}: {source}", path.display())]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// What the file system says.
-        source: io::Error,
-    },
-    /// A name can't be in a certificate.
-    #[error("development certificate: {0}")]
-    Generate(#[from] rcgen::Error),
 }
 
 /// The files of a development certificate.
@@ -383,73 +346,9 @@ impl ClientTls {
     }
 }
 
-/// Ring with the cheapest suite first; QUIC's own first packets need AES-128-GCM anyway.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    provider.cipher_suites = vec![
-        cipher_suite::TLS13_AES_128_GCM_SHA256,
-        cipher_suite::TLS13_AES_256_GCM_SHA384,
-        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    ];
-    provider.into()
-}
-
 fn alpn(protocols: &[String]) -> Vec<Vec<u8>> {
     let names = protocols.iter().map(String::as_str).chain([PROTOCOL_PROBE]);
     names.map(|name| name.as_bytes().to_vec()).collect()
-}
-
-/// The certificates of a PEM file, in their order.
-///
-/// # Errors
-/// When it can't be read or holds none.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let at_file = |source| TlsError::Pem { path: path.to_owned(), source };
-    let certificates = CertificateDer::pem_slice_iter(&read_pem(path).map_err(at_file)?)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(at_file)?;
-    if certificates.is_empty() {
-        return Err(TlsError::Empty { path: path.to_owned() });
-    }
-    Ok(certificates)
-}
-
-/// The private key of a PEM file.
-///
-/// # Errors
-/// When it can't be read or holds none.
-pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    read_pem(path)
-        .and_then(|bytes| PrivateKeyDer::from_pem_slice(&bytes))
-        .map_err(|source| TlsError::Pem { path: path.to_owned(), source })
-}
-
-/// Drops byte order marks, also those of concatenated files: the parser would skip the section after one.
-fn read_pem(path: &Path) -> Result<Vec<u8>, pem::Error> {
-    let mut bytes = Vec::new();
-    fs::File::open(path)
-        .and_then(|file| file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(pem::Error::Io)?;
-    if bytes.len() as u64 > PEM_BYTES_MAX {
-        let why = format!("larger than the limit of {PEM_BYTES_MAX} bytes");
-        return Err(pem::Error::Io(io::Error::other(why)));
-    }
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
-}
-
-/// The certificates of a PEM file as what to trust.
-///
-/// # Errors
-/// When it can't be read or holds none that can be trusted.
-pub fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| TlsError::Unusable {
-            path: path.to_owned(),
-            why: error.to_string(),
-        })?;
-    }
-    Ok(roots)
 }
 
 #[cfg(test)]

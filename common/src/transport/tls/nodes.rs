@@ -17,7 +17,9 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 
-use super::{CA_FILE, DevelopmentCa, TlsError, provider, roots, write, write_directory_at_once};
+use super::crypto::provider;
+use super::files::{TlsError, roots};
+use super::{CA_FILE, DevelopmentCa, write, write_directory_at_once};
 
 /// Says whether a chain of certificates makes a peer the node that it claims to be.
 #[derive(Clone, Debug)]

@@ -14,7 +14,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::{TlsError, certificates, provider};
+use super::crypto::provider;
+use super::files::{TlsError, certificates};
 
 /// Takes one certificate of a server and no other.
 #[derive(Debug)]

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustls::{ClientConfig, ServerConfig};
 
-use super::{ClientTls, ServerTls, TlsError, provider};
+use super::crypto::provider;
+use super::files::TlsError;
+use super::{ClientTls, ServerTls};
 
 /// A node's own clients run on several threads and receive only paths, so they find their entry here.
 static SHARED: Mutex<Vec<(ClientTls, CurrentClientTls)>> = Mutex::new(Vec::new());

@@ -1,0 +1,66 @@
+//! What an endpoint reports to its owner.
+
+use core::net::SocketAddr;
+
+use super::close::CloseReason;
+use super::connection::Connection;
+use super::error::ConnectError;
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{ConnectionId, Lane};
+
+/// What an endpoint tells its owner, in order.
+///
+/// `Opened` or a good `Dialed` comes before the first `Frames` of its connection, `Closed` once
+/// after the last. A connection made by [`QuicEndpoint::connect`] has no opening event.
+#[derive(Debug)]
+pub enum Event {
+    /// A peer has connected and all its lanes are open.
+    Opened(Connection),
+    /// The end of [`QuicEndpoint::dial`].
+    Dialed {
+        /// What the caller of `dial` gave.
+        token: u64,
+        /// The connection, or what happened at each address.
+        outcome: Result<Connection, ConnectError>,
+    },
+    /// Frames of one lane, in order.
+    Frames(Inbound),
+    /// A connection is over.
+    Closed {
+        /// Which one.
+        connection: ConnectionId,
+        /// Why.
+        reason: CloseReason,
+    },
+    /// A peer tried to connect and never got as far as `Opened`. For logs and metrics.
+    Refused {
+        /// The peer's address.
+        remote: SocketAddr,
+        /// Why.
+        reason: CloseReason,
+    },
+}
+
+/// A batch of whole frames. Drop it as soon as the frames are taken: it holds its share of
+/// [`Options::inbound_bytes_max`].
+#[derive(Debug)]
+pub struct Inbound {
+    /// Where they came from.
+    pub connection: ConnectionId,
+    /// On which lane.
+    pub lane: Lane,
+    /// The frames, each with its length prefix; never empty.
+    pub frames: Vec<Bytes>,
+    pub(super) budget: Option<OwnedSemaphorePermit>,
+}
+
+impl Inbound {
+    /// Takes the frames and gives the budget back.
+    #[must_use]
+    pub fn into_frames(self) -> Vec<Bytes> {
+        drop(self.budget);
+        self.frames
+    }
+}
