@@ -4,8 +4,6 @@ use core::time::Duration;
 
 use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Time, Version};
 
-use super::Session;
-
 /// A version that was learned less than this long ago counts as the newest.
 const RECENT: Duration = Duration::from_secs(1);
 
@@ -19,14 +17,18 @@ pub(super) struct CallStart {
     is_recent: bool,
 }
 
-impl Session {
-    pub(super) fn call_start(&self, cx: &Cx<'_>) -> CallStart {
-        let is_recent = self.newest.is_some_and(|(_, since)| cx.now.since(since) < RECENT);
-        CallStart { at: cx.now, epoch: self.cluster.epoch(), seen: self.seen, is_recent }
-    }
-}
-
 impl CallStart {
+    /// `newest` is the newest version that is known to be durable, and when that became known.
+    pub(super) fn new(
+        now: Time,
+        epoch: Epoch,
+        seen: Version,
+        newest: Option<(Version, Time)>,
+    ) -> Self {
+        let is_recent = newest.is_some_and(|(_, since)| now.since(since) < RECENT);
+        Self { at: now, epoch, seen, is_recent }
+    }
+
     /// Estimates the newest version at the time of the call. The last version that an idle session saw may be
     /// far older, so in that case this counts back from `newest`, a version of `epoch`.
     pub(super) fn version(self, cx: &Cx<'_>, epoch: Epoch, newest: Version) -> Version {

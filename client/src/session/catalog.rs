@@ -6,41 +6,24 @@
 //!                         conflict, exists: another client took the name or id; retry with a new R
 //! ```
 
+pub(super) mod state;
+
 use common::catalog::{Catalog, Entry, Kind, check_name};
 use common::retention::{Change, Policy};
 use common::{Code, Cx, LIFE_VERSIONS_MAX, Refusal, StreamId, Version};
 
-use super::deletion::Deletion;
-use super::operation::{Operation, Work};
-use super::pull::{PullFrom, PullerId, Waiter};
-use super::request::Ask;
-use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
+use self::state::{CatalogWork, Want};
+use super::ids::{CallId, Item, Key, Owner, PullerId};
+use super::operation::state::{Operation, Work};
+use super::pull::start_check::StartCheck;
+use super::pull::state::{PullFrom, Waiter};
+use super::request::state::Ask;
+use super::results::{Answer, Pulled};
+use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
 /// The most attempts to create a stream. Each conflict means that another client's change has committed.
 const DEFINE_ATTEMPTS_MAX: u32 = 32;
-
-/// The catalog operation that a call requests.
-#[derive(Clone, Debug)]
-pub(super) enum Want {
-    List,
-    Resolve(String),
-    Create(String, Kind),
-    ListDeleted,
-    Delete(Box<Deletion>),
-}
-
-/// The progress of a catalog call.
-#[derive(Clone, Debug)]
-pub(super) struct CatalogWork {
-    pub(super) want: Want,
-    /// The catalog must be followed through this version before the call proceeds.
-    pub(super) read_version: Option<Version>,
-    /// The id that is being defined.
-    defining: StreamId,
-    pub(super) is_committing: bool,
-    attempts: u32,
-}
 
 impl Operation {
     pub(super) fn catalog(call: CallId, want: Want) -> Self {
@@ -60,32 +43,6 @@ impl Operation {
 
     pub(super) fn resolve(call: CallId, name: &str) -> Self {
         Self::catalog(call, Want::Resolve(name.to_owned()))
-    }
-}
-
-/// The session's copy of the catalog, complete through the version `through`.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Follower {
-    pub(super) catalog: Catalog,
-    /// In commit order.
-    pub(super) deletions: Vec<(Version, StreamId)>,
-    through: Version,
-    puller: Option<PullerId>,
-}
-
-/// Whether a puller's start is known to belong to this cluster's history.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum StartCheck {
-    Due,
-    /// The puller waits for the catalog to reach this version, which is above any fork that affects the
-    /// puller.
-    Waiting(Version),
-    Done,
-}
-
-impl StartCheck {
-    pub(super) const fn new(is_due: bool) -> Self {
-        if is_due { Self::Due } else { Self::Done }
     }
 }
 

@@ -18,7 +18,7 @@ use common::{
     placement,
 };
 
-use super::Key;
+use super::ids::Key;
 
 /// The start of the number range for requests other than commits.
 pub(super) const REQUEST_NUMBERS: u64 = 1 << 62;

@@ -41,23 +41,27 @@
 //! an unknown outcome.
 
 mod find;
+pub(super) mod state;
 
 use core::time::Duration;
 
-use common::message::{
-    CommitKind, CommitOutcome, CommitReply, CommitRequest, FoundId, IdFound, Message,
-};
+use common::message::{CommitOutcome, CommitReply, Message};
 use common::{
     Backoff, Class, Code, Cx, Endpoint, Epoch, IdempotencyId, InjectedBug, LIFE_VERSIONS_MAX,
-    Payload, Ranges, Refusal, RequestId, Time, Version,
+    Refusal, RequestId, Time, Version,
 };
 
+use self::state::{Commit, Phase, Sent};
 use super::call_start::CallStart;
-use super::lane::{LaneId, Turn};
-use super::request::{Ask, Reply, unexpected};
-use super::{Answer, Committed, Item, Key, Owner, Session, patience_ms};
+use super::ids::{Item, Key, LaneId, Owner};
+use super::lane::state::Turn;
+use super::request::state::{Ask, Reply};
+use super::request::unexpected;
+use super::results::{Answer, Committed};
+use super::state::Session;
+use super::timeout::patience_ms;
 use crate::Error;
-use crate::transaction::{IdChoice, Repeat, Sealed};
+use crate::transaction::{IdChoice, Sealed};
 
 /// The most attempts of one commit. Refusals, proven absences and failed offset lookups all count.
 const ATTEMPTS_MAX: u32 = 16;
@@ -69,129 +73,6 @@ const OTHER_CALL_VERSIONS: u64 = 2 * LIFE_VERSIONS_MAX;
 const RESEND_BYTES_MAX: u64 = 1 << 10;
 /// A request's timeout grows by the time that its bytes take at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
-
-/// A transaction and the progress of its commit.
-#[derive(Clone, Debug)]
-pub(super) struct Commit {
-    owner: Owner,
-    pub(super) lane: Option<LaneId>,
-    /// Has the id and the read version of the current attempt, but no request numbers.
-    request: CommitRequest,
-    id: IdChoice,
-    repeat: Option<Repeat>,
-    pinned: bool,
-    bytes: u64,
-    deadline: Time,
-    phase: Phase,
-    backoff: Backoff,
-    attempts: u32,
-    /// How many of its requests have timed out.
-    timeouts: u32,
-    /// Whether a fence of the current id has been sent.
-    fenced: bool,
-    /// Whether a request got no response, so that a commit found under the id may be this call's own.
-    is_in_doubt: bool,
-    /// Whether the caller's id is known unused at the read version.
-    is_checked: bool,
-    /// The outstanding request to a log server. There is at most one, so its response belongs to `phase`.
-    asked: Option<Key>,
-    /// The id counts as unused through this version, even if log servers expire those ids later. For a
-    /// caller's id the first value is assumed, not proven: the caller must repeat a call before its id
-    /// expires.
-    absent_through: Version,
-    began: CallStart,
-}
-
-#[derive(Clone, Debug)]
-enum Phase {
-    /// Waits for a read version at which to read the id.
-    Version,
-    /// Waits for the lookup of whether the caller's id has been used.
-    Check,
-    /// To be sent.
-    Send,
-    Sent(Sent),
-    /// To be fenced.
-    Fence,
-    FenceSent(Sent),
-    /// Waits for the lookup of the id, which must cover this version.
-    Find(Version),
-    /// The transaction has committed. Waits for the offset of the section at this index.
-    Locate(FoundId, usize),
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Sent {
-    proxy: Endpoint,
-    number: RequestId,
-    /// The value of the first transmission. A higher one in a retransmission would let the proxy forget
-    /// ordered lanes that still have requests in transit.
-    answered_below: RequestId,
-    /// The newest epoch that was known when the request was first sent.
-    epoch: Epoch,
-    since: Time,
-    /// The delay before the next retransmission.
-    wait: Duration,
-}
-
-impl Commit {
-    pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    const fn sent(&self) -> Option<&Sent> {
-        match &self.phase {
-            Phase::Sent(sent) | Phase::FenceSent(sent) => Some(sent),
-            _ => None,
-        }
-    }
-
-    /// Whether no request sent so far can have committed, or can still commit.
-    const fn cannot_have_committed(&self) -> bool {
-        matches!(self.phase, Phase::Version | Phase::Check | Phase::Send)
-    }
-
-    /// Builds the request to send: the transaction, or its fence.
-    fn request(&self, number: RequestId, answered_below: RequestId) -> CommitRequest {
-        let is_fence = matches!(self.phase, Phase::Fence | Phase::FenceSent(_));
-        let request = CommitRequest { request: number, answered_below, ..self.request.clone() };
-        if !is_fence {
-            // The report distinguishes a conflict on the id from a conflict on the caller's reads.
-            let report_conflicts = request.report_conflicts || self.has_callers_id() || self.fenced;
-            return CommitRequest { report_conflicts, ..request };
-        }
-        CommitRequest {
-            kind: CommitKind::Fence,
-            report_conflicts: false,
-            lane: None,
-            reads: Ranges::default(),
-            writes: Ranges::default(),
-            sections: Vec::new(),
-            payload: Payload::new(),
-            ..request
-        }
-    }
-
-    /// Extends `absent_through` with a lookup that did not find the id. Fails with an unknown outcome if ids
-    /// have expired beyond `absent_through`, since this id may be among them, or if the lookup ends below it.
-    fn prove_absent(&mut self, reply: &IdFound) -> Result<(), Error> {
-        let IdFound { through, forgotten_through, .. } = *reply;
-        if through < self.absent_through || forgotten_through > self.absent_through {
-            let detail = format!(
-                "idempotency ids through {forgotten_through} have expired, and this id is known \
-                to be unused only through {}",
-                self.absent_through
-            );
-            return Err(Error::Unknown(Refusal::new(Code::TimedOut, detail)));
-        }
-        self.absent_through = through;
-        Ok(())
-    }
-
-    const fn has_callers_id(&self) -> bool {
-        matches!(self.id, IdChoice::Caller(_) | IdChoice::CallerFresh(_))
-    }
-}
 
 impl Session {
     pub(super) fn start_commit(

@@ -6,33 +6,21 @@
 //! deletion, and the second that none still admits writes. The retention enforcer drops cursors and policies
 //! and trims the data.
 
+pub(super) mod state;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Kind};
 use common::record::Record;
-use common::{Code, Cx, Endpoint, Epoch, Refusal, StreamId, Version};
+use common::{Code, Cx, Endpoint, Refusal, StreamId, Version};
 
-use super::catalog::{CatalogWork, Want};
-use super::operation::{Operation, Work};
-use super::{Answer, CallId, Item, Key, Owner, Session, Task};
+use self::state::Deletion;
+use super::catalog::state::{CatalogWork, Want};
+use super::ids::{CallId, Item, Key, Owner};
+use super::operation::state::{Operation, Work};
+use super::results::Answer;
+use super::state::{Session, Task};
 use crate::{Error, Transaction};
-
-/// The progress of one call.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Deletion {
-    streams: Vec<StreamId>,
-    /// Whether `streams` may be internal.
-    is_managed: bool,
-    /// Not empty once the catalog has been read.
-    entries: Vec<Entry>,
-    is_committed: bool,
-    /// Whether the open commit is a probe.
-    is_probing: bool,
-    /// Where the probe was last sent.
-    target: Option<(Endpoint, Epoch)>,
-    /// The proxies that have responded in this round.
-    probed: BTreeMap<Endpoint, Epoch>,
-}
 
 impl Session {
     /// Deletes up to [`DELETIONS_MAX`] streams and their snapshot streams atomically, whatever cursors they
@@ -148,12 +136,6 @@ impl Session {
             Err(error) => return self.finish_operation(key, Err(explain(error))),
         }
         self.ready.insert(Item::Operation(key));
-    }
-}
-
-impl Deletion {
-    fn has_probed(&self, proxy: &Endpoint, epoch: Epoch) -> bool {
-        self.probed.get(proxy) == Some(&epoch)
     }
 }
 

@@ -15,51 +15,16 @@
 //! outcome. A successful element therefore proves that all earlier elements committed before it, unless
 //! it is a repeat, which the session may find without sending it.
 
-use std::collections::VecDeque;
+pub(super) mod state;
 
-use common::message::LaneOrder;
-use common::{Code, Cx, Endpoint, Epoch};
+use common::{Code, Cx};
 
-use super::{Answer, Item, Key, LANES_MAX, Owner, Session};
+use self::state::{Bound, Element, Lane, Turn};
+use super::LANES_MAX;
+use super::ids::{Item, Key, LaneId, Owner};
+use super::results::Answer;
+use super::state::Session;
 use crate::Error;
-
-/// A lane of one session; a broken one is never used again.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct LaneId(pub(super) u64);
-
-#[derive(Clone, Debug)]
-struct Element {
-    key: Key,
-    owner: Owner,
-    result: Option<Result<Answer, Error>>,
-}
-
-/// Elements in the order of their calls.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Lane {
-    elements: VecDeque<Element>,
-    unsent: VecDeque<Key>,
-    bound: Option<Bound>,
-    next_sequence: u64,
-    is_broken: bool,
-    is_closed: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Bound {
-    proxy: Endpoint,
-    me: Endpoint,
-    epoch: Epoch,
-}
-
-/// Whether it is an element's turn.
-#[must_use]
-pub(super) enum Turn {
-    Now(Endpoint),
-    Later,
-    /// The lane has just been broken; the element has its result.
-    Broken,
-}
 
 pub(super) fn broken(lane: LaneId) -> Error {
     let detail = format!("an earlier commit of lane {} failed", lane.0);
@@ -68,33 +33,6 @@ pub(super) fn broken(lane: LaneId) -> Error {
 
 pub(super) fn no_lane(lane: LaneId) -> Error {
     Error::new(Code::LaneBroken, format!("lane {} is closed", lane.0))
-}
-
-impl Lane {
-    pub(super) const fn is_broken(&self) -> bool {
-        self.is_broken
-    }
-
-    /// Whether every element's result has been delivered.
-    pub(super) fn is_settled(&self) -> bool {
-        self.elements.is_empty()
-    }
-
-    /// Marks the next element as sent, and returns its sequence number in the lane.
-    pub(super) fn send(&mut self, key: Key, lane: LaneId) -> LaneOrder {
-        let first = self.unsent.pop_front();
-        assert_eq!(first, Some(key), "elements go out in order");
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
-        LaneOrder { lane: lane.0, sequence }
-    }
-
-    pub(super) fn check(&self) {
-        assert!(self.unsent.len() <= self.elements.len(), "an unsent element without a place");
-        assert!(!self.is_broken || self.unsent.is_empty(), "a broken lane still wants to send");
-        let front = self.elements.front();
-        assert!(front.is_none_or(|front| front.result.is_none()), "an answer waits for nothing");
-    }
 }
 
 impl Session {

@@ -41,6 +41,7 @@ mod catalog;
 mod cluster;
 mod commit;
 mod deletion;
+mod ids;
 mod lane;
 mod operation;
 mod pull;
@@ -48,8 +49,10 @@ mod request;
 mod results;
 mod retention;
 mod shared_read;
+mod state;
 #[cfg(test)]
 mod tests;
+mod timeout;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -63,33 +66,26 @@ use common::{
     Version, WallTime,
 };
 
-pub use self::results::{Answer, Committed, Completion, Pulled, TrimState};
-use crate::transaction::Sealed;
+use self::alarms::{Alarms, TICK};
+use self::call_start::CallStart;
+use self::catalog::state::CatalogFollower;
+use self::cluster::{Cluster, Learned, REQUEST_NUMBERS};
+pub use self::ids::{CallId, LaneId, PullerId};
+use self::ids::{Item, Key, Owner};
+use self::operation::state::{Operation, Work};
+pub use self::pull::state::PullFrom;
+use self::request::state::Ask;
+pub use self::results::{Answer, Committed, Completion, Enforced, Pulled, TrimState};
+use self::retention::state::RetentionFollower;
+pub use self::retention::state::{CursorStart, NewCursor};
+use self::shared_read::state::SharedReads;
+pub use self::state::Session;
+use self::state::{Task, Waiting};
+use self::window::Window;
 use crate::{Error, Transaction};
-use alarms::{Alarms, TICK};
-use call_start::CallStart;
-use cluster::{Cluster, Learned, REQUEST_NUMBERS};
-use commit::Commit;
-use lane::Lane;
-pub use lane::LaneId;
-use operation::Operation;
-use pull::Puller;
-pub use pull::{PullFrom, PullerId};
-use request::Request;
-pub use retention::{CursorStart, Enforced, NewCursor};
-use shared_read::SharedReads;
-use window::Window;
 
 /// The queue of waiting calls holds at most this many times `client_in_flight_max`.
 const WAITING_CALLS_FACTOR: u64 = 8;
-/// A response timeout is doubled at most this many times.
-const PATIENCE_DOUBLINGS_MAX: u32 = 5;
-
-/// The response timeout in ms after this many timeouts. It doubles each time, because with a fixed timeout a
-/// response that always takes longer would never be accepted.
-fn patience_ms(cx: &Cx<'_>, timeouts: u32) -> u64 {
-    cx.knobs.client_timeout_ms << timeouts.min(PATIENCE_DOUBLINGS_MAX)
-}
 
 /// The most passes of one `pump` over the ready items. The remaining work continues at the next tick.
 const PUMP_ROUNDS_MAX: u32 = 4;
@@ -97,103 +93,6 @@ const PUMP_ROUNDS_MAX: u32 = 4;
 const PULLERS_MAX: usize = 1024;
 /// The limit on a session's open lanes.
 const LANES_MAX: usize = 4096;
-
-/// The caller's number for a call. It must not be reused until the call completes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct CallId(pub u64);
-
-/// The session's identifier for an item or a lane; never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-struct Key(u64);
-
-/// A unit of work. Items are placed in variant order: requests come last, because the other items create
-/// them.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-enum Item {
-    /// The poll for a current view of the cluster.
-    Find,
-    /// The end of a burst of calls for read versions.
-    SharedRead,
-    Commit(Key),
-    Operation(Key),
-    Puller(PullerId),
-    Request(Key),
-}
-
-/// The recipient of a result.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Owner {
-    /// A call of the application.
-    Call(CallId),
-    /// A commit that looks up its id or its offsets.
-    Commit(Key),
-    /// A multi-step operation.
-    Operation(Key),
-    /// A group of streams of a puller.
-    Puller(PullerId, u32),
-    /// Commits that need a read version for their ids.
-    Floor,
-}
-
-/// A call that waits for its turn.
-#[derive(Clone, Debug)]
-struct Waiting {
-    call: CallId,
-    began: CallStart,
-    task: Task,
-}
-
-#[derive(Clone, Debug)]
-enum Task {
-    Commit(Box<Sealed>, Option<LaneId>),
-    ReadVersion,
-    Cluster,
-    Status,
-    ChangeMember(NodeId, MemberChange),
-    Configure(Box<Reconfiguration>),
-    Join(Box<NodeCard>),
-    Operation(Operation),
-}
-
-/// A client's session with a cluster.
-#[derive(Clone, Debug)]
-pub struct Session {
-    me: Endpoint,
-    cluster: Cluster,
-    window: Window,
-    waiting: VecDeque<Waiting>,
-    /// Calls that have started and not completed, excluding pulls.
-    in_flight: BTreeSet<CallId>,
-    /// Bytes of all transactions in flight and waiting.
-    bytes: u64,
-    /// Boxed, because the map moves its values about.
-    commits: BTreeMap<Key, Box<Commit>>,
-    lanes: BTreeMap<LaneId, Lane>,
-    /// Closed, unbroken lanes that can be reused.
-    spare_lanes: Vec<(LaneId, Lane)>,
-    operations: BTreeMap<Key, Operation>,
-    requests: BTreeMap<Key, Request>,
-    /// The keys of `requests`, by request number.
-    asked: BTreeMap<RequestId, Key>,
-    pullers: BTreeMap<PullerId, Puller>,
-    pullers_max: usize,
-    catalog: catalog::Follower,
-    retention: retention::Follower,
-    /// When this session heard of the epoch that serves.
-    serves_since: (WallTime, Time),
-    /// The newest version that is known durable everywhere, and when that became known.
-    newest: Option<(Version, Time)>,
-    /// The highest version ever known to be durable everywhere, in any epoch.
-    seen: Version,
-    /// The outstanding read version request for commits that need one for their ids.
-    floor: Option<Key>,
-    shared_reads: SharedReads,
-    ready: BTreeSet<Item>,
-    alarms: Alarms<Item>,
-    last_key: u64,
-    last_request: u64,
-    done: Vec<Completion>,
-}
 
 impl Session {
     /// Creates a session without connections. The node of `me` names the client; the incarnation is that of
@@ -216,8 +115,8 @@ impl Session {
             asked: BTreeMap::new(),
             pullers: BTreeMap::new(),
             pullers_max: PULLERS_MAX,
-            catalog: catalog::Follower::default(),
-            retention: retention::Follower::default(),
+            catalog: CatalogFollower::default(),
+            retention: RetentionFollower::default(),
             serves_since: (WallTime(0), Time::ZERO),
             newest: None,
             seen: Version::ZERO,
@@ -314,7 +213,7 @@ impl Session {
 
     /// Finds the version and offset at which a seek target lies in the stream.
     pub fn find_place(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, place: Place) {
-        let operation = Operation::new(call, operation::Work::Locate { stream, place });
+        let operation = Operation::new(call, Work::Locate { stream, place });
         self.submit(cx, call, Task::Operation(operation));
     }
 
@@ -399,6 +298,10 @@ impl Session {
         self.bytes += bytes;
         self.waiting.push_back(Waiting { call, began: self.call_start(cx), task });
         self.pump(cx);
+    }
+
+    fn call_start(&self, cx: &Cx<'_>) -> CallStart {
+        CallStart::new(cx.now, self.cluster.epoch(), self.seen, self.newest)
     }
 
     /// Fails a call that has not started. In a lane, it completes after the commits that have started.
@@ -561,23 +464,23 @@ impl Session {
                 self.start_commit(cx, owner, lane, *sealed, (deadline, began))
             }
             Task::ReadVersion => {
-                self.ask(cx, owner, request::Ask::ReadVersion, Some(deadline));
+                self.ask(cx, owner, Ask::ReadVersion, Some(deadline));
             }
             Task::Cluster => {
-                self.ask(cx, owner, request::Ask::Cluster, Some(deadline));
+                self.ask(cx, owner, Ask::Cluster, Some(deadline));
             }
             Task::Status => {
-                self.ask(cx, owner, request::Ask::Status, Some(deadline));
+                self.ask(cx, owner, Ask::Status, Some(deadline));
             }
             Task::ChangeMember(node, change) => {
-                let ask = request::Ask::ChangeMember { node, change };
+                let ask = Ask::ChangeMember { node, change };
                 self.ask(cx, owner, ask, Some(deadline));
             }
             Task::Configure(wanted) => {
-                self.ask(cx, owner, request::Ask::Configure(wanted), Some(deadline));
+                self.ask(cx, owner, Ask::Configure(wanted), Some(deadline));
             }
             Task::Join(card) => {
-                self.ask(cx, owner, request::Ask::Join(card), Some(deadline));
+                self.ask(cx, owner, Ask::Join(card), Some(deadline));
             }
             Task::Operation(operation) => self.start_operation(cx, operation, deadline),
         }

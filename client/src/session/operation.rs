@@ -8,97 +8,20 @@
 //!  catalog   ReadVersion, follow the catalog through it, then look, or define and commit
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+pub(super) mod state;
 
-use common::message::{Located, Message, Place, StreamState};
-use common::{Backoff, Code, Cx, Endpoint, NodeId, Refusal, StreamId, Time, Version};
+use std::collections::BTreeSet;
 
-use super::request::{Ask, Reply, unexpected};
-use super::retention::Enforced;
-use super::{Answer, CallId, Item, Key, Owner, Session, Task, TrimState};
+use common::message::{Located, Message};
+use common::{Code, Cx, Refusal, StreamId, Time, Version};
+
+use self::state::{Operation, TrimWork, Work};
+use super::ids::{CallId, Item, Key, Owner};
+use super::request::state::{Ask, Reply};
+use super::request::unexpected;
+use super::results::{Answer, TrimState};
+use super::state::{Session, Task};
 use crate::Error;
-
-/// A call in several steps.
-#[derive(Clone, Debug)]
-pub(super) struct Operation {
-    pub(super) call: CallId,
-    pub(super) work: Work,
-    pub(super) deadline: Time,
-    pub(super) backoff: Backoff,
-    /// Whether a request or a commit of this operation is outstanding.
-    pub(super) is_asking: bool,
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum Work {
-    Trim(TrimWork),
-    Locate { stream: StreamId, place: Place },
-    Retention(Box<super::retention::RetentionWork>),
-    Describe { streams: Vec<StreamId>, known: BTreeMap<StreamId, StreamState>, wait: VersionWait },
-    Catalog(super::catalog::CatalogWork),
-}
-
-/// A log server describes what it knows to be committed, which can lag an acknowledgement.
-#[derive(Clone, Debug)]
-pub(super) struct VersionWait {
-    version: Version,
-    asked: Option<Endpoint>,
-    /// The log server that has just reported `version`.
-    reached: Option<Endpoint>,
-}
-
-impl VersionWait {
-    /// A pull of no streams, unless `at` is ready to describe.
-    fn request(&mut self, cx: &Cx<'_>, at: Endpoint) -> Option<Ask> {
-        self.asked = Some(at);
-        (self.version > Version::ZERO && self.reached.take() != Some(at)).then(|| Ask::Pull {
-            at,
-            streams: Vec::new(),
-            // A read version may be uncommitted, and a pull that times out reports `after` as progress (I11).
-            after: Version::ZERO,
-            bytes_max: 1,
-            wait_ms: cx.knobs.retransmit_ms,
-            want: self.version,
-            filter: Arc::default(),
-        })
-    }
-}
-
-/// A trim on its way to the log servers that hold the stream.
-#[derive(Clone, Debug)]
-pub(super) struct TrimWork {
-    stream: StreamId,
-    /// At most a committed floor (I13). For the retention ledger, a version through which no record is
-    /// needed.
-    through: Version,
-    done: BTreeMap<NodeId, TrimState>,
-    at: NodeId,
-    /// The result to return instead of the trim state, if retention enforcement started the trim.
-    enforced: Option<Enforced>,
-}
-
-impl TrimWork {
-    pub(super) const fn new(
-        stream: StreamId,
-        through: Version,
-        enforced: Option<Enforced>,
-    ) -> Self {
-        Self { stream, through, done: BTreeMap::new(), at: NodeId::ZERO, enforced }
-    }
-}
-
-impl Operation {
-    pub(super) fn new(call: CallId, work: Work) -> Self {
-        let backoff = Backoff::default();
-        Self { call, work, deadline: Time::ZERO, backoff, is_asking: false }
-    }
-
-    pub(super) fn describe(call: CallId, streams: Vec<StreamId>, version: Version) -> Self {
-        let wait = VersionWait { version, asked: None, reached: None };
-        Self::new(call, Work::Describe { streams, known: BTreeMap::new(), wait })
-    }
-}
 
 impl Session {
     /// Trims the audit stream. It has no cursors and no floor, so this needs no commit.

@@ -30,190 +30,26 @@
 //! too. With a time range they also skip blocks, so offsets only have to ascend.
 
 mod group;
+pub(super) mod start_check;
+pub(super) mod state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use common::message::{Message, Pulling};
-use common::{
-    Backoff, Class, Code, Cx, Endpoint, Filter, NodeId, Offset, Refusal, StreamId, Version,
-};
+use common::{Backoff, Class, Code, Cx, Endpoint, Filter, NodeId, Refusal, StreamId, Version};
 
-use super::catalog::StartCheck;
-use super::request::{Ask, Reply, unexpected};
-use super::{Answer, CallId, Item, Key, Owner, Pulled, Session};
-use crate::{Batch, Block, Error};
+use self::start_check::StartCheck;
+use self::state::{Asked, Group, PullFrom, Puller, Waiter};
+use super::ids::{CallId, Item, Key, Owner, PullerId};
+use super::request::state::{Ask, Reply};
+use super::request::unexpected;
+use super::results::Answer;
+use super::state::Session;
+use crate::Error;
 
 /// This many corrupt responses without a delivery fail the puller. Before that, it tries another replica.
 const DAMAGED_ANSWERS_MAX: u32 = 3;
-
-/// A puller of one session; never used twice.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct PullerId(u64);
-
-/// The streams, start version and options of a pull.
-#[derive(Clone, Debug, Default)]
-pub struct PullFrom {
-    streams: Vec<StreamId>,
-    after: Version,
-    expected: BTreeMap<StreamId, Offset>,
-    filter: Filter,
-    bytes_max: Option<u64>,
-    is_raw: bool,
-    ends_at_deletion: bool,
-}
-
-impl PullFrom {
-    /// All versions above `after` (exclusive) of these streams.
-    #[must_use]
-    pub fn after(mut streams: Vec<StreamId>, after: Version) -> Self {
-        streams.sort_unstable();
-        streams.dedup();
-        Self { streams, after, ..Self::default() }
-    }
-
-    /// Turns prefetching off, and limits each log server's response to `bytes`. A single version is
-    /// delivered whatever its size.
-    #[must_use]
-    pub fn bytes_max(mut self, bytes: u64) -> Self {
-        self.bytes_max = Some(bytes.max(1));
-        self
-    }
-
-    /// Sets the expected offset of the stream's next record. Any other offset fails the pull as corrupt.
-    #[must_use]
-    pub fn expect(mut self, stream: StreamId, offset: Offset) -> Self {
-        self.expected.insert(stream, offset);
-        self
-    }
-
-    /// Delivers only the records that match the filter. Log servers omit the records of whole blocks (one
-    /// stream in one version), and [`Block::records`] filters the rest. Versions and offsets advance as
-    /// without a filter, unless it has a time range ([`Filter::within`]).
-    #[must_use]
-    pub fn filter(mut self, filter: Filter) -> Self {
-        self.filter = filter;
-        self
-    }
-
-    /// Delivers blocks as they are stored, for copying: they have [`Block::raw`] instead of records, and
-    /// are not decompressed. A filter is ignored.
-    #[must_use]
-    pub const fn raw(mut self) -> Self {
-        self.is_raw = true;
-        self
-    }
-
-    /// Fails with [`Code::UnknownStream`] on reaching the deletion of one of the streams, instead of waiting
-    /// for ever, and with [`Code::AbandonedVersion`] if a restore has taken back its start. The session
-    /// follows the catalog for this, so the pull also needs one of the catalog's log servers. A
-    /// [raw](PullFrom::raw) pull ignores it.
-    #[must_use]
-    pub const fn until_deleted(mut self) -> Self {
-        self.ends_at_deletion = true;
-        self
-    }
-}
-
-/// The recipient of the next delivery.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Waiter {
-    Call(CallId),
-    Catalog,
-    Retention,
-}
-
-/// Streams that come from one log server.
-#[derive(Clone, Debug)]
-struct Group {
-    source: Endpoint,
-    streams: Vec<StreamId>,
-    /// The group's watermark.
-    through: Version,
-    fetched: VecDeque<Batch>,
-    fetched_bytes: u64,
-    /// The request for the versions after `through`.
-    request: Option<Asked>,
-    /// The request for the versions after the announced response to `request`.
-    next: Option<Asked>,
-    /// The `want` of the latest request; see [`Puller::want`].
-    asked_want: Version,
-}
-
-/// An outstanding pull request.
-#[derive(Clone, Copy, Debug)]
-struct Asked {
-    key: Key,
-    /// The watermark of its response, once `Pulling` has announced it.
-    announced: Option<Version>,
-}
-
-/// One consumer's position and fetch state.
-#[derive(Clone, Debug)]
-pub(super) struct Puller {
-    streams: Vec<StreamId>,
-    filter: Arc<Filter>,
-    /// See [`PullFrom::bytes_max`].
-    bytes_max: Option<u64>,
-    is_raw: bool,
-    position: Version,
-    /// The consumer reads at this version, so a watermark that reaches it is enough for a delivery.
-    want: Version,
-    /// The next offset of each stream, once one is known.
-    expected: BTreeMap<StreamId, Offset>,
-    /// Whether streams without an expected offset begin with 0.
-    is_from_start: bool,
-    /// Formed again after any failure of a source. Empty until every stream has a connected replica.
-    groups: Vec<Group>,
-    /// Chooses among equally good sources. Starts at random, and advances whenever the groups are dissolved.
-    rotation: u32,
-    waiter: Option<Waiter>,
-    /// This field and the next four are reset whenever `position` advances.
-    backoff: Backoff,
-    /// The number of requests that have timed out.
-    timeouts: u32,
-    damaged: u32,
-    /// Log servers whose replica is corrupt somewhere after `position`.
-    avoided: BTreeSet<Endpoint>,
-    /// Log servers that refused or did not respond. They are used again only if there is no other.
-    busy: BTreeSet<Endpoint>,
-    failed: Option<Error>,
-    pub(super) ends_at_deletion: bool,
-    /// The first known deletion of one of its streams, if it ends there.
-    deletion: Option<(Version, StreamId)>,
-    pub(super) start_check: StartCheck,
-}
-
-impl Puller {
-    /// Returns whether this ends the puller earlier.
-    pub(super) fn note_deletion(&mut self, version: Version, stream: StreamId) -> bool {
-        let is_read = self.ends_at_deletion && self.streams.binary_search(&stream).is_ok();
-        let is_first = is_read && self.deletion.is_none();
-        if is_first {
-            (self.deletion, self.want) = (Some((version, stream)), self.want.max(version));
-        }
-        is_first
-    }
-
-    pub(super) fn check(&self) {
-        for group in &self.groups {
-            let first = group.fetched.front().map_or(group.through, |batch| batch.version);
-            let last = group.fetched.back().map_or(first, |batch| batch.version);
-            assert!(
-                group.next.is_none() || group.request.is_some(),
-                "what comes behind an answer is asked for, and the answer is not"
-            );
-            assert!(
-                self.position <= first && first <= last && last <= group.through,
-                "{} <= {first} <= {last} <= {}",
-                self.position,
-                group.through
-            );
-        }
-        let streams: usize = self.groups.iter().map(|group| group.streams.len()).sum();
-        assert!(streams <= self.streams.len(), "{streams} streams in groups");
-    }
-}
 
 impl Session {
     /// Replaces the limit of 1,024 open pullers, for a session that serves many consumers.
@@ -629,65 +465,4 @@ impl Session {
 /// Whether a refusal is an error: any other log server would refuse too, or this replica is corrupt.
 fn is_final(refusal: &Refusal) -> bool {
     matches!(refusal.code().class(), Class::FixRequest | Class::Internal | Class::Corrupt)
-}
-
-impl Puller {
-    /// The position, and the later version through which a delivery would reach now.
-    pub(super) fn deliverable(&self) -> Option<(Version, Version)> {
-        let through = self.groups.iter().map(|group| group.through).min()?;
-        (through > self.position).then_some((self.position, through))
-    }
-
-    /// The newest fetched version that is not delivered. The other groups must reach it first.
-    fn newest_fetched(&self) -> Version {
-        let fetched = self.groups.iter().filter_map(|group| group.fetched.back());
-        fetched.map(|batch| batch.version).max().unwrap_or_default()
-    }
-
-    /// Removes and merges the versions that every group has reached, and checks their offsets.
-    fn merge(&mut self) -> Result<Option<Pulled>, Error> {
-        let Some((_, through)) = self.deliverable() else { return Ok(None) };
-        let mut merged: BTreeMap<Version, Batch> = BTreeMap::new();
-        for group in &mut self.groups {
-            while let Some(batch) = group.fetched.pop_front_if(|batch| batch.version <= through) {
-                match merged.get_mut(&batch.version) {
-                    Some(same) => same.blocks.extend(batch.blocks),
-                    None => drop(merged.insert(batch.version, batch)),
-                }
-            }
-            if group.fetched.is_empty() {
-                group.fetched_bytes = 0;
-            }
-        }
-        let mut batches: Vec<Batch> = merged.into_values().collect();
-        for batch in &mut batches {
-            batch.blocks.sort_by_key(|block| block.stream);
-            batch.blocks.iter().try_for_each(|block| self.expect(block))?;
-        }
-        let after = core::mem::replace(&mut self.position, through);
-        self.avoided.clear();
-        self.busy.clear();
-        self.backoff.reset();
-        (self.damaged, self.timeouts) = (0, 0);
-        Ok(Some(Pulled { after, through, batches }))
-    }
-
-    /// Checks that the block continues its stream's offsets (I12).
-    fn expect(&mut self, block: &Block) -> Result<(), Error> {
-        let Block { stream, version, base_offset, .. } = *block;
-        let may_skip = self.filter.time_range().is_some();
-        let is_cut = self.is_from_start && !may_skip && base_offset != Offset::ZERO;
-        match self.expected.insert(stream, block.end_offset()) {
-            Some(expected) if may_skip && expected < base_offset => Ok(()),
-            Some(expected) if expected != base_offset => Err(Error::new(
-                Code::Corrupt,
-                format!("{stream} at {version}: {base_offset} where {expected} was expected"),
-            )),
-            None if is_cut => Err(Error::new(
-                Code::Trimmed,
-                format!("{stream} begins with {base_offset} at {version}"),
-            )),
-            _ => Ok(()),
-        }
-    }
 }

@@ -4,8 +4,7 @@ use common::message::{ClusterView, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{NodeId, Offset, Position, StreamId, Version, WallTime};
 
-use super::CallId;
-use super::retention::Enforced;
+use super::ids::CallId;
 use crate::{Batch, Error};
 
 /// A transaction that committed.
@@ -99,4 +98,13 @@ pub struct Completion {
     pub call: CallId,
     /// Its result.
     pub result: Result<Answer, Error>,
+}
+
+/// The result of enforcing a stream's retention.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct Enforced {
+    /// Everything at or below is trimmed.
+    pub floor: Version,
+    /// The cursors that were dropped, since their lease was over.
+    pub dropped: Vec<String>,
 }

@@ -13,20 +13,23 @@
 //!   rewrites the oldest entries, and trims the records that no entry needs.
 
 mod decide;
+pub(super) mod state;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::ages::VersionAges;
 use common::message::{Place, StreamState};
-use common::retention::{CHANGES_MAX, Change, Cursor, Expiry, Ledger, Policy};
+use common::retention::{CHANGES_MAX, Change, Cursor, Policy};
 use common::{Code, Cx, Mark, StreamId, Version, WallTime};
 
-use super::operation::{Operation, TrimWork, Work};
-use super::pull::{PullFrom, PullerId, Waiter};
-use super::request::Ask;
-use super::{Answer, CallId, Item, Key, Owner, Pulled, Session, Task};
+use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Want};
+use super::ids::{CallId, Item, Key, Owner};
+use super::operation::state::{Operation, TrimWork, Work};
+use super::pull::state::{PullFrom, Waiter};
+use super::request::state::Ask;
+use super::results::{Answer, Enforced, Pulled};
+use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
 /// The most attempts of one call. Each conflict means that another change of the stream has committed.
@@ -37,111 +40,6 @@ const _: () = assert!(AGAIN_MAX <= CHANGES_MAX, "they are one transaction");
 /// Entries are rewritten only when the stale records outnumber both the entries and this.
 const STALE_MIN: u64 = 256;
 
-/// Where a new cursor begins.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CursorStart {
-    /// At the oldest data that is left.
-    Oldest,
-    /// After the latest committed version.
-    Newest,
-    /// After this version.
-    Behind(Version),
-}
-
-/// A cursor to be created.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewCursor {
-    /// The stream.
-    pub stream: StreamId,
-    /// The consumer's name, which follows the rules for stream names.
-    pub name: String,
-    /// Where it begins.
-    pub start: CursorStart,
-    /// The time within which the cursor should be advanced; 0 for no lease.
-    pub lease_ms: u64,
-    /// The action when the lease expires.
-    pub expiry: Expiry,
-}
-
-/// The result of enforcing a stream's retention.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Enforced {
-    /// Everything at or below is trimmed.
-    pub floor: Version,
-    /// The cursors that were dropped, since their lease was over.
-    pub dropped: Vec<String>,
-}
-
-/// The ledger operation that a call requests.
-#[derive(Clone, Debug)]
-pub(super) enum Want {
-    List,
-    Create(NewCursor),
-    Advance {
-        name: String,
-        through: Version,
-        /// The caller's last position of the cursor, if no other consumer may advance it.
-        from: Option<Version>,
-    },
-    Drop {
-        name: String,
-    },
-    Policy(Policy),
-    Trim {
-        through: Version,
-    },
-    /// Like `Policy` and `Trim`, but also allowed on internal streams and tables.
-    ManagedPolicy(Policy),
-    ManagedTrim {
-        through: Version,
-    },
-    /// With the version beyond which cursors alone must not trim.
-    Enforce(Clock, Version),
-    Tidy,
-}
-
-/// How enforcement tells the age of data and leases.
-#[derive(Clone, Debug)]
-pub(super) enum Clock {
-    /// This client's wall clock against commit times.
-    Wall { served_since: WallTime },
-    /// Measured ages of versions.
-    Measured { ages: Arc<VersionAges>, served_for: Duration },
-}
-
-/// The progress of a retention call.
-#[derive(Clone, Debug)]
-pub(super) struct RetentionWork {
-    stream: StreamId,
-    want: Want,
-    /// The ledger must be followed through this version before the call decides.
-    read_version: Option<Version>,
-    /// The follower's `begun` when the read version was requested.
-    asked_under: u64,
-    /// For each limit of the policy in turn, the last version that it releases.
-    pub(super) located: Vec<Version>,
-    /// The policy that `located` belongs to.
-    located_for: Policy,
-    pub(super) is_committing: bool,
-    attempts: u32,
-    /// Whether this call has rewritten entries.
-    has_written: bool,
-    /// The step that follows once the change is committed.
-    outcome: Option<Outcome>,
-}
-
-/// What follows the commit.
-#[derive(Clone, Debug)]
-enum Outcome {
-    Cursor(Cursor),
-    Done,
-    /// After the commit, trim through this floor.
-    Trim(Version),
-    Enforced(Enforced),
-    /// Entries were rewritten, so read the ledger again.
-    Again,
-}
-
 /// The next step of a call.
 enum Decision {
     Answer(Result<Answer, Error>),
@@ -150,20 +48,6 @@ enum Decision {
     Trim(StreamId, Version, Option<Enforced>),
     /// No replica is connected.
     Wait,
-}
-
-/// The ledger through some version.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Follower {
-    ledger: Ledger,
-    through: Version,
-    /// Whether the ledger's trim position, where reading starts, is known.
-    has_begun: bool,
-    /// How many times reading has started.
-    begun: u64,
-    puller: Option<PullerId>,
-    /// For each stream, the trim that all replicas are known to have persisted.
-    trimmed: BTreeMap<StreamId, Version>,
 }
 
 impl Session {
@@ -512,7 +396,7 @@ impl Session {
         }
         let trimmed = core::mem::take(&mut self.retention.trimmed);
         let begun = self.retention.begun;
-        self.retention = Follower { trimmed, begun, ..Follower::default() };
+        self.retention = RetentionFollower { trimmed, begun, ..RetentionFollower::default() };
         for key in waiting {
             // A trim has overtaken the follower, which restarts at the new trim position.
             if error.code() == Code::Trimmed {

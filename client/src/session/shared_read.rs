@@ -6,29 +6,12 @@
 //!
 //! I4 holds because a call only ever shares a request that is sent after it was made.
 
-use std::collections::BTreeMap;
+pub(super) mod state;
 
 use common::{Cx, InjectedBug};
 
-use super::{CallId, Item, Session};
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct SharedReads {
-    /// Calls whose request has not been made; at most `client_in_flight_max`.
-    gathering: Vec<CallId>,
-    /// The calls that share the request of another call.
-    followers: BTreeMap<CallId, Vec<CallId>>,
-}
-
-impl SharedReads {
-    pub(super) fn take_followers(&mut self, call: CallId) -> Vec<CallId> {
-        self.followers.remove(&call).unwrap_or_default()
-    }
-
-    pub(super) fn call_count(&self) -> usize {
-        self.gathering.len() + self.followers.values().map(Vec::len).sum::<usize>()
-    }
-}
+use super::ids::{CallId, Item};
+use super::state::Session;
 
 impl Session {
     /// Like [`Session::read_version`], but shares one request with the other calls that are made before the

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes};
 use common::record::borrowed_records;
 use common::{Code, Offset, Position, StreamId, Version, WallTime};
 
-use super::Snapshot;
+use super::manifest::Snapshot;
 use crate::{Error, RecordRun};
 
 const FORMAT: u8 = 1;

@@ -12,45 +12,22 @@
 mod compact;
 mod format;
 mod keys;
+mod manifest;
 mod tables;
 
 use common::message::StreamState;
-use common::{Code, Offset, StreamId, Version, WallTime};
+use common::{Code, Offset, StreamId, Version};
 
 pub use compact::{Compaction, compact};
 pub use tables::TableCompactor;
 
 use self::format::Stored;
+pub use self::manifest::Snapshot;
 use crate::handle::{Reader, SessionHandle};
 use crate::{Error, PullFrom, RecordRun};
 
 /// How often a read starts over because a newer snapshot replaced the one being read.
 const RESTARTS_MAX: u32 = 4;
-
-/// A snapshot's manifest.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
-    /// The compacted stream.
-    pub stream: StreamId,
-    /// The last version included.
-    pub through: Version,
-    /// Records below this offset were deleted, not compacted.
-    pub start_offset: Offset,
-    /// The offset of the first record after `through`.
-    pub end_offset: Offset,
-    /// The number of records kept.
-    pub record_count: u64,
-    /// The size of all chunks.
-    pub bytes: u64,
-    /// Whether there were too many keys, so that some kept all their records.
-    pub is_partial: bool,
-    /// Deletes below this offset have been in a snapshot since that commit.
-    compacted_since: (Offset, (Version, WallTime)),
-    /// The stream that holds the chunks.
-    store: StreamId,
-    /// Each chunk's version, and the offset after its last record.
-    chunks: Vec<(Version, Offset)>,
-}
 
 /// Folds the snapshots of `streams` into a state, and brings every stream to the newest snapshot's version.
 /// Returns that version, which is zero if there is no snapshot. Streams are applied one after another.

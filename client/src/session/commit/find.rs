@@ -6,9 +6,14 @@ use std::sync::Arc;
 use common::message::{CommitOutcome, FoundId, FoundSection, IdFound, Message};
 use common::{Class, Code, Cx, IdempotencyId, Mark, Offset, Position, Time, Version};
 
-use super::{ATTEMPTS_MAX, Phase, Sent};
-use crate::session::request::{Ask, Reply, unexpected};
-use crate::session::{Committed, Item, Key, Owner, Session, lane};
+use super::ATTEMPTS_MAX;
+use super::state::{Phase, Sent};
+use crate::session::ids::{Item, Key, Owner};
+use crate::session::lane::broken;
+use crate::session::request::state::{Ask, Reply};
+use crate::session::request::unexpected;
+use crate::session::results::Committed;
+use crate::session::state::Session;
 use crate::{Block, Error};
 
 /// Enough for one block's entry when its offsets are looked up; one version always fits.
@@ -144,7 +149,7 @@ impl Session {
         }
         commit.attempts += 1;
         if let Some(lane) = commit.lane {
-            return self.finish_commit(cx, key, Err(lane::broken(lane)));
+            return self.finish_commit(cx, key, Err(broken(lane)));
         }
         if commit.attempts >= ATTEMPTS_MAX || (commit.pinned && commit.has_callers_id()) {
             let detail = "the response was lost, and the transaction did not commit";

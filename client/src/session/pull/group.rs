@@ -5,8 +5,8 @@ use std::sync::Arc;
 use common::message::Pulled as PulledMessage;
 use common::{Code, Filter, Version};
 
-use super::Group;
-use crate::session::Key;
+use super::state::Group;
+use crate::session::ids::Key;
 use crate::{Batch, Block, Error};
 
 impl Group {

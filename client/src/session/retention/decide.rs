@@ -7,13 +7,13 @@ use common::retention::{
 };
 use common::{Code, Cx, InjectedBug, Mark, StreamId, Version, WallTime};
 
-use super::{
-    AGAIN_MAX, Clock, CursorStart, Decision, Enforced, NewCursor, Outcome, RetentionWork,
-    STALE_MIN, Want, places,
-};
+use super::state::{Clock, CursorStart, NewCursor, Outcome, RetentionWork, Want};
+use super::{AGAIN_MAX, Decision, STALE_MIN, places};
 use crate::Error;
-use crate::session::request::Ask;
-use crate::session::{Answer, Key, Session};
+use crate::session::ids::Key;
+use crate::session::request::state::Ask;
+use crate::session::results::{Answer, Enforced};
+use crate::session::state::Session;
 
 impl Session {
     pub(super) fn decide(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) -> Decision {

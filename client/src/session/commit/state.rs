@@ -1,0 +1,134 @@
+//! The state of one commit.
+
+use core::time::Duration;
+
+use common::message::{CommitKind, CommitRequest, FoundId, IdFound};
+use common::{Backoff, Code, Endpoint, Epoch, Payload, Ranges, Refusal, RequestId, Time, Version};
+
+use crate::Error;
+use crate::session::call_start::CallStart;
+use crate::session::ids::{Key, LaneId, Owner};
+use crate::transaction::{IdChoice, Repeat};
+
+/// A transaction and the progress of its commit.
+#[derive(Clone, Debug)]
+pub(in crate::session) struct Commit {
+    pub(super) owner: Owner,
+    pub(in crate::session) lane: Option<LaneId>,
+    /// Has the id and the read version of the current attempt, but no request numbers.
+    pub(super) request: CommitRequest,
+    pub(super) id: IdChoice,
+    pub(super) repeat: Option<Repeat>,
+    pub(super) pinned: bool,
+    pub(super) bytes: u64,
+    pub(super) deadline: Time,
+    pub(super) phase: Phase,
+    pub(super) backoff: Backoff,
+    pub(super) attempts: u32,
+    /// How many of its requests have timed out.
+    pub(super) timeouts: u32,
+    /// Whether a fence of the current id has been sent.
+    pub(super) fenced: bool,
+    /// Whether a request got no response, so that a commit found under the id may be this call's own.
+    pub(super) is_in_doubt: bool,
+    /// Whether the caller's id is known unused at the read version.
+    pub(super) is_checked: bool,
+    /// The outstanding request to a log server. There is at most one, so its response belongs to `phase`.
+    pub(super) asked: Option<Key>,
+    /// The id counts as unused through this version, even if log servers expire those ids later. For a
+    /// caller's id the first value is assumed, not proven: the caller must repeat a call before its id
+    /// expires.
+    pub(super) absent_through: Version,
+    pub(super) began: CallStart,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Phase {
+    /// Waits for a read version at which to read the id.
+    Version,
+    /// Waits for the lookup of whether the caller's id has been used.
+    Check,
+    /// To be sent.
+    Send,
+    Sent(Sent),
+    /// To be fenced.
+    Fence,
+    FenceSent(Sent),
+    /// Waits for the lookup of the id, which must cover this version.
+    Find(Version),
+    /// The transaction has committed. Waits for the offset of the section at this index.
+    Locate(FoundId, usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub(super) proxy: Endpoint,
+    pub(super) number: RequestId,
+    /// The value of the first transmission. A higher one in a retransmission would let the proxy forget
+    /// ordered lanes that still have requests in transit.
+    pub(super) answered_below: RequestId,
+    /// The newest epoch that was known when the request was first sent.
+    pub(super) epoch: Epoch,
+    pub(super) since: Time,
+    /// The delay before the next retransmission.
+    pub(super) wait: Duration,
+}
+
+impl Commit {
+    pub(in crate::session) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) const fn sent(&self) -> Option<&Sent> {
+        match &self.phase {
+            Phase::Sent(sent) | Phase::FenceSent(sent) => Some(sent),
+            _ => None,
+        }
+    }
+
+    /// Whether no request sent so far can have committed, or can still commit.
+    pub(super) const fn cannot_have_committed(&self) -> bool {
+        matches!(self.phase, Phase::Version | Phase::Check | Phase::Send)
+    }
+
+    /// Builds the request to send: the transaction, or its fence.
+    pub(super) fn request(&self, number: RequestId, answered_below: RequestId) -> CommitRequest {
+        let is_fence = matches!(self.phase, Phase::Fence | Phase::FenceSent(_));
+        let request = CommitRequest { request: number, answered_below, ..self.request.clone() };
+        if !is_fence {
+            // The report distinguishes a conflict on the id from a conflict on the caller's reads.
+            let report_conflicts = request.report_conflicts || self.has_callers_id() || self.fenced;
+            return CommitRequest { report_conflicts, ..request };
+        }
+        CommitRequest {
+            kind: CommitKind::Fence,
+            report_conflicts: false,
+            lane: None,
+            reads: Ranges::default(),
+            writes: Ranges::default(),
+            sections: Vec::new(),
+            payload: Payload::new(),
+            ..request
+        }
+    }
+
+    /// Extends `absent_through` with a lookup that did not find the id. Fails with an unknown outcome if ids
+    /// have expired beyond `absent_through`, since this id may be among them, or if the lookup ends below it.
+    pub(super) fn prove_absent(&mut self, reply: &IdFound) -> Result<(), Error> {
+        let IdFound { through, forgotten_through, .. } = *reply;
+        if through < self.absent_through || forgotten_through > self.absent_through {
+            let detail = format!(
+                "idempotency ids through {forgotten_through} have expired, and this id is known \
+                to be unused only through {}",
+                self.absent_through
+            );
+            return Err(Error::Unknown(Refusal::new(Code::TimedOut, detail)));
+        }
+        self.absent_through = through;
+        Ok(())
+    }
+
+    pub(super) const fn has_callers_id(&self) -> bool {
+        matches!(self.id, IdChoice::Caller(_) | IdChoice::CallerFresh(_))
+    }
+}

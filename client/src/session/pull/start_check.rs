@@ -1,0 +1,19 @@
+//! The check of a pull's start against the catalog.
+
+use common::Version;
+
+/// Whether a puller's start is known to belong to this cluster's history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::session) enum StartCheck {
+    Due,
+    /// The puller waits for the catalog to reach this version, which is above any fork that affects the
+    /// puller.
+    Waiting(Version),
+    Done,
+}
+
+impl StartCheck {
+    pub(in crate::session) const fn new(is_due: bool) -> Self {
+        if is_due { Self::Due } else { Self::Done }
+    }
+}

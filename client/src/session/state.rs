@@ -1,0 +1,84 @@
+//! The state of a session. Its methods are in the modules of the jobs that they do.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use common::configuration::Reconfiguration;
+use common::joined::NodeCard;
+use common::membership::MemberChange;
+use common::{Endpoint, NodeId, RequestId, Time, Version, WallTime};
+
+use super::alarms::Alarms;
+use super::call_start::CallStart;
+use super::catalog::state::CatalogFollower;
+use super::cluster::Cluster;
+use super::commit::state::Commit;
+use super::ids::{CallId, Item, Key, LaneId, PullerId};
+use super::lane::state::Lane;
+use super::operation::state::Operation;
+use super::pull::state::Puller;
+use super::request::state::Request;
+use super::results::Completion;
+use super::retention::state::RetentionFollower;
+use super::shared_read::state::SharedReads;
+use super::window::Window;
+use crate::transaction::Sealed;
+
+/// A client's session with a cluster.
+#[derive(Clone, Debug)]
+pub struct Session {
+    pub(super) me: Endpoint,
+    pub(super) cluster: Cluster,
+    pub(super) window: Window,
+    pub(super) waiting: VecDeque<Waiting>,
+    /// Calls that have started and not completed, excluding pulls.
+    pub(super) in_flight: BTreeSet<CallId>,
+    /// Bytes of all transactions in flight and waiting.
+    pub(super) bytes: u64,
+    /// Boxed, because the map moves its values about.
+    pub(super) commits: BTreeMap<Key, Box<Commit>>,
+    pub(super) lanes: BTreeMap<LaneId, Lane>,
+    /// Closed, unbroken lanes that can be reused.
+    pub(super) spare_lanes: Vec<(LaneId, Lane)>,
+    pub(super) operations: BTreeMap<Key, Operation>,
+    pub(super) requests: BTreeMap<Key, Request>,
+    /// The keys of `requests`, by request number.
+    pub(super) asked: BTreeMap<RequestId, Key>,
+    pub(super) pullers: BTreeMap<PullerId, Puller>,
+    pub(super) pullers_max: usize,
+    pub(super) catalog: CatalogFollower,
+    pub(super) retention: RetentionFollower,
+    /// When this session heard of the epoch that serves.
+    pub(super) serves_since: (WallTime, Time),
+    /// The newest version that is known durable everywhere, and when that became known.
+    pub(super) newest: Option<(Version, Time)>,
+    /// The highest version ever known to be durable everywhere, in any epoch.
+    pub(super) seen: Version,
+    /// The outstanding read version request for commits that need one for their ids.
+    pub(super) floor: Option<Key>,
+    pub(super) shared_reads: SharedReads,
+    pub(super) ready: BTreeSet<Item>,
+    pub(super) alarms: Alarms<Item>,
+    pub(super) last_key: u64,
+    pub(super) last_request: u64,
+    pub(super) done: Vec<Completion>,
+}
+
+/// A call that waits for its turn.
+#[derive(Clone, Debug)]
+pub(super) struct Waiting {
+    pub(super) call: CallId,
+    pub(super) began: CallStart,
+    pub(super) task: Task,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Task {
+    Commit(Box<Sealed>, Option<LaneId>),
+    ReadVersion,
+    Cluster,
+    Status,
+    ChangeMember(NodeId, MemberChange),
+    Configure(Box<Reconfiguration>),
+    Join(Box<NodeCard>),
+    Operation(Operation),
+}

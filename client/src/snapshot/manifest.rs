@@ -1,0 +1,28 @@
+//! The description of one snapshot.
+
+use common::{Offset, StreamId, Version, WallTime};
+
+/// A snapshot's manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The compacted stream.
+    pub stream: StreamId,
+    /// The last version included.
+    pub through: Version,
+    /// Records below this offset were deleted, not compacted.
+    pub start_offset: Offset,
+    /// The offset of the first record after `through`.
+    pub end_offset: Offset,
+    /// The number of records kept.
+    pub record_count: u64,
+    /// The size of all chunks.
+    pub bytes: u64,
+    /// Whether there were too many keys, so that some kept all their records.
+    pub is_partial: bool,
+    /// Deletes below this offset have been in a snapshot since that commit.
+    pub(super) compacted_since: (Offset, (Version, WallTime)),
+    /// The stream that holds the chunks.
+    pub(super) store: StreamId,
+    /// Each chunk's version, and the offset after its last record.
+    pub(super) chunks: Vec<(Version, Offset)>,
+}
