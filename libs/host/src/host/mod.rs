@@ -16,6 +16,7 @@ mod ages;
 mod audit;
 mod certificate;
 mod directory;
+mod disk;
 mod enforcer;
 mod expiry;
 mod gateway;
@@ -27,6 +28,7 @@ mod mesh;
 mod monitor;
 mod network;
 mod nodes;
+mod open;
 mod peers;
 mod place;
 mod purge;
@@ -38,32 +40,27 @@ mod tables;
 mod timers;
 mod watch;
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result};
-use common::disk::{DiskCompletion, DiskRequest};
+use anyhow::Result;
+use common::disk::DiskCompletion;
 use common::register::RegisterAnswer;
-use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Development, ServerTls};
+use common::transport::tls::ServerTls;
 use common::transport::{CloseCode, Event, NetworkThreads, QuicEndpoint};
 use common::{Halt, Knobs, Note, Prng, Role, Time, WallTime};
-use logserver::driver::{Driver, Options as DriverOptions};
+use logserver::driver::Options as DriverOptions;
 use node::{Node, NodeEvent, NodeOutput, Readiness, Surroundings};
-use sequencer::leader::Topology;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
-use self::ages::AgesFile;
+use self::disk::Disk;
 use self::enforcer::{EnforcerOptions, EnforcerThread};
 use self::expiry::Expiries;
 #[doc(hidden)]
 pub use self::expiry::not_after;
 #[doc(hidden)]
 pub use self::gateway::GatewayOptions;
-use self::guard::Guard;
-use self::identity::Claim;
 #[doc(hidden)]
 pub use self::identity::{
     adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of,
@@ -93,8 +90,6 @@ type LocalBoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Network events that one turn takes before timers get theirs.
 const EVENTS_PER_TURN: usize = 64;
-/// Requests that wait for room in the disk's driver: far above what the roles ask for at once.
-const REQUESTS_HELD_MAX: usize = 65_536;
 /// Timers that one turn fires before events get theirs.
 const TIMERS_PER_TURN: usize = 256;
 /// How long a stop may take before the process ends anyway.
@@ -162,13 +157,10 @@ pub struct Host {
     events: mpsc::Receiver<Event>,
     network: NetworkOptions,
     network_threads: NetworkThreads,
-    /// Above the driver, so that it has ended when the lock on the directory is released.
+    /// Above the disk, so that it has ended when the lock on the directory is released.
     register: Option<RegisterThread>,
-    driver: Driver,
-    disk_wake: Arc<Notify>,
+    disk: Disk,
     completions: Vec<DiskCompletion>,
-    /// Requests that the disk has no room for yet.
-    held: VecDeque<DiskRequest>,
     outputs: Vec<NodeOutput>,
     /// Something was sent in this turn.
     has_sent: bool,
@@ -179,7 +171,7 @@ pub struct Host {
     requests: mpsc::Receiver<StatusRequest>,
     /// Started when the first epoch serves; ends with the host.
     enforcer: Option<EnforcerThread>,
-    keeping: Option<EnforcerOptions>,
+    enforcer_options: Option<EnforcerOptions>,
     gateway: Option<kafka_listener::Listener>,
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
     tls: ServerTls,
@@ -193,152 +185,6 @@ pub struct Host {
 }
 
 impl Host {
-    /// Opens the directory, the disk, the register and the socket. Needs a running tokio runtime.
-    ///
-    /// # Errors
-    /// What can't be opened, and why.
-    pub fn open(options: &HostOptions) -> Result<Self> {
-        Self::open_with(options, &ServeOptions::default())
-    }
-
-    #[doc(hidden)]
-    pub fn open_with(options: &HostOptions, serve: &ServeOptions) -> Result<Self> {
-        // A newer format is refused before anything is changed.
-        check_format(&options.directory)?;
-        let ages = AgesFile::open(&options.directory)?;
-        options.knobs.check().map_err(anyhow::Error::msg)?;
-        let directory = &options.directory;
-        directory::prepare(directory).with_context(|| directory.display().to_string())?;
-        let disk_wake = Arc::new(Notify::new());
-        let wake = Arc::clone(&disk_wake);
-        // The driver's lock on its directory is the lock on the whole node: it comes first.
-        let driver = Driver::open(
-            &directory.join("log"),
-            &options.disk,
-            Arc::new(move || wake.notify_one()),
-        )?;
-        let mut rng = Prng::new(seed());
-        let fresh = rng.next();
-        let place = options.place.as_ref();
-        let claim =
-            place.map_or(Claim::Fresh(fresh), |place| Claim::Defined(place.node, &place.cluster));
-        let peer = identity::begin_life(directory, claim)?;
-        let register = options.register.as_ref();
-        let register =
-            register.map(|options| RegisterThread::start(options, directory)).transpose()?;
-        let (tls, dialing) = match (place, &options.tls) {
-            (Some(place), given) => {
-                let (accepting, dialing) = place.tls(given.as_ref())?;
-                (accepting, Some(dialing))
-            }
-            (None, Some(tls)) => (tls.clone(), None),
-            (None, None) => (certificate::open(&development_tls(directory), &options.names)?, None),
-        };
-        let access = serve.access.as_ref();
-        let tls = access.map(|access| access.trust(&tls)).transpose()?.unwrap_or(tls);
-        let network @ NetworkOptions { connections_max, .. } = serve.network.within_open_files();
-        let mut quic = common::transport::Options { connections_max, ..Default::default() };
-        if place.is_some() {
-            quic.attempt_deadline = NODE_DIAL_DEADLINE;
-        }
-        let mut own_tls = enforcer_tls(options, dialing.as_ref())?;
-        if access.is_some() {
-            // The node's certificate exempts its own clients from the policy.
-            own_tls.identity = Some(tls.identity.clone());
-        }
-        let reloader = Reloader::start(serve, &tls, &own_tls, place)?;
-        let bind = || QuicEndpoint::server(options.listen, &tls, dialing.as_ref(), quic.clone());
-        let (endpoint, events) = network.bind(options.listen, bind)?;
-        let network_threads = network.start_threads(&endpoint).context("network threads")?;
-        let mut own_client = enforcer::own_client(
-            own_tls,
-            endpoint.local_addr().unwrap_or(options.listen),
-            place.map(Place::addresses).unwrap_or_default(),
-        );
-        // Snapshot chunks and lists of tables must fit the node's limits.
-        own_client.1.knobs.transaction_bytes_max = options.knobs.transaction_bytes_max;
-        own_client.1.knobs.pull_streams_max = options.knobs.pull_streams_max;
-        let guard = access.map(|access| Guard::start(access, own_client.clone())).transpose()?;
-        let keeping = (!options.retention_pass.is_zero()).then(|| EnforcerOptions {
-            node: peer.node,
-            cluster: own_client.clone(),
-            pass: options.retention_pass,
-            pull_streams_max: options.knobs.pull_streams_max,
-            ages,
-            audit: audit::AuditRetention::new(peer.node, &options.knobs),
-        });
-        let mesh = place.map(|place| Mesh::new(peer, rng.next(), place.clone()));
-        let topology = match place {
-            None => Some(Topology::single(peer.node)),
-            Some(place) => place.leads.clone(),
-        };
-        let register_tls = options.register.as_ref().and_then(|register| register.tls.as_ref());
-        let expiries = Expiries::read(&tls, register_tls);
-        let http_tls = serve.http_tls.then(|| tls.tcp_config_with_optional_client_auth());
-        let http_tls = http_tls.transpose()?.map(Arc::new);
-        let monitor = Monitor::new(options, serve, &own_client);
-        let http = options
-            .http
-            .map(|listen| HttpThread::start(listen, http_tls, access, monitor.routes()));
-        let (http, requests) = match http.transpose()? {
-            Some((http, requests)) => (Some(http), requests),
-            // Nobody asks.
-            None => (None, mpsc::channel(1).1),
-        };
-        let address = place.and_then(|place| place.known(place.node));
-        let address = address.map(|known| known.address.clone());
-        let (cluster, addresses) =
-            place.map(|place| (place.cluster.clone(), place.addresses())).unwrap_or_default();
-        let mut node = Node::new(peer, topology);
-        if let Some(place) = place {
-            node = node.with_cluster_log(id_in_log(directory, peer.node)?);
-            node = node.with_peers(place.nodes.iter().map(|known| known.id));
-        }
-        Ok(Self {
-            node: node.of_cluster(cluster, addresses),
-            mesh: mesh.transpose()?,
-            watches: watch::Watches::default(),
-            address,
-            knobs: options.knobs.clone(),
-            rng,
-            started: Instant::now(),
-            timers: Timers::default(),
-            peers: Peers::new(
-                peer,
-                place.is_some_and(|place| place.nodes.len() > 1),
-                guard,
-                connections_max,
-            ),
-            endpoint,
-            events,
-            network,
-            network_threads,
-            driver,
-            disk_wake,
-            completions: Vec::new(),
-            held: VecDeque::new(),
-            register,
-            outputs: Vec::new(),
-            has_sent: false,
-            meters: Meters::default(),
-            monitor,
-            http,
-            requests,
-            gateway: None,
-            bound_gateway: None,
-            tls,
-            reloader,
-            expiries,
-            own_client,
-            enforcer: None,
-            keeping,
-            halt: None,
-            idle: IdlePoll::new(options.idle_poll),
-            readiness: Readiness::default(),
-            next_tick: Instant::now(),
-        })
-    }
-
     /// Where clients connect: as the cluster's definition has it, or the socket's address.
     ///
     /// # Errors
@@ -364,7 +210,7 @@ impl Host {
     /// What the log disk runs on, for people.
     #[must_use]
     pub fn disk_info(&self) -> String {
-        self.driver.info().to_string()
+        self.disk.driver().info().to_string()
     }
 
     /// Runs until the node halts. `stop` asks for an end in good order; the halt's reason is then `stopped`.
@@ -412,7 +258,7 @@ impl Host {
             if serving.is_some() && self.node.serving_epoch().is_some() {
                 self.start_gateway();
                 self.announce(serving.take());
-                self.keep_retention();
+                self.start_enforcer();
             }
             self.dial_nodes();
             let idle_since = Instant::now();
@@ -437,7 +283,7 @@ impl Host {
                 Some(request) = self.requests.recv() => request.answer(self.report()),
                 names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
                 Some(event) = self.events.recv() => self.handle_event(event),
-                () = self.disk_wake.notified() => {}
+                () = self.disk.completed() => {}
                 () = std::future::ready(()), if has_work => {}
                 () = sleep_until(next) => {}
             }
@@ -459,7 +305,7 @@ impl Host {
             self.peers.send(&request);
         }
         self.dial_due_watches(now);
-        let is_waiting = self.driver.is_waiting_for_space();
+        let is_waiting = self.disk.driver().is_waiting_for_space();
         self.with_node(|node, s| node.set_waiting_for_space(s, is_waiting));
         self.monitor_tick(now);
     }
@@ -481,8 +327,8 @@ impl Host {
     }
 
     /// From the first epoch on, retention is enforced.
-    fn keep_retention(&mut self) {
-        let Some(options) = self.keeping.take() else { return };
+    fn start_enforcer(&mut self) {
+        let Some(options) = self.enforcer_options.take() else { return };
         match EnforcerThread::start(options) {
             Ok(enforcer) => self.enforcer = Some(enforcer),
             Err(error) => tracing::error!("retention is not enforced: {error:#}"),
@@ -509,7 +355,7 @@ impl Host {
 
     fn has_work(&self) -> bool {
         let is_due = self.timers.next_at().is_some_and(|at| at <= self.now());
-        is_due || self.driver.has_completions() || !self.events.is_empty()
+        is_due || self.disk.driver().has_completions() || !self.events.is_empty()
     }
 
     async fn close(&mut self, halt: &Halt) {
@@ -529,30 +375,19 @@ impl Host {
 
     fn take_completions(&mut self) {
         let mut completions = std::mem::take(&mut self.completions);
-        self.driver.drain(&mut completions);
-        self.submit_held();
+        let submitted = self.disk.drain(&mut completions);
+        self.halt_on_error(submitted);
         for completion in completions.drain(..) {
             self.step(NodeEvent::Disk(completion));
         }
         self.completions = completions;
-        if !self.driver.is_alive() {
-            let detail = "a disk I/O thread has stopped".to_owned();
-            self.halt.get_or_insert(Halt { reason: "disk_driver_ended", detail });
-        }
+        self.halt_on_error(self.disk.check_alive());
     }
 
-    /// Hands the disk what there is room for, in order; the rest goes when something is done.
-    fn submit_held(&mut self) {
-        while self.driver.has_room() {
-            let Some(request) = self.held.pop_front() else { return };
-            if let Err(error) = self.driver.submit(request) {
-                let halt = Halt { reason: "disk_driver_refused", detail: error.to_string() };
-                self.halt.get_or_insert(halt);
-            }
-        }
-        if self.held.len() > REQUESTS_HELD_MAX {
-            let detail = format!("{} requests wait for the disk", self.held.len());
-            self.halt.get_or_insert(Halt { reason: "disk_driver_refused", detail });
+    /// The first reason to halt stays.
+    fn halt_on_error(&mut self, result: Result<(), Halt>) {
+        if let Err(halt) = result {
+            self.halt.get_or_insert(halt);
         }
     }
 
@@ -613,8 +448,8 @@ impl Host {
             NodeOutput::Arm { key, at } => self.timers.arm(key, at),
             NodeOutput::Disarm(key) => self.timers.disarm(key),
             NodeOutput::Disk(request) => {
-                self.held.push_back(request);
-                self.submit_held();
+                let submitted = self.disk.submit(request);
+                self.halt_on_error(submitted);
             }
             NodeOutput::Register(request) => {
                 let asked = self.register.as_mut().map(|register| register.ask(request));
@@ -648,22 +483,6 @@ impl Host {
     fn now(&self) -> Time {
         Time(u64::try_from(self.started.elapsed().as_nanos()).expect("less than 584 years"))
     }
-}
-
-/// How the node connects to itself, and to the others of its cluster.
-fn enforcer_tls(options: &HostOptions, dialing: Option<&ClientTls>) -> Result<ClientTls> {
-    Ok(match (dialing, &options.tls) {
-        (Some(dialing), _) => dialing.clone(),
-        (None, Some(given)) => ClientTls {
-            ca: given.identity.certificate.clone(),
-            identity: Some(given.identity.clone()),
-            server_name: Some(DEVELOPMENT_NAME.to_owned()),
-            is_pinned: true,
-        },
-        (None, None) => {
-            Development::open(&development_tls(&options.directory), &options.names)?.client()
-        }
-    })
 }
 
 #[doc(hidden)]

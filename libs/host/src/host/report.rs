@@ -6,12 +6,11 @@ use common::wire::Envelope;
 use common::{Endpoint, Epoch, Note, RequestId, Role};
 use serde_json::{Value, json};
 
-use super::Host;
 use super::enforcer::EnforcerThread;
 use super::mesh::Mesh;
 use super::monitor::SUMMARY_REQUEST;
-use super::process;
 use super::register::RegisterThread;
+use super::{Host, process};
 
 /// Counts of what happened since the process started.
 #[derive(Debug, Default)]
@@ -81,8 +80,8 @@ impl Host {
         let verdict = self.readiness.verdict_as_replica(&self.node, self.now(), &self.knobs);
         report["ready"] = json!(verdict.is_ok());
         report["not_ready_reason"] = json!(verdict.err().map(node::NotReady::name));
-        let info = self.driver.info();
-        let stats = self.driver.stats();
+        let info = self.disk.driver().info();
+        let stats = self.disk.driver().stats();
         report["disk"] = json!({
             "engine": info.to_string(),
             "flushes": stats.flushes,
