@@ -100,6 +100,15 @@ fn split_unit(text: &str) -> (&str, &str) {
     (number.trim_end(), &text[number.len()..])
 }
 
+/// Parses a node id such as `2` or `n2`.
+///
+/// # Errors
+/// A message for the user.
+pub fn node_id(text: &str) -> Result<u64, String> {
+    let digits = text.strip_prefix('n').unwrap_or(text);
+    digits.parse().map_err(|_| format!("{text:?} is not a node id such as 2 or n2"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

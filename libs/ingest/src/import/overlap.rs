@@ -12,7 +12,7 @@ use client::{Client, Delivered};
 use common::{Code, Offset, Refusal, StreamId};
 use tokio::task::spawn_blocking;
 
-use super::ledger::{self};
+use super::ledger;
 use super::plan::Plan;
 use super::position::Unchecked;
 use super::rows::record_fingerprint;

@@ -10,7 +10,7 @@ mod survey;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use cli_support::units::parse_seconds;
+use cli_support::units::{node_id, parse_seconds};
 use common::membership::MemberChange;
 
 use super::connect::ConnectArgs;
@@ -29,7 +29,7 @@ pub(crate) enum ClusterVerb {
     /// Changes log servers, replication or the number of proxies and resolvers while serving.
     Configure(configure::ConfigureArgs),
     /// Makes a stopped standalone node, with its data, a node of a new cluster.
-    Adopt(recover::adopt::AdoptArgs),
+    Adopt(recover::AdoptArgs),
     /// Rebuilds the register from the logs of stopped nodes, or accepts a loss and salvages the rest.
     Recover(recover::RecoverArgs),
 }
@@ -75,11 +75,6 @@ pub(crate) struct MemberArgs {
     pub(super) connect: ConnectArgs,
 }
 
-fn node_id(text: &str) -> Result<u64, String> {
-    let digits = text.strip_prefix('n').unwrap_or(text);
-    digits.parse().map_err(|_| format!("{text:?} is not a node id such as 2 or n2"))
-}
-
 /// Runs a verb of `cluster`.
 ///
 /// # Errors
@@ -89,8 +84,8 @@ pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
         ClusterVerb::Init(args) => init::run(args, output),
         ClusterVerb::StartLocal(args) => local::run(args, output),
         ClusterVerb::Configure(args) => configure::run(args, output),
-        ClusterVerb::Adopt(args) => recover::adopt::run(args, output),
-        ClusterVerb::Recover(args) => recover::run(args, output),
+        ClusterVerb::Adopt(args) => recover::adopt(args, output),
+        ClusterVerb::Recover(args) => recover::recover(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),
     }
 }

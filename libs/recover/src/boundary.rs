@@ -3,10 +3,10 @@
 use common::register::RegisterState;
 use common::{Epoch, Version};
 
-use super::input::Summary;
+use crate::input::Summary;
 
 /// The fields are those of the leader's `CatchUp`.
-pub(super) struct Boundary {
+pub(crate) struct Boundary {
     present_in: Epoch,
     absent_since: Epoch,
     absent_from: Version,
@@ -14,7 +14,7 @@ pub(super) struct Boundary {
 
 impl Boundary {
     /// `None` if the last generation has the log, or none does.
-    pub(super) fn of(register: &RegisterState, log: &Summary) -> Option<Self> {
+    pub(crate) fn of(register: &RegisterState, log: &Summary) -> Option<Self> {
         let generations = &register.generations;
         let place = generations.iter().rposition(|of| of.log_servers.contains(&log.id()))?;
         let (present, absent) = (&generations[place], generations.get(place + 1)?);
@@ -26,7 +26,7 @@ impl Boundary {
     }
 
     /// The version through which `log` is the cluster's history; `None` if the boundary does not tell.
-    pub(super) fn limit(&self, log: &Summary, is_forked: bool) -> Option<Version> {
+    pub(crate) fn limit(&self, log: &Summary, is_forked: bool) -> Option<Version> {
         if log.epoch() == self.present_in {
             return Some(self.absent_from);
         }
@@ -35,7 +35,7 @@ impl Boundary {
     }
 
     /// Describes commits of `log` that the cluster lacks. A log server tests the same before it catches up.
-    pub(super) fn fork(&self, log: &Summary) -> Option<String> {
+    pub(crate) fn fork(&self, log: &Summary) -> Option<String> {
         let Self { present_in, absent_since, absent_from } = *self;
         // What it learned in later epochs comes from catching up.
         let own = |epoch, version| Version(if epoch < absent_since { version } else { 0 });

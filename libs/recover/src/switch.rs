@@ -12,17 +12,18 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context, Result, anyhow};
+use cli_support::exit::Failure;
 use common::Version;
 use common::durable::{create_dir_all, sync_parent};
 use logserver::open_read_only;
 use logserver::salvage::Target;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::input::{Inputs, Local, Summary, lock, survey};
-use crate::cli::exit::Failure;
+use crate::input::{Inputs, Local, Summary, lock, survey};
+use crate::kept::{kept_path, last_number};
 
 /// Has `write` fill new logs and swaps them in. Returns its result and where the old logs are kept.
-pub(super) fn replace_logs(
+pub(crate) fn replace_logs(
     locals: &[&Local],
     write: impl FnOnce(&[Target]) -> io::Result<Version>,
 ) -> Result<(Version, Vec<String>)> {
@@ -56,19 +57,19 @@ pub(super) fn replace_logs(
 }
 
 /// Swaps in an empty log. Returns where the old one is kept.
-pub(super) fn set_aside(local: &Local) -> Result<String> {
+pub(crate) fn set_aside(local: &Local) -> Result<String> {
     let log = renamable(&local.directory.join("log"))?;
     create_like(&kept_path(&log, last_number(&log)? + 1), &log)?;
     exchange(&log)
 }
 
 /// Whether some logs of one salvage were swapped in and others were not.
-pub(super) fn is_interrupted(inputs: &Inputs) -> bool {
+pub(crate) fn is_interrupted(inputs: &Inputs) -> bool {
     inputs.logs.iter().any(|log| is_pending(log, &inputs.logs))
 }
 
 /// Does the remaining exchanges. Returns where the old logs are kept.
-pub(super) fn resume(inputs: &mut Inputs) -> Result<Vec<String>> {
+pub(crate) fn resume(inputs: &mut Inputs) -> Result<Vec<String>> {
     let mut kept = Vec::new();
     for index in 0..inputs.logs.len() {
         let old = &inputs.logs[index];
@@ -85,17 +86,6 @@ pub(super) fn resume(inputs: &mut Inputs) -> Result<Vec<String>> {
         inputs.locals.insert(node, local);
     }
     Ok(kept)
-}
-
-/// The epoch and last version of the newest `log.damaged-N`, if it is newer than the log.
-pub(super) fn staged(local: &Local) -> Result<Option<(u64, u64)>> {
-    if local.lock.is_none() {
-        return Ok(None);
-    }
-    let log = fs::canonicalize(local.directory.join("log"))?;
-    let found = open_read_only(&kept_path(&log, last_number(&log)?), local.node).ok();
-    let newer = found.filter(|found| found.member_of > local.survey.published);
-    Ok(newer.map(|found| (found.member_of.0, found.last.0)))
 }
 
 fn is_pending(log: &Summary, logs: &[Summary]) -> bool {
@@ -123,23 +113,6 @@ fn exchange(log: &Path) -> Result<String> {
     })?;
     sync_parent(log)?;
     Ok(kept.display().to_string())
-}
-
-fn kept_path(log: &Path, number: u64) -> PathBuf {
-    log.with_added_extension(format!("damaged-{number}"))
-}
-
-/// The highest N of `log.damaged-N`, or 0.
-fn last_number(log: &Path) -> io::Result<u64> {
-    let mut last = 0;
-    for entry in fs::read_dir(log.parent().unwrap_or(log))? {
-        let path = entry?.path();
-        let number = path.extension().and_then(|of| of.to_str()?.strip_prefix("damaged-"));
-        if path.file_stem() == log.file_name() {
-            last = last.max(number.and_then(|number| number.parse::<u32>().ok()).unwrap_or(0));
-        }
-    }
-    Ok(u64::from(last))
 }
 
 /// Creates a directory with the owner and mode of `model`.

@@ -6,12 +6,12 @@ use common::{Offset, StreamId};
 use logserver::salvage::{Salvage, StreamLoss, Survey};
 use serde::Serialize;
 
-use super::input::{Inputs, Summary};
+use crate::input::{Inputs, Summary};
 
 /// What the command did, or would do.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Action {
+pub(crate) enum Action {
     #[default]
     None,
     RebuildRegister,
@@ -20,19 +20,19 @@ pub(super) enum Action {
     Refuse,
 }
 
-/// The fields are the JSON keys.
+/// What a recovery has done, or would do. It serializes to the JSON that `--dir` accepts as a summary.
 #[derive(Default, Serialize)]
-pub(super) struct Report {
+pub struct Report {
     dry_run: bool,
-    pub(super) action: Action,
+    pub(crate) action: Action,
     refusal: Option<String>,
-    pub(super) register: &'static str,
-    pub(super) epoch: Option<u64>,
-    pub(super) incomplete: Vec<String>,
-    pub(super) risk: Option<String>,
+    pub(crate) register: &'static str,
+    pub(crate) epoch: Option<u64>,
+    pub(crate) incomplete: Vec<String>,
+    pub(crate) risk: Option<String>,
     streams: Vec<Stream>,
     unreadable: Vec<Unreadable>,
-    pub(super) kept: Vec<String>,
+    pub(crate) kept: Vec<String>,
     logs: Vec<Summary>,
 }
 
@@ -57,15 +57,15 @@ struct Unreadable {
 }
 
 impl Report {
-    pub(super) fn new(dry_run: bool, inputs: &Inputs) -> Self {
+    pub(crate) fn new(dry_run: bool, inputs: &Inputs) -> Self {
         Self { dry_run, register: "unread", logs: inputs.logs.clone(), ..Self::default() }
     }
 
-    pub(super) fn refuse(&mut self, refusal: String) {
+    pub(crate) fn refuse(&mut self, refusal: String) {
         (self.action, self.refusal) = (Action::Refuse, Some(refusal));
     }
 
-    pub(super) fn salvage(&mut self, plan: &Salvage<'_>, logs: &[&Survey]) {
+    pub(crate) fn salvage(&mut self, plan: &Salvage<'_>, logs: &[&Survey]) {
         self.action = Action::Salvage;
         let listed = plan.streams().filter(|of| !of.stream.is_system() || !of.lost.is_empty());
         self.streams = listed.map(Stream::of).collect();
@@ -78,7 +78,9 @@ impl Report {
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    /// The report for an operator.
+    #[must_use]
+    pub fn text(&self) -> String {
         let mut lines = vec![format!("register: {}", self.register)];
         if let Some(refusal) = &self.refusal {
             return format!("{}\nwould refuse: {refusal}", lines[0]);

@@ -1,39 +1,39 @@
 //! Establishes the log servers and their placement slots, and checks them against the logs.
 
+use cli_support::exit::Failure;
 use common::joined::NODE_ID_MAX;
 use common::membership::Membership;
 use common::placement::Placement;
 use common::register::RegisterState;
 use common::{NodeId, StreamId, placement};
+use millrace_host::definition::Definition;
 
-use super::RecoverArgs;
-use super::input::Summary;
-use crate::cli::exit::Failure;
-use crate::definition::Definition;
+use crate::input::Summary;
 
 /// Who holds which streams.
 #[derive(Debug, Default)]
-pub(super) struct Layout {
+pub(crate) struct Layout {
     /// Present or absent.
-    pub(super) log_servers: Vec<NodeId>,
+    pub(crate) log_servers: Vec<NodeId>,
     /// Other nodes that could have become log servers.
-    pub(super) standbys: Vec<NodeId>,
+    pub(crate) standbys: Vec<NodeId>,
     /// Standbys that may have copied streams for a slot that nobody knows of any more.
-    pub(super) doubtful: Vec<NodeId>,
-    pub(super) replication: u8,
-    pub(super) membership: Membership,
+    pub(crate) doubtful: Vec<NodeId>,
+    pub(crate) replication: u8,
+    pub(crate) membership: Membership,
     /// Logs may hold streams of a placement that never came into force.
-    pub(super) has_extra_streams: bool,
+    pub(crate) has_extra_streams: bool,
 }
 
 impl Layout {
     /// Starts from the `old` register, or from the configuration if that has no generation.
-    pub(super) fn establish(
+    pub(crate) fn establish(
         definition: Option<&Definition>,
         old: &RegisterState,
         is_current: bool,
         logs: &[Summary],
-        args: &RecoverArgs,
+        replacements: &[(NodeId, NodeId)],
+        has_extra_streams: bool,
     ) -> Result<Self, Failure> {
         let (log_servers, replication) = match (old.generations.last(), definition) {
             (Some(last), _) => ([&last.log_servers[..], &last.absent].concat(), last.replication),
@@ -47,7 +47,6 @@ impl Layout {
             return Err(Failure::refused(what));
         }
         let membership = old.membership.clone();
-        let has_extra_streams = args.unfinished_change;
         let mut layout =
             Self { log_servers, replication, membership, has_extra_streams, ..Self::default() };
         if is_current {
@@ -63,7 +62,7 @@ impl Layout {
             let log = logs.iter().find(|log| Some(log.id()) == next && log.member_of > 0);
             *node = log.map_or(*node, Summary::id);
         }
-        args.replacements.iter().try_for_each(|(old, new)| layout.replace(*old, *new))?;
+        replacements.iter().try_for_each(|(old, new)| layout.replace(*old, *new))?;
         layout.standbys.retain(|node| {
             !layout.log_servers.contains(node)
                 && !layout.membership.removed.contains(node)
@@ -82,18 +81,18 @@ impl Layout {
         Ok(layout)
     }
 
-    pub(super) fn placement(&self) -> Placement {
+    pub(crate) fn placement(&self) -> Placement {
         Placement::of(&self.membership.seats, &self.log_servers, self.replication)
     }
 
-    pub(super) fn holders(&self, stream: StreamId) -> Vec<NodeId> {
+    pub(crate) fn holders(&self, stream: StreamId) -> Vec<NodeId> {
         let (seats, nodes) = (&self.membership.seats, &self.log_servers);
         let places = placement::holders(stream, seats, nodes, &[], self.replication);
         places.into_iter().map(|place| nodes[place]).collect()
     }
 
     /// A replacement node would resume its copy of the old history on top of a salvaged one.
-    pub(super) fn check_no_copy_in_progress(&self, logs: &[Summary]) -> Result<(), Failure> {
+    pub(crate) fn check_no_copy_in_progress(&self, logs: &[Summary]) -> Result<(), Failure> {
         let mut next =
             self.log_servers.iter().filter_map(|of| self.membership.seats.replacement(*of));
         let is_empty = |node| logs.iter().any(|log| log.id() == node && log.streams.is_empty());

@@ -1,66 +1,46 @@
-//! `millrace cluster adopt`: makes a stopped standalone node the first log server of a new cluster.
+//! Makes a stopped standalone node the first log server of a new cluster.
 //!
 //! The cluster's register is built from the log, as for a lost register, and asks for the placement in the
 //! cluster file. It is written last: until then the nodes do not start, and the command can be repeated.
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
-use clap::Args;
+use cli_support::exit::Failure;
 use common::configuration::{Configuration, PlacementChange};
 use common::membership::SlotId;
 use common::placement::Placement;
 use common::register::RegisterState;
-use common::{Epoch, NodeId};
-use serde_json::json;
+use common::{Epoch, NodeId, Version};
+use millrace_host::definition::Definition;
+use millrace_host::host::adopt_log;
+use millrace_host::register::RegisterOptions;
 
-use super::input::Inputs;
-use super::layout::Layout;
-use super::verdict::Verdict;
-use super::{read_register, write_register};
-use crate::cli::cluster::node_id;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::Output;
-use crate::cli::register::RegisterArgs;
-use crate::definition::{Definition, DefinitionError};
-use crate::host::adopt_log;
+use crate::input::Inputs;
+use crate::layout::Layout;
+use crate::register::{read_register, write_register};
+use crate::verdict::Verdict;
 
-/// Which data, and which node it becomes.
-#[derive(Args, Debug)]
-#[command(after_help = "Example:\n  \
-    millrace cluster adopt --dir ./data --cluster cluster.toml --node 1\n\n\
-    Stop the node first. Then start every node of the cluster file: the others copy\n\
-    their streams while this one serves.")]
-pub(crate) struct AdoptArgs {
-    /// The standalone node's data directory.
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
-    /// The new cluster's configuration, as for `serve`.
-    #[arg(long, value_name = "FILE")]
-    cluster: PathBuf,
-    /// The node's id in the --cluster file.
-    #[arg(long, value_name = "ID", value_parser = node_id)]
-    node: u64,
-    #[command(flatten)]
-    register: RegisterArgs,
-}
-
-/// Runs the command.
-pub(in crate::cli::cluster) fn run(args: &AdoptArgs, output: Output) -> Result<Exit> {
-    let usage = |error: DefinitionError| Failure::usage(error.to_string());
-    let definition = Definition::read(&args.cluster).map_err(usage)?;
-    let node = definition.this_node(args.node).map_err(usage)?.id;
-    let options = args.register.options_of(&definition)?;
-    if !args.dir.join("log").is_dir() {
-        let what = format!("adopt_input: {} is not a data directory", args.dir.display());
+/// Makes the node in `directory` the cluster's `node`. Returns the last version of its log.
+///
+/// # Errors
+/// A [`Failure`] if the register is in use, or the directory is not that of an intact standalone node.
+pub fn adopt(
+    directory: &Path,
+    node: NodeId,
+    definition: &Definition,
+    register: &RegisterOptions,
+) -> Result<Version> {
+    if !directory.join("log").is_dir() {
+        let what = format!("adopt_input: {} is not a data directory", directory.display());
         return Err(Failure::usage(what).into());
     }
     // Holds the directory's lock.
-    let inputs = Inputs::read(std::slice::from_ref(&args.dir))?;
+    let inputs = Inputs::read(&[directory.to_owned()])?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let old = read_register(&runtime, &options, Path::new(""))?;
+    let old = read_register(&runtime, register, Path::new(""))?;
     let Some(old) = old.filter(|old| old.generations.is_empty()) else {
         let name = &definition.cluster;
         let what = format!(
@@ -69,17 +49,11 @@ pub(in crate::cli::cluster) fn run(args: &AdoptArgs, output: Output) -> Result<E
         );
         return Err(Failure::refused(what).into());
     };
-    let state = first_register(&inputs, &old, &definition, node)?;
-    adopt_log(&args.dir, node)?;
-    retire_local_register(&args.dir)?;
-    write_register(&runtime, &options, Path::new(""), &state)?;
-
-    let (cluster, version) = (&definition.cluster, inputs.logs[0].last);
-    let json = json!({"node": node.to_string(), "cluster": cluster, "version": version});
-    output.print(&json, || {
-        format!("{node} of cluster {cluster:?} has the data through v{version}; start all nodes")
-    })?;
-    Ok(Exit::Done)
+    let state = first_register(&inputs, &old, definition, node)?;
+    adopt_log(directory, node)?;
+    retire_local_register(directory)?;
+    write_register(&runtime, register, Path::new(""), &state)?;
+    Ok(Version(inputs.logs[0].last))
 }
 
 fn first_register(

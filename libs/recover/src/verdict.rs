@@ -14,34 +14,34 @@ use common::membership::SlotId;
 use common::register::{Generation, RegisterState};
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version};
 
-use super::boundary::Boundary;
-use super::input::Summary;
-use super::layout::Layout;
+use crate::boundary::Boundary;
+use crate::input::Summary;
+use crate::layout::Layout;
 
 /// Epochs skipped, since a lost log or a client may know claims that the given logs do not.
 const EPOCH_MARGIN: u64 = 1000;
 
 /// What the logs amount to.
 #[derive(Debug)]
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     /// The last published generation.
-    pub(super) generation: Epoch,
+    pub(crate) generation: Epoch,
     /// Above every lock.
-    pub(super) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// The highest version known to be committed.
-    pub(super) committed: Version,
+    pub(crate) committed: Version,
     /// Every stream has an intact replica through here; `None` if the logs must be salvaged.
-    pub(super) end: Option<Version>,
+    pub(crate) end: Option<Version>,
     /// What is wrong with each log that does not count as a replica.
-    pub(super) incomplete: Vec<String>,
+    pub(crate) incomplete: Vec<String>,
     /// Absent logs with commits that the cluster lacks.
-    pub(super) forked: Vec<NodeId>,
+    pub(crate) forked: Vec<NodeId>,
     /// What may be lost.
-    pub(super) risk: Option<String>,
+    pub(crate) risk: Option<String>,
 }
 
 /// Whether no log proves a generation that the register lacks.
-pub(super) fn is_current(register: &RegisterState, logs: &[Summary]) -> bool {
+pub(crate) fn is_current(register: &RegisterState, logs: &[Summary]) -> bool {
     match register.generations.last() {
         Some(last) => logs.iter().all(|log| log.published <= last.epoch.0),
         None => logs.iter().all(|log| log.published == 0 && log.cluster.is_none()),
@@ -49,7 +49,7 @@ pub(super) fn is_current(register: &RegisterState, logs: &[Summary]) -> bool {
 }
 
 impl Verdict {
-    pub(super) fn of(
+    pub(crate) fn of(
         layout: &Layout,
         old: &RegisterState,
         is_current: bool,
@@ -136,7 +136,7 @@ impl Verdict {
     }
 
     /// A register from which a recovery keeps everything through `end` of `generation`.
-    pub(super) fn register(
+    pub(crate) fn register(
         &self,
         layout: &Layout,
         generation: Epoch,

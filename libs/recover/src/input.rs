@@ -1,21 +1,22 @@
 //! The arguments of `--dir`: locked data directories, and summaries of those on other hosts.
 
 use std::collections::BTreeMap;
-use std::fs::{File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cli_support::exit::Failure;
+use cli_support::units::node_id;
 use common::{Epoch, NodeId, Version};
+use logserver::open_read_only;
 use logserver::salvage::{Salvage, Survey};
+use millrace_host::definition::Definition;
+use millrace_host::host::{id_in_log, identity_of};
 use millrace_host::member::Member;
 use serde::{Deserialize, Serialize};
 
-use super::switch;
-use crate::cli::cluster::node_id;
-use crate::cli::exit::Failure;
-use crate::definition::Definition;
-use crate::host::{id_in_log, identity_of};
+use crate::kept::{kept_path, last_number};
 
 const SUMMARY_FORMAT: u32 = 1;
 const SUMMARY_BYTES_MAX: u64 = 256 << 20;
@@ -24,50 +25,50 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// Everything given with `--dir`.
 #[derive(Default)]
-pub(super) struct Inputs {
+pub(crate) struct Inputs {
     /// Ascending by node; not empty.
-    pub(super) logs: Vec<Summary>,
-    pub(super) locals: BTreeMap<NodeId, Local>,
+    pub(crate) logs: Vec<Summary>,
+    pub(crate) locals: BTreeMap<NodeId, Local>,
 }
 
 /// A data directory on this host.
-pub(super) struct Local {
-    pub(super) node: NodeId,
-    pub(super) directory: PathBuf,
-    pub(super) survey: Survey,
+pub(crate) struct Local {
+    pub(crate) node: NodeId,
+    pub(crate) directory: PathBuf,
+    pub(crate) survey: Survey,
     /// `None` if there is no `log/`.
-    pub(super) lock: Option<File>,
+    pub(crate) lock: Option<File>,
 }
 
 /// What rebuilding the register needs to know of a log. See [`Survey`] for the fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Summary {
-    pub(super) format: u32,
-    pub(super) node: u64,
-    pub(super) cluster: Option<String>,
+pub(crate) struct Summary {
+    pub(crate) format: u32,
+    pub(crate) node: u64,
+    pub(crate) cluster: Option<String>,
     /// Of a node that has joined.
-    pub(super) member: Option<Member>,
-    pub(super) damage: Option<String>,
-    pub(super) has_meta: bool,
-    pub(super) locked: u64,
-    pub(super) member_of: u64,
-    pub(super) published: u64,
-    pub(super) starts: BTreeMap<u64, u64>,
-    pub(super) last: u64,
-    pub(super) known_committed: u64,
+    pub(crate) member: Option<Member>,
+    pub(crate) damage: Option<String>,
+    pub(crate) has_meta: bool,
+    pub(crate) locked: u64,
+    pub(crate) member_of: u64,
+    pub(crate) published: u64,
+    pub(crate) starts: BTreeMap<u64, u64>,
+    pub(crate) last: u64,
+    pub(crate) known_committed: u64,
     #[serde(default)]
-    pub(super) witness_committed: u64,
+    pub(crate) witness_committed: u64,
     #[serde(default)]
-    pub(super) witness_epoch: u64,
-    pub(super) streams: BTreeMap<u64, Option<u64>>,
+    pub(crate) witness_epoch: u64,
+    pub(crate) streams: BTreeMap<u64, Option<u64>>,
     #[serde(default)]
-    pub(super) last_committed: BTreeMap<u64, u64>,
+    pub(crate) last_committed: BTreeMap<u64, u64>,
     #[serde(default)]
-    pub(super) trimmed: BTreeMap<u64, u64>,
+    pub(crate) trimmed: BTreeMap<u64, u64>,
     #[serde(default)]
-    pub(super) released: Vec<u64>,
+    pub(crate) released: Vec<u64>,
     /// Epoch and last version of a salvaged log that has not been swapped in.
-    pub(super) staged: Option<(u64, u64)>,
+    pub(crate) staged: Option<(u64, u64)>,
 }
 
 #[derive(Deserialize)]
@@ -76,7 +77,7 @@ struct SummaryFile {
 }
 
 impl Inputs {
-    pub(super) fn read(arguments: &[PathBuf]) -> Result<Self> {
+    pub(crate) fn read(arguments: &[PathBuf]) -> Result<Self> {
         let mut inputs = Self::default();
         for argument in arguments {
             let named = argument.to_str().filter(|_| !argument.exists()).and_then(|text| {
@@ -110,7 +111,7 @@ impl Inputs {
     }
 
     /// Refuses directories of another cluster.
-    pub(super) fn check_cluster(&self, definition: Option<&Definition>) -> Result<(), Failure> {
+    pub(crate) fn check_cluster(&self, definition: Option<&Definition>) -> Result<(), Failure> {
         let name = definition.map(|definition| &definition.cluster);
         for log in &self.logs {
             if let Some(cluster) = log.cluster.as_ref().filter(|cluster| Some(*cluster) != name) {
@@ -127,7 +128,7 @@ impl Inputs {
     }
 
     /// The directory of a node whose files must change.
-    pub(super) fn local(&self, node: NodeId) -> Result<&Local, Failure> {
+    pub(crate) fn local(&self, node: NodeId) -> Result<&Local, Failure> {
         self.locals.get(&node).ok_or_else(|| {
             Failure::refused(format!(
                 "recover_needs_directory: the data directory of {node} must be rewritten; mount or copy \
@@ -165,7 +166,7 @@ impl Inputs {
 }
 
 impl Summary {
-    pub(super) fn of(local: &Local, cluster: Option<String>) -> Result<Self> {
+    pub(crate) fn of(local: &Local, cluster: Option<String>) -> Result<Self> {
         let survey = &local.survey;
         let damage = match &survey.halt {
             Some(halt) => Some(halt.detail.clone()),
@@ -194,21 +195,21 @@ impl Summary {
             last_committed: survey.last_committed.iter().map(|(id, last)| (id.0, last.0)).collect(),
             trimmed: survey.trimmed().map(|(id, through)| (id.0, through.0)).collect(),
             released: survey.released.iter().map(|stream| stream.0).collect(),
-            staged: switch::staged(local)?,
+            staged: staged(local)?,
         })
     }
 
-    pub(super) const fn id(&self) -> NodeId {
+    pub(crate) const fn id(&self) -> NodeId {
         NodeId(self.node)
     }
 
     /// The latest epoch that recruited the log or that it caught up in.
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         Epoch(self.starts.keys().next_back().copied().unwrap_or(0))
     }
 
     /// What the log server would answer to a lock of `generation`; zero if it is damaged.
-    pub(super) fn end_of(&self, generation: Epoch) -> Version {
+    pub(crate) fn end_of(&self, generation: Epoch) -> Version {
         if self.damage.is_some() || self.epoch() < generation {
             return Version::ZERO;
         }
@@ -218,7 +219,7 @@ impl Summary {
 }
 
 /// Takes the lock that a node holds on its log directory.
-pub(super) fn lock(log: &Path) -> Result<File> {
+pub(crate) fn lock(log: &Path) -> Result<File> {
     let file = File::open(log).with_context(|| log.display().to_string())?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -231,7 +232,7 @@ pub(super) fn lock(log: &Path) -> Result<File> {
 }
 
 /// Reads a log. Another node's files and newer formats are not damage, and are refused.
-pub(super) fn survey(directory: &Path, node: NodeId) -> Result<Survey> {
+pub(crate) fn survey(directory: &Path, node: NodeId) -> Result<Survey> {
     let log = directory.join("log");
     let survey = match Survey::read(&log, id_in_log(directory, node)?) {
         Err(error) if error.kind() == ErrorKind::Unsupported => {
@@ -244,6 +245,17 @@ pub(super) fn survey(directory: &Path, node: NodeId) -> Result<Survey> {
         return Err(Failure::refused(what).into());
     }
     Ok(survey)
+}
+
+/// The epoch and last version of the newest `log.damaged-N`, if it is newer than the log.
+fn staged(local: &Local) -> Result<Option<(u64, u64)>> {
+    if local.lock.is_none() {
+        return Ok(None);
+    }
+    let log = fs::canonicalize(local.directory.join("log"))?;
+    let found = open_read_only(&kept_path(&log, last_number(&log)?), local.node).ok();
+    let newer = found.filter(|found| found.member_of > local.survey.published);
+    Ok(newer.map(|found| (found.member_of.0, found.last.0)))
 }
 
 fn read_summaries(path: &Path) -> Result<Vec<Summary>> {

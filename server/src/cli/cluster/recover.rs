@@ -1,0 +1,103 @@
+//! `millrace cluster recover` and `millrace cluster adopt`, which work on stopped nodes.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use cli_support::units::node_id;
+use common::NodeId;
+use millrace_recover::Options;
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Output;
+use crate::cli::register::RegisterArgs;
+use crate::definition::{Definition, DefinitionError};
+
+/// Which cluster, and what may be changed.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  millrace cluster recover --dir ./data --dry-run\n  \
+    millrace cluster recover --cluster cluster.toml --dir n1 --dir n2 --dir n3.json\n\n\
+    Stop all nodes first.")]
+pub(crate) struct RecoverArgs {
+    /// A node's data directory, or a file with the output of `--dry-run -o json` for one. Repeat it for
+    /// every node. NODE=DIR names the node of a directory that has lost its identity file.
+    #[arg(long = "dir", value_name = "DIR", required = true)]
+    dirs: Vec<PathBuf>,
+    /// The cluster's configuration, as for `serve`. Omit it for a single node.
+    #[arg(long, value_name = "FILE")]
+    cluster: Option<PathBuf>,
+    /// Reports what would be done or refused, and changes nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Continues even if acknowledged records are lost. Replaced logs are kept as log.damaged-N.
+    #[arg(long)]
+    accept_loss: bool,
+    /// States that node NEW has replaced log server OLD, if the register no longer says so. Oldest first.
+    #[arg(long = "replaced", value_name = "OLD=NEW", value_parser = replacement, requires = "cluster")]
+    replacements: Vec<(NodeId, NodeId)>,
+    /// States that a `cluster configure` had not finished, so logs may hold additional streams.
+    #[arg(long, requires = "cluster")]
+    unfinished_change: bool,
+    #[command(flatten)]
+    register: RegisterArgs,
+}
+
+/// Which data, and which node it becomes.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  \
+    millrace cluster adopt --dir ./data --cluster cluster.toml --node 1\n\n\
+    Stop the node first. Then start every node of the cluster file: the others copy\n\
+    their streams while this one serves.")]
+pub(crate) struct AdoptArgs {
+    /// The standalone node's data directory.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// The new cluster's configuration, as for `serve`.
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// The node's id in the --cluster file.
+    #[arg(long, value_name = "ID", value_parser = node_id)]
+    node: u64,
+    #[command(flatten)]
+    register: RegisterArgs,
+}
+
+pub(super) fn recover(args: &RecoverArgs, output: Output) -> Result<Exit> {
+    let definition = args.cluster.as_deref().map(Definition::read).transpose().map_err(usage)?;
+    let register = match &definition {
+        Some(definition) => args.register.options_of(definition)?,
+        None => args.register.options()?,
+    };
+    let mut options = Options::default();
+    options.dirs.clone_from(&args.dirs);
+    options.dry_run = args.dry_run;
+    options.accept_loss = args.accept_loss;
+    options.replacements.clone_from(&args.replacements);
+    options.unfinished_change = args.unfinished_change;
+    let report = millrace_recover::recover(&options, definition.as_ref(), &register)?;
+    output.print(&serde_json::to_value(&report)?, || report.text())?;
+    Ok(Exit::Done)
+}
+
+pub(super) fn adopt(args: &AdoptArgs, output: Output) -> Result<Exit> {
+    let definition = Definition::read(&args.cluster).map_err(usage)?;
+    let node = definition.this_node(args.node).map_err(usage)?.id;
+    let register = args.register.options_of(&definition)?;
+    let version = millrace_recover::adopt(&args.dir, node, &definition, &register)?.0;
+    let cluster = &definition.cluster;
+    let json = json!({"node": node.to_string(), "cluster": cluster, "version": version});
+    output.print(&json, || {
+        format!("{node} of cluster {cluster:?} has the data through v{version}; start all nodes")
+    })?;
+    Ok(Exit::Done)
+}
+
+fn usage(error: DefinitionError) -> Failure {
+    Failure::usage(error.to_string())
+}
+
+fn replacement(text: &str) -> Result<(NodeId, NodeId), String> {
+    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW, such as 2=5")?;
+    Ok((NodeId(node_id(old)?), NodeId(node_id(new)?)))
+}
