@@ -11,7 +11,6 @@ use client::handle::SessionHandle;
 use client::{AuditItem, Error};
 use common::message::Place;
 use common::{Code, Knobs, NodeId, Peer, Prng, StreamId, Version};
-use kafka::Runtime;
 
 use crate::oracle::{Oracles, Violation, demand};
 use crate::random::Randomness;

@@ -14,6 +14,7 @@ pub mod edits;
 pub mod explore;
 pub mod faults;
 pub mod harness;
+#[cfg(feature = "kafka")]
 mod kafka;
 pub mod layout;
 pub mod network;

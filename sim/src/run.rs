@@ -12,6 +12,8 @@ mod audit;
 mod bad_disks;
 pub(crate) mod harness;
 mod judge;
+#[cfg(feature = "kafka")]
+mod kafka_mode;
 mod liveness;
 mod old_register;
 mod quorums;
@@ -33,8 +35,10 @@ use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
 use common::{Code, Incarnation, InjectedBugs, Mark, NodeId, Peer, Prng, RequestId, Role};
 
-pub use self::async_clients::{run_kafka, run_tables};
+pub use self::async_clients::run_tables;
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
+#[cfg(feature = "kafka")]
+pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
 pub(crate) use self::reconfigure::may_leave_one_replica;
 pub use self::recorded::{Clients, run_recorded};
@@ -43,7 +47,6 @@ use crate::clock::Moment;
 use crate::cluster::Cluster;
 use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
-use crate::kafka::Workload;
 use crate::observe::ConsumerId;
 use crate::oracle::{Oracles, Probe, Violation};
 use crate::random::Randomness;
@@ -145,6 +148,7 @@ fn run_with(
     let json = config.to_json();
     let mut run = Run::new(config, randomness, options);
     let judged = catch_unwind(AssertUnwindSafe(|| phases(&mut run)));
+    #[cfg(feature = "kafka")]
     if let Some(workload) = &run.kafka {
         workload.stop();
         run.struck.extend(workload.counts.take());
@@ -184,7 +188,8 @@ struct Run {
     world: World<Cluster>,
     oracles: Oracles,
     shared: SharedHandle,
-    kafka: Option<Rc<Workload>>,
+    #[cfg(feature = "kafka")]
+    kafka: Option<Rc<crate::kafka::Workload>>,
     driver: Option<harness::Driver>,
     recorder: Option<crate::timeline::Recorder>,
     nodes: Vec<NodeId>,
@@ -279,6 +284,7 @@ impl Run {
             world,
             oracles,
             shared,
+            #[cfg(feature = "kafka")]
             kafka: None,
             driver: None,
             recorder: None,
@@ -410,6 +416,7 @@ impl Run {
                     self.judge()?;
                 }
             }
+            #[cfg(feature = "kafka")]
             if let Some(workload) = &self.kafka {
                 workload.step(&mut self.world)?;
                 if let Some(kill) = workload.take_kill().filter(|_| !self.config.is_calm) {

@@ -10,7 +10,6 @@ use common::ages::VersionAges;
 use futures_channel::mpsc;
 use futures_util::StreamExt;
 use futures_util::future::join;
-use kafka::Runtime;
 
 use super::state::Slot;
 use super::{Body, Sim};

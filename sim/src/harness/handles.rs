@@ -9,7 +9,6 @@ use std::rc::Rc;
 use client::handle::SessionHandle;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
-use kafka::Runtime;
 use millrace_client::{Clock, Database};
 
 use super::context::ProcessClock;

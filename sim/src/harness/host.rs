@@ -9,7 +9,6 @@ use client::session::Session;
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
 use common::wire::Envelope;
 use common::{Cx, Incarnation, Message, NodeId, Output, Prng, RequestId, Role, StreamId, Time};
-use kafka::Runtime;
 use millrace_client::{Database, Limits};
 
 use super::background::Rival;

@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use common::NodeId;
+use kafka::message;
 use kafka::wire::string;
-use kafka::{Runtime, message};
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{

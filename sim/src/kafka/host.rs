@@ -1,13 +1,15 @@
 //! A real gateway inside a simulated client process.
 
+use core::time::Duration;
 use std::rc::{Rc, Weak};
 
 use client::session::Session;
-use common::{Cx, Knobs, NodeId, Prng};
-use kafka::{Config, Gateway};
+use common::{Cx, Knobs, NodeId, Prng, Time, WallTime};
+use futures_util::future::LocalBoxFuture;
+use kafka::{Config, Gateway, Runtime};
 
 use super::Workload;
-use crate::tasks::Tasks;
+use crate::tasks::{Executor, Tasks};
 
 #[derive(Debug)]
 pub(crate) struct Host {
@@ -45,5 +47,27 @@ impl Drop for Host {
         let is_freed =
             self.gateway.strong_count() == 0 && Rc::strong_count(&self.tasks.executor) == 1;
         require!(self.workload, "K7.leak", is_freed, "{} outlives its tasks", self.node);
+    }
+}
+
+impl Runtime for Executor {
+    fn now(&self) -> Time {
+        self.now()
+    }
+
+    fn wall(&self) -> WallTime {
+        self.wall()
+    }
+
+    fn random(&self) -> u64 {
+        self.random()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        self.sleep(duration)
+    }
+
+    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+        self.spawn(task);
     }
 }

@@ -33,7 +33,7 @@ use std::rc::{Rc, Weak};
 
 use common::{NodeId, Prng, Time, WallTime};
 use futures_util::future::{join_all, join3};
-use kafka::{Gateway, Runtime};
+use kafka::Gateway;
 
 pub(crate) use self::host::Host;
 use self::partition::Partition;

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::BytesMut;
+use kafka::message;
 use kafka::wire::string;
-use kafka::{Runtime, message};
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};

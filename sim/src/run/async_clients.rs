@@ -1,13 +1,12 @@
-//! The Kafka and tables modes: the seed's cluster and faults, with gateways or applications as its clients.
+//! Runs with async clients: the seed's cluster and faults, with applications or gateways as its clients.
 
 use core::time::Duration;
 use std::rc::Rc;
 
-use common::{Incarnation, Note, Peer, Prng, StreamId, Version};
+use common::{Incarnation, Peer, Prng, StreamId, Version};
 
 use super::{Eyes, LIVENESS_MS, MS, OPERATOR, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
 use crate::faults::Fault;
-use crate::kafka::{Phase, Workload};
 use crate::observe::Observation;
 use crate::oracle::Violation;
 use crate::random::Randomness;
@@ -19,30 +18,12 @@ use crate::world::Happened;
 /// No run creates a stream with a higher id.
 pub(super) const STREAM_ID_MAX: u64 = 512;
 /// Creating topics or tables takes several times the commits of the native warm-up.
-const WARM_UP_MS: u64 = 4 * WARM_UP_MS_MAX;
-
-/// Runs a seed with Kafka gateways and clients. `Outcome::struck` also counts what they did.
-#[must_use]
-pub fn run_kafka(seed: u64, options: &Options) -> Outcome {
-    run_async(seed, options, |run, tick, rng| kafka_phases(run, tick, rng, options))
-}
+pub(super) const WARM_UP_MS: u64 = 4 * WARM_UP_MS_MAX;
 
 /// Runs a seed with applications of `millrace-client`. `Outcome::struck` also counts what they did.
 #[must_use]
 pub fn run_tables(seed: u64, options: &Options) -> Outcome {
     run_async(seed, options, |run, tick, _| tables_phases(run, tick))
-}
-
-pub(super) fn kafka_phases(
-    run: &mut Run,
-    tick: Duration,
-    rng: Prng,
-    options: &Options,
-) -> Result<(), Violation> {
-    let workload = Workload::start(run.clients.clone(), tick, rng, options.with_text);
-    run.shared.borrow_mut().kafka = Some(workload.clone());
-    run.kafka = Some(workload.clone());
-    run.through_kafka_phases(&workload)
 }
 
 pub(super) fn tables_phases(run: &mut Run, tick: Duration) -> Result<(), Violation> {
@@ -102,25 +83,5 @@ impl Run {
         let client = Peer { node: OPERATOR, incarnation: Incarnation(1) };
         let asked = Observation::AskedTrim { stream, through: Version::MAX };
         self.oracles.judge(&Happened::Observation(client, asked), &Eyes(&self.world))
-    }
-
-    fn through_kafka_phases(&mut self, workload: &Rc<Workload>) -> Result<(), Violation> {
-        self.start_all();
-        self.until("topics", WARM_UP_MS, |_| workload.phase.get() == Phase::Working)?;
-        self.through_chaos()?;
-        workload.phase.set(Phase::FinishingProducers);
-        for phase in [Phase::FinishingProducers, Phase::ReadingAll, Phase::StabilizingGroup] {
-            self.until(&format!("{phase:?}"), LIVENESS_MS, |_| workload.phase.get() > phase)?;
-        }
-        Ok(())
-    }
-
-    /// The gateways' state is the first stream, and only compaction trims it.
-    pub(super) fn count_state_compaction(&mut self, note: &Note) {
-        if self.kafka.is_some()
-            && matches!(note, Note::Trimmed { stream: StreamId::FIRST_USER, .. })
-        {
-            self.count("kafka.state_trims");
-        }
     }
 }

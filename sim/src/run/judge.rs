@@ -79,6 +79,7 @@ impl Run {
                 self.atlas.wrote(*node, request);
             }
             Happened::Note(from, note) => {
+                #[cfg(feature = "kafka")]
                 self.count_state_compaction(note);
                 self.judge_damage(*from, note)?;
                 self.judge_answers(*from, note)?;

@@ -1,6 +1,6 @@
 //! Runs that also record a timeline.
 
-use super::async_clients::{kafka_phases, run_async, tables_phases};
+use super::async_clients::{run_async, tables_phases};
 use super::{Options, Outcome, Run, Turn, run_with};
 use crate::clock::Moment;
 use crate::random::Randomness;
@@ -15,6 +15,7 @@ pub enum Clients {
     /// As in [`run`](super::run).
     Native,
     /// As in [`run_kafka`](super::run_kafka).
+    #[cfg(feature = "kafka")]
     Kafka,
     /// As in [`run_tables`](super::run_tables).
     Tables,
@@ -32,12 +33,14 @@ pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome,
             run.through_all_phases()
         }),
         Clients::Liveness => super::liveness::run_seed(seed, options, Some(recorder.clone())),
-        Clients::Kafka | Clients::Tables => run_async(seed, options, |run, tick, rng| {
+        #[cfg(feature = "kafka")]
+        Clients::Kafka => run_async(seed, options, |run, tick, rng| {
             run.recorder = Some(recorder.clone());
-            match clients {
-                Clients::Kafka => kafka_phases(run, tick, rng, options),
-                _ => tables_phases(run, tick),
-            }
+            super::kafka_mode::kafka_phases(run, tick, rng, options)
+        }),
+        Clients::Tables => run_async(seed, options, |run, tick, _| {
+            run.recorder = Some(recorder.clone());
+            tables_phases(run, tick)
         }),
     };
     let timeline = recorder.finish(Moment(outcome.simulated_ns));

@@ -3,7 +3,6 @@
 use core::cell::Cell;
 
 use futures_util::future::{Either, select};
-use kafka::Runtime;
 use millrace_client::{Feed, Result, Service, Start, Version};
 
 use super::{Application, Connection, number};

@@ -21,7 +21,6 @@ use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::{Code, NodeId, Prng};
 use futures_util::future::{join, join_all, join4};
-use kafka::Runtime;
 use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
 
 use self::consumers::Stored;

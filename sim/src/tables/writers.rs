@@ -1,7 +1,6 @@
 //! Random transactions on a few keys, and blind writes that declare no conflict range.
 
 use bytes::Bytes;
-use kafka::Runtime;
 use millrace_client::{Result, RunOptions, Table, Transaction, Version};
 
 use super::history::{Call, Outcome, Scan, Step};

@@ -10,7 +10,6 @@ use common::{Prng, Time, WallTime};
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use kafka::Runtime;
 use millrace_client::Clock;
 
 use crate::random::log_uniform;
@@ -97,26 +96,24 @@ impl Executor {
     pub(crate) fn ticks(&self, tick: Duration, ticks_max: u64) -> Duration {
         tick * log_uniform(&mut self.rng.borrow_mut(), 1, 100 * ticks_max) as u32 / 100
     }
-}
 
-impl Runtime for Executor {
-    fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         self.clock.timers().now
     }
 
-    fn wall(&self) -> WallTime {
+    pub(crate) fn wall(&self) -> WallTime {
         self.wall.get()
     }
 
-    fn random(&self) -> u64 {
+    pub(crate) fn random(&self) -> u64 {
         self.rng.borrow_mut().next()
     }
 
-    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+    pub(crate) fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
         self.clock.sleep(duration)
     }
 
-    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+    pub(crate) fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
         let id = self.last_id.replace(self.last_id.get() + 1);
         let waker = Waker::from(Arc::new(TaskWaker(id, self.ready.clone())));
         waker.wake_by_ref();

@@ -12,6 +12,7 @@ use super::writer::Writer;
 use super::{FIRST_CLIENT, SharedHandle};
 use crate::auditor::AUDITOR;
 use crate::harness;
+#[cfg(feature = "kafka")]
 use crate::kafka::Host;
 use crate::observe::Observation;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
@@ -31,6 +32,7 @@ pub struct Actor {
     io: Io,
     writer: Option<Writer>,
     consumer: Option<Consumer>,
+    #[cfg(feature = "kafka")]
     gateway: Option<Host>,
     application: Option<Tasks>,
     user: Option<harness::Host>,
@@ -127,7 +129,10 @@ impl Actor {
     pub fn new(me: Peer, shared: &SharedHandle, writers: u64, rng: &mut Prng) -> Self {
         let is_writer = me.node.0 - FIRST_CLIENT < writers;
         let knobs = Rc::new(shared.borrow().knobs.clone());
+        #[cfg(feature = "kafka")]
         let gateway = shared.borrow().kafka.clone().map(|of| Host::new(of, me.node, &knobs, rng));
+        #[cfg(feature = "kafka")]
+        let is_writer = is_writer && gateway.is_none();
         let application = shared.borrow().tables.clone().map(|of| of.start_process(me.node, rng));
         let auditor = shared.borrow().auditor.clone().filter(|_| me.node == AUDITOR);
         let application = application.or_else(|| Some(auditor?.start_process(rng)));
@@ -149,8 +154,9 @@ impl Actor {
         Self {
             session: Session::new(me.endpoint(Role::Client)),
             io,
-            writer: (is_writer && gateway.is_none() && application.is_none()).then(Writer::default),
+            writer: (is_writer && application.is_none()).then(Writer::default),
             consumer: is_consumer.then(Consumer::default),
+            #[cfg(feature = "kafka")]
             gateway,
             application,
             user,
@@ -170,6 +176,7 @@ impl Actor {
             out: &mut out,
         };
         run(self, &mut cx);
+        #[cfg(feature = "kafka")]
         if let Some(gateway) = &mut self.gateway {
             gateway.run(&mut cx, &mut self.session);
         }

@@ -176,6 +176,7 @@ pub struct Shared {
     id_counts: BTreeMap<u8, u64>,
     pub(crate) expiry: expiry::ExpiryCheck,
     /// If set, every client is a Kafka gateway.
+    #[cfg(feature = "kafka")]
     pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
     /// If set, every client is an application with tables.
     pub(crate) tables: Option<Rc<crate::tables::Workload>>,
@@ -247,6 +248,7 @@ impl Shared {
             expiry: expiry::ExpiryCheck::default(),
             deletions: deletion::Deletions::default(),
             id_counts: BTreeMap::new(),
+            #[cfg(feature = "kafka")]
             kafka: None,
             tables: None,
             auditor: None,
