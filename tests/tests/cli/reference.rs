@@ -11,6 +11,14 @@ const BEGIN: &str = "<!-- BEGIN GENERATED: see tests/tests/cli/reference.rs -->\
 const END: &str = "<!-- END GENERATED -->\n";
 const REGENERATE: &str =
     "MILLRACE_UPDATE_DOCS=1 cargo test --workspace --test cli pages_are_current";
+/// Options that the page lists once: those that the named commands have in common.
+const SHARED_OPTIONS: [(&str, &[&str]); 5] = [
+    ("Connection", &["status"]),
+    ("Register", &["serve", "cluster adopt", "inspect register"]),
+    ("Source", &["ingest postgres", "ingest mysql"]),
+    ("S3", &["backup", "backup list", "restore"]),
+    ("Benchmark", &["bench append", "bench pull", "bench fanout"]),
+];
 
 #[test]
 fn pages_are_current() {
@@ -45,26 +53,43 @@ fn commands() -> String {
         page += &format!("| {code} | {} |\n", meaning.trim());
     }
     page += &format!("\n## Global options\n{}", table(root.get_arguments().map(row).collect()));
-    // `status` has no other options.
-    let connection = own_rows(root.find_subcommand("status").unwrap());
-    page += &format!("\n## Connection options\n{}", table(connection.clone()));
-    page.extend(root.get_subcommands().map(|command| section(command, "##", &connection)));
+    let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
+    for (title, commands) in SHARED_OPTIONS {
+        let mut rows = common_rows(&root, commands);
+        rows.retain(|row| groups.iter().all(|(_, earlier)| !earlier.contains(row)));
+        assert!(!rows.is_empty(), "{commands:?} share no option");
+        groups.push((title, rows));
+    }
+    page.extend(
+        groups.iter().map(|(title, rows)| format!("\n## {title} options\n{}", table(rows.clone()))),
+    );
+    page.extend(root.get_subcommands().map(|command| section(command, "##", &groups)));
     page
 }
 
-fn section(command: &Command, level: &str, connection: &[String]) -> String {
+fn common_rows(root: &Command, commands: &[&str]) -> Vec<String> {
+    let find =
+        |path: &str| path.split(' ').fold(root, |outer, name| outer.find_subcommand(name).unwrap());
+    let mut rows = own_rows(find(commands[0]));
+    rows.retain(|row| commands.iter().all(|path| own_rows(find(path)).contains(row)));
+    rows
+}
+
+fn section(command: &Command, level: &str, groups: &[(&str, Vec<String>)]) -> String {
     let (name, about) = (command.get_bin_name().unwrap(), command.get_about().unwrap());
     let mut text = format!("\n{level} {name}\n\n{about}.\n");
     text.extend(command.get_visible_aliases().map(|alias| format!("Alias: `{alias}`.\n")));
     let inner: String =
-        command.get_subcommands().map(|inner| section(inner, "###", connection)).collect();
+        command.get_subcommands().map(|inner| section(inner, "###", groups)).collect();
     let mut rows = own_rows(command);
     if command.has_subcommands() && rows.is_empty() {
         return text + &inner;
     }
-    if connection.iter().all(|row| rows.contains(row)) {
-        rows.retain(|row| !connection.contains(row));
-        text += "Takes the [connection options](#connection-options).\n";
+    for (title, shared) in groups {
+        if shared.iter().all(|row| rows.contains(row)) {
+            rows.retain(|row| !shared.contains(row));
+            text += &format!("Takes the [{title} options](#{}-options).\n", title.to_lowercase());
+        }
     }
     let (usage, examples) = (command.clone().render_usage(), command.get_after_help().unwrap());
     format!("{text}\n```text\n{usage}\n\n{examples}\n```\n{}{inner}", table(rows))
