@@ -81,9 +81,7 @@ fn write_one(
     })?;
     handle.note_written(end);
     if durable {
-        handle.barrier().map_err(|error| directory.fail("fdatasync", file, error))?;
-        // A barrier of the log queue may have failed meanwhile and consumed the kernel's error report (D3).
-        directory.check_not_failed()?;
+        directory.barrier(file, &handle)?;
     }
     shared.counters.count_writes(1, bytes, durable);
     Ok(())

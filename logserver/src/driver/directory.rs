@@ -52,6 +52,8 @@ pub(super) struct Handle {
     unknown: u64,
     /// The highest value of `written` that a barrier has covered.
     flushed: AtomicU64,
+    /// See [`Directory::flush_alone`].
+    flushing: Mutex<()>,
 }
 
 impl Handle {
@@ -64,6 +66,7 @@ impl Handle {
             written: AtomicU64::new(unknown),
             unknown,
             flushed: AtomicU64::new(0),
+            flushing: Mutex::new(()),
         })
     }
 
@@ -235,6 +238,27 @@ impl Directory {
     /// Returns the file's handle, opening the file if necessary.
     pub(super) fn handle(&self, file: File) -> Result<Arc<Handle>, DiskError> {
         self.handle_in(&mut self.lock(), file)
+    }
+
+    /// Makes the file's completed writes durable (D2), and records a failure (D3).
+    pub(super) fn barrier(&self, file: File, handle: &Handle) -> Result<(), DiskError> {
+        let flush = || handle.barrier().map_err(|error| self.fail("fdatasync", file, error));
+        self.flush_alone(handle, flush)
+    }
+
+    /// Runs `flush`, which must record its own failure, while no other thread flushes the file (D3).
+    ///
+    /// Linux reports a write-back error once for each open file, to whichever flush asks first. A flush that
+    /// succeeds therefore proves nothing until the other thread has recorded its result.
+    pub(super) fn flush_alone<T>(
+        &self,
+        handle: &Handle,
+        flush: impl FnOnce() -> Result<T, DiskError>,
+    ) -> Result<T, DiskError> {
+        let _alone = handle.flushing.lock().expect("no panic under this lock");
+        let output = flush()?;
+        self.check_not_failed()?;
+        Ok(output)
     }
 
     /// Records the first failure of a write or barrier permanently (D3), and returns this failure as an
@@ -528,6 +552,9 @@ fn write_zeros(fd: &OwnedFd, bytes: u64, count: impl Fn(u64)) -> io::Result<()> 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
     use super::*;
     use common::SegmentId;
 
@@ -586,6 +613,27 @@ mod tests {
         drop(directory);
         let directory = open(path.path()).unwrap();
         assert!(directory.handle(File::Meta(0)).unwrap().is_dirty(), "nobody knows");
+    }
+
+    #[test]
+    fn a_barrier_fails_if_a_concurrent_one_took_the_error() {
+        let path = tempfile::tempdir().unwrap();
+        let directory = open(path.path()).unwrap();
+        let file = File::Meta(0);
+        directory.create(file, PAGE_BYTES).unwrap();
+        let handle = directory.handle(file).unwrap();
+        let (finish, finished) = channel();
+        std::thread::scope(|scope| {
+            let first: Result<(), DiskError> = directory.flush_alone(&handle, || {
+                // This thread has the kernel's error, and is delayed before it records it.
+                scope.spawn(|| finish.send(directory.barrier(file, &handle)).unwrap());
+                let early = finished.recv_timeout(Duration::from_millis(100));
+                assert!(early.is_err(), "the second barrier did not wait: {early:?}");
+                Err(directory.fail("fdatasync", file, Errno::IO.into()))
+            });
+            assert!(first.is_err());
+        });
+        assert!(finished.recv().unwrap().is_err());
     }
 
     #[test]

@@ -134,10 +134,13 @@ impl LogThread {
         let alone = self.barrier == Barrier::Dsync && group.is_one_run() && !handle.is_dirty();
         let dsync = group.durable && alone;
         let kernel_writes = when_space_allows(&shared, || {
-            let written = self.engine.write(handle, &group.writes, dsync);
-            written
-                .map_err(|error| directory.fail_write(file, error))
-                .inspect_err(|_| self.serve_reads())
+            let engine = &mut self.engine;
+            let mut write = || {
+                let written = engine.write(handle, &group.writes, dsync);
+                written.map_err(|error| directory.fail_write(file, error))
+            };
+            let written = if dsync { directory.flush_alone(handle, write) } else { write() };
+            written.inspect_err(|_| self.serve_reads())
         })?;
         if dsync {
             handle.note_written_durably(group.end);
@@ -145,11 +148,7 @@ impl LogThread {
             handle.note_written(group.end);
         }
         if group.durable && !dsync {
-            handle.barrier().map_err(|error| directory.fail("fdatasync", file, error))?;
-        }
-        if group.durable {
-            // A background barrier may have failed meanwhile and consumed the kernel's error report (D3).
-            directory.check_not_failed()?;
+            directory.barrier(file, handle)?;
         }
         let bytes = group.writes.iter().map(Write::padded_bytes).sum();
         self.shared.counters.count_writes(group.writes.len() as u64, bytes, group.durable);
