@@ -466,6 +466,23 @@ fn a_recovery_goes_on_without_a_node_that_only_leads_and_tells_it_later() {
 }
 
 #[test]
+fn the_only_candidate_reports_its_epoch_unless_it_waits_for_log_servers() {
+    let led = |world: &World| world.leader.led_epoch(world.now, &world.knobs);
+    let mut world = World::new(&[]);
+    assert_eq!(led(&world), None);
+    world.run(None);
+    assert_eq!((world.leader.phase(), led(&world)), ("serving", Some(Epoch(1))));
+
+    let mut heartbeat = common::message::NodeHeartbeat::default();
+    heartbeat.hung.push(NODE);
+    let link = common::connectivity::LinkState::Up;
+    world.leader.connectivity = Connectivity::new(NODE);
+    world.leader.connectivity.insert(NODE, link, Some(heartbeat.into()));
+    world.run(None);
+    assert_eq!((world.leader.phase(), led(&world)), ("waiting_for_nodes", None));
+}
+
+#[test]
 fn who_hears_a_leader_leaves_the_register_alone() {
     let mut world = with_rival();
     rival_claims(&mut world, 5);
