@@ -275,6 +275,18 @@ fn damaged_meta_slots_are_found() {
 }
 
 #[test]
+fn a_damaged_meta_slot_beside_a_blank_one_is_named() {
+    let mut damaged = Log::new().meta.encode().to_vec();
+    damaged[50] ^= 1;
+    for name in ["meta-0", "meta-1"] {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(name), &damaged).unwrap();
+        let findings = verify(directory.path()).unwrap();
+        assert_eq!((findings[0].kind, findings[0].file.as_str()), (FindingKind::Meta, name));
+    }
+}
+
+#[test]
 fn prepared_torn_and_empty_files_are_no_findings() {
     let log = Log::new();
     let directory = log.write();

@@ -174,7 +174,7 @@ impl<'a> Check<'a> {
                 self.find(FindingKind::Meta, format!("{flaw}; the other slot is good"));
             }
             MetaChoice::FirstTorn { flaw } => {
-                self.file = slot(1);
+                self.file = slot(u8::from(self.directory.is_slot_zero_blank));
                 self.find(FindingKind::Meta, format!("{flaw}; the other slot is blank"));
             }
             MetaChoice::Corrupt { flaws } => {

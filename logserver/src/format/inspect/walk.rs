@@ -30,6 +30,8 @@ const FILE_BYTES_MIN: u64 = SEGMENT_HEADER_BYTES + TRAILER_BYTES + PAGE_BYTES;
 pub(super) struct Directory {
     path: PathBuf,
     pub(super) meta: MetaChoice,
+    /// Whether `meta-0` is missing or all zeros.
+    pub(super) is_slot_zero_blank: bool,
     /// In the order of the log.
     pub(super) segments: Vec<SegmentFile>,
     /// The names and lengths of the preallocated segment files.
@@ -87,9 +89,11 @@ pub(super) struct Tip {
 
 impl Directory {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let (zero, one) = (slot(path, 0)?, slot(path, 1)?);
         let mut directory = Self {
             path: path.to_owned(),
-            meta: choose(&slot(path, 0)?, &slot(path, 1)?),
+            meta: choose(&zero, &one),
+            is_slot_zero_blank: zero.iter().all(|byte| *byte == 0),
             segments: vec![],
             spares: vec![],
             foreign: vec![],
