@@ -266,7 +266,25 @@ impl Contents {
         let fence_pointers =
             Rows::decode(&bytes.slice(summaries.encoded_bytes()..), page_count(entries))?;
         let contents = Self::with(summaries, fence_pointers);
-        (contents.entry_count() as usize == entries).then_some(contents)
+        contents.is_consistent(entries).then_some(contents)
+    }
+
+    /// Whether the summaries could describe `entries` entries. A checksum does not prove that, and readers
+    /// subtract, add up and index with these numbers.
+    fn is_consistent(&self, entries: usize) -> bool {
+        let (mut before, mut start) = (None, 0);
+        for row in 0..self.summaries.len() {
+            let [stream, entries_end, _, end_offset, records, bytes] = self.summaries.row(row);
+            let is_valid = before < Some(stream)
+                && start < entries_end
+                && records <= end_offset
+                && bytes.div_ceil(u64::from(u32::MAX)) <= entries_end - start;
+            if !is_valid {
+                return false;
+            }
+            (before, start) = (Some(stream), entries_end);
+        }
+        start == entries as u64
     }
 
     /// The number of blocks.

@@ -94,6 +94,29 @@ fn bytes_are_shared_out_by_records() {
     assert_eq!(left, [200, 200, 150, 16, 0, 0]);
 }
 
+#[test]
+fn impossible_summaries_are_not_decoded() {
+    let decode = |summaries: &[[u64; 6]]| {
+        let mut bytes = Vec::new();
+        Contents::with(Rows::new(summaries), Rows::new(&[[10, 1000, 0]])).encode(&mut bytes);
+        Contents::decode(&Bytes::from(bytes), 4, summaries.len())
+    };
+    let valid = [[20, 2, 10, 6, 6, 100], [21, 4, 10, 6, 6, 100]];
+    assert!(decode(&valid).is_some());
+    for (row, column, number) in [
+        (0, RECORDS, 7),
+        (0, ENTRIES_END, 0),
+        (0, ENTRIES_END, 500),
+        (1, ENTRIES_END, 4 + (1 << 32)),
+        (1, STREAM, 20),
+        (1, BYTES, u64::MAX),
+    ] {
+        let mut summaries = valid;
+        summaries[row][column] = number;
+        assert_eq!(decode(&summaries), None, "{summaries:?}");
+    }
+}
+
 proptest! {
     #[test]
     fn contents_say_what_the_entries_are(
