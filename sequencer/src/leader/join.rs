@@ -57,7 +57,7 @@ impl Leader {
             }
             Judgement::No(code, detail) => Refusal::new(code, detail),
             Judgement::New => {
-                let detail = format!("{} is already joining", card.address);
+                let detail = format!("{} is about to join", card.address);
                 self.changes.push(Change::Join(Box::new(card)));
                 self.recover(cx, "node_joined");
                 Refusal::new(Code::Recovering, detail)

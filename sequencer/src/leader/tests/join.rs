@@ -78,6 +78,19 @@ fn a_number_is_told_once_the_register_holds_it_and_is_the_same_ever_after() {
 }
 
 #[test]
+fn a_first_request_is_told_that_the_node_is_about_to_join() {
+    let mut world = serving();
+    let asked = Join { request: RequestId(1), card: card(5, "a:1") };
+    let from = Peer { node: ASKER, incarnation: Incarnation(1) }.endpoint(Role::Client);
+    let out = world.step(Some(Event::Message { from, epoch: Epoch(0), message: asked.into() }));
+    let detail = out.iter().find_map(|output| match output {
+        Output::Send { message: Message::Refused(no), .. } => Some(no.refusal.detail.as_str()),
+        _ => None,
+    });
+    assert_eq!(detail, Some("a:1 is about to join"));
+}
+
+#[test]
 fn a_claim_whose_answer_is_lost_gives_one_number() {
     for fate in [Fate::Lose, Fate::Unsure, Fate::UnsureAndLost] {
         let mut world = serving();
