@@ -1,6 +1,7 @@
 """Processes, ports, waiting and expectations for every check."""
 
 import argparse
+import json
 import os
 import random
 import resource
@@ -161,6 +162,12 @@ def raise_open_file_limit() -> None:
     """To the hard limit, for this process and those that it starts afterwards."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
+
+def report_figures(**figures: object) -> None:
+    """Appends a JSON line to the file that scripts/bench names in MILLRACE_FIGURES."""
+    with open(os.environ.get("MILLRACE_FIGURES", os.devnull), "a") as file:
+        print(json.dumps(figures), file=file)
 
 
 def tail(text: str) -> str:

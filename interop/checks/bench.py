@@ -14,7 +14,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from interop.apache import Kafka, tool
-from interop.harness import INSTALL_SECONDS, Context, Server, expect, expect_same, raise_open_file_limit, run
+from interop.harness import (
+    INSTALL_SECONDS,
+    Context,
+    Server,
+    expect,
+    expect_same,
+    raise_open_file_limit,
+    report_figures,
+    run,
+)
 from interop.millrace import Millrace
 from interop.wire import (
     LATEST,
@@ -94,6 +103,7 @@ def measure(parent: Context, name: str, partitions: int, records: int) -> Result
     # Otherwise the write-back of unsynced data would slow the next measurement.
     shutil.rmtree(context.directory)
     row(f"{partitions:4} {name}", *map(format, result, (",.0f", ",.0f", ".2f", ".2f", ".0f")))
+    report_figures(broker=name, partitions=partitions, **result._asdict())
     return result
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from interop.apache import Kafka, java
 from interop.checks.bench import BROKER_JVM, CLIENT_JVM, cpu_seconds, row, start_millrace
-from interop.harness import Context, run
+from interop.harness import Context, report_figures, run
 from interop.wire import Connection, succeeded
 
 SUITES: set[str] = set()
@@ -44,5 +44,6 @@ def measure(parent: Context, name: str) -> list[float]:
             output = run(*program, broker.bootstrap, topic, count, 3 if context.short else 10)
             rate, total = map(float, output.split())
             row(f"{count:4} {name}", f"{rate:,.0f}", f"{1000 * (cpu_seconds(server) - before) / total:.2f}")
+            report_figures(broker=name, producers=count, rate=rate)
             rates.append(rate)
     return rates

@@ -31,6 +31,7 @@ mod ports;
 mod records;
 mod servers;
 
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 pub use binary::{binary, examples_binary};
@@ -76,4 +77,12 @@ pub fn wait_until(mut condition: impl FnMut() -> bool) {
 #[must_use]
 pub fn setting(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
+}
+
+/// Appends a JSON line to the file that `scripts/bench` names in `MILLRACE_FIGURES`.
+pub fn report_figures(figures: &serde_json::Value) {
+    if let Some(path) = std::env::var_os("MILLRACE_FIGURES") {
+        let mut file = std::fs::File::options().create(true).append(true).open(path).unwrap();
+        writeln!(file, "{figures}").unwrap();
+    }
 }

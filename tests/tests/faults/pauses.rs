@@ -6,7 +6,8 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
-use tests::{SMALL_FILES, setting};
+use serde_json::json;
+use tests::{SMALL_FILES, report_figures, setting};
 
 use super::partitions::{THINK_TIME, in_testbed};
 use super::*;
@@ -27,7 +28,7 @@ fn a_log_server_with_a_slow_or_hung_disk_is_left_out_and_returns() {
                 site.whole().await;
                 let delayed = site.delay_disk(node, delay).await;
                 let is_left_out = move |status: &Value| {
-                    status["plan"]["absent"] == serde_json::json!([format!("n{node}")])
+                    status["plan"]["absent"] == json!([format!("n{node}")])
                         && status["health"]["problems"].to_string().contains(problem)
                 };
                 site.aside(move |cluster, _| cluster.wait_for(1, problem, is_left_out)).await;
@@ -58,6 +59,7 @@ fn after_kills_and_disk_faults() {
                 site.end(Fault::Kill, node).await;
             }
             println!("SIGKILL of a node of {role}: pauses of {pauses:?} ms");
+            report_figures(&json!({"fault": "kill", "role": role, "pauses_ms": pauses}));
         }
         for (delay, node) in
             [HUNG, SLOW].into_iter().flat_map(|delay| (1..=3).map(move |node| (delay, node)))
@@ -73,11 +75,15 @@ fn after_kills_and_disk_faults() {
                 .filter(|(end, wait)| *end > began && *wait >= SLOW)
                 .map(|of| of.0)
                 .max();
+            let pause_ms = load.town.longest_wait_since(began).as_millis();
+            let last_slow_ms = last_slow.map_or(0, |end| (end - began).as_millis());
             println!(
-                "fdatasync of n{node} takes {delay:?}: longest pause {} ms, \
-                 the last wait over {SLOW:?} ends after {} ms",
-                load.town.longest_wait_since(began).as_millis(),
-                last_slow.map_or(0, |end| (end - began).as_millis())
+                "fdatasync of n{node} takes {delay:?}: longest pause {pause_ms} ms, \
+                 the last wait over {SLOW:?} ends after {last_slow_ms} ms"
+            );
+            let fault = if delay == HUNG { "hung" } else { "slow" };
+            report_figures(
+                &json!({"fault": fault, "pause_ms": pause_ms, "last_slow_ms": last_slow_ms}),
             );
             drop(delayed);
         }

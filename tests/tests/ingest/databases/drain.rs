@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use tests::POSTGRES_PASSWORD;
+use serde_json::json;
+use tests::{POSTGRES_PASSWORD, report_figures};
 
 use super::rig::{Rig, setting};
 use crate::harness::Harness;
@@ -37,6 +38,10 @@ fn backlog() {
                  {peer_cpu_s:.2}), ingest {own_s:.2} s (CPU {own_cpu_s:.2}), ratio {:.2}",
                 peer_s / own_s
             );
+            report_figures(&json!({
+                "format": format, "size": size, "peer_s": peer_s, "peer_cpu_s": peer_cpu_s,
+                "own_s": own_s, "own_cpu_s": own_cpu_s,
+            }));
         }
     }
 }

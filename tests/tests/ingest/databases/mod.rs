@@ -16,7 +16,7 @@ macro_rules! shared_tests {
         #[test]
         #[ignore = "writes gigabytes; scripts/ingest-live runs it"]
         fn large_transaction() {
-            scenarios::large_transaction(&mut rig());
+            scenarios::large_transaction(&mut rig(), module_path!());
         }
     };
 }

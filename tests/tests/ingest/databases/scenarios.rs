@@ -45,7 +45,7 @@ pub(super) fn values(rig: &mut Rig, format: &'static str, cases: &[(&str, &str, 
 
 /// One transaction of `MILLRACE_MEGABYTES` into a node with the default commit limit.
 #[expect(clippy::print_stdout, reason = "scripts/ingest-live shows the figures")]
-pub(super) fn large_transaction(rig: &mut Rig) {
+pub(super) fn large_transaction(rig: &mut Rig, module: &str) {
     let rows = setting("MILLRACE_MEGABYTES", 500) * 1000;
     rig.harness = Harness::with_options(&[]);
     rig.begin("large", "rows");
@@ -58,6 +58,7 @@ pub(super) fn large_transaction(rig: &mut Rig) {
     assert_eq!(rig.states("transaction"), ["begin", "end"]);
     rig.assert_equal(&["t"]);
     println!("{rows} rows of 1000 bytes in one transaction, all equal; peak memory {peak_mb} MB");
+    tests::report_figures(&serde_json::json!({"module": module, "peak_mb": peak_mb}));
     assert!(peak_mb < 256);
 }
 
