@@ -1,0 +1,1 @@
+"""The benchmark driver; run it with scripts/bench."""
