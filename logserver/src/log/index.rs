@@ -208,7 +208,7 @@ impl Index {
     /// if all of it is trimmed.
     ///
     /// # Errors
-    /// [`NotDense`] if the summary does not continue the stream's offsets.
+    /// [`NotDense`] if the summary does not continue the stream's offsets and versions.
     pub(crate) fn restore_summary(
         &mut self,
         summary: &StreamSummary,
@@ -221,7 +221,9 @@ impl Index {
         let expected = entry.end_offset();
         let is_trimmed_within = expected == entry.trimmed_offset
             && (summary.base_offset..summary.end_offset).contains(&expected);
-        if expected != summary.base_offset && !is_trimmed_within {
+        let advances =
+            summary.last > entry.on_disk.last && summary.end_offset > entry.on_disk.end_offset;
+        if !advances || (expected != summary.base_offset && !is_trimmed_within) {
             let StreamSummary { stream, last: version, base_offset: found, .. } = *summary;
             return Err(NotDense { stream, version, expected, found });
         }
@@ -706,6 +708,17 @@ mod tests {
         index.restore_trim(&trim(30, 6));
         assert_eq!(index.restore_summary(&summary()), Ok(None), "all of it is trimmed");
         assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
+    }
+
+    #[test]
+    fn a_summary_that_does_not_advance_its_stream_is_refused() {
+        let mut index = Index::default();
+        assert!(matches!(index.restore_summary(&summary()), Ok(Some(_))));
+        for (last, end) in [(30, 9), (50, 6)] {
+            let (last, end_offset) = (Version(last), Offset(end));
+            let next = StreamSummary { last, base_offset: Offset(6), end_offset, ..summary() };
+            assert!(index.restore_summary(&next).is_err(), "{next:?}");
+        }
     }
 
     #[test]

@@ -216,6 +216,7 @@ impl Log {
         let end = self.meta.end_of(id).unwrap_or_default();
         let is_own = |footer: &Footer| {
             footer.last_sequence >= end
+                && footer.frames_end <= trailer.footer_offset
                 && footer.trailer(trailer.footer_offset, &footer.encode()) == trailer
                 && footer.last_sequence >= footer.first_sequence
         };
