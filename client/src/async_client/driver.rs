@@ -82,7 +82,8 @@ pub(super) async fn run(
         discovers: options.discover,
     };
     driver.serve(&endpoint, &mut inputs, options.connect_timeout).await;
-    inputs.close_request.close();
+    // Later calls fail at once, while the connections drain.
+    drop((inputs.jobs, inputs.close_request));
     for connection in driver.links.connections() {
         let _ =
             connection.drain(CloseCode::SHUTDOWN, "the client is closing", DRAIN_DEADLINE).await;

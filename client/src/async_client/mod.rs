@@ -36,6 +36,8 @@ use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+#[cfg(doc)]
+use common::Code;
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
@@ -203,6 +205,10 @@ impl Client {
         }))
     }
 
+    fn check_open(&self) -> Result<(), Error> {
+        if self.shared.slots.is_closed() { Err(closed()) } else { Ok(()) }
+    }
+
     /// Returns a read version, which includes every commit acknowledged before this call.
     ///
     /// # Errors
@@ -230,6 +236,7 @@ impl Client {
     /// # Errors
     /// As [`Client::pull`].
     pub async fn pull_from(&self, from: PullFrom) -> Result<Pull, Error> {
+        self.check_open()?;
         Ok(Pull::new(self.clone(), self.handle.reader(from.until_deleted()).await?))
     }
 
@@ -256,7 +263,7 @@ impl Client {
     /// Like [`Client::describe_streams`], but includes at least every commit through `version`.
     ///
     /// # Errors
-    /// [`TimedOut`](common::Code::TimedOut).
+    /// [`Code::TimedOut`].
     pub async fn describe_at(
         &self,
         streams: impl IntoIterator<Item = StreamId>,
@@ -268,7 +275,7 @@ impl Client {
     /// Creates a stream.
     ///
     /// # Errors
-    /// [`StreamExists`](common::Code::StreamExists), [`BadName`](common::Code::BadName).
+    /// [`Code::StreamExists`], [`Code::BadName`].
     pub async fn create_stream(&self, name: &str) -> Result<StreamId, Error> {
         let name = name.to_owned();
         let answer =
@@ -314,6 +321,7 @@ impl Client {
     /// # Errors
     /// When there are too many.
     pub async fn ordered_lane(&self) -> Result<Lane, Error> {
+        self.check_open()?;
         // The job builds the `Lane`, whose drop closes it even if this future is dropped.
         let client = self.clone();
         self.handle.with(|session, _| Ok(Lane { client, lane: session.open_lane()? })).await?
@@ -338,8 +346,8 @@ impl Client {
     /// Drains, restores or removes a node. Repeating a recorded change has no further effect.
     ///
     /// # Errors
-    /// [`UnknownNode`](common::Code::UnknownNode), [`NodeNeeded`](common::Code::NodeNeeded) and [`NodeRemoved`](common::Code::NodeRemoved) when it is refused;
-    /// [`TimedOut`](common::Code::TimedOut) when no leader has responded in time.
+    /// [`Code::UnknownNode`], [`Code::NodeNeeded`] and [`Code::NodeRemoved`] when it is refused;
+    /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn change_member(&self, node: NodeId, change: MemberChange) -> Result<(), Error> {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call| {
             session.change_member(cx, call, node, change);
@@ -354,8 +362,8 @@ impl Client {
     /// moves afterwards. Repeating a request has no further effect.
     ///
     /// # Errors
-    /// [`InvalidConfiguration`](common::Code::InvalidConfiguration), [`UnknownNode`](common::Code::UnknownNode) or [`NodeNeeded`](common::Code::NodeNeeded) when it is refused;
-    /// [`TimedOut`](common::Code::TimedOut) when no leader has responded in time.
+    /// [`Code::InvalidConfiguration`], [`Code::UnknownNode`] or [`Code::NodeNeeded`] when it is refused;
+    /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn configure(&self, wanted: Reconfiguration) -> Result<(), Error> {
         match self.call(move |session, cx, call| session.configure(cx, call, wanted)).await? {
             Answer::MemberChanged => Ok(()),
@@ -366,9 +374,9 @@ impl Client {
     /// Requests a node id in the cluster. A repeat with the same directory returns the same id.
     ///
     /// # Errors
-    /// [`NotVouched`](common::Code::NotVouched) when the connection's certificate is not the card's,
-    /// [`NodeRemoved`](common::Code::NodeRemoved) when the node was removed,
-    /// [`TimedOut`](common::Code::TimedOut) when no leader has responded in time.
+    /// [`Code::NotVouched`] when the connection's certificate is not the card's,
+    /// [`Code::NodeRemoved`] when the node was removed,
+    /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn join(&self, card: NodeCard) -> Result<NodeId, Error> {
         expect_answer!(
             self.call(move |session, cx, call| session.join(cx, call, card)).await?,
@@ -442,7 +450,7 @@ impl Future for CommitFuture {
 }
 
 /// An ordered lane: commits are decided in the order of their [`Lane::submit`]. After one fails, all later
-/// ones fail with [`LaneBroken`](common::Code::LaneBroken), and the caller needs a new lane.
+/// ones fail with [`Code::LaneBroken`], and the caller needs a new lane.
 #[derive(Debug)]
 pub struct Lane {
     client: Client,

@@ -369,6 +369,7 @@ async fn submitted_commits_finish_when_the_client_is_closed_or_dropped() {
             } else {
                 let other = client.clone();
                 client.close().await;
+                assert!(other.ordered_lane().await.is_err());
                 let refused = other.commit(line("late")).await.unwrap_err();
                 assert!(
                     !matches!(refused, crate::Error::Unknown(_)),
