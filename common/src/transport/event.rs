@@ -13,12 +13,13 @@ use super::{ConnectionId, Lane};
 /// What an endpoint tells its owner, in order.
 ///
 /// `Opened` or a good `Dialed` comes before the first `Frames` of its connection, `Closed` once
-/// after the last. A connection made by [`QuicEndpoint::connect`] has no opening event.
+/// after the last. A connection made by [`QuicEndpoint::connect`](super::QuicEndpoint::connect) has no
+/// opening event.
 #[derive(Debug)]
 pub enum Event {
     /// A peer has connected and all its lanes are open.
     Opened(Connection),
-    /// The end of [`QuicEndpoint::dial`].
+    /// The end of [`QuicEndpoint::dial`](super::QuicEndpoint::dial).
     Dialed {
         /// What the caller of `dial` gave.
         token: u64,
@@ -44,7 +45,7 @@ pub enum Event {
 }
 
 /// A batch of whole frames. Drop it as soon as the frames are taken: it holds its share of
-/// [`Options::inbound_bytes_max`].
+/// [`Options::inbound_bytes_max`](super::Options::inbound_bytes_max).
 #[derive(Debug)]
 pub struct Inbound {
     /// Where they came from.

@@ -36,7 +36,7 @@ pub struct Stats {
     pub bytes_received: u64,
 }
 
-/// How a [`Connection::drain`] ended.
+/// How a [`Connection::drain`](super::Connection::drain) ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Drained {
