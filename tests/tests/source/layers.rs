@@ -55,6 +55,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kafka-listener",
         ],
     ),
+    ("millrace-recover", &["common", "logserver", "cli-support", "millrace-host"]),
     (
         "millrace",
         &[
@@ -73,6 +74,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kafka-listener",
             "millrace-client",
             "millrace-host",
+            "millrace-recover",
         ],
     ),
 ];
