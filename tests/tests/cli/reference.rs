@@ -88,7 +88,9 @@ fn section(command: &Command, level: &str, groups: &[(&str, Vec<String>)]) -> St
     for (title, shared) in groups {
         if shared.iter().all(|row| rows.contains(row)) {
             rows.retain(|row| !shared.contains(row));
-            text += &format!("Takes the [{title} options](#{}-options).\n", title.to_lowercase());
+            let anchor = title.to_lowercase();
+            let name = if *title == "S3" { title } else { anchor.as_str() };
+            text += &format!("Takes the [{name} options](#{anchor}-options).\n");
         }
     }
     let (usage, examples) = (command.clone().render_usage(), command.get_after_help().unwrap());
