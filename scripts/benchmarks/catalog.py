@@ -85,7 +85,10 @@ BENCHMARKS = {
     ),
     "drain": Benchmark(2, "cargo postgres", script("ingest-live", "drain", "drain 2000"), tables.drain),
     "large-transaction": Benchmark(
-        5, "cargo postgres mysql mariadb", script("ingest-live", "large", "large 5"), tables.large_transaction
+        5,
+        "cargo postgres mysql mariadb",
+        script("ingest-live", "large", "large 60"),
+        tables.large_transaction,
     ),
     "backfill": Benchmark(2, "", import_rows, tables.backfill),
     "backup": Benchmark(
