@@ -1,8 +1,10 @@
 //! One client connection: requests are handled in order, one at a time, as in Kafka.
 
+use core::time::Duration;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use common::Time;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
 
 use crate::authorize::{Authorizer, Guard};
@@ -21,6 +23,8 @@ pub struct Connection {
     sent: SentAfter,
     offset_commits: OffsetCommits,
     guard: Guard,
+    /// Requests wait until then, in case the client ignores its throttle time.
+    throttled_until: Time,
 }
 
 /// The result of [`Connection::handle`]. Keep it until it is sent: it counts against the limit for fetches.
@@ -45,6 +49,7 @@ impl Connection {
             client_host,
             producer: produce::Progress::default(),
             guard: Guard::default(),
+            throttled_until: Time::ZERO,
         }
     }
 
@@ -64,6 +69,7 @@ impl Connection {
                 "OffsetCommit: it may have been delayed past a reconnect".to_owned(),
             ));
         }
+        self.wait_out_throttle().await;
         let (first, others) = frames.split_first().expect("the caller has a frame");
         let (request, mut out, mut frame_count) =
             (Request::parse(first.clone())?, BytesMut::new(), 1);
@@ -77,7 +83,12 @@ impl Connection {
                 Some((next.decode().ok()?, next))
             }));
             frame_count = requests.len();
-            self.gateway.produce(&mut self.producer, &self.guard, requests, &mut out).await?;
+            let throttle_ms = self.throttle(frames[..frame_count].iter().map(Bytes::len).sum(), 0);
+            self.gateway
+                .produce(&mut self.producer, &self.guard, requests, throttle_ms, &mut out)
+                .await?;
+        } else if request.key == ApiKey::Fetch {
+            Box::pin(self.fetch(request, &mut out)).await?;
         } else {
             let key = request.key;
             Box::pin(self.dispatch(request, &mut out)).await?;
@@ -85,6 +96,29 @@ impl Connection {
         }
         let _reservation = self.gateway.fetch_budget.reserve(out.len());
         Ok(Handled { frame_count, responses: out.freeze(), _reservation })
+    }
+
+    async fn fetch(&mut self, request: Request, out: &mut BytesMut) -> Result<(), Close> {
+        let handle = |body| self.gateway.fetch(body, &self.fetcher);
+        let mut response = self.guard.handle(request.decode()?, handle).await;
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let bytes = partitions.flat_map(|of| &of.records).map(Bytes::len).sum();
+        response.throttle_time_ms = self.throttle(0, bytes);
+        request.respond(out, &response)
+    }
+
+    /// Returns the response's throttle time.
+    fn throttle(&mut self, produced_bytes: usize, fetched_bytes: usize) -> i32 {
+        let pause = self.guard.throttle(produced_bytes, fetched_bytes);
+        self.throttled_until = self.gateway.runtime.now().plus(pause);
+        pause.as_millis().try_into().unwrap_or(i32::MAX)
+    }
+
+    async fn wait_out_throttle(&self) {
+        let left = self.throttled_until.since(self.gateway.runtime.now());
+        if left > Duration::ZERO {
+            self.gateway.runtime.sleep(left).await;
+        }
     }
 
     /// Moves the bounds for [delayed requests](crate::delayed) past a response that clients wait for.
@@ -132,7 +166,6 @@ impl Connection {
             ApiKey::ListTransactions => answer!(list_transactions),
             ApiKey::DescribeTransactions => answer!(describe_transactions),
             ApiKey::DescribeProducers => answer!(describe_producers),
-            ApiKey::Fetch => answer!(fetch, &self.fetcher),
             ApiKey::ListOffsets => answer!(list_offsets),
             ApiKey::DeleteRecords => answer!(delete_records),
             ApiKey::CreateTopics => answer!(create_topics),

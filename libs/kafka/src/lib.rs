@@ -38,7 +38,7 @@ use std::rc::Rc;
 use client::handle::SessionHandle;
 use common::{GatewayBug, Knobs};
 
-pub use authorize::{Authorizer, Permission};
+pub use authorize::{Acl, AclGrant, Authorizer, Permission};
 pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
 pub use kafka_protocol as protocol;

@@ -4,10 +4,14 @@
 //! The dispatcher accepts only requests that implement [`Authorized`], so a new API does not compile
 //! without a rule.
 
+mod acl;
 mod groups;
 mod topics;
 mod transactions;
 
+use core::time::Duration;
+
+pub use self::acl::{Acl, AclGrant};
 use crate::error::Kafka;
 
 /// What a request needs.
@@ -44,6 +48,16 @@ pub trait Authorizer {
 
     /// A request was refused for lack of `permission`. Not called for entries left out of a listing.
     fn record_denial(&self, permission: Permission<'_>);
+
+    /// Counts records against the principal's limits, and returns how long the client must pause.
+    fn throttle(&self, _produced_bytes: usize, _fetched_bytes: usize) -> Duration {
+        Duration::ZERO
+    }
+
+    /// The grants of all principals, for DescribeAcls.
+    fn acls(&self) -> Vec<Acl> {
+        Vec::new()
+    }
 }
 
 /// A connection's authorizer. Without one, everything is allowed.
@@ -82,6 +96,11 @@ impl Guard {
     /// Whether the client has the permission; records a denial.
     pub(crate) fn check(&self, permission: Permission<'_>) -> bool {
         self.denial(permission).is_none()
+    }
+
+    pub(crate) fn throttle(&self, produced_bytes: usize, fetched_bytes: usize) -> Duration {
+        let throttle = self.0.as_ref().map(|of| of.throttle(produced_bytes, fetched_bytes));
+        throttle.unwrap_or_default()
     }
 
     pub(crate) fn shows_topic(&self, topic: &str) -> bool {

@@ -63,6 +63,7 @@ impl Gateway {
         progress: &mut Progress,
         guard: &Guard,
         mut requests: Vec<(ProduceRequest, Request)>,
+        throttle_time_ms: i32,
         out: &mut BytesMut,
     ) -> Result<(), Close> {
         let denied = Vec::from_iter(
@@ -102,8 +103,10 @@ impl Gateway {
                     results.by_ref().take(topic.partition_data.len()).collect();
                 message!(TopicProduceResponse { name: topic.name, partition_responses })
             });
-            let response =
-                message!(ProduceResponse { responses: responses.chain(denied).collect() });
+            let response = message!(ProduceResponse {
+                responses: responses.chain(denied).collect(),
+                throttle_time_ms
+            });
             let mut partitions =
                 response.responses.iter().flat_map(|topic| &topic.partition_responses);
             if request.acks != 0 {
