@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
+from zipfile import ZipFile
 
 from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, Failure, run
 
@@ -20,6 +21,17 @@ slowly = partial(run, seconds=INSTALL_SECONDS)
 @cache
 def kafka_jars() -> Path:
     return build("java", *COPY_JARS) / "jars"
+
+
+def kafka_schemas() -> Path:
+    """A directory with the protocol's JSON schemas in common/message."""
+    (jar,) = kafka_jars().glob("kafka-clients-*.jar")
+
+    def unpack(directory: Path) -> None:
+        with ZipFile(jar) as files:
+            files.extractall(directory, [name for name in files.namelist() if name.endswith(".json")])
+
+    return once("schemas", jar.stem, unpack)
 
 
 def maven_jars(name: str, *artifacts: str) -> Path:

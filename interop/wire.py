@@ -1,49 +1,55 @@
 """Single Kafka requests without retries, encoded by kafka-python. Messages are plain dictionaries."""
 
 import socket
+import sys
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
+from types import new_class
 from typing import Any, NamedTuple, Self
 
 from kafka.protocol import admin, consumer, metadata, producer
+from kafka.protocol.api_message import ApiMessage
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.memory_records import MemoryRecords
 
-from interop.harness import HANG_SECONDS, expect
+from interop.harness import HANG_SECONDS, expect, wait_until
+from interop.install import kafka_schemas
 
 # In the order of their ids.
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 TIMEOUT_MS = 60_000
 FETCH_BYTES = 8 << 20
-LATEST, EARLIEST = -1, -2
-# The non-flexible versions that Kafka 4 accepts.
+LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
+# The oldest version that Kafka 4 accepts, the last non-flexible one (the default here), and the newest that
+# needs neither topic ids nor transactions version 2.
 VERSIONS = {
-    "AddOffsetsToTxn": (0, 2),
-    "AddPartitionsToTxn": (0, 2),
-    "AlterConfigs": (0, 1),
-    "CreatePartitions": (0, 1),
-    "CreateTopics": (2, 4),
-    "DeleteGroups": (0, 1),
-    "DeleteRecords": (0, 1),
-    "DeleteTopics": (1, 3),
-    "DescribeConfigs": (1, 2),
-    "DescribeGroups": (0, 4),
-    "EndTxn": (0, 2),
-    "Fetch": (4, 11),
-    "FindCoordinator": (0, 2),
-    "Heartbeat": (0, 3),
-    "IncrementalAlterConfigs": (0, 0),
-    "InitProducerId": (0, 1),
-    "JoinGroup": (0, 5),
-    "LeaveGroup": (0, 3),
-    "ListGroups": (0, 2),
-    "ListOffsets": (1, 5),
-    "Metadata": (0, 8),
-    "OffsetCommit": (2, 7),
-    "OffsetDelete": (0, 0),
-    "OffsetFetch": (1, 5),
-    "Produce": (3, 8),
-    "SyncGroup": (0, 3),
-    "TxnOffsetCommit": (0, 2),
+    "AddOffsetsToTxn": (0, 2, 4),
+    "AddPartitionsToTxn": (0, 2, 3),
+    "AlterConfigs": (0, 1, 2),
+    "CreatePartitions": (0, 1, 3),
+    "CreateTopics": (2, 4, 7),
+    "DeleteGroups": (0, 1, 2),
+    "DeleteRecords": (0, 1, 2),
+    "DeleteTopics": (1, 3, 6),
+    "DescribeConfigs": (1, 2, 4),
+    "DescribeGroups": (0, 4, 6),
+    "EndTxn": (0, 2, 4),
+    "Fetch": (4, 11, 12),
+    "FindCoordinator": (0, 2, 6),
+    "Heartbeat": (0, 3, 4),
+    "IncrementalAlterConfigs": (0, 0, 1),
+    "InitProducerId": (0, 1, 5),
+    "JoinGroup": (0, 5, 9),
+    "LeaveGroup": (0, 3, 5),
+    "ListGroups": (0, 2, 5),
+    "ListOffsets": (1, 5, 10),
+    "Metadata": (0, 8, 13),
+    "OffsetCommit": (2, 7, 9),
+    "OffsetDelete": (0, 0, 0),
+    "OffsetFetch": (1, 5, 9),
+    "Produce": (3, 8, 11),
+    "SyncGroup": (0, 3, 5),
+    "TxnOffsetCommit": (0, 2, 4),
 }
 
 Message = dict[str, Any]
@@ -99,8 +105,18 @@ class Connection:
         topic = dict(name=name, num_partitions=partitions, replication_factor=1, configs=pairs(configs or {}))
         return only(self.call("CreateTopics", topics=[topic | fields]), "topics")
 
+    def create_ready_topic(
+        self, name: str, partitions: int = 1, configs: Mapping[str, object] | None = None
+    ) -> None:
+        """Kafka responds before the partitions have leaders."""
+        succeeded(self.create_topic(name, partitions, configs))
+        wait_until(
+            name, lambda: not any(self.list_offset(name, p, LATEST)["error_code"] for p in range(partitions))
+        )
+
     def delete_topic(self, name: str) -> Message:
-        return only(self.call("DeleteTopics", topic_names=[name], timeout_ms=TIMEOUT_MS), "responses")
+        request = dict(topic_names=[name], topics=[dict(name=name)], timeout_ms=TIMEOUT_MS)
+        return only(self.call("DeleteTopics", **request), "responses")
 
     def produce(self, topic: str, partition: int, records: bytes | None, **fields: Any) -> Message:
         response = self.call("Produce", **produce_request(topic, {partition: records}) | fields)
@@ -110,9 +126,9 @@ class Connection:
         response = self.call("Fetch", **fetch_request(topic, {partition: offset}) | fields)
         return only(response, "responses", "partitions")
 
-    def list_offset(self, topic: str, partition: int, timestamp: int) -> Message:
+    def list_offset(self, topic: str, partition: int, timestamp: int, **fields: Any) -> Message:
         topics = [dict(name=topic, partitions=[dict(partition_index=partition, timestamp=timestamp)])]
-        return only(self.call("ListOffsets", replica_id=-1, topics=topics), "topics", "partitions")
+        return only(self.call("ListOffsets", replica_id=-1, topics=topics, **fields), "topics", "partitions")
 
     def read(self, topic: str, partition: int = 0, start: int = 0) -> list[Record]:
         """All records of a partition from offset `start`."""
@@ -180,10 +196,14 @@ def pairs(configs: Mapping[str, object], **fields: Any) -> list[Message]:
     return [dict(name=name, value=str(value), **fields) for name, value in configs.items()]
 
 
+@cache
 def message_class(name: str) -> Any:
-    return next(
-        getattr(group, name) for group in (admin, consumer, metadata, producer) if hasattr(group, name)
-    )
+    """kafka-python's class, or else one that it builds from the schema in Kafka's client jar."""
+    for group in (admin, consumer, metadata, producer):
+        if hasattr(group, name):
+            return getattr(group, name)
+    sys.path.append(str(kafka_schemas()))
+    return new_class(name, (ApiMessage,), {"load_json": "common.message"})
 
 
 def structure(kind: Any, fields: Message) -> Any:

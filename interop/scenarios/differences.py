@@ -18,7 +18,18 @@ class Difference(NamedTuple):
 
 
 DIFFERENCES = [
-    Difference("There are no leader epochs", None, "leader_epoch", 0, -1),
+    Difference(
+        "A committed leader epoch above the current one is dropped", None, "committed_leader_epoch", 3, -1
+    ),
+    Difference("A topic that is only validated gets no id", "validate only", "topic_id", ..., None),
+    Difference("A deleted topic's id is unknown at once", "topic deleted in a session", "error_code", 3, 100),
+    Difference("Members poll faster during a rebalance", None, "heartbeat_interval_ms", 5000, 500),
+    Difference("A member of an unknown group may rejoin", "unknown consumer group", "error_code", 69, 25),
+    Difference("A group becomes classic only once it is stable", "downgrade", "rebalances", 1, 2),
+    *(
+        Difference("A timeout fences the producer", "version 2 timeout", "error_code", code, 90)
+        for code in (0, 48)
+    ),
     Difference(
         "Topic names have at most 195 characters", "topic name of 196 characters", "error_code", 0, 17
     ),

@@ -13,7 +13,7 @@ SESSION_MS = 600_000
 
 def membership(s: Session) -> None:
     group = Group(s)
-    s.call("FindCoordinator", key=s.name)
+    s.call("FindCoordinator", key=s.name, coordinator_keys=[s.name, "other"])
     group.probe("unknown group", "stranger")
     group.leave("stranger")
     group.join("stranger")
@@ -142,19 +142,19 @@ def random_groups(s: Session) -> None:
 class Group:
     """A consumer group and its topic, both named after the session."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, partitions: int = 2) -> None:
         self.s, self.name = session, session.name
         self.generation = 1
         # Instance ids by member id, the leader first.
         self.members: dict[str, str | None] = {}
-        session.create_topic(self.name, 2)
+        session.create_topic(self.name, partitions)
 
     def add(self, instance: str | None = None) -> str:
         """Adds a member, up to the end of the join phase."""
         member = "" if instance else self.join("", version=5)["member_id"]
         request = self._join_request(member, group_instance_id=instance)
         with Connection(self.s.bootstrap) as connection:
-            connection.send("JoinGroup", **request)
+            connection.send("JoinGroup", max(5, self.s.version_of("JoinGroup")), **request)
             wait_until("the join to arrive", lambda: self._size() > len(self.members), pause=0.005)
             # Its response comes first, so that its id is numbered before a member list shows it.
             member = self.rebalance((connection, request))[0]["member_id"]
@@ -167,7 +167,7 @@ class Group:
             for member, instance in self.members.items():
                 connection = stack.enter_context(Connection(self.s.bootstrap))
                 request = self._join_request(member, group_instance_id=instance)
-                connection.send("JoinGroup", **request)
+                connection.send("JoinGroup", max(5, self.s.version_of("JoinGroup")), **request)
                 joins.append((connection, request))
             responses = [self.s.record(*join) for join in joins]
         self.generation = responses[0]["generation_id"]
@@ -201,8 +201,8 @@ class Group:
         self._call("OffsetCommit", topics=[dict(name=self.name, partitions=[partition])], **fields)
 
     def offsets(self) -> None:
-        self._call("OffsetFetch", topics=[dict(name=self.name, partition_indexes=[0, 1, 9])])
-        self._call("OffsetFetch", topics=None, version=5)
+        self.s.offsets(self.name, [dict(name=self.name, partition_indexes=[0, 1, 9])])
+        self.s.offsets(self.name, None, version=max(2, self.s.version_of("OffsetFetch")))
 
     def delete_offset(self, partition: int) -> None:
         self._call(
@@ -217,6 +217,8 @@ class Group:
         self.s.call("DeleteGroups", groups_names=[self.name])
 
     def _call(self, api: str, **fields: Any) -> None:
+        if api == "SyncGroup":
+            fields |= dict(protocol_type="consumer", protocol_name="range")
         self.s.call(api, group_id=self.name, **fields)
 
     def _size(self) -> int:

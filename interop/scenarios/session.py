@@ -8,9 +8,10 @@ from typing import Any, NamedTuple, Self
 from interop.harness import wait_until
 from interop.wire import TIMEOUT_MS, VERSIONS, Connection, Message, decode, only, pairs
 
-TOPIC_RESOURCE = 2
+TOPIC_RESOURCE, GROUP_RESOURCE = 2, 32
+SET_ON_TOPIC = 1
 SET, DELETE, APPEND, SUBTRACT = range(4)
-# Free text, and a broker's identity and its clock.
+# Free text, and a broker's identity, clock and counters.
 IGNORED = {
     "error_message",
     "batch_index_error_message",
@@ -19,11 +20,15 @@ IGNORED = {
     "transaction_start_time_ms",
     "coordinator_epoch",
     "last_timestamp",
+    "documentation",
+    "group_epoch",
+    "assignment_epoch",
 }
 # Ids that the broker generates are numbered in order of appearance.
-GENERATED = {"member_id", "leader", "producer_id", "topic_id"}
+GENERATED = {"member_id", "leader", "producer_id", "topic_id", "session_id"}
+NO_IDS = (None, "", -1)
 # The protocol does not order the entries of a response.
-SORT_KEYS = ("name", "topic", "index", "partition_index", "group_id", "member_id", "resource_name")
+SORT_KEYS = ("name", "topic", "index", "partition_index", "group_id", "member_id", "resource_name", "key")
 CHANGES_METADATA = {
     "CreateTopics",
     "DeleteTopics",
@@ -61,6 +66,10 @@ class Admin(Connection):
     def metadata(self, topic: str, create: bool = False) -> None:
         self.call("Metadata", topics=[dict(name=topic)], allow_auto_topic_creation=create)
 
+    def offsets(self, group: str, topics: list[Message] | None, **fields: Any) -> Message:
+        request = dict(group_id=group, topics=topics)
+        return self.call("OffsetFetch", **request, groups=[request], **fields)
+
     def add_partitions(self, topic: str, count: int, **fields: Any) -> Message:
         topics = [dict(name=topic, count=count, assignments=None)]
         return only(self.call("CreatePartitions", topics=topics, timeout_ms=TIMEOUT_MS, **fields), "results")
@@ -83,7 +92,10 @@ class Admin(Connection):
 
 
 class Session(Admin):
-    """One scenario on one broker. `name` is unique to the scenario, for its topics and groups."""
+    """One scenario on one broker. `name` is unique to the scenario, for its topics and groups.
+
+    Requests have their newest version, or their last non-flexible one if the name ends in "-old".
+    """
 
     def __init__(self, bootstrap: str, name: str, steps: int, is_kafka: bool) -> None:
         super().__init__(bootstrap)
@@ -93,7 +105,7 @@ class Session(Admin):
         self.vary_versions = False
         self.label = "setup"
         self.transcript: list[Exchange] = []
-        self.aliases: dict[object, object] = {"": "", -1: -1}
+        self.aliases: dict[object, str] = {}
 
     def __exit__(self, *_: object) -> None:
         self.unrecorded.__exit__()
@@ -104,9 +116,19 @@ class Session(Admin):
         self.label = label
         return self
 
+    def version_of(self, api: str) -> int:
+        oldest, old, newest = VERSIONS[api]
+        if self.vary_versions:
+            return self.random.randint(oldest, newest)
+        return old if self.name.endswith("-old") else newest
+
+    def note(self, **observed: object) -> None:
+        """Adds an observation to the last recorded response."""
+        self.transcript[-1].response.update(observed)
+
     def call(self, api: str, **fields: Any) -> Message:
-        if self.vary_versions and "version" not in fields:
-            fields["version"] = self.random.randint(*VERSIONS[api])
+        if "version" not in fields:
+            fields["version"] = self.version_of(api)
         self.send(api, **fields)
         response = self.record(self, fields)
         if self.is_kafka and api in CHANGES_METADATA:
@@ -118,12 +140,20 @@ class Session(Admin):
         response = connection.receive()
         normal = self._normalise(response)
         if connection.api == "Fetch":
-            offsets = {p["partition"]: p["fetch_offset"] for p in only(request, "topics")["partitions"]}
+            offsets = {p["partition"]: p["fetch_offset"] for t in request["topics"] for p in t["partitions"]}
             for partition in (p for topic in normal["responses"] for p in topic["partitions"]):
-                partition["records"] = decode(partition["records"], offsets[partition["partition_index"]])
+                partition["records"] = decode(
+                    partition["records"], offsets.get(partition["partition_index"], 0)
+                )
                 partition["aborted_transactions"] = partition["aborted_transactions"] or []
             if "max_bytes" not in request:
                 self._read_rest(normal, offsets)
+        if connection.api == "CreateTopics":
+            # Some defaults differ; the check `admin` compares them.
+            for topic in normal["topics"]:
+                topic["configs"] = [
+                    c for c in topic.get("configs") or [] if c["config_source"] == SET_ON_TOPIC
+                ]
         if connection.api == "ListGroups":
             normal["groups"] = [group for group in normal["groups"] if group["group_id"] == self.name]
         self.transcript.append(Exchange(self.label, connection.api, connection.version, request, normal))
@@ -145,6 +175,6 @@ class Session(Admin):
             return {name: self._normalise(item, name) for name, item in value.items() if name not in IGNORED}
         if isinstance(value, list) and value and isinstance(value[0], dict):
             return sorted(map(self._normalise, value), key=lambda item: [item.get(key) for key in SORT_KEYS])
-        if field in GENERATED:
+        if field in GENERATED and value not in NO_IDS and (field, value) != ("session_id", 0):
             return self.aliases.setdefault(value, f"id-{len(self.aliases)}")
         return value

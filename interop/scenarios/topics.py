@@ -17,7 +17,7 @@ def topics(s: Session) -> None:
         s.metadata(name)
         s.metadata(name, create=True)
     for length in (195, 196):
-        s.case(f"topic name of {length} characters").create_topic("x" * length)
+        s.case(f"topic name of {length} characters").create_topic(topic.ljust(length, "x"))
     for count in (0, -2):
         s.case(f"{count} partitions").create_topic(topic, count)
     for factor in (0, -2, 3):
@@ -31,6 +31,8 @@ def topics(s: Session) -> None:
     entry = dict(name=topic, num_partitions=1, replication_factor=1)
     s.case("topic named twice").call("CreateTopics", topics=[entry | dict(name=f"{topic}-twice")] * 2)
     s.case("validate only").call("CreateTopics", topics=[entry], validate_only=True)
+    # Only one broker has given out an id for it.
+    s.aliases.clear()
     s.metadata(topic)
     s.case("create").create_topic(topic, 2)
     s.case("create again").create_topic(topic, 3)

@@ -3,6 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from copy import copy
+from itertools import product
 from typing import Any
 
 from kafka.record.memory_records import MemoryRecords
@@ -16,17 +17,18 @@ from interop.wire import CODECS, LATEST, Message, Record, encode, only, succeede
 TIMEOUT_MS = 600_000
 CONCURRENT_TRANSACTIONS = 51
 PARTITIONS = 2
+FEATURE = "transaction.version"
 
 
 def lifecycle(s: Session) -> None:
     s.create_topic(s.name, PARTITIONS)
-    s.call("FindCoordinator", key=s.name, key_type=1)
+    s.call("FindCoordinator", key=s.name, coordinator_keys=[s.name], key_type=1)
     for timeout in (0, -1, 3_600_000, 2**31 - 1):
         s.case(f"timeout of {timeout} ms").call(
-            "InitProducerId", transactional_id="any", transaction_timeout_ms=timeout
+            "InitProducerId", transactional_id=f"{s.name}-any", transaction_timeout_ms=timeout
         )
     # Only one broker has given out an id for these.
-    s.aliases = {"": "", -1: -1}
+    s.aliases.clear()
     s.case("empty id").call("InitProducerId", transactional_id="", transaction_timeout_ms=TIMEOUT_MS)
     producer = Producer(s.case("unknown id"), s.name)
     producer.probe()
@@ -102,10 +104,52 @@ def pending_offsets(s: Session) -> None:
     producer.commit_offset(9)
 
 
+def version_2(s: Session) -> None:
+    s.create_topic(s.name, PARTITIONS)
+    features = s.unrecorded.call(
+        "ApiVersions", version=4, client_software_name="a", client_software_version="1"
+    )
+    s.note(levels=[f["max_version_level"] for f in features["finalized_features"] if f["name"] == FEATURE])
+    for state, age, commits in product(("empty", "open", "committed", "aborted"), range(3), (True, False)):
+        producer = ProducerV2(
+            s.case(f"{state}, {age} epochs old, commits: {commits}"), f"{s.name}: {s.label}"
+        )
+        for _ in range(3):
+            producer.init()
+        if state != "empty":
+            producer.commit_offset(0)
+        if state in ("committed", "aborted"):
+            producer.end(state == "committed")
+        late = copy(producer)
+        late.epoch -= age
+        late.end(commits)
+        producer.init()
+    producer = ProducerV2(s.case("unknown id"), s.name)
+    producer.probe()
+    s.case("partitions are added by Produce")
+    producer.init()
+    producer.produce(0)
+    producer.describe()
+    late = copy(producer)
+    producer.end(True)
+    s.case("requests of the last transaction")
+    copy(late).probe()
+    producer.produce(1)
+    copy(late).probe()
+    producer.end(False)
+    s.case("version 2 timeout")
+    producer.init(transaction_timeout_ms=1000)
+    producer.commit_offset(1)
+    wait_until("the timeout", lambda: producer.status() == "CompleteAbort")
+    producer.probe()
+    producer.end(False)
+    record_committed(s)
+
+
 def random_transactions(s: Session) -> None:
     s.vary_versions = True
     s.create_topic(s.name, PARTITIONS)
-    producers, random = [Producer(s, f"{s.name}-{index}") for index in range(2)], s.random
+    producers, random = [Producer(s, f"{s.name}-1"), ProducerV2(s, f"{s.name}-2")], s.random
     for producer in producers:
         producer.init()
     weights = dict(produce=10, plain=1, offset=3, commit=4, abort=2, restart=1, read=3)
@@ -171,27 +215,24 @@ class Producer:
         self.sequences: Counter[int] = Counter()
 
     def init(self, **fields: Any) -> None:
-        fields = dict(version=1, transactional_id=self.name, transaction_timeout_ms=TIMEOUT_MS) | fields
+        fields = dict(transactional_id=self.name, transaction_timeout_ms=TIMEOUT_MS) | fields
+        fields.setdefault("version", self.s.version_of("InitProducerId"))
         # Kafka aborts an open transaction in the background, and has the client ask again.
         while (response := self.s.call("InitProducerId", **fields))["error_code"] == CONCURRENT_TRANSACTIONS:
             self.s.transcript.pop()
             self._await_markers()
-        if not response["error_code"]:
-            self.id, self.epoch, self.sequences = (
-                response["producer_id"],
-                response["producer_epoch"],
-                Counter(),
-            )
+        self._adopt(response)
 
     def add(self, *partitions: int) -> None:
         fields = self._identity() | dict(topics=[dict(name=self.s.name, partitions=list(partitions))])
         self.s.call("AddPartitionsToTxn", **{f"v3_and_below_{name}": value for name, value in fields.items()})
 
-    def produce(self, partition: int, count: int = 1) -> None:
+    def produce(self, partition: int, count: int = 1, **fields: Any) -> None:
         records = [random_record(self.s.random, RECORD.timestamp) for _ in range(count)]
         codec = self.s.random.choice(CODECS[:-1])
         batch = encode(records, codec, self.id, self.epoch, self.sequences[partition], transactional=True)
-        if not self.s.produce(self.s.name, partition, batch, transactional_id=self.name)["error_code"]:
+        result = self.s.produce(self.s.name, partition, batch, transactional_id=self.name, **fields)
+        if not result["error_code"]:
             self.sequences[partition] += count
 
     def add_group(self) -> None:
@@ -202,8 +243,8 @@ class Producer:
         topics = [dict(name=self.s.name, partitions=[entry])]
         self.s.call("TxnOffsetCommit", **self._identity(), group_id=self.s.name, topics=topics, **fields)
 
-    def end(self, commits: bool) -> None:
-        self.s.call("EndTxn", **self._identity(), committed=commits)
+    def end(self, commits: bool, **fields: Any) -> None:
+        self._adopt(self.s.call("EndTxn", **self._identity(), committed=commits, **fields))
         self._await_markers()
         self.describe()
 
@@ -217,10 +258,18 @@ class Producer:
 
     def describe(self) -> None:
         self.s.call("DescribeTransactions", version=0, transactional_ids=[self.name])
+        # Only Kafka keeps offsets in a topic.
+        state = only(self.s.transcript[-1].response, "transaction_states")
+        state["topics"] = [topic for topic in state["topics"] if topic["topic"] != "__consumer_offsets"]
 
     def status(self) -> str:
         response = self.s.unrecorded.call("DescribeTransactions", version=0, transactional_ids=[self.name])
         return str(only(response, "transaction_states")["transaction_state"])
+
+    def _adopt(self, response: Message) -> None:
+        if not response["error_code"] and "producer_id" in response:
+            self.id, self.epoch = response["producer_id"], response["producer_epoch"]
+            self.sequences = Counter()
 
     def _await_markers(self) -> None:
         if self.s.is_kafka:
@@ -228,3 +277,22 @@ class Producer:
 
     def _identity(self) -> Message:
         return dict(transactional_id=self.name, producer_id=self.id, producer_epoch=self.epoch)
+
+
+class ProducerV2(Producer):
+    """Transactions version 2: a write adds its partition or group, and each end raises the epoch."""
+
+    def add(self, *partitions: int) -> None:
+        pass
+
+    def add_group(self) -> None:
+        pass
+
+    def produce(self, partition: int, count: int = 1, **fields: Any) -> None:
+        super().produce(partition, count, version=12)
+
+    def commit_offset(self, partition: int, **fields: Any) -> None:
+        super().commit_offset(partition, version=5, **fields)
+
+    def end(self, commits: bool, **fields: Any) -> None:
+        super().end(commits, version=5)
