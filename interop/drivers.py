@@ -70,7 +70,7 @@ class Confluent(Driver):
 
     def consumer(self, settings: Mapping[str, Any]) -> confluent_kafka.Consumer:
         group = {"group.id": self.topic, "auto.offset.reset": "earliest", "check.crcs": True}
-        return confluent_kafka.Consumer(self._settings({**group, **settings}))
+        return confluent_kafka.Consumer(self._settings({**group, **self.settings, **settings}))
 
     def _settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         return {"bootstrap.servers": self.bootstrap, "log_level": 2} | self.settings | settings
