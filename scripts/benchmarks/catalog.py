@@ -83,6 +83,12 @@ BENCHMARKS = {
         script("interop", "bench_transactions", "bench_transactions --short"),
         tables.kafka_transactions,
     ),
+    "kafka-compression": Benchmark(
+        3,
+        "java venv",
+        script("interop", "bench_compression", "bench_compression --short"),
+        tables.kafka_compression,
+    ),
     "drain": Benchmark(2, "cargo postgres", script("ingest-live", "drain", "drain 2000"), tables.drain),
     "large-transaction": Benchmark(
         5,

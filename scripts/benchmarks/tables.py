@@ -92,6 +92,23 @@ def kafka_transactions(results: list[Json]) -> Rows:
         yield f"{producers} | {ours:,.0f} | {ours / default:.2f} | {ours / tuned:.2f}"
 
 
+def kafka_compression(results: list[Json]) -> Rows:
+    ours, peer, *batches = results
+    titles = {
+        "disk_bytes": "disk bytes per record",
+        "fetched_bytes": "fetched bytes per record",
+        "produce_rate": "records produced a second",
+        "consume_rate": "records consumed a second",
+        "produce_cpu_us": "broker CPU per produced record, µs",
+        "consume_cpu_us": "broker CPU per consumed record, µs",
+    }
+    yield "measurement | Millrace | Kafka | Millrace / Kafka"
+    for name, title in titles.items():
+        yield f"{title} | {number(ours[name])} | {number(peer[name])} | {ours[name] / peer[name]:.2f}"
+    for run in batches:
+        yield "peak MiB above idle, batches of {records:,} records | {peak_mib:,.0f} |  | ".format(**run)
+
+
 def drain(results: list[Json]) -> Rows:
     rate, cpu = "rate relative to `pg_recvlogical` (range)", "CPU seconds: ingester, `pg_recvlogical`"
     yield f"format | rows per transaction | {rate} | {cpu}"
