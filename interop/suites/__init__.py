@@ -1,0 +1,1 @@
+"""The test suites of Kafka clients, run against Apache Kafka and against Millrace."""
