@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 pub(super) const PEM_BYTES_MAX: u64 = 16 << 20;
 
@@ -23,6 +23,18 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
         return Err(TlsError::Empty { path: path.to_owned() });
     }
     Ok(certificates)
+}
+
+/// The certificate revocation lists of a PEM file, in their order.
+///
+/// # Errors
+/// When it can't be read.
+pub fn revocation_lists(
+    path: &Path,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    read_pem(path)
+        .and_then(|bytes| CertificateRevocationListDer::pem_slice_iter(&bytes).collect())
+        .map_err(|source| TlsError::Pem { path: path.to_owned(), source })
 }
 
 /// The private key of a PEM file.

@@ -27,9 +27,9 @@ use rcgen::{
 };
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring;
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 
 use super::PROTOCOL_PROBE;
 use crate::durable;
@@ -39,9 +39,11 @@ mod files;
 mod nodes;
 mod pinned;
 mod reload;
+mod trust;
 
 use self::crypto::provider;
-pub use self::files::{TlsError, certificates, key, roots};
+pub use self::files::{TlsError, certificates, key, revocation_lists, roots};
+use self::trust::ClientAuth;
 use pinned::{OrItself, Pinned};
 
 pub use nodes::{Voucher, make_development_cluster};
@@ -229,20 +231,11 @@ impl DevelopmentCa {
 pub(super) fn with_server_alpn(tls: LoadedServerTls, protocols: &[String]) -> ServerConfig {
     let mut config = tls.0;
     config.alpn_protocols = alpn(protocols);
-    // Connections live long: tickets would be sent for nothing.
-    config.send_tls13_tickets = 0;
     config
 }
 
 pub(super) fn server_config(config: Arc<ServerConfig>) -> QuicServerConfig {
     QuicServerConfig::try_from(config).expect("`provider` has QUIC's initial cipher suite")
-}
-
-/// Whether a client must present a certificate.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ClientAuth {
-    Required,
-    Optional,
 }
 
 impl ServerTls {
@@ -265,6 +258,14 @@ impl ServerTls {
         self.config(provider, rustls::DEFAULT_VERSIONS, ClientAuth::Optional)
     }
 
+    /// What verifies the certificates of peers; `None` if they are not asked for one.
+    ///
+    /// # Errors
+    /// If a file cannot be read or used.
+    pub fn peer_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
+        client_verifier(self, self.client_auth())
+    }
+
     const fn client_auth(&self) -> ClientAuth {
         if self.client_ca.is_some() { ClientAuth::Required } else { ClientAuth::Optional }
     }
@@ -282,9 +283,13 @@ impl ServerTls {
             None => builder.with_no_client_auth(),
             Some(verifier) => builder.with_client_cert_verifier(verifier),
         };
-        builder
+        let mut config = builder
             .with_single_cert(certificates(&self.identity.certificate)?, key(&self.identity.key)?)
-            .map_err(|error| self.unusable(&error))
+            .map_err(|error| self.unusable(&error))?;
+        // A resumed session would skip the verification of a certificate that has expired since.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
     }
 
     fn unusable(&self, why: &impl ToString) -> TlsError {
@@ -297,20 +302,12 @@ fn client_verifier(
     tls: &ServerTls,
     client_auth: ClientAuth,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
-    let cas = [&tls.client_ca, &tls.node_ca];
-    let Some(first) = cas.into_iter().flatten().next() else { return Ok(None) };
-    let mut trusted = RootCertStore::empty();
-    for ca in cas.into_iter().flatten() {
-        trusted.roots.extend(roots(ca)?.roots);
+    let cas =
+        Vec::from_iter([&tls.client_ca, &tls.node_ca].into_iter().flatten().map(PathBuf::as_path));
+    if cas.is_empty() {
+        return Ok(None);
     }
-    let builder = WebPkiClientVerifier::builder_with_provider(trusted.into(), provider());
-    let builder = match client_auth {
-        ClientAuth::Required => builder,
-        ClientAuth::Optional => builder.allow_unauthenticated(),
-    };
-    let verifier = builder
-        .build()
-        .map_err(|error| TlsError::Unusable { path: first.clone(), why: error.to_string() })?;
+    let verifier = trust::of_clients(&cas, client_auth)?;
     Ok(Some(Arc::new(OrItself::new(&tls.identity.certificate, verifier)?)))
 }
 
@@ -335,7 +332,7 @@ impl ClientTls {
         let builder = if self.is_pinned {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinned::new(&self.ca)?))
         } else {
-            builder.with_root_certificates(roots(&self.ca)?)
+            builder.with_webpki_verifier(trust::of_servers(&self.ca)?)
         };
         match &self.identity {
             None => Ok(builder.with_no_client_auth()),

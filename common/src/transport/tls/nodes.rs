@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 
-use super::crypto::provider;
-use super::files::{TlsError, roots};
+use super::files::TlsError;
+use super::trust::{self, ClientAuth};
 use super::{CA_FILE, DevelopmentCa, write, write_directory_at_once};
 
 /// Says whether a chain of certificates makes a peer the node that it claims to be.
@@ -33,10 +33,7 @@ impl Voucher {
     /// # Errors
     /// When the file is of no use.
     pub fn open(ca: &Path) -> Result<Self, TlsError> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots(ca)?.into(), provider())
-            .build()
-            .map_err(|error| TlsError::Unusable { path: ca.to_owned(), why: error.to_string() })?;
-        Ok(Self { verifier })
+        Ok(Self { verifier: trust::of_clients(&[ca], ClientAuth::Required)? })
     }
 
     /// Checks a chain, the peer's own certificate first: signed by the CA, valid now, for this name.
