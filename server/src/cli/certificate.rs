@@ -1,4 +1,4 @@
-//! `millrace certificate`: issues and renews certificates with the CAs of `cluster init`.
+//! `millrace certificate`: issues, renews and revokes certificates with the CAs of `cluster init`.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +30,8 @@ pub(crate) enum CertificateVerb {
     Client(ClientArgs),
     /// Writes a node's directory with a new certificate, or renews its certificate.
     Node(NodeCertificateArgs),
+    /// Adds a certificate to the revocation list in its CA's file.
+    Revoke(RevokeArgs),
 }
 
 #[derive(Args, Debug)]
@@ -62,6 +64,19 @@ pub(crate) struct NodeCertificateArgs {
 }
 
 #[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  \
+    millrace certificate revoke ./blue/clients/billing/client.pem --dir ./blue\n\n\
+    Then copy the changed CA file to every node, and send each SIGHUP.")]
+pub(crate) struct RevokeArgs {
+    /// The certificate of a client or a node (PEM).
+    #[arg(value_name = "FILE")]
+    certificate: PathBuf,
+    /// Directory that `cluster init` wrote.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+}
+
+#[derive(Args, Debug)]
 struct IssueArgs {
     /// Directory that `cluster init` wrote.
     #[arg(long, value_name = "DIR")]
@@ -77,6 +92,7 @@ pub(crate) fn run(verb: &CertificateVerb, output: Output) -> Result<Exit> {
     match verb {
         CertificateVerb::Client(args) => client(args, output),
         CertificateVerb::Node(args) => node(args, output),
+        CertificateVerb::Revoke(args) => revoke(args, output),
     }
 }
 
@@ -128,6 +144,18 @@ fn node(args: &NodeCertificateArgs, output: Output) -> Result<Exit> {
         )
     };
     report(&directory, &certificate, &next, output)
+}
+
+fn revoke(args: &RevokeArgs, output: Output) -> Result<Exit> {
+    let (ca, count) = deployment::revoke(&args.dir, &args.certificate)
+        .map_err(|error| Failure::usage(format!("certificate_revoke: {error:#}")))?;
+    let ca = ca.to_string_lossy();
+    output.print(&json!({"ca": ca, "revoked": count}), || {
+        format!(
+            "wrote {ca}; revoked certificates: {count}\ncopy it to every node, and send each SIGHUP"
+        )
+    })?;
+    Ok(Exit::Done)
 }
 
 impl IssueArgs {

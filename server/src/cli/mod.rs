@@ -72,7 +72,7 @@ enum Verb {
         millrace node remove 2 --dir ./local --wait 600"
     )]
     Node(cluster::NodeVerb),
-    /// Issues and renews the certificates of a cluster from `cluster init`.
+    /// Issues, renews and revokes the certificates of a cluster from `cluster init`.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace certificate client billing --dir ./blue"

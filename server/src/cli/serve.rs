@@ -120,7 +120,7 @@ pub(crate) struct ServeArgs {
     /// if there is one.
     #[arg(long, requires = "http")]
     http_tls: bool,
-    /// Permissions (TOML): everything that it does not grant is refused. SIGHUP reloads it.
+    /// Permissions and limits (TOML): everything that it does not grant is refused. SIGHUP reloads it.
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
     /// Shows the contents of records to everyone who can reach --http (default: only on loopback, and not
@@ -141,7 +141,7 @@ pub(crate) struct ServeArgs {
     /// Private key for --tls-cert (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Requires client certificates signed by this CA (PEM).
+    /// Requires client certificates signed by this CA (PEM). The file may also hold revocation lists.
     #[arg(long, value_name = "FILE")]
     tls_client_ca: Option<PathBuf>,
     /// Seconds between retention passes; 0 disables automatic trimming and table compaction on this node.

@@ -5,15 +5,16 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use common::transport::tls;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    RevokedCertParams, SerialNumber,
 };
 use rustls::sign::CertifiedKey;
 use time::{Duration, OffsetDateTime};
 
 use super::{Files, key_file};
 use crate::cli::exit::Failure;
-use crate::host::not_after;
+use crate::host::{not_after, seed};
 
 const CA_LIFETIME: Duration = Duration::days(3653);
 /// A host whose clock is behind by less than this accepts a new certificate.
@@ -36,7 +37,9 @@ pub(in crate::cli) struct Authority {
 impl Authority {
     /// Creates a CA, and adds its certificate at `path` and its key to `files`.
     pub(in crate::cli) fn create(name: &str, path: &str, files: &mut Files) -> Result<Self> {
-        let (mut params, key) = (params(name, Vec::new(), CA_LIFETIME)?, KeyPair::generate()?);
+        // A revocation list names its CA, which must differ from the one that replaces it.
+        let name = format!("{name} {:08x}", seed() as u32);
+        let (mut params, key) = (params(&name, Vec::new(), CA_LIFETIME)?, KeyPair::generate()?);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         files.add(path, params.self_signed(&key)?.pem());
@@ -89,6 +92,19 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+
+    /// Returns a revocation list as PEM. Entries are never removed, so their count is its number.
+    pub(super) fn sign_list(&self, revoked_certs: Vec<RevokedCertParams>) -> Result<String> {
+        let list = CertificateRevocationListParams {
+            this_update: OffsetDateTime::now_utc(),
+            next_update: self.not_after,
+            crl_number: (revoked_certs.len() as u64).into(),
+            issuing_distribution_point: None,
+            revoked_certs,
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(list.signed_by(&self.issuer)?.pem()?)
     }
 }
 

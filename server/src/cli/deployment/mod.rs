@@ -14,6 +14,7 @@
 mod authority;
 mod files;
 mod node;
+mod revoke;
 
 use std::path::{Path, PathBuf};
 
@@ -25,6 +26,7 @@ use rcgen::KeyPair;
 pub(super) use self::authority::{Authority, Subject};
 pub(super) use self::files::{Files, setting};
 pub(super) use self::node::{CONFIG_FILE, NodeArgs, NodePlan, NodeSpec, tls_name};
+pub(super) use self::revoke::revoke;
 use crate::definition::Definition;
 
 pub(super) const POLICY_FILE: &str = "policy.toml";
