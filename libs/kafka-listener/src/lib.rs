@@ -1,6 +1,7 @@
 //! Runs the Kafka gateway on a thread of its own: TCP, TLS, SASL, and limits on connections and requests.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod connection;
 mod frames;
 mod runtime;
@@ -25,6 +26,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
 
+pub use admission::{Admission, Admitted};
 pub use runtime::TokioRuntime;
 pub use users::Users;
 
@@ -102,6 +104,7 @@ struct Server {
     options: Options,
     credentials: watch::Receiver<Credentials>,
     policy: Option<Arc<dyn Policy>>,
+    admission: Option<Arc<dyn Admission>>,
     connections: Semaphore,
     request_bytes: Semaphore,
 }
@@ -127,7 +130,7 @@ impl Bound {
 impl Listener {
     /// Clients can connect as soon as this returns.
     pub fn start(socket: Bound, options: Options) -> io::Result<Self> {
-        Self::spawn(socket, options, None)
+        Self::start_with(socket, options, None, None)
     }
 
     /// Like [`Listener::start`], and refuses what `policy` does not allow.
@@ -136,13 +139,15 @@ impl Listener {
         options: Options,
         policy: Arc<dyn Policy>,
     ) -> io::Result<Self> {
-        Self::spawn(socket, options, Some(policy))
+        Self::start_with(socket, options, Some(policy), None)
     }
 
-    fn spawn(
+    /// Like [`Listener::start_with_policy`], and serves a connection only while `admission` allows it.
+    pub fn start_with(
         Bound(socket): Bound,
         options: Options,
         policy: Option<Arc<dyn Policy>>,
+        admission: Option<Arc<dyn Admission>>,
     ) -> io::Result<Self> {
         keep_freed_memory();
         socket.listen(CONNECTIONS_MAX as i32)?;
@@ -157,7 +162,7 @@ impl Listener {
         let (credentials, current) = watch::channel(Credentials { tls, users });
         let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
             let _stopped = LocalSet::new().block_on(&runtime, async {
-                spawn_local(run(listener, options, current, policy, report));
+                spawn_local(run(listener, options, current, policy, admission, report));
                 stopped.await
             });
             runtime.shutdown_background();
@@ -170,7 +175,7 @@ impl Listener {
         self.credentials.send_modify(|now| now.tls = now.tls.take().and(Some(tls)));
     }
 
-    /// Applies to new connections, if the listener requires SASL.
+    /// If the listener requires SASL, also closes the connections of removed users and changed passwords.
     pub fn replace_users(&self, users: Users) {
         self.credentials.send_modify(|now| now.users = now.users.take().and(Some(Arc::new(users))));
     }
@@ -196,6 +201,7 @@ async fn run(
     options: Options,
     credentials: watch::Receiver<Credentials>,
     policy: Option<Arc<dyn Policy>>,
+    admission: Option<Arc<dyn Admission>>,
     report: watch::Sender<Status>,
 ) {
     let client = loop {
@@ -217,6 +223,7 @@ async fn run(
         options,
         credentials,
         policy,
+        admission,
     });
     join(accept(&listener, &server), publish_status(&server, &report)).await;
 }

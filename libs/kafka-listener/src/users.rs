@@ -33,7 +33,7 @@ pub(crate) enum Hash {
     Sha512,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Verifier {
     hash: Hash,
     pub(crate) iterations: NonZeroU32,
@@ -84,6 +84,11 @@ impl Users {
     #[must_use]
     pub fn has_password(&self, name: &str, password: &str) -> bool {
         self.verifier(name, Hash::Sha256).matches_password(password.as_bytes())
+    }
+
+    /// Whether both files have the user, with the same verifiers.
+    pub(crate) fn agrees_on(&self, name: &str, other: &Self) -> bool {
+        self.verifiers.get(name).is_some_and(|own| other.verifiers.get(name) == Some(own))
     }
 
     /// For an unknown name, a verifier that nothing matches.

@@ -1,0 +1,34 @@
+//! How the node limits and ends the connections of authenticated clients.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+
+/// Decides which authenticated clients are served.
+pub trait Admission: Send + Sync {
+    /// `certificates` were verified by TLS, and `user` by SASL. `None` closes the connection.
+    fn admit(
+        &self,
+        peer: SocketAddr,
+        certificates: &[CertificateDer<'static>],
+        user: Option<&str>,
+    ) -> Option<Box<dyn Admitted>>;
+}
+
+/// One connection. It is dropped when that ends.
+pub trait Admitted {
+    /// Completes when the connection must be closed.
+    fn revoked(&self) -> Pin<Box<dyn Future<Output = ()> + '_>>;
+
+    /// How long the client's next Produce must wait.
+    fn produce_pause(&self) -> Duration;
+
+    /// How long the client's next Fetch must wait.
+    fn fetch_pause(&self) -> Duration;
+
+    /// Waits until the client may have another Fetch running. The result is dropped when that is handled.
+    fn begin_fetch(&self) -> Pin<Box<dyn Future<Output = Box<dyn Any>> + '_>>;
+}
