@@ -1,5 +1,7 @@
 //! What is wrong with the cluster, and what the operator should do about it.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::summary::{LastError, Summary};
@@ -7,6 +9,8 @@ use super::{Overview, reaches_register};
 
 /// The problem that makes a serving cluster read-only.
 pub(super) const DISK_FULL: &str = "disk_full";
+/// It is logged even while another problem decides the verdict.
+pub(super) const POLICY_DIFFERS: &str = "policy_differs";
 /// Problems in one status; the most severe are kept.
 const PROBLEMS_MAX: usize = 100;
 /// A certificate is a problem from this long before it expires.
@@ -43,6 +47,7 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     found.check_links();
     found.check_replicas();
     cluster.live().for_each(|node| found.check_node(node));
+    found.check_policies();
     found.check_leader();
     found.check_cursors();
     found.check_configuration();
@@ -225,6 +230,21 @@ impl Problems<'_> {
                 false => "Replace its files and send SIGHUP to the node.",
             };
             self.add(Level::Warning, "certificate_expiring", what, action);
+        }
+    }
+
+    fn check_policies(&mut self) {
+        let mut nodes = BTreeMap::<_, Vec<&str>>::new();
+        for summary in self.cluster.live() {
+            let Some(permissions) = &summary.permissions else { continue };
+            let policy = permissions.as_ref().map_or("none", |of| &of.policy);
+            nodes.entry(policy).or_default().push(&summary.node);
+        }
+        if nodes.len() > 1 {
+            let each = nodes.iter().map(|(policy, on)| format!("{policy} on {}", on.join(", ")));
+            let what = format!("the nodes' policies differ: {}", Vec::from_iter(each).join("; "));
+            let action = "Give every node the same --policy file, and send each SIGHUP.";
+            self.add(Level::Warning, POLICY_DIFFERS, what, action);
         }
     }
 

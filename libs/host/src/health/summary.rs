@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 /// The Kafka groups in one summary: those with the highest lag.
@@ -31,6 +31,9 @@ pub(crate) struct Summary {
     pub(crate) kafka: Option<Kafka>,
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) reload: Reload,
+    /// `Some(None)` without a policy, and `None` from a release that does not say.
+    #[serde(deserialize_with = "present")]
+    pub(crate) permissions: Option<Option<Permissions>>,
     /// These two are this node's own view, and are not sent to peers.
     #[serde(skip_serializing)]
     pub(crate) connectivity: Option<Connectivity>,
@@ -248,4 +251,15 @@ pub(crate) struct Certificate {
 #[serde(default)]
 pub(crate) struct Reload {
     pub(crate) errors: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Permissions {
+    pub(crate) policy: String,
+}
+
+/// Tells a null field from a missing one.
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
 }

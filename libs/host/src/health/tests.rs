@@ -59,6 +59,19 @@ fn tolerance_is_the_least_of_replicas_and_candidates_that_reach_the_register() {
 }
 
 #[test]
+fn another_policy_or_none_is_a_problem_and_a_release_that_does_not_say_is_not() {
+    for (other, differs) in
+        [(json!({"policy": "a"}), false), (json!({"policy": "b"}), true), (Value::Null, true)]
+    {
+        let (_, _, codes) = judged(|nodes| {
+            nodes[1]["permissions"] = json!({"policy": "a"});
+            nodes[2]["permissions"] = other;
+        });
+        assert_eq!(codes, Vec::from_iter(differs.then_some("policy_differs")));
+    }
+}
+
+#[test]
 fn an_outage_names_its_cause_first() {
     let (verdict, left, codes) = judged(|nodes| {
         (0..2).for_each(|link| cut(nodes, link));

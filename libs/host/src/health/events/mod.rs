@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use cli_support::escape;
 
 use self::throttle::Throttle;
+use super::problems::POLICY_DIFFERS;
 use super::summary::{Link, Members, Plan};
 use super::{Health, Overview, Verdict};
 
@@ -79,6 +80,7 @@ pub(crate) struct Events {
     members: Option<(u64, Members)>,
     recovered_epoch: u64,
     reminded_at_ms: Option<u64>,
+    policy_difference: Option<String>,
     verdict: Verdict,
     verdict_differs_since_ms: Option<u64>,
 }
@@ -91,6 +93,7 @@ impl Events {
         self.observe_recoveries(cluster);
         self.observe_members(cluster);
         self.observe_plan(cluster);
+        self.observe_policies(health);
         self.observe_verdict(cluster.own.up_ms, health);
         self.throttle.take_due()
     }
@@ -123,6 +126,15 @@ impl Events {
                 self.throttle.push("link", Event { cause: Some(cause.to_owned()), ..back });
             }
         }
+    }
+
+    fn observe_policies(&mut self, health: &Health) {
+        let problem = health.problems.iter().find(|problem| problem.code == POLICY_DIFFERS);
+        let difference = problem.map(|problem| problem.what.clone());
+        if let Some(what) = difference.clone().filter(|_| difference != self.policy_difference) {
+            self.throttle.push("policy", Event::new(POLICY_DIFFERS, what).loss());
+        }
+        self.policy_difference = difference;
     }
 
     /// Only the node that leads a recovery logs it.
