@@ -55,7 +55,7 @@ fn status(deployment: &Deployment, node: usize) -> Value {
     serde_json::from_str(get(stream, "/status").unwrap().split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
-fn exchange(stream: &mut (impl Read + Write), frame: &[u8]) -> io::Result<()> {
+pub(crate) fn exchange(stream: &mut (impl Read + Write), frame: &[u8]) -> io::Result<()> {
     stream.write_all(&[&(frame.len() as u32).to_be_bytes(), frame].concat())?;
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
@@ -63,7 +63,7 @@ fn exchange(stream: &mut (impl Read + Write), frame: &[u8]) -> io::Result<()> {
 }
 
 /// ApiVersions v0, without a client id.
-const API_VERSIONS: &[u8] = b"\0\x12\0\0\0\0\0\x01\xff\xff";
+pub(crate) const API_VERSIONS: &[u8] = b"\0\x12\0\0\0\0\0\x01\xff\xff";
 
 /// SaslHandshake v0, then the bare token of PLAIN.
 fn log_in<S: Read + Write>(mut stream: S, user: &str) -> io::Result<S> {
@@ -73,7 +73,7 @@ fn log_in<S: Read + Write>(mut stream: S, user: &str) -> io::Result<S> {
 }
 
 #[test]
-fn new_certificates_and_users_apply_to_new_connections_and_open_ones_stay() {
+fn new_certificates_and_users_apply_to_new_connections_and_valid_open_ones_stay() {
     let old = Deployment::init(1, &[]);
     let (new, address, users) = (successor(&old), &old.addresses[0], old.path("users"));
     let user = |verb, name| {
@@ -81,12 +81,15 @@ fn new_certificates_and_users_apply_to_new_connections_and_open_ones_stay() {
             .with_code(0);
     };
     user("add", "before");
+    user("add", "kept");
     let listen = address.replace(":17070", ":0");
     let mut node = standalone(&old, &["--kafka", &listen, "--kafka-tls", "--kafka-users", &users]);
     let kafka = node.serving()["kafka"].as_str().unwrap().to_owned();
-    let mut open_kafka = log_in(old.tcp(&kafka, Some("admin")), "before").unwrap();
+    let mut open_kafka = log_in(old.tcp(&kafka, Some("admin")), "kept").unwrap();
 
-    install(&new, &old, "node-1", &["node.pem", "node.key", "client-ca.pem"]);
+    install(&new, &old, "node-1", &["node.pem", "node.key"]);
+    let both = [&old, &new].map(|of| fs::read(of.path("tls/client-ca.pem")).unwrap()).concat();
+    fs::write(old.path("node-1/tls/client-ca.pem"), both).unwrap();
     user("remove", "before");
     user("add", "after");
     run(async {
@@ -107,6 +110,9 @@ fn new_certificates_and_users_apply_to_new_connections_and_open_ones_stay() {
     assert!(get(old.tcp(&https(address), None), "/livez").is_err());
     assert!(log_in(new.tcp(&kafka, Some("admin")), "after").is_ok());
     assert!(log_in(new.tcp(&kafka, Some("admin")), "before").is_err());
+    install(&new, &old, "node-1", &["client-ca.pem"]);
+    node.reload();
+    wait_until(|| exchange(&mut open_kafka, API_VERSIONS).is_err());
     let (ca, old_client) = (new.path("tls/ca.pem"), old.path("clients/admin"));
     let stream = tls_stream(&kafka, Path::new(&ca), Some(Path::new(&old_client)));
     assert!(log_in(stream, "after").is_err());

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use axum::body::HttpBody;
 use axum::extract::{Query, Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
-use common::Code;
+use common::{Code, Refusal};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::policy::Operation;
-use super::{Access, Caller, Denied, Grants, Principal, Protocol};
+use super::{Access, Account, Caller, Denied, Direction, Grants, Principal, Protocol};
 use crate::http::connection::Peer;
 
 /// Probes have no credentials.
@@ -84,7 +85,32 @@ async fn authorize(
     }
     // The page's lists show only what these grants describe.
     request.extensions_mut().insert(grants);
-    next.run(request).await
+    let account = access.account(&principal);
+    run_within_limits(&account, &peer, request, next).await.unwrap_or_else(|refusal| {
+        let seconds = refusal.retry_after_ms.div_ceil(1000).to_string();
+        let headers = [(header::RETRY_AFTER, seconds), (header::CONNECTION, "close".to_owned())];
+        let body = Json(json!({"code": refusal.code().name(), "detail": refusal.detail}));
+        (StatusCode::TOO_MANY_REQUESTS, headers, body).into_response()
+    })
+}
+
+async fn run_within_limits(
+    account: &Account,
+    peer: &Peer,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let mut slot = peer.slot.lock().await;
+    // Released first, or the connection would count against itself.
+    slot.take();
+    *slot = Some(account.connect()?);
+    if request.uri().path() != "/api/records" {
+        return Ok(next.run(request).await);
+    }
+    account.pause_within(Direction::Read, Duration::ZERO)?;
+    let response = next.run(request).await;
+    account.charge(Direction::Read, response.body().size_hint().lower());
+    Ok(response)
 }
 
 fn check_route(grants: &Grants, uri: &Uri) -> Result<(), Denied> {

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | the node's own | a node |
 //! | signed by the client CA | its subject's common name, and never a node |
-//! | signed by the nodes' CA, with a host name or address | a node |
+//! | a server's, signed by the nodes' CA, for the `tls_name` of a member | a node |
+//! | the same for another host name or address | a joining node |
 //! | any other, or none | anonymous |
 
 use std::net::SocketAddr;
@@ -12,15 +13,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use common::transport::tls::{ServerTls, certificates, roots};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
 use x509_cert::spki::ObjectIdentifier;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-const SUBJECT_ALT_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.17");
+const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 /// Earlier certificates of this node that are remembered.
 const OWN_CERTIFICATES_MAX: usize = 64;
 
@@ -29,6 +33,8 @@ const OWN_CERTIFICATES_MAX: usize = 64;
 pub(crate) enum Principal {
     /// A node of the cluster, or one of its own clients.
     Node,
+    /// It could be a node, but is no member. It may only ask to join.
+    Joining,
     /// A common name or a SASL user. Empty if a certificate has no single common name.
     Named(String),
     Anonymous,
@@ -39,7 +45,7 @@ impl Principal {
     pub(crate) fn id_owner(&self) -> u64 {
         match self {
             Self::Anonymous => 1,
-            Self::Node => 2,
+            Self::Node | Self::Joining => 2,
             Self::Named(name) => {
                 let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
                 u64::from_le_bytes(*hash.as_ref().first_chunk().expect("32 bytes")).max(3)
@@ -101,7 +107,7 @@ impl Trust {
         Ok(renewed)
     }
 
-    pub(super) fn identify(&self, chain: &[CertificateDer<'_>]) -> Principal {
+    pub(super) fn identify(&self, chain: &[CertificateDer<'_>], members: &[String]) -> Principal {
         let Some(leaf) = chain.first() else { return Principal::Anonymous };
         if self.own.iter().any(|own| own[..] == leaf[..]) {
             return Principal::Node;
@@ -109,10 +115,11 @@ impl Trust {
         let parsed = Certificate::from_der(leaf).ok();
         if is_signed(self.clients.as_deref(), chain) {
             Principal::Named(parsed.as_ref().and_then(common_name).unwrap_or_default())
-        } else if is_signed(self.nodes.as_deref(), chain)
-            && parsed.as_ref().is_none_or(names_a_host)
+        } else if !members.is_empty()
+            && is_signed(self.nodes.as_deref(), chain)
+            && parsed.is_none_or(|parsed| may_serve(&parsed) && names_a_host(&parsed))
         {
-            Principal::Node
+            if names_one_of(leaf, members) { Principal::Node } else { Principal::Joining }
         } else {
             Principal::Anonymous
         }
@@ -128,6 +135,7 @@ impl Principal {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Node => "node",
+            Self::Joining => "joining node",
             Self::Named(name) => name,
             Self::Anonymous => "anonymous",
         }
@@ -169,7 +177,20 @@ fn common_name(certificate: &Certificate) -> Option<String> {
     String::from_utf8(name.value.value().to_vec()).ok()
 }
 
+/// A certificate without an extended key usage is good for every purpose.
+fn may_serve(certificate: &Certificate) -> bool {
+    let usage = certificate.tbs_certificate.get::<ExtendedKeyUsage>();
+    usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(&SERVER_AUTH)))
+}
+
 fn names_a_host(certificate: &Certificate) -> bool {
-    let mut extensions = certificate.tbs_certificate.extensions.iter().flatten();
-    extensions.any(|extension| extension.extn_id == SUBJECT_ALT_NAME)
+    let names = certificate.tbs_certificate.get::<SubjectAltName>().ok().flatten();
+    let mut names = names.into_iter().flat_map(|(_, names)| names.0);
+    names.any(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)))
+}
+
+fn names_one_of(leaf: &CertificateDer<'_>, names: &[String]) -> bool {
+    let Ok(leaf) = ParsedCertificate::try_from(leaf) else { return false };
+    let mut names = names.iter().flat_map(|name| ServerName::try_from(name.as_str()));
+    names.any(|name| verify_server_name(&leaf, &name).is_ok())
 }

@@ -1,16 +1,42 @@
 //! The policy for Kafka clients. A topic has the permissions of the stream with its name.
 
+use std::any::Any;
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::time::Duration;
 
-use kafka::{Authorizer, Permission};
+use kafka::{Acl, Authorizer, Permission};
+use kafka_listener::{Admission, Admitted};
 use rustls::pki_types::CertificateDer;
 
+use super::Direction::{Read, Write};
 use super::policy::{Operation, is_reserved};
-use super::{Access, Caller, Denied, Principal, Protocol};
+use super::{Access, Account, Caller, Denied, Principal, Protocol, Revocation, Slot};
 
+/// The longest throttle time, below clients' request timeouts. The listener enforces the rest of a pause.
+const THROTTLE_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct KafkaAdmission {
+    pub(crate) access: Option<Access>,
+    pub(crate) revocation: Revocation,
+    pub(crate) pulls_waiting_max: u64,
+}
+
+/// The listener's side of a connection. It has an account only with a policy.
+struct Client {
+    node: KafkaAdmission,
+    remote: SocketAddr,
+    certificates: Vec<CertificateDer<'static>>,
+    account: Option<Account>,
+    _slot: Option<Slot>,
+}
+
+/// The gateway's side of a connection.
 struct Connection {
     access: Access,
     caller: Caller,
+    account: Account,
 }
 
 impl kafka_listener::Policy for Access {
@@ -20,10 +46,56 @@ impl kafka_listener::Policy for Access {
         certificates: &[CertificateDer<'_>],
         user: Option<&str>,
     ) -> Box<dyn Authorizer> {
-        let principal = user
-            .map_or_else(|| self.identify(certificates), |user| Principal::Named(user.to_owned()));
+        let principal = self.kafka_principal(certificates, user);
+        let account = self.account(&principal);
         let caller = Caller { principal, protocol: Protocol::Kafka, remote };
-        Box::new(Connection { access: self.clone(), caller })
+        Box::new(Connection { access: self.clone(), caller, account })
+    }
+}
+
+impl Access {
+    fn kafka_principal(
+        &self,
+        certificates: &[CertificateDer<'_>],
+        user: Option<&str>,
+    ) -> Principal {
+        user.map_or_else(|| self.identify(certificates), |user| Principal::Named(user.to_owned()))
+    }
+}
+
+impl Admission for KafkaAdmission {
+    fn admit(
+        &self,
+        remote: SocketAddr,
+        certificates: &[CertificateDer<'static>],
+        user: Option<&str>,
+    ) -> Option<Box<dyn Admitted>> {
+        let account =
+            self.access.as_ref().map(|of| of.account(&of.kafka_principal(certificates, user)));
+        let _slot = account.as_ref().map(Account::connect).transpose().ok()?;
+        let (node, certificates) = (self.clone(), certificates.to_vec());
+        Some(Box::new(Client { node, remote, certificates, account, _slot }))
+    }
+}
+
+impl Admitted for Client {
+    fn revoked(&self) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(async { drop(self.node.revocation.wait(self.remote, &self.certificates).await) })
+    }
+
+    fn produce_pause(&self) -> Duration {
+        self.account.as_ref().map_or(Duration::ZERO, |account| account.pause(Write))
+    }
+
+    fn fetch_pause(&self) -> Duration {
+        self.account.as_ref().map_or(Duration::ZERO, |account| account.pause(Read))
+    }
+
+    fn begin_fetch(&self) -> Pin<Box<dyn Future<Output = Box<dyn Any>> + '_>> {
+        Box::pin(async {
+            let Some(account) = &self.account else { return Box::new(()) as Box<dyn Any> };
+            Box::new(account.wait_to_pull(self.node.pulls_waiting_max).await)
+        })
     }
 }
 
@@ -71,5 +143,16 @@ impl Authorizer for Connection {
             Permission::AlterBroker => Denied::of("administer", "the cluster"),
         };
         self.access.deny(&self.caller, &denied);
+    }
+
+    fn throttle(&self, produced_bytes: usize, fetched_bytes: usize) -> Duration {
+        let moved = [(Write, produced_bytes), (Read, fetched_bytes)].into_iter();
+        let moved = moved.filter(|(_, bytes)| *bytes > 0);
+        let pauses = moved.map(|(direction, bytes)| self.account.charge(direction, bytes as u64));
+        pauses.max().unwrap_or_default().min(THROTTLE_MAX)
+    }
+
+    fn acls(&self) -> Vec<Acl> {
+        self.access.read().policy.acls(&self.caller.principal)
     }
 }

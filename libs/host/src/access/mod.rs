@@ -1,4 +1,4 @@
-//! Permissions: one policy for native clients, Kafka and HTTP.
+//! Permissions and limits: one policy for native clients, Kafka and HTTP.
 //!
 //! ```text
 //! certificate, SASL user --identity--> Caller --policy--> Grants --native, kafka, http--> allowed
@@ -13,9 +13,12 @@ mod http;
 mod identity;
 mod kafka;
 mod keys;
+mod limits;
 mod names;
 mod native;
 mod policy;
+mod revocation;
+mod usage;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -35,10 +38,15 @@ use self::denials::Denials;
 pub(crate) use self::denials::Denied;
 use self::identity::Trust;
 pub(crate) use self::identity::{Caller, Principal, Protocol};
+pub(crate) use self::kafka::KafkaAdmission;
+pub(crate) use self::limits::Direction;
 pub(crate) use self::names::{Lookups, Names};
 pub(crate) use self::native::{Verdict, check_message, check_pulled};
 pub(crate) use self::policy::Grants;
 use self::policy::Policy;
+pub(crate) use self::revocation::{Revocation, Verifier};
+use self::usage::Accounts;
+pub(crate) use self::usage::{Account, Slot};
 
 /// The policy in force. Cheap to clone.
 #[derive(Clone)]
@@ -49,6 +57,7 @@ struct Shared {
     users_file: Option<PathBuf>,
     loaded: RwLock<Loaded>,
     denials: Mutex<Denials>,
+    accounts: Accounts,
 }
 
 struct Loaded {
@@ -56,6 +65,8 @@ struct Loaded {
     users: Option<Arc<Users>>,
     /// Set by [`Access::trust`], before any listener accepts.
     trust: Option<Arc<Trust>>,
+    /// The `tls_name` of each node of the cluster.
+    members: Arc<[String]>,
 }
 
 impl Access {
@@ -70,8 +81,9 @@ impl Access {
         Ok(Some(Self(Arc::new(Shared {
             policy_file: policy_file.to_owned(),
             users_file: users_file.map(Path::to_owned),
-            loaded: RwLock::new(Loaded { policy, users, trust: None }),
+            loaded: RwLock::new(Loaded { policy, users, trust: None, members: Arc::default() }),
             denials: Mutex::default(),
+            accounts: Accounts::default(),
         }))))
     }
 
@@ -117,7 +129,13 @@ impl Access {
     /// The principal of a certificate chain that TLS has verified. An empty chain is anonymous.
     pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Principal {
         let trust = self.read().trust.clone();
-        trust.map_or(Principal::Anonymous, |trust| trust.identify(chain))
+        let members = self.read().members.clone();
+        trust.map_or(Principal::Anonymous, |trust| trust.identify(chain, &members))
+    }
+
+    /// Takes the names for which a certificate of the nodes' CA is a node's.
+    pub(crate) fn set_members(&self, tls_names: impl Iterator<Item = String>) {
+        self.write().members = tls_names.collect();
     }
 
     /// What the principal may do now.
@@ -135,11 +153,13 @@ impl Access {
     /// The `permissions` object of the node's status.
     pub(crate) fn report(&self) -> Value {
         let denied = self.0.denials.lock().unwrap_or_else(PoisonError::into_inner).total();
+        let usage = self.report_usage();
         let policy = &self.read().policy;
         json!({
             "policy": format!("{:08x}", policy.checksum()),
             "principals": policy.principal_count(),
             "denied": denied,
+            "usage": usage,
         })
     }
 

@@ -80,6 +80,10 @@ impl<'a> Judge<'a> {
         match message {
             // Without it a client could not connect, and would time out instead of being refused.
             Message::FindCluster(_) => Ok(()),
+            Message::Join(join) => {
+                let name = &join.card.tls_name;
+                require(grants.joins_as(name), || Denied::named("join", "the cluster as", name))
+            }
             _ if !grants.is_listed => require(false, || Denied::of("use", "the cluster")),
             Message::ReadVersionRequest(_) => Ok(()),
             Message::CommitRequest(request) => self.commit(request),
@@ -99,8 +103,7 @@ impl<'a> Judge<'a> {
             Message::Status(_) => {
                 require(grants.monitors(), || Denied::of("monitor", "the cluster"))
             }
-            // Only a node's certificate can join, and roles act on the refusals of other roles.
-            Message::Join(_) => require(false, || Denied::of("join", "the cluster")),
+            // Roles act on the refusals of other roles.
             Message::Refused(_) => require(false, || Denied::of("send", "refusals")),
             _ => require(grants.cluster_admin, || Denied::of("administer", "the cluster")),
         }

@@ -3,6 +3,7 @@
 //! ```toml
 //! [principals.shop]
 //! write = ["orders", "shop.*"]
+//! limits = { write_bytes_per_second = "10MB" }
 //! ```
 
 use std::collections::BTreeMap;
@@ -10,9 +11,11 @@ use std::sync::Arc;
 
 use cli_support::toml_file;
 use common::catalog::check_name;
+use kafka::{Acl, AclGrant};
 use serde::Deserialize;
 
 use super::Principal;
+use super::limits::Limits;
 
 /// Read by cluster admins, and written by no client.
 const AUDIT_STREAM: &str = common::catalog::AUDIT;
@@ -23,6 +26,8 @@ const RESERVED_PREFIXES: [&str; 4] = [GATEWAY_PREFIX, "__snapshot/", "__import/"
 
 pub(super) struct Policy {
     principals: BTreeMap<String, Arc<Grants>>,
+    unlisted: Arc<Grants>,
+    joining: Arc<Grants>,
     checksum: u32,
 }
 
@@ -31,6 +36,10 @@ pub(super) struct Policy {
 struct File {
     #[serde(default)]
     principals: BTreeMap<String, Grants>,
+    /// The defaults of every principal.
+    #[serde(default)]
+    limits: Limits,
+    may_join: Option<Vec<Pattern>>,
 }
 
 /// What one principal may do.
@@ -50,6 +59,10 @@ pub(crate) struct Grants {
     transactional_ids: Vec<Pattern>,
     pub(super) locks: Vec<Pattern>,
     pub(super) keys: Vec<Pattern>,
+    pub(super) limits: Limits,
+    /// The names under which it may join the cluster.
+    #[serde(skip)]
+    joins: Vec<Pattern>,
 }
 
 /// An exact name, or a prefix followed by `*`.
@@ -81,9 +94,16 @@ impl Policy {
                 return Err(format!("principal {name:?} must be one common name or SASL user"));
             }
             grants.check().map_err(|why| format!("principal {name:?}: {why}"))?;
-            principals.insert(name, Arc::new(Grants { is_listed: true, ..grants }));
+            let limits = grants.limits.or(file.limits);
+            principals.insert(name, Arc::new(Grants { is_listed: true, limits, ..grants }));
         }
-        Ok(Self { principals, checksum: crc32c::crc32c(text.as_bytes()) })
+        let joins = file.may_join.unwrap_or_else(|| vec![Pattern::Prefix(String::new())]);
+        Ok(Self {
+            principals,
+            unlisted: Arc::new(Grants { limits: file.limits, ..Grants::default() }),
+            joining: Arc::new(Grants { joins, ..Grants::default() }),
+            checksum: crc32c::crc32c(text.as_bytes()),
+        })
     }
 
     /// A name that the policy lacks gets nothing, not even what anonymous clients get.
@@ -92,8 +112,17 @@ impl Policy {
             Principal::Node => {
                 Arc::new(Grants { is_listed: true, cluster_admin: true, ..Grants::default() })
             }
-            _ => self.principals.get(principal.name()).cloned().unwrap_or_default(),
+            Principal::Joining => self.joining.clone(),
+            _ => self.principals.get(principal.name()).unwrap_or(&self.unlisted).clone(),
         }
+    }
+
+    /// The grants that `viewer` may see: its own, or everyone's for a cluster admin.
+    pub(super) fn acls(&self, viewer: &Principal) -> Vec<Acl> {
+        let own = self.grants(viewer);
+        let shown =
+            self.principals.iter().filter(|(_, of)| own.cluster_admin || Arc::ptr_eq(of, &own));
+        shown.flat_map(|(name, grants)| grants.acls(name)).collect()
     }
 
     /// A principal that must authenticate.
@@ -160,6 +189,35 @@ impl Grants {
 
     pub(super) fn uses_transactional_id(&self, id: &str) -> bool {
         self.cluster_admin || any_matches(&self.transactional_ids, id)
+    }
+
+    pub(super) fn joins_as(&self, tls_name: &str) -> bool {
+        any_matches(&self.joins, tls_name)
+    }
+
+    fn acls(&self, principal: &str) -> Vec<Acl> {
+        use AclGrant::*;
+        let acl = |grant, pattern: &str| Acl::new(principal.to_owned(), grant, pattern.to_owned());
+        if self.cluster_admin {
+            return [AdminCluster, AdminTopic, UseGroup, UseTransactionalId]
+                .map(|grant| acl(grant, "*"))
+                .into();
+        }
+        let lists = [
+            (ReadTopic, &self.read),
+            (WriteTopic, &self.write),
+            (AdminTopic, &self.admin),
+            (UseGroup, &self.groups),
+            (UseTransactionalId, &self.transactional_ids),
+        ];
+        let named = lists.into_iter().flat_map(|(grant, patterns)| {
+            patterns.iter().map(move |pattern| match pattern {
+                Pattern::Exact(name) => acl(grant, name),
+                Pattern::Prefix(prefix) => acl(grant, &format!("{prefix}*")),
+            })
+        });
+        // Every listed principal has `Permission::DescribeBroker`.
+        named.chain([acl(DescribeCluster, "*")]).collect()
     }
 
     /// Refuses patterns that can never match.
@@ -283,6 +341,19 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn only_a_cluster_admin_sees_the_acls_of_others() {
+        let text = "[principals]\na = { read = ['t*'], groups = ['g'] }\nb.cluster_admin = true";
+        let acls = |name: &str| Policy::parse(text).unwrap().acls(&Principal::Named(name.into()));
+        let own = [
+            (AclGrant::ReadTopic, "t*"),
+            (AclGrant::UseGroup, "g"),
+            (AclGrant::DescribeCluster, "*"),
+        ];
+        assert_eq!(acls("a"), own.map(|(grant, of)| Acl::new("a".into(), grant, of.into())));
+        assert_eq!([acls("b").len(), acls("unlisted").len()], [7, 0]);
+    }
+
+    #[test]
     fn mistakes_are_refused_by_name() {
         for (text, expected) in [
             ("", "no [principals.NAME]"),
@@ -295,6 +366,9 @@ pub(super) mod tests {
             ("[principals.a]\nwrite = ['a b']", "principal \"a\": write: name \"a b\""),
             ("[principals.a]\nread = ['__audit']", "\"__audit\" is reserved"),
             ("[principals.a]\nadmin = ['__kafka/*']", "\"__kafka/\" is reserved"),
+            ("[limits]\nread_bytes_per_second = '1MB/s'", "line 2: the rate \"1MB/s\" must be"),
+            ("[limits]\nwrite_bytes_per_second = 0", "line 2: the rate 0 must be"),
+            ("[principals.a]\nlimits.connections = 1", "line 2: unknown field `connections`"),
             ("[principals.'*']", "one common name"),
             ("[principals.a]\n[principals.a]", "line 2"),
         ] {

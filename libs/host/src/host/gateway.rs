@@ -6,10 +6,11 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use cli_support::exit::Failure;
 use common::Halt;
-use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Users};
+use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Policy, Users};
 
 use super::network::raise_open_files_limit;
 use super::{Host, HostOptions};
+use crate::access::KafkaAdmission;
 
 /// What `millrace serve` was told about the gateway.
 #[derive(Clone)]
@@ -86,11 +87,14 @@ impl Host {
 
     pub(super) fn start_gateway(&mut self) {
         let Some((socket, options)) = self.bound_gateway.take() else { return };
-        let started = match self.access() {
-            Some(access) => Listener::start_with_policy(socket, options, Arc::new(access.clone())),
-            None => Listener::start(socket, options),
-        };
-        match started {
+        let access = self.access().cloned();
+        let policy = access.clone().map(|access| Arc::new(access) as Arc<dyn Policy>);
+        let admission = Arc::new(KafkaAdmission {
+            access,
+            revocation: self.revocation.clone(),
+            pulls_waiting_max: self.knobs.pulls_waiting_max,
+        });
+        match Listener::start_with(socket, options, policy, Some(admission)) {
             Ok(listener) => self.gateway = Some(listener),
             Err(error) => {
                 self.halt = Some(Halt { reason: "kafka_address", detail: error.to_string() })

@@ -18,6 +18,7 @@ use common::wire::Envelope;
 use common::{Code, Message, Refusal, StreamId};
 
 use super::Host;
+use super::throttle::Inbound;
 use crate::access::{self, Access, Caller, Denied, Lookups, Names, Principal, Protocol, Verdict};
 
 /// Once this many bytes are held, further messages are refused as `overloaded`.
@@ -117,6 +118,24 @@ impl Host {
         Some(caller).filter(|caller| caller.principal != Principal::Node)
     }
 
+    /// Whether a node's hello is left to the mesh, which checks the name in the certificate.
+    pub(super) fn may_be_node(&self, connection: &Connection) -> bool {
+        self.caller_on(connection).is_none_or(|caller| caller.principal == Principal::Joining)
+    }
+
+    /// Tells the policy who the members are. A new one may have connected before this node knew of it.
+    pub(super) fn recognize_members(&mut self) {
+        let Some((access, mesh)) = self.access().cloned().zip(self.mesh.as_ref()) else { return };
+        access.set_members(mesh.tls_names());
+        for known in self.peers.all_mut() {
+            if known.caller.as_ref().is_some_and(|caller| caller.principal == Principal::Joining)
+                && access.identify(&known.connection.peer_certificates()) == Principal::Node
+            {
+                (known.caller, known.throttle) = (None, None);
+            }
+        }
+    }
+
     pub(super) fn refuse_node_hello(&self, connection: &Connection) {
         let Some((access, caller)) = self.access().zip(self.caller_on(connection)) else { return };
         let refusal = access.deny(&caller, &Denied::of("connect", "as a node"));
@@ -147,7 +166,12 @@ impl Host {
     }
 
     /// `lookup` is the result of one that began after the message came.
-    fn judge(&mut self, id: ConnectionId, envelope: Envelope, lookup: Option<&Result<(), String>>) {
+    fn judge(
+        &mut self,
+        id: ConnectionId,
+        mut envelope: Envelope,
+        lookup: Option<&Result<(), String>>,
+    ) {
         // The connection may have closed while the message was held.
         let Some(caller) = self.peers.get(id).and_then(|known| known.caller.as_ref()) else {
             return;
@@ -156,7 +180,21 @@ impl Host {
         let grants = guard.access.grants(&caller.principal);
         let refusal =
             match (access::check_message(&grants, &guard.names, &envelope.message), lookup) {
-                (Verdict::Allowed, _) => return self.dispatch(id, envelope),
+                (Verdict::Allowed, _) => {
+                    let throttle = self.peers.throttle(id).expect("each caller has one");
+                    match throttle.handle_request(&mut envelope, &self.knobs) {
+                        Inbound::Dispatch => return self.dispatch(id, envelope),
+                        Inbound::Ignore => return,
+                        Inbound::Refuse(refusal) => refusal,
+                    }
+                }
+                (Verdict::Denied(_), _)
+                    if caller.principal == Principal::Joining
+                        && self.node.serving_epoch().is_none() =>
+                {
+                    let detail = "this node may not know all members yet";
+                    Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
+                }
                 (Verdict::Denied(denied), _) => guard.access.deny(caller, &denied),
                 (Verdict::Invalid(refusal), _) => refusal,
                 (Verdict::NeedsNames(streams), Some(Ok(()))) => {

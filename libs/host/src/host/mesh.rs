@@ -187,6 +187,12 @@ impl Mesh {
         self.links.values().filter(|link| !link.is_succeeded).map(|link| &link.node)
     }
 
+    /// The names in the certificates of all nodes, including this one.
+    pub(super) fn tls_names(&self) -> impl Iterator<Item = String> {
+        let all = self.links.values().map(|link| &link.node).chain(self.place.known(self.me.node));
+        all.map(|node| node.tls_name.clone())
+    }
+
     /// What this node says of itself.
     pub(super) fn hello(&self, to: NodeId) -> NodeHello {
         NodeHello {

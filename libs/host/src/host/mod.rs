@@ -37,6 +37,7 @@ mod rejoin;
 mod reload;
 mod report;
 mod tables;
+mod throttle;
 mod timers;
 mod watch;
 
@@ -80,7 +81,7 @@ use self::reload::Reloader;
 pub use self::reload::{Hangups, Loader, ReloadOptions};
 use self::report::Meters;
 use self::timers::Timers;
-use crate::access::Access;
+use crate::access::{Access, Revocation};
 use crate::http::{HttpThread, StatusRequest};
 use crate::register::{RegisterOptions, corruption};
 pub use cli_support::layout::development_tls;
@@ -176,6 +177,7 @@ pub struct Host {
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
     tls: ServerTls,
     reloader: Reloader,
+    revocation: Revocation,
     expiries: Expiries,
     own_client: (Vec<String>, client::ConnectOptions),
     halt: Option<Halt>,
@@ -238,6 +240,7 @@ impl Host {
     ) -> Halt {
         let mut stop = std::pin::pin!(stop);
         let (mut stop_by, mut serving) = (None, Some(serving));
+        self.recognize_members();
         self.listen_on_tcp();
         self.with_node(|node, s| node.start(s));
         loop {
@@ -263,10 +266,11 @@ impl Host {
             self.dial_nodes();
             let idle_since = Instant::now();
             self.tick(idle_since);
+            let delayed = self.peers.send_delayed(idle_since);
             let has_work = self.poll_for_work(idle_since).await;
             let timer = self.timers.next_at().map(|at| self.started + Duration::from_nanos(at.0));
             let dial = self.mesh.as_ref().and_then(Mesh::next_due);
-            let next = timer.into_iter().chain(dial).chain([self.next_tick]).min();
+            let next = timer.into_iter().chain(dial).chain(delayed).chain([self.next_tick]).min();
             tokio::select! {
                 biased;
                 () = &mut stop, if stop_by.is_none() => {
@@ -298,6 +302,8 @@ impl Host {
         }
         self.next_tick = now + Readiness::INTERVAL;
         self.expiries.warn(now);
+        let throttles = self.peers.all_mut().flat_map(|known| &mut known.throttle);
+        throttles.for_each(|throttle| throttle.forget_lost_pulls(now));
         if now >= self.started + NODE_DIAL_DEADLINE {
             self.greet_waiting_clients();
         }
@@ -475,6 +481,7 @@ impl Host {
                 if let Some(mesh) = &mut self.mesh {
                     mesh.take_joined(&joined);
                 }
+                self.recognize_members();
             }
             NodeOutput::Mark(mark) => tracing::trace!(mark = mark.name()),
         }

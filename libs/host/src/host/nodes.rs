@@ -59,7 +59,8 @@ impl Host {
             return connection.close(CloseCode::REPLACED, "replaced by a faster connection");
         }
         self.say_hello(&connection, node);
-        self.peers.insert(Known { dialed: Some(node), is_knock, ..Known::new(connection) });
+        let known = Known::new(connection, &self.revocation);
+        self.peers.insert(Known { dialed: Some(node), is_knock, ..known });
     }
 
     fn say_hello(&self, connection: &Connection, node: NodeId) {

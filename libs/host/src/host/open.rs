@@ -36,7 +36,7 @@ use super::{
     Host, HostOptions, NODE_DIAL_DEADLINE, ServeOptions, certificate, development_tls, directory,
     seed,
 };
-use crate::access::Access;
+use crate::access::{Access, Revocation, Verifier};
 use crate::http::{HttpThread, StatusRequest};
 
 /// The node's TLS settings.
@@ -104,7 +104,8 @@ impl Host {
         });
         let register_tls = options.register.as_ref().and_then(|register| register.tls.as_ref());
         let monitor = Monitor::new(options, serve, &own_client);
-        let (http, requests) = start_http(options, serve, &tls, &monitor)?;
+        let revocation = Revocation::new(Verifier::load(&tls)?);
+        let (http, requests) = start_http(options, serve, &tls, &revocation, &monitor)?;
         Ok(Self {
             node: new_node(peer, place, directory)?,
             mesh: place.map(|place| Mesh::new(peer, rng.next(), place.clone())).transpose()?,
@@ -133,6 +134,7 @@ impl Host {
             expiries: Expiries::read(&tls, register_tls),
             tls,
             reloader,
+            revocation,
             own_client,
             enforcer: None,
             enforcer_options,
@@ -192,6 +194,7 @@ fn start_http(
     options: &HostOptions,
     serve: &ServeOptions,
     tls: &ServerTls,
+    revocation: &Revocation,
     monitor: &Monitor,
 ) -> Result<(Option<HttpThread>, mpsc::Receiver<StatusRequest>)> {
     let tls = serve
@@ -200,7 +203,13 @@ fn start_http(
         .transpose()?
         .map(Arc::new);
     let Some(listen) = options.http else { return Ok((None, mpsc::channel(1).1)) };
-    let (http, requests) = HttpThread::start(listen, tls, serve.access.as_ref(), monitor.routes())?;
+    let (http, requests) = HttpThread::start(
+        listen,
+        tls,
+        revocation.clone(),
+        serve.access.as_ref(),
+        monitor.routes(),
+    )?;
     Ok((Some(http), requests))
 }
 

@@ -14,6 +14,7 @@
 //! owed more than that, and asks again when it has taken what came before.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
@@ -27,11 +28,13 @@ use common::{
     Version,
 };
 use node::NodeEvent;
+use tokio::task::JoinSet;
 
 use super::Host;
 use super::guard::Guard;
 use super::mesh::is_shutdown;
-use crate::access::{Caller, Principal};
+use super::throttle::{Outbound, Throttle};
+use crate::access::{Caller, Principal, Revocation};
 
 /// From this protocol on, clients mark the idempotency ids that they generate.
 const GENERATED_IDS_PROTOCOL: u16 = 4;
@@ -59,6 +62,10 @@ pub(super) struct Known {
     pub(super) is_client: bool,
     /// Who a client is to the policy. `None` without a policy, and for nodes and their own clients.
     pub(super) caller: Option<Caller>,
+    /// Present with `caller`.
+    pub(super) throttle: Option<Throttle>,
+    /// The task that closes the connection when its certificate is no longer valid. Dropping ends it.
+    pub(super) _revocation: JoinSet<()>,
     /// The negotiated protocol version.
     pub(super) protocol: u16,
     /// Frames that wait until it has.
@@ -68,7 +75,12 @@ pub(super) struct Known {
 }
 
 impl Known {
-    pub(super) const fn new(connection: Connection) -> Self {
+    pub(super) fn new(connection: Connection, revocation: &Revocation) -> Self {
+        let (mut task, revocation, open) = (JoinSet::new(), revocation.clone(), connection.clone());
+        task.spawn(async move {
+            let why = revocation.wait(open.remote(), &open.peer_certificates()).await;
+            open.close(CloseCode::refusal(Code::NotVouched), &why);
+        });
         Self {
             connection,
             dialed: None,
@@ -76,6 +88,8 @@ impl Known {
             peer: None,
             is_client: true,
             caller: None,
+            throttle: None,
+            _revocation: task,
             protocol: PROTOCOL_MIN,
             held: Vec::new(),
             pushed: BTreeMap::new(),
@@ -108,6 +122,8 @@ pub(super) struct Peers {
     pub(super) guard: Option<Guard>,
     connections: BTreeMap<ConnectionId, Known>,
     by_peer: BTreeMap<Peer, ConnectionId>,
+    /// Throttled responses, by when they are due.
+    delayed: BTreeMap<(Instant, ConnectionId, Role, RequestId), Envelope>,
     answers_refused: u64,
     clients_max: usize,
     /// Accepted connections without a hello; the oldest makes room.
@@ -130,6 +146,7 @@ impl Peers {
             guard,
             connections: BTreeMap::new(),
             by_peer: BTreeMap::new(),
+            delayed: BTreeMap::new(),
             answers_refused: 0,
             clients_max: connections_max - 2 * nameless_max,
             nameless_max,
@@ -199,6 +216,15 @@ impl Peers {
         self.connections.get_mut(&id)
     }
 
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Known> {
+        self.connections.values_mut()
+    }
+
+    pub(super) fn throttle(&mut self, id: ConnectionId) -> Option<&mut Throttle> {
+        self.guard.as_ref()?;
+        self.connections.get_mut(&id)?.throttle.as_mut()
+    }
+
     /// A connection has turned out to lead to this peer; returns the frames that waited for that.
     pub(super) fn name(
         &mut self,
@@ -241,8 +267,32 @@ impl Peers {
 
     /// Sends to a peer; to one that is gone, or that doesn't take what it asked for, nothing is sent.
     pub(super) fn send(&mut self, envelope: &Envelope) {
-        let known = self.find(envelope.to).and_then(|id| self.connections.get_mut(&id));
-        let Some(known) = known else { return };
+        let Some(id) = self.find(envelope.to) else { return };
+        match self.throttle(id).map(|throttle| throttle.handle_response(envelope)) {
+            None | Some(Outbound::Send) => self.send_now(id, envelope),
+            Some(Outbound::Delay(request, delay)) => {
+                let key = (Instant::now() + delay, id, envelope.from.role, request);
+                self.delayed.insert(key, envelope.clone());
+            }
+            Some(Outbound::Replace(refused)) => {
+                self.send_now(id, &Envelope { message: refused.into(), ..*envelope });
+            }
+        }
+    }
+
+    /// Sends the throttled responses that are due, and returns when the next one is.
+    pub(super) fn send_delayed(&mut self, now: Instant) -> Option<Instant> {
+        while let Some(due) = self.delayed.first_entry().filter(|first| first.key().0 <= now) {
+            let ((_, id, from, request), envelope) = due.remove_entry();
+            let Some(throttle) = self.throttle(id) else { continue };
+            throttle.release(from, request);
+            self.send_now(id, &envelope);
+        }
+        self.delayed.keys().next().map(|(due, ..)| *due)
+    }
+
+    fn send_now(&mut self, id: ConnectionId, envelope: &Envelope) {
+        let Some(known) = self.connections.get_mut(&id) else { return };
         if envelope.message.protocol() > known.protocol {
             let (name, protocol) = (envelope.message.name(), known.protocol);
             tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
@@ -366,7 +416,7 @@ impl Host {
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
             Event::Opened(connection) => {
-                self.peers.insert(Known::new(connection));
+                self.peers.insert(Known::new(connection, &self.revocation));
             }
             Event::Frames(inbound) => {
                 let id = inbound.connection;
@@ -433,7 +483,7 @@ impl Host {
         tracing::trace!(?from, ?to, %epoch, message = message.name(), "in");
         match &envelope.message {
             Message::Hello(hello) => return self.handle_hello(id, *hello),
-            Message::NodeHello(_) if self.caller_on(&known.connection).is_some() => {
+            Message::NodeHello(_) if !self.may_be_node(&known.connection) => {
                 return self.refuse_node_hello(&known.connection);
             }
             Message::NodeHello(hello) => return self.handle_node_hello(id, hello),
@@ -561,6 +611,15 @@ impl Host {
             );
             return connection.close(CloseCode::refusal(Code::Overloaded), &why);
         }
+        let caller = self.caller_on(&connection);
+        let account =
+            self.access().zip(caller.as_ref()).map(|(access, of)| access.account(&of.principal));
+        let throttle = match account.map(Throttle::connect).transpose() {
+            Ok(throttle) => throttle,
+            Err(refusal) => {
+                return connection.close(CloseCode::refusal(refusal.code()), &refusal.detail);
+            }
+        };
         let reply = Hello {
             peer: self.peers.me,
             protocol_min: PROTOCOL_MIN,
@@ -573,8 +632,8 @@ impl Host {
         // Nothing of an earlier life is heard from here on.
         self.end_lives_before(hello.peer);
         self.peers.name(id, hello.peer, true, protocol);
-        let caller = self.caller_on(&connection);
-        self.peers.get_mut(id).expect("it was just named").caller = caller;
+        let known = self.peers.get_mut(id).expect("it was just named");
+        (known.caller, known.throttle) = (caller, throttle);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reloads a running node's files on SIGHUP, without closing connections.
+//! Reloads a running node's files on SIGHUP. Only connections whose credentials have ended are closed.
 //!
 //! ```text
 //!  SIGHUP --> a thread reads and checks the files --Loaded--> the node's loop swaps the results in
@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::expiry::{self, Expiry};
 use super::{Host, Place, ServeOptions};
-use crate::access::Access;
+use crate::access::{Access, Verifier};
 
 /// Reads a file again. It runs on its own thread and may block.
 pub type Loader<T> = Arc<dyn Fn() -> Result<T> + Send + Sync>;
@@ -78,6 +78,7 @@ struct LoadedTls {
     voucher: Option<Voucher>,
     http: Arc<ServerConfig>,
     kafka: Arc<ServerConfig>,
+    verifier: Verifier,
     expiries: Vec<Expiry>,
 }
 
@@ -152,6 +153,7 @@ impl Host {
             http.replace_tls(tls.http);
         }
         self.replace_kafka_tls(tls.kafka);
+        self.revocation.replace(tls.verifier);
         self.expiries.replace(tls.expiries);
     }
 }
@@ -189,6 +191,7 @@ impl TlsFiles {
             voucher: self.accepting.node_ca.as_deref().map(Voucher::open).transpose()?,
             http: Arc::new(self.accepting.tcp_config_with_optional_client_auth()?),
             kafka: Arc::new(self.accepting.tcp_config()?),
+            verifier: Verifier::load(&self.accepting)?,
             expiries: expiry::of_node(&self.accepting),
         };
         let at_file = || path.display().to_string();

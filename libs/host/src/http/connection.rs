@@ -12,8 +12,11 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+
+use crate::access::{Revocation, Slot};
 
 /// How long a connection may take to ask, also the next time.
 const HEADER_PATIENCE: Duration = Duration::from_secs(10);
@@ -26,25 +29,28 @@ pub(crate) struct Peer {
     pub(crate) has_tls: bool,
     /// The chain that TLS has verified, the client's own certificate first. Empty if it presented none.
     pub(crate) certificates: Arc<[CertificateDer<'static>]>,
+    /// Counts the connection for the principal of its latest request.
+    pub(crate) slot: Arc<Mutex<Option<Slot>>>,
 }
 
 pub(super) async fn serve(
     stream: TcpStream,
     address: SocketAddr,
     tls: Option<Arc<ServerConfig>>,
+    revocation: Revocation,
     router: Router,
 ) -> io::Result<()> {
-    let Some(tls) = tls else {
-        return serve_requests(
-            stream,
-            Peer { address, has_tls: false, certificates: Arc::new([]) },
-            router,
-        )
-        .await;
-    };
+    let peer =
+        Peer { address, has_tls: tls.is_some(), certificates: Arc::new([]), slot: Arc::default() };
+    let Some(tls) = tls else { return serve_requests(stream, peer, router).await };
     let stream = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
-    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
-    serve_requests(stream, Peer { address, has_tls: true, certificates }, router).await
+    let certificates: Arc<[_]> = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
+    let peer = Peer { certificates: certificates.clone(), ..peer };
+    tokio::select! {
+        biased;
+        why = revocation.wait(address, &certificates) => Err(io::Error::other(why)),
+        served = serve_requests(stream, peer, router) => served,
+    }
 }
 
 async fn serve_requests(

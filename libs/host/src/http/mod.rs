@@ -38,7 +38,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use self::metrics::Metrics;
-use crate::access::Access;
+use crate::access::{Access, Revocation};
 
 /// Connections at a time; the next ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -78,6 +78,7 @@ impl HttpThread {
     pub(crate) fn start(
         listen: SocketAddr,
         tls: Tls,
+        revocation: Revocation,
         access: Option<&Access>,
         page: Router,
     ) -> Result<(Self, mpsc::Receiver<StatusRequest>)> {
@@ -98,7 +99,7 @@ impl HttpThread {
                     tokio::select! {
                         biased;
                         _ = stopped => {}
-                        () = accept_with(listener, routes, current_tls) => {}
+                        () = accept_with(listener, routes, current_tls, revocation) => {}
                     }
                 });
                 runtime.shutdown_background();
@@ -207,10 +208,15 @@ async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
 }
 
 pub async fn accept(listener: TcpListener, router: Router) {
-    accept_with(listener, router, watch::channel(None).1).await;
+    accept_with(listener, router, watch::channel(None).1, Revocation::default()).await;
 }
 
-async fn accept_with(listener: TcpListener, router: Router, tls: watch::Receiver<Tls>) {
+async fn accept_with(
+    listener: TcpListener,
+    router: Router,
+    tls: watch::Receiver<Tls>,
+    revocation: Revocation,
+) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the HTTP listener failed"),
@@ -226,7 +232,13 @@ async fn accept_with(listener: TcpListener, router: Router, tls: watch::Receiver
                 continue;
             }
         };
-        let served = connection::serve(stream, peer, tls.borrow().clone(), router.clone());
+        let served = connection::serve(
+            stream,
+            peer,
+            tls.borrow().clone(),
+            revocation.clone(),
+            router.clone(),
+        );
         tokio::spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an HTTP connection ended");
@@ -255,8 +267,14 @@ mod tests {
 
     #[test]
     fn a_loop_that_hangs_or_ends_is_not_alive_and_requests_are_bounded() {
-        let (http, mut asked) =
-            HttpThread::start(([127, 0, 0, 1], 0).into(), None, None, Router::new()).unwrap();
+        let (http, mut asked) = HttpThread::start(
+            ([127, 0, 0, 1], 0).into(),
+            None,
+            Revocation::default(),
+            None,
+            Router::new(),
+        )
+        .unwrap();
         let address = http.address();
         let askers: Vec<_> = (0..REQUESTS_MAX + 4)
             .map(|_| std::thread::spawn(move || get(address, "/livez")))

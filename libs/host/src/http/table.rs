@@ -287,6 +287,29 @@ pub(super) struct List {
 
 pub(super) const LISTS: &[List] = &[
     List {
+        list: "/permissions/usage",
+        label: "principal",
+        by: "/principal",
+        rows: &[
+            row("millrace_principal_connections", Gauge, "/connections", "Open connections"),
+            row("millrace_principal_pulls_waiting", Gauge, "/pulls_waiting", "Unanswered pulls"),
+            row(
+                "millrace_principal_written_bytes_total",
+                Counter,
+                "/written_bytes",
+                "Bytes written",
+            ),
+            row("millrace_principal_read_bytes_total", Counter, "/read_bytes", "Bytes read"),
+            row(
+                "millrace_principal_throttled_total",
+                Counter,
+                "/throttled",
+                "Requests over a rate",
+            ),
+            row("millrace_principal_refused_total", Counter, "/refused", "Refusals due to a limit"),
+        ],
+    },
+    List {
         list: "/certificates",
         label: "name",
         by: "/name",

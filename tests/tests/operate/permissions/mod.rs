@@ -6,9 +6,11 @@ mod cluster;
 mod http_cells;
 mod ids;
 mod kafka_cells;
+mod limits;
 mod matrix;
 mod native_cells;
 mod reload;
+mod revocation;
 mod rig;
 mod start;
 #[expect(dead_code, reason = "the Kafka tests use the rest")]

@@ -55,7 +55,7 @@ fn a_reload_reaches_open_connections_of_every_protocol() {
 }
 
 /// Returns the reload's errors.
-async fn reload(rig: &Rig, node: &Client, policy: &str) -> String {
+pub(super) async fn reload(rig: &Rig, node: &Client, policy: &str) -> String {
     let state = async || {
         serde_json::from_str::<Value>(&node.status().await.unwrap()).unwrap()["reload"].take()
     };

@@ -76,8 +76,16 @@ impl Files {
 
     pub(super) fn sign(&self, ca: &CertifiedIssuer<'_, KeyPair>, name: &str, hosts: &[&str]) {
         let hosts = Vec::from_iter(hosts.iter().map(|host| (*host).to_owned()));
-        let (mut params, key) =
-            (CertificateParams::new(hosts).unwrap(), KeyPair::generate().unwrap());
+        self.sign_with(ca, name, CertificateParams::new(hosts).unwrap());
+    }
+
+    pub(super) fn sign_with(
+        &self,
+        ca: &CertifiedIssuer<'_, KeyPair>,
+        name: &str,
+        mut params: CertificateParams,
+    ) {
+        let key = KeyPair::generate().unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         self.write(&format!("{name}.pem"), &params.signed_by(&key, ca).unwrap().pem());
         self.write(&format!("{name}.key"), &key.serialize_pem());
@@ -168,6 +176,10 @@ impl Rig {
     }
 
     pub(super) fn tls(&self, address: &str, name: Option<&str>) -> Box<dyn Socket> {
+        Box::new(tls_with(address, self.tls_config(name)))
+    }
+
+    pub(super) fn tls_config(&self, name: Option<&str>) -> Arc<rustls::ClientConfig> {
         let provider = rustls::crypto::ring::default_provider();
         let config = rustls::ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
@@ -182,11 +194,17 @@ impl Rig {
                 )
                 .unwrap(),
         };
-        let connection =
-            rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap());
-        let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(HANG)).unwrap();
-        socket.set_nodelay(true).unwrap();
-        Box::new(rustls::StreamOwned::new(connection.unwrap(), socket))
+        Arc::new(config)
     }
+}
+
+pub(super) fn tls_with(
+    address: &str,
+    config: Arc<rustls::ClientConfig>,
+) -> rustls::StreamOwned<rustls::ClientConnection, TcpStream> {
+    let connection = rustls::ClientConnection::new(config, "127.0.0.1".try_into().unwrap());
+    let socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(HANG)).unwrap();
+    socket.set_nodelay(true).unwrap();
+    rustls::StreamOwned::new(connection.unwrap(), socket)
 }
