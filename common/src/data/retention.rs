@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::catalog::check_name;
-use crate::record::{Op, Record};
+use crate::record::{Op, Record, Section, records, sections};
 use crate::transaction::{cursor_key, retention_key};
 use crate::{Code, Refusal, StreamId, Version, WallTime};
 
@@ -309,16 +309,26 @@ impl Change {
     }
 }
 
-/// Marks a record with which Millrace itself releases data.
+/// Marks a record as Millrace's own, which a full disk admits.
 #[must_use]
-pub fn managed(record: Record) -> Record {
-    Record { headers: vec![(MANAGED_HEADER.into(), Bytes::new())], ..record }
+pub fn managed(mut record: Record) -> Record {
+    record.headers.push((MANAGED_HEADER.into(), Bytes::new()));
+    record
 }
 
 /// Whether the record comes from [`managed`].
 #[must_use]
 pub fn is_managed(record: &Record) -> bool {
     record.headers.iter().any(|(name, _)| name == MANAGED_HEADER)
+}
+
+/// Whether each transaction in a block's body begins with a record from [`managed`].
+#[must_use]
+pub fn is_managed_block(body: &Bytes) -> bool {
+    let begins_managed = |section: &Section| {
+        records(&section.records).flatten().next().is_some_and(|first| is_managed(&first))
+    };
+    sections(body).is_ok_and(|sections| sections.iter().all(begins_managed))
 }
 
 fn parse_value(subject: &Subject, mut value: Bytes) -> Option<Value> {

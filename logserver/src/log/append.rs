@@ -142,13 +142,15 @@ impl Log {
 
     /// Whether the next frame may start a new segment. The last segments of a full disk are reserved for
     /// frames that help to free space: retention changes and the start of an epoch. So a frame may use them
-    /// only if all its blocks belong to system streams, and its audit block is small.
+    /// only if its audit block is small, and its other blocks belong to system streams or are managed.
     pub(super) fn may_roll(&self, cx: &Cx<'_>) -> bool {
         let mut blocks = self.gathering.iter().take(1).flat_map(|frame| &frame.blocks);
         self.files.has_more_than_kept(cx.knobs.segment_bytes)
-            || blocks.all(|AcceptedBlock { block, .. }| match block.stream {
+            || blocks.all(|AcceptedBlock { block, body, .. }| match block.stream {
                 StreamId::AUDIT => block.bytes <= common::AUDIT_BYTES_WHEN_FULL,
-                stream => stream.is_system(),
+                stream => {
+                    stream.is_system() || common::retention::is_managed_block(&body.contiguous())
+                }
             })
     }
 

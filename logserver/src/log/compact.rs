@@ -243,12 +243,11 @@ impl Log {
     }
 
     /// Removes a spare of a full log to make room for the compacted file, and retries creating that file.
-    /// Returns whether it could. Freeing the old file later gives the room back. Another spare, or the next
-    /// segment, must remain for the frames that a full log still accepts.
+    /// Returns whether it could. Freeing the old file later gives the room back. A log that has used up its
+    /// spares gives up its next segment: otherwise no trim could free a segment that has any live block.
     fn displace_spare(&mut self, cx: &mut Cx<'_>) -> bool {
-        let (spares, ready) = (self.files.spare_count() as u64, self.spare_count());
         let is_full = self.files.state == LogState::Full;
-        if !is_full || self.compactor.has_displaced || spares == 0 || ready < 2 {
+        if !is_full || self.compactor.has_displaced || !self.files.next_is_ready() {
             return false;
         }
         self.compactor.has_displaced = true;
@@ -256,7 +255,7 @@ impl Log {
         let (spare, file_bytes) = (made.spare, made.file_bytes);
         cx.mark(Mark::SpareDisplaced);
         // Submit both back to back, so that no request for a new spare takes the freed room.
-        self.remove_spares_above(cx, spares - 1);
+        self.remove_unused_segment(cx);
         self.create_compacted(cx, spare, file_bytes);
         true
     }

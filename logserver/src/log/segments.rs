@@ -677,6 +677,19 @@ impl Log {
         self.files.is_waiting = false;
     }
 
+    /// Removes a spare, or else the next segment.
+    pub(super) fn remove_unused_segment(&mut self, cx: &mut Cx<'_>) {
+        let file = match (self.files.spares.pop_last(), self.files.next) {
+            (Some(number), _) => File::Spare(number),
+            (None, Next::Ready(id)) => {
+                self.files.next = Next::Missing;
+                File::Segment(id)
+            }
+            (None, _) => return,
+        };
+        self.request(cx, Lane::Background, Purpose::Remove, DiskOp::Remove { file });
+    }
+
     /// Removes spares until at most `count_max` remain.
     pub(super) fn remove_spares_above(&mut self, cx: &mut Cx<'_>, count_max: u64) {
         while self.files.spares.len() as u64 > count_max {
