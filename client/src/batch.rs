@@ -47,16 +47,7 @@ impl Batch {
 
     /// The encoded records by stream, then by transaction. A filter is not applied to them.
     pub fn runs(&self) -> impl Iterator<Item = RecordRun> {
-        self.blocks.iter().flat_map(|block| {
-            block.sections().map(|(offset, section)| RecordRun {
-                stream: block.stream,
-                offset,
-                count: section.record_count,
-                position: Position { version: self.version, index: section.index },
-                commit_time: self.commit_time,
-                encoded: section.records.clone(),
-            })
-        })
+        self.blocks.iter().flat_map(Block::runs)
     }
 }
 
@@ -136,14 +127,18 @@ impl Block {
         body: &Bytes,
         filter: &Arc<Filter>,
     ) -> Result<Self, Error> {
-        let PulledBlock { stream, record_count, .. } = *entry;
         let block = Self::without_records(version, commit_time, entry, filter);
-        let corrupt =
-            |what: String| Error::new(Code::Corrupt, format!("{stream} {version}: {what}"));
-        if body.is_empty() && !filter.is_empty() && record_count > 0 {
+        if body.is_empty() && !filter.is_empty() && entry.record_count > 0 {
             return Ok(block);
         }
         check_body(version, entry, body)?;
+        block.with_sections(body)
+    }
+
+    fn with_sections(self, body: &Bytes) -> Result<Self, Error> {
+        let Self { stream, version, record_count, .. } = self;
+        let corrupt =
+            |what: String| Error::new(Code::Corrupt, format!("{stream} {version}: {what}"));
         let sections = sections(body).map_err(|error| corrupt(error.to_string()))?;
         let counted: u64 = sections.iter().map(|section| u64::from(section.record_count)).sum();
         if counted != u64::from(record_count) || record_count == 0 {
@@ -154,7 +149,7 @@ impl Block {
         if !sections.windows(2).all(|pair| pair[0].index < pair[1].index) {
             return Err(corrupt("sections out of order".to_owned()));
         }
-        Ok(Self { sections, ..block })
+        Ok(Self { sections, ..self })
     }
 
     /// Checks only the checksum, and keeps the body as it is.
@@ -179,6 +174,28 @@ impl Block {
         let PulledBlock { stream, base_offset, record_count, .. } = *entry;
         let (sections, raw, filter) = (Vec::new(), None, filter.clone());
         Self { stream, version, base_offset, record_count, sections, raw, commit_time, filter }
+    }
+
+    /// The encoded records by transaction. The block of a raw pull is decompressed only now.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] when the body does not fit the layout.
+    pub fn into_runs(mut self) -> Result<Vec<RecordRun>, Error> {
+        if let Some((body, _)) = self.raw.take() {
+            self = self.with_sections(&body)?;
+        }
+        Ok(self.runs().collect())
+    }
+
+    fn runs(&self) -> impl Iterator<Item = RecordRun> {
+        self.sections().map(|(offset, section)| RecordRun {
+            stream: self.stream,
+            offset,
+            count: section.record_count,
+            position: Position { version: self.version, index: section.index },
+            commit_time: self.commit_time,
+            encoded: section.records.clone(),
+        })
     }
 
     /// The stored body and its crc32c, if the pull is [raw](crate::PullFrom::raw).

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
 use common::message::{Place, StreamState};
+use common::packed::Compression;
 use common::retention::{Policy, Retention};
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
@@ -239,6 +240,29 @@ impl SessionHandle {
         self.call(move |session, cx, call| session.delete_managed(cx, call, streams))
             .await
             .map(drop)
+    }
+
+    /// Sets how the stream's later records are stored. Fails with [`Code::Unsupported`] while a node runs a
+    /// release without this setting.
+    pub async fn set_compression(
+        &self,
+        stream: StreamId,
+        compression: Compression,
+    ) -> Result<(), Error> {
+        let version = self.read_version().await?;
+        let change = self.catalog(move |catalog| catalog.compression_change(stream, compression));
+        let unknown = || Error::new(Code::UnknownStream, format!("stream {stream} does not exist"));
+        let record = change.await?.ok_or_else(unknown)?.to_record();
+        let mut transaction = Transaction::new();
+        transaction.read_version(version).record(StreamId::CATALOG, &record);
+        match self.commit(transaction).await {
+            // An old proxy takes the record for a second creation.
+            Err(error) if error.code() == Code::StreamExists => Err(Error::new(
+                Code::Unsupported,
+                "a proxy runs a release without compression: upgrade all nodes",
+            )),
+            committed => committed.map(drop),
+        }
     }
 
     /// See [`Session::list_retention`].

@@ -29,9 +29,11 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 4;
+pub const PROTOCOL: u16 = 5;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 4;
+pub const CLIENT_PROTOCOL: u16 = 5;
+/// The first version whose peers can read zstd blocks.
+pub const ZSTD_PROTOCOL: u16 = 5;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.

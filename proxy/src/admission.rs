@@ -48,7 +48,8 @@ use common::transaction::{request_bytes, validate};
 use common::{Code, Cx, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role};
 
 use crate::batch::Transaction;
-use crate::catalog::{CatalogCheck, makes_room};
+use crate::catalog::CatalogCheck;
+use crate::full_disk::makes_room;
 use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
@@ -370,7 +371,7 @@ impl Proxy {
         let leaves_record = !request.sections.is_empty() || request.id.is_some();
         let full = self.log_servers.iter().find(|server| server.state == LogState::Full);
         if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind)
-            && !makes_room(request)
+            && !makes_room(knobs, &self.catalog.catalog, request)
         {
             let detail = format!("log server {} is out of disk space", full.endpoint.node);
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));

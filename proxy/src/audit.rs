@@ -87,7 +87,9 @@ pub(crate) fn refuse_name(knobs: &Knobs, transaction: &Transaction) -> Option<Re
 fn room_bytes(knobs: &Knobs, blocks: &[(PushBlock, Bytes)]) -> usize {
     let batch_bytes = knobs.transaction_bytes_max.saturating_add(knobs.batch_bytes_max);
     let limit = batch_bytes.min(FRAME_BYTES_MAX as u64 * 7 / 8) as usize;
-    let used: usize = blocks.iter().map(|(_, body)| body.len() + BLOCK_OVERHEAD_BYTES).sum();
+    // An old client may get the version uncompressed.
+    let raw_bytes = |body: &Bytes| body.len().max(common::packed::unpacked_bytes(body) as usize);
+    let used: usize = blocks.iter().map(|(_, body)| raw_bytes(body) + BLOCK_OVERHEAD_BYTES).sum();
     limit.saturating_sub(used)
 }
 

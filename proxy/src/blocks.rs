@@ -22,15 +22,20 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use common::catalog::Catalog;
 use common::message::{CommitKind, PushBlock};
-use common::packed::pack;
+use common::packed::{Compression, pack, pack_zstd};
 use common::record::{Record, SECTION_HEADER_BYTES, Section};
-use common::{Cx, Mark, StreamId};
+use common::{Cx, Knobs, Mark, StreamId};
 
 use crate::batch::Transaction;
 
 /// The typical size of an id's record, together with its separately encoded key and value.
 const ID_BYTES_USUAL: usize = 128;
+/// Smaller blocks gain too little from zstd.
+const ZSTD_BYTES_MIN: usize = 200;
+
+type Packer = fn(&[u8]) -> Option<Bytes>;
 
 /// A section that is not yet copied into its block.
 struct Piece {
@@ -43,6 +48,7 @@ struct Piece {
 /// section's ordinal in its transaction. Frees the requests' payloads.
 pub(crate) fn assemble(
     cx: &mut Cx<'_>,
+    catalog: &Catalog,
     transactions: &mut [Transaction],
 ) -> Vec<(PushBlock, Bytes)> {
     let mut streams: BTreeMap<StreamId, Vec<Piece>> = BTreeMap::new();
@@ -80,27 +86,31 @@ pub(crate) fn assemble(
             streams.entry(StreamId::IDS).or_default().push(piece);
         }
     }
-    lay_out(cx, &streams)
+    lay_out(cx, catalog, &streams)
 }
 
-fn lay_out(cx: &mut Cx<'_>, streams: &BTreeMap<StreamId, Vec<Piece>>) -> Vec<(PushBlock, Bytes)> {
+fn lay_out(
+    cx: &mut Cx<'_>,
+    catalog: &Catalog,
+    streams: &BTreeMap<StreamId, Vec<Piece>>,
+) -> Vec<(PushBlock, Bytes)> {
     let bytes_of = |pieces: &Vec<Piece>| -> usize {
         pieces.iter().map(|piece| SECTION_HEADER_BYTES + piece.records.len()).sum()
     };
-    let total = streams.values().map(bytes_of).sum();
-    let mut buffer = BytesMut::with_capacity(total);
-    for piece in streams.values().flatten() {
-        let Piece { index, record_count, records } = piece;
-        buffer.put_slice(&Section::header(*index, *record_count, records.len()));
-        buffer.put_slice(records);
-    }
-    assert_eq!(buffer.len(), total, "the buffer has the size that was reckoned");
-
-    let mut rest = buffer.freeze();
+    let knobs = cx.knobs;
+    let packer_of = |stream, pieces| packer(knobs, catalog, stream, bytes_of(pieces));
+    let plain = streams.iter().filter(|(stream, pieces)| packer_of(**stream, pieces).is_none());
+    let mut shared = BytesMut::with_capacity(plain.map(|(_, pieces)| bytes_of(pieces)).sum());
     let mut blocks = Vec::with_capacity(streams.len());
     for (stream, pieces) in streams {
-        let body = rest.split_to(bytes_of(pieces));
-        let body = pack_if_worth_it(cx, *stream, body);
+        let body = match packer_of(*stream, pieces) {
+            None => concatenate(&mut shared, pieces),
+            Some(pack) => {
+                // In the shared buffer, the other blocks would keep these bytes in memory.
+                let raw = concatenate(&mut BytesMut::with_capacity(bytes_of(pieces)), pieces);
+                pack(&raw).inspect(|_| cx.mark(Mark::BlockPacked)).unwrap_or(raw)
+            }
+        };
         let record_count = pieces
             .iter()
             .try_fold(0_u32, |sum, piece| sum.checked_add(piece.record_count))
@@ -109,19 +119,22 @@ fn lay_out(cx: &mut Cx<'_>, streams: &BTreeMap<StreamId, Vec<Piece>>) -> Vec<(Pu
         let checksum = crc32c::crc32c(&body);
         blocks.push((PushBlock { stream: *stream, record_count, bytes, checksum }, body));
     }
-    assert!(rest.is_empty(), "{} bytes belong to no block", rest.len());
     blocks
 }
 
-/// Compresses a user stream's block. System blocks stay uncompressed: they are small, and are read while a
-/// log opens.
-fn pack_if_worth_it(cx: &mut Cx<'_>, stream: StreamId, body: Bytes) -> Bytes {
-    let bytes_min = cx.knobs.packed_block_bytes_min;
-    if bytes_min == 0 || stream.is_system() || (body.len() as u64) < bytes_min {
-        return body;
+fn concatenate(buffer: &mut BytesMut, pieces: &[Piece]) -> Bytes {
+    for Piece { index, record_count, records } in pieces {
+        buffer.put_slice(&Section::header(*index, *record_count, records.len()));
+        buffer.put_slice(records);
     }
-    let Some(packed) = pack(&body) else { return body };
-    assert!(packed.len() < body.len(), "{} bytes are packed as {}", body.len(), packed.len());
-    cx.mark(Mark::BlockPacked);
-    packed
+    buffer.split().freeze()
+}
+
+/// System blocks stay uncompressed: they are small, and are read while a log opens.
+fn packer(knobs: &Knobs, catalog: &Catalog, stream: StreamId, bytes: usize) -> Option<Packer> {
+    if bytes >= ZSTD_BYTES_MIN && catalog.compression(stream) == Compression::Zstd {
+        return Some(pack_zstd);
+    }
+    let is_large = (1..=bytes as u64).contains(&knobs.packed_block_bytes_min);
+    (is_large && !stream.is_system()).then_some(pack)
 }

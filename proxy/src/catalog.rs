@@ -27,9 +27,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
-use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pull, Pulled};
-use common::record::{Record, decode_records, records, sections};
-use common::retention::{CHANGES_MAX, Change, Subject, is_managed};
+use common::message::{CommitOutcome, EpochPlan, Pull, Pulled};
+use common::record::{decode_records, sections};
+use common::retention::{CHANGES_MAX, Change, Subject};
 use common::{
     Code, Cx, Endpoint, Filter, InjectedBug, Mark, Note, Refusal, RequestId, StreamId, Time,
     Version,
@@ -60,7 +60,7 @@ struct Waiter {
 /// The catalog through a version, and the state of the pull that keeps it current.
 #[derive(Clone, Debug)]
 pub(crate) struct CatalogView {
-    catalog: Catalog,
+    pub(crate) catalog: Catalog,
     /// Inclusive.
     pub(crate) through: Version,
     /// The replicas of the catalog stream, in order of preference.
@@ -83,7 +83,7 @@ pub(crate) struct CatalogView {
 /// Streams that one transaction may create.
 const DEFINITIONS_MAX: usize = 4096;
 /// Catalog records per transaction: each deleted stream may have a snapshot stream.
-const RECORDS_MAX: usize = 2 * DELETIONS_MAX;
+pub(crate) const RECORDS_MAX: usize = 2 * DELETIONS_MAX;
 
 /// An epoch's pulls are numbered from its own range: room for 2^40 of them, and for 2^24 epochs.
 const PULLS_OF_EPOCH_BITS: u32 = 40;
@@ -122,7 +122,7 @@ impl CatalogView {
 
     /// Refuses a creation whose key or id is already used. Even a lagging view is enough for that.
     fn existing(&self, transaction: &Transaction) -> Option<Refusal> {
-        let mut creations = transaction.definitions.iter().filter(|entry| !entry.is_deletion());
+        let mut creations = transaction.definitions.iter().filter(|entry| entry.is_creation());
         creations.find_map(|entry| self.catalog.check_unused(entry).err())
     }
 
@@ -375,25 +375,6 @@ impl Proxy {
     }
 }
 
-/// Whether a request, not yet validated, only deletes streams, changes retention or aborts a Kafka
-/// transaction. A full disk admits these: they are small, and nothing could be trimmed without them.
-pub(crate) fn makes_room(request: &CommitRequest) -> bool {
-    const ABORT_BYTES_MAX: u32 = 2048;
-    let [section] = &request.sections[..] else { return false };
-    let all = |test: fn(&Record) -> bool| {
-        request.payload.slice(0, section.bytes as usize).is_some_and(|bytes| {
-            records(&bytes).take(RECORDS_MAX).all(|record| record.as_ref().is_ok_and(test))
-        })
-    };
-    match section.stream {
-        StreamId::RETENTION => true,
-        StreamId::CATALOG => {
-            all(|record| Entry::from_record(record).is_ok_and(|entry| entry.is_deletion()))
-        }
-        _ => section.bytes <= ABORT_BYTES_MAX && all(is_managed),
-    }
-}
-
 /// The streams that a transaction creates or deletes, and its retention changes.
 fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>), Refusal> {
     let (mut start, mut found, mut changes) = (0, Vec::<Entry>::new(), Vec::new());
@@ -448,7 +429,7 @@ fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>
         }
         start += bytes;
     }
-    let created = found.iter().filter(|entry| !entry.is_deletion()).count();
+    let created = found.iter().filter(|entry| entry.is_creation()).count();
     if created > DEFINITIONS_MAX {
         let detail =
             format!("the transaction creates {created} streams; the limit is {DEFINITIONS_MAX}");

@@ -27,6 +27,7 @@
 //! | `push` | Pushing: sending the blocks, and tracking the log servers' durable versions |
 //! | `reply` | Replying: responding to clients and releasing their requests' memory |
 //! | `read_version` | read versions and the epoch liveness check |
+//! | `full_disk` | the transactions that a full disk admits |
 //! | `heartbeat` | the empty batch of an idle proxy, and the periodic checks |
 //! | `resend` | retransmitting a batch's requests |
 //! | `stall` | reporting a role that blocks the pipeline to the leader |
@@ -59,6 +60,7 @@ mod catalog;
 mod cut;
 mod degraded;
 mod ends;
+mod full_disk;
 mod heartbeat;
 mod outcomes;
 mod push;

@@ -8,6 +8,7 @@
 //! | creation with a name that was used before | a unique alias | `millrace.name`: the name |
 //! | creation of a kind that the name does not imply | as above | `millrace.kind`: see [`Kind::name`] |
 //! | creation by a restore | as above | `millrace.fork`: see [`Fork`] |
+//! | change of compression | as the creation | as the creation, and `millrace.compression` |
 //! | deletion | the key of the creation | `millrace.deleted`, empty |
 //!
 //! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
@@ -20,6 +21,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 pub use self::fork::Fork;
+use crate::packed::Compression;
 use crate::record::{Op, Record};
 use crate::{Code, Offset, Refusal, StreamId, Version};
 
@@ -34,6 +36,8 @@ pub const AUDIT: &str = "__audit";
 
 const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
+const COMPRESSION_HEADER: &str = "millrace.compression";
+const SNAPSHOT_PREFIX: &str = "__snapshot/";
 const KIND_HEADER: &str = "millrace.kind";
 
 /// The purpose of a stream, which is fixed at creation.
@@ -135,13 +139,15 @@ pub struct Entry {
     pub kind: Kind,
     /// The id.
     pub stream: StreamId,
+    /// If present, the entry repeats the creation of a live stream to change this setting.
+    pub compression: Option<Compression>,
 }
 
 impl Entry {
     /// Decodes a record.
     ///
     /// # Errors
-    /// If it neither creates nor deletes a stream.
+    /// If it is not a catalog record.
     pub fn from_record(record: &Record) -> Result<Self, Refusal> {
         let StreamDefinition { name: key, stream } = StreamDefinition::from_record(record)?;
         let header = |wanted: &str| record.headers.iter().find(|(name, _)| name == wanted);
@@ -154,7 +160,11 @@ impl Entry {
             |kind: &Kind| header(KIND_HEADER).is_some_and(|(_, name)| name == kind.name());
         let kind = [Kind::Plain, Kind::Table, Kind::Internal].into_iter().find(is_named);
         let kind = kind.unwrap_or_else(|| Kind::implied_by(name.as_deref()));
-        Ok(Self { key, name, kind, stream })
+        // A later release may add codecs.
+        let compression = header(COMPRESSION_HEADER)
+            .filter(|_| name.is_some())
+            .map(|(_, name)| Compression::from_name(name).unwrap_or_default());
+        Ok(Self { key, name, kind, stream, compression })
     }
 
     /// The inverse of [`Entry::from_record`].
@@ -170,7 +180,16 @@ impl Entry {
         if self.kind != Kind::implied_by(self.name.as_deref()) {
             record.headers.push((KIND_HEADER.into(), self.kind.name().into()));
         }
+        if let Some(compression) = self.compression {
+            record.headers.push((COMPRESSION_HEADER.into(), compression.name().into()));
+        }
         record
+    }
+
+    /// Whether it creates the stream.
+    #[must_use]
+    pub const fn is_creation(&self) -> bool {
+        self.name.is_some() && self.compression.is_none()
     }
 
     /// Whether it deletes the stream.
@@ -189,7 +208,7 @@ impl Entry {
 /// The name of the stream that holds the snapshots of `stream`, and is deleted with it.
 #[must_use]
 pub fn snapshot_name(stream: StreamId) -> String {
-    format!("__snapshot/{}", stream.0)
+    format!("{SNAPSHOT_PREFIX}{}", stream.0)
 }
 
 /// The name of the stream that holds the positions of imports into `stream`, and is deleted with it.
@@ -250,6 +269,11 @@ impl Catalog {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
 
+    /// The first version after each restore, ascending.
+    pub fn restores(&self) -> impl Iterator<Item = Version> {
+        self.forks.keys().copied()
+    }
+
     /// Whether the cluster was restored from a backup.
     #[must_use]
     pub fn is_restored(&self) -> bool {
@@ -267,7 +291,7 @@ impl Catalog {
     pub fn define(&mut self, definition: StreamDefinition) {
         let StreamDefinition { name, stream } = definition;
         let kind = Kind::implied_by(Some(&name));
-        let entry = Entry { key: name.clone(), name: Some(name), kind, stream };
+        let entry = Entry { key: name.clone(), name: Some(name), kind, stream, compression: None };
         self.insert(entry).expect("names and ids are unique");
     }
 
@@ -284,6 +308,8 @@ impl Catalog {
             }
             self.by_key.insert(entry.key.clone(), stream);
             self.by_id.insert(stream, entry);
+        } else if let Some(live) = self.by_id.get_mut(&stream) {
+            live.compression = entry.compression.or(live.compression);
         }
         if is_deletion {
             self.remove(stream);
@@ -313,7 +339,7 @@ impl Catalog {
             key = format!("__reused/{}.{attempt}", stream.0);
             attempt += 1;
         }
-        Entry { key, name: Some(name.to_owned()), kind, stream }.to_record()
+        Entry { key, name: Some(name.to_owned()), kind, stream, compression: None }.to_record()
     }
 
     /// The entry that deletes `stream`, if it is live.
@@ -324,7 +350,29 @@ impl Catalog {
             name: None,
             kind: Kind::Plain,
             stream,
+            compression: None,
         })
+    }
+
+    /// The entry that changes the compression of `stream`, if it is live.
+    #[must_use]
+    pub fn compression_change(&self, stream: StreamId, compression: Compression) -> Option<Entry> {
+        Some(Entry { compression: Some(compression), ..self.by_id.get(&stream)?.clone() })
+    }
+
+    /// How the stream's new blocks are stored. Snapshots are stored as their stream is.
+    #[must_use]
+    pub fn compression(&self, stream: StreamId) -> Compression {
+        let setting = || {
+            let entry = self.by_id.get(&stream)?;
+            match entry.name.as_deref()?.strip_prefix(SNAPSHOT_PREFIX) {
+                Some(id) if entry.kind == Kind::Internal => {
+                    self.by_id.get(&StreamId(id.parse().ok()?))?.compression
+                }
+                _ => entry.compression,
+            }
+        };
+        setting().unwrap_or_default()
     }
 
     /// Checks that `entry` may be committed next.
@@ -333,8 +381,12 @@ impl Catalog {
     /// [`Code::StreamExists`], [`Code::UnknownStream`], or [`Code::Malformed`] for a needless alias.
     pub fn check(&self, entry: &Entry) -> Result<(), Refusal> {
         let Entry { key, name, stream, .. } = entry;
-        let Some(name) = name else {
-            if self.deletion(*stream).as_ref() == Some(entry) {
+        let Some(name) = name.as_ref().filter(|_| entry.is_creation()) else {
+            let expected = match entry.compression {
+                Some(compression) => self.compression_change(*stream, compression),
+                None => self.deletion(*stream),
+            };
+            if expected.as_ref() == Some(entry) {
                 return Ok(());
             }
             let detail = format!("stream {stream} does not exist with the catalog key {key:?}");

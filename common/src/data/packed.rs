@@ -3,7 +3,7 @@
 //! ```text
 //! off  size  field
 //!   0     2  marker      ffff: no section has that index, as a batch has fewer transactions
-//!   2     2  codec       1 = an LZ4 block
+//!   2     2  codec       1 = an LZ4 block, 2 = a zstd frame
 //!   4     4  raw bytes   of the sections
 //!   8     -  the sections, compressed
 //! ```
@@ -18,24 +18,70 @@ use super::record_error::RecordError;
 
 const MARKER: u16 = 0xffff;
 const LZ4: u16 = 1;
+const ZSTD: u16 = 2;
+/// The proxy compresses on the commit path. Higher levels gain little on records.
+const ZSTD_LEVEL: i32 = 1;
+/// A block fits a frame before it is compressed.
+const RAW_BYTES_MAX: usize = 64 << 20;
 const HEADER_BYTES: usize = 8;
 /// The maximum expansion factor of an LZ4 block: one length byte stands for 255 bytes.
 const GROWTH_MAX: usize = 255;
 
-/// The compressed form of a block's body; `None` if it is not smaller.
+/// How a stream's new blocks are stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
+#[non_exhaustive]
+pub enum Compression {
+    /// Uncompressed, unless the knob `packed_block_bytes_min` applies.
+    #[default]
+    None,
+    /// Compressed with zstd.
+    Zstd,
+}
+
+impl Compression {
+    /// The name in the catalog and in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Zstd => "zstd",
+        }
+    }
+
+    /// The inverse of [`Compression::name`].
+    #[must_use]
+    pub fn from_name(name: &[u8]) -> Option<Self> {
+        [Self::None, Self::Zstd].into_iter().find(|known| known.name().as_bytes() == name)
+    }
+}
+
+/// A block's body compressed with LZ4; `None` if that is not smaller.
 #[must_use]
 pub fn pack(body: &[u8]) -> Option<Bytes> {
-    let raw_bytes = u32::try_from(body.len()).ok()?;
-    let bound = lz4_flex::block::get_maximum_output_size(body.len());
-    let mut packed = BytesMut::with_capacity(HEADER_BYTES + bound);
-    packed.put_u16_le(MARKER);
-    packed.put_u16_le(LZ4);
-    packed.put_u32_le(raw_bytes);
-    packed.resize(HEADER_BYTES + bound, 0);
-    let written = lz4_flex::block::compress_into(body, &mut packed[HEADER_BYTES..]).ok()?;
-    packed.truncate(HEADER_BYTES + written);
-    // Copied, so that a long-lived block does not keep the worst-case buffer allocated.
-    (packed.len() < body.len()).then(|| Bytes::copy_from_slice(&packed))
+    with_header(LZ4, body, &lz4_flex::block::compress(body))
+}
+
+/// A block's body compressed with zstd; `None` if that is not smaller.
+#[must_use]
+pub fn pack_zstd(body: &[u8]) -> Option<Bytes> {
+    with_header(ZSTD, body, &zstd::bulk::compress(body, ZSTD_LEVEL).ok()?)
+}
+
+/// Copies, so that a long-lived block does not keep the codec's worst-case buffer allocated.
+fn with_header(codec: u16, body: &[u8], compressed: &[u8]) -> Option<Bytes> {
+    let bytes = HEADER_BYTES + compressed.len();
+    (bytes < body.len() && body.len() <= RAW_BYTES_MAX).then(|| {
+        let mut packed = BytesMut::with_capacity(bytes);
+        packed.put_u16_le(MARKER);
+        packed.put_u16_le(codec);
+        packed.put_u32_le(body.len() as u32);
+        packed.put_slice(compressed);
+        packed.freeze()
+    })
+}
+
+pub(crate) fn is_zstd(body: &[u8]) -> bool {
+    is_packed(body) && body[2..].starts_with(&ZSTD.to_le_bytes())
 }
 
 /// Whether a body is compressed.
@@ -56,7 +102,7 @@ pub fn unpacked_bytes(body: &[u8]) -> u64 {
 /// Decompresses a body into its encoded sections.
 ///
 /// # Errors
-/// [`RecordError`] if the body is not valid output of [`pack`].
+/// [`RecordError`] if the body is not valid output of [`pack`] or [`pack_zstd`].
 pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
     let bad = |what| RecordError { at: 0, what };
     let mut rest = body.clone();
@@ -65,15 +111,16 @@ pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
     }
     let (marker, codec, raw_bytes) = (rest.get_u16_le(), rest.get_u16_le(), rest.get_u32_le());
     assert_eq!(marker, MARKER, "the caller has looked at it");
-    if codec != LZ4 {
-        return Err(bad("an unknown codec"));
-    }
     let raw_bytes = raw_bytes as usize;
-    if raw_bytes > rest.len().saturating_mul(GROWTH_MAX) {
-        return Err(bad("a compressed block declares an impossible size"));
-    }
-    let raw = lz4_flex::block::decompress(&rest, raw_bytes)
-        .map_err(|_| bad("a block cannot be decompressed"))?;
+    let raw = match codec {
+        LZ4 if raw_bytes <= rest.len().saturating_mul(GROWTH_MAX) => {
+            lz4_flex::block::decompress(&rest, raw_bytes).ok()
+        }
+        ZSTD if raw_bytes <= RAW_BYTES_MAX => zstd::bulk::decompress(&rest, raw_bytes).ok(),
+        LZ4 | ZSTD => return Err(bad("a compressed block declares an impossible size")),
+        _ => return Err(bad("an unknown codec")),
+    };
+    let raw = raw.ok_or_else(|| bad("a block cannot be decompressed"))?;
     if raw.len() != raw_bytes {
         return Err(bad("a block decompresses to the wrong length"));
     }
@@ -116,13 +163,25 @@ mod tests {
     }
 
     #[test]
+    fn a_stored_zstd_block_opens() {
+        let stored = Bytes::from_static(include_bytes!("../../../tests/data/formats/block-zstd"));
+        assert!(is_zstd(&stored));
+        assert_eq!(sections(&stored), sections(&block(&vec![b"again".to_vec(); 6])));
+    }
+
+    #[test]
     fn what_was_not_packed_so_is_refused() {
-        let packed = pack(&block(&vec![b"again".to_vec(); 6])).unwrap();
+        for pack in [pack, pack_zstd] {
+            assert_damage_is_refused(&pack(&block(&vec![b"again".to_vec(); 6])).unwrap());
+        }
+    }
+
+    fn assert_damage_is_refused(packed: &Bytes) {
         for cut in 2..packed.len() {
             assert!(sections(&packed.slice(..cut)).is_err(), "cut at {cut}");
         }
         let mut codec = packed.to_vec();
-        codec[2] = 2;
+        codec[2] = 3;
         assert!(sections(&codec.into()).is_err());
         for raw in [0, 1, u32::MAX] {
             let mut other = packed.to_vec();
@@ -141,7 +200,7 @@ mod tests {
             values in prop::collection::vec(prop::collection::vec(0_u8..4, 0..300), 1..20),
         ) {
             let body = block(&values);
-            if let Some(packed) = pack(&body) {
+            for packed in [pack(&body), pack_zstd(&body)].into_iter().flatten() {
                 prop_assert!(packed.len() < body.len());
                 prop_assert_eq!(sections(&packed), sections(&body));
             }

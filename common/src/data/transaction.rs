@@ -14,8 +14,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::catalog::Entry;
 use crate::message::{CommitKind, CommitRequest};
-use crate::record::count_records;
+use crate::record::{count_records, records};
 use crate::{
     Code, IdempotencyId, KeyRange, Knobs, RangeEnd, RangeError, Ranges, Refusal, StreamId,
 };
@@ -74,6 +75,19 @@ pub fn request_bytes(request: &CommitRequest) -> u64 {
     let entries = request.reads.len() + request.writes.len() + request.sections.len() + 1;
     let keys = request.reads.key_bytes() + request.writes.key_bytes();
     (keys + request.payload.len() + entries * ENTRY_BYTES) as u64
+}
+
+/// Whether a request, not yet validated, changes the compression of a stream.
+#[must_use]
+pub fn changes_compression(request: &CommitRequest) -> bool {
+    let encoded =
+        request.sections.iter().position(|of| of.stream == StreamId::CATALOG).and_then(|at| {
+            let start = request.sections[..at].iter().map(|of| of.bytes as usize).sum();
+            request.payload.slice(start, request.sections[at].bytes as usize)
+        });
+    let mut entries =
+        encoded.iter().flat_map(records).flatten().flat_map(|of| Entry::from_record(&of));
+    entries.any(|entry| entry.compression.is_some())
 }
 
 /// A replacement for `request` that [`validate`] refuses with `refusal`.

@@ -170,6 +170,7 @@ pub struct Pull {
     /// Versions above this one (exclusive).
     pub after: Version,
     /// The response stops before the version that would exceed this size, but the first version always fits.
+    /// Compressed blocks count with their uncompressed size.
     /// 0 cancels the pull with this number, and gets no response.
     pub bytes_max: u32,
     /// Wait up to this long for a block of the streams; 0 responds at once.

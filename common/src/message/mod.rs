@@ -33,6 +33,7 @@ mod client;
 mod configure;
 mod copy;
 mod damage;
+mod downgrade;
 mod link;
 mod pipeline;
 mod recovery;

@@ -138,6 +138,9 @@ impl Sources {
     }
 
     fn apply(&mut self, entry: Entry, batch: &Batch) {
+        if entry.compression.is_some() {
+            return;
+        }
         let version = batch.version.0;
         let Some(name) = entry.name else {
             if let Some(removed) = self.others.get_mut(&entry.stream) {

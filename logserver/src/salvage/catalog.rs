@@ -16,7 +16,8 @@ const RESERVED_MAX: u64 = 1 << 20;
 pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
     let Some(records) = records(body) else { return false };
     let fits = |entry: Entry| {
-        catalog.check_unused(&entry).is_ok() || catalog.deletion(entry.stream) == Some(entry)
+        catalog.check_unused(&entry).is_ok()
+            || (!entry.is_creation() && catalog.check(&entry).is_ok())
     };
     let mut alone = Catalog::default();
     records

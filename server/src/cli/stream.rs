@@ -6,6 +6,7 @@ use cli_support::units;
 use client::Error;
 use client::async_client::Client;
 use common::catalog::{Catalog, Kind};
+use common::packed::Compression;
 use common::{Code, Version};
 use serde_json::json;
 
@@ -73,6 +74,17 @@ pub(crate) enum StreamVerb {
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Sets how the later records of a stream or table are stored.
+    #[command(after_help = "Example:\n  millrace stream compress orders zstd --dir ./data")]
+    Compress {
+        /// Stream name, or an id such as `s17`.
+        name: String,
+        /// `zstd` or `none`.
+        #[arg(value_parser = |name: &str| Compression::from_name(name.as_bytes()).ok_or("expected zstd or none"))]
+        codec: Compression,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
     /// Sets a stream's retention policy.
     Retain(RetainArgs),
     /// Finds the `pull --from` version for a time, an offset or a distance from the end.
@@ -98,7 +110,13 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
                     if let Some(kind) = catalog.kind(stream).filter(|kind| *kind != Kind::Plain) {
                         json["kind"] = kind.name().into();
                     }
-                    output.print(&json, || format!("{stream} {name}"))?;
+                    let mut text = format!("{stream} {name}");
+                    if catalog.compression(stream) != Compression::None {
+                        let codec = catalog.compression(stream).name();
+                        json["compression"] = codec.into();
+                        text += &format!(" ({codec})");
+                    }
+                    output.print(&json, || text)?;
                 }
             }
             StreamVerb::Describe { names, connect } => {
@@ -110,11 +128,20 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             StreamVerb::Compact { name, connect } => {
                 compact(&connect.open().await?, name, output).await?
             }
+            StreamVerb::Compress { name, codec, connect } => {
+                let client = connect.open().await?;
+                client
+                    .handle()
+                    .set_compression(find_changeable(&client, name).await?, *codec)
+                    .await?;
+                let json = json!({"name": name, "compression": codec.name()});
+                output.print(&json, || format!("{name} has compression {}", codec.name()))?;
+            }
             StreamVerb::Retain(args) => retain(args, output).await?,
             StreamVerb::Locate(args) => locate(args, output).await?,
             StreamVerb::Trim { name, through, connect } => {
                 let client = connect.open().await?;
-                let stream = find_removable(&client, name).await?;
+                let stream = find_changeable(&client, name).await?;
                 let state = client.trim(stream, Version(*through)).await?;
                 let json = json!({
                     "name": name,
@@ -135,7 +162,7 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
 
 async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     let snapshot =
-        client.compact_stream(find_removable(client, name).await?).await?.unwrap_or_default();
+        client.compact_stream(find_changeable(client, name).await?).await?.unwrap_or_default();
     let (records, bytes, through) = (snapshot.record_count, snapshot.bytes, snapshot.through);
     if snapshot.is_partial {
         output.say("too_many_keys: some keys kept all their records");
@@ -146,8 +173,8 @@ async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     })
 }
 
-/// For commands that remove records: refuses an ambiguous name and internal streams.
-async fn find_removable(client: &Client, name: &str) -> Result<common::StreamId> {
+/// For commands that change a stream: refuses an ambiguous name and internal streams.
+async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId> {
     let stream = find_stream(client, name).await?;
     if let Some(named) = client.find_stream(name).await?.filter(|named| *named != stream) {
         let detail = format!(
@@ -166,7 +193,7 @@ async fn find_removable(client: &Client, name: &str) -> Result<common::StreamId>
 }
 
 async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
-    let stream = find_removable(client, name).await?;
+    let stream = find_changeable(client, name).await?;
     if !force
         && let Some((_, retention)) =
             client.list_retention().await?.iter().find(|(id, _)| *id == stream)

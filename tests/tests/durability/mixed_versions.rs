@@ -112,6 +112,13 @@ fn exercise(client: &Path, server: &Path) {
         nodes.knobs = &["packed_block_bytes_min=256"];
         nodes.start_all().unwrap();
         let mut model = Model::create(nodes);
+        if server == binary() {
+            nodes.client = server.to_owned();
+            for name in ALL {
+                nodes.cli(&["stream", "compress", name, "zstd"]).unwrap();
+            }
+            nodes.client = client.to_owned();
+        }
         model.write_with_header(nodes, "events");
         let version = model.write(nodes, ALL, 20).unwrap();
         model.advance_cursor(nodes, "rows", "reader");

@@ -45,6 +45,7 @@ impl Group {
             return Err(corrupt(format!("answer {}..={}", pulled.after, pulled.through)));
         }
         let (mut at, mut entries, mut last) = (0_usize, pulled.blocks.iter(), self.through);
+        let mut unpacked = 0;
         let mut batches = Vec::with_capacity(pulled.versions.len());
         for version in &pulled.versions {
             if version.version <= last || version.version > pulled.through {
@@ -61,6 +62,7 @@ impl Group {
                 let body = pulled.payload.slice(at, entry.bytes as usize);
                 let body = body.ok_or_else(|| corrupt("a block body is truncated".to_owned()))?;
                 at += body.len();
+                unpacked += common::packed::unpacked_bytes(&body);
                 let in_order = blocks.last().is_none_or(|before| before.stream < entry.stream);
                 if !in_order || self.streams.binary_search(&entry.stream).is_err() {
                     return Err(corrupt(format!("{} was not requested", entry.stream)));
@@ -79,7 +81,7 @@ impl Group {
         let is_progress = pulled.through > self.through;
         self.through = pulled.through;
         // A block that came without its records takes room, too.
-        self.fetched_bytes += (at + pulled.blocks.len() * size_of::<Block>()) as u64;
+        self.fetched_bytes += unpacked + (at + pulled.blocks.len() * size_of::<Block>()) as u64;
         self.fetched.extend(batches);
         Ok(is_progress)
     }

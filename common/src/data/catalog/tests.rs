@@ -113,3 +113,22 @@ fn a_users_stream_is_no_snapshot_stream_whatever_its_name() {
     catalog.apply(&catalog.creation(&snapshot_name(stream), StreamId(17))).unwrap();
     assert_eq!(catalog.snapshot_stream(stream), None);
 }
+
+#[test]
+fn compression_is_a_repeated_creation_that_snapshots_follow() {
+    let (mut catalog, stream, store) = (Catalog::default(), StreamId(16), StreamId(17));
+    let creation = catalog.creation("a", stream);
+    catalog.apply(&creation).unwrap();
+    catalog
+        .apply(&catalog.creation_of_kind(&snapshot_name(stream), store, Kind::Internal))
+        .unwrap();
+    let change = catalog.compression_change(stream, Compression::Zstd).unwrap();
+    let headers = vec![("millrace.compression".into(), "zstd".into())];
+    assert_eq!(change.to_record(), Record { headers, ..creation });
+    assert_eq!(catalog.check(&change), Ok(()));
+    assert!(catalog.check(&Entry { name: Some("b".into()), ..change.clone() }).is_err());
+    catalog.apply(&change.to_record()).unwrap();
+    assert_eq!([stream, store].map(|id| catalog.compression(id)), [Compression::Zstd; 2]);
+    catalog.apply(&catalog.deletion(stream).unwrap().to_record()).unwrap();
+    assert_eq!(catalog.check(&change).unwrap_err().code(), Code::UnknownStream);
+}

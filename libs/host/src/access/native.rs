@@ -139,6 +139,9 @@ impl<'a> Judge<'a> {
     }
 
     fn entry(&mut self, entry: Entry) -> Checked {
+        if entry.compression.is_some() {
+            return self.stream(Admin, entry.stream);
+        }
         let alias_of = entry.key.strip_prefix(ALIAS_PREFIX).and_then(|alias| alias.split_once('.'));
         let alias_of = alias_of.and_then(|(id, _)| id.parse().ok()).map(StreamId);
         let Some(name) = &entry.name else {

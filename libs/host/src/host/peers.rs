@@ -323,7 +323,17 @@ impl Peers {
                     let message = Refused { request: pulled.request, refusal }.into();
                     return send_on(&connection, &Envelope { message, ..*envelope });
                 }
-                if let Err(detail) = self.send_pulled(&connection, envelope, pulled) {
+                let converted =
+                    (known.protocol < wire::ZSTD_PROTOCOL).then(|| pulled.without_zstd());
+                let sent = match converted.flatten() {
+                    Some(lz4) => self.send_pulled(
+                        &connection,
+                        &Envelope { message: lz4.clone().into(), ..*envelope },
+                        &lz4,
+                    ),
+                    None => self.send_pulled(&connection, envelope, pulled),
+                };
+                if let Err(detail) = sent {
                     self.answers_refused += 1;
                     let refusal = Refusal::new(Code::Overloaded, detail);
                     let message = Refused { request: pulled.request, refusal }.into();
@@ -507,7 +517,7 @@ impl Host {
     }
 
     /// Hands a message of a known peer to its receiver.
-    pub(super) fn dispatch(&mut self, id: ConnectionId, envelope: Envelope) {
+    pub(super) fn dispatch(&mut self, id: ConnectionId, mut envelope: Envelope) {
         let Some(known) = self.peers.get(id) else { return };
         if let Message::Join(join) = &envelope.message {
             let chain = known.connection.peer_certificates();
@@ -526,6 +536,14 @@ impl Host {
             let why =
                 format!("{old} runs a release that does not know this setting; upgrade it first");
             return self.refuse(envelope.from, asked.request, Refusal::new(Code::Unsupported, why));
+        }
+        if let Message::CommitRequest(request) = &mut envelope.message
+            && common::transaction::changes_compression(request)
+            && let Some(old) = self.peers.node_below(wire::ZSTD_PROTOCOL)
+        {
+            let why = format!("{old} runs a release without compression; upgrade it first");
+            **request =
+                common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
         }
         if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
             return self.handle_status(envelope.from, status.request);

@@ -22,11 +22,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::message::Pull;
+use common::packed::unpacked_bytes;
 use common::{Cx, Endpoint, Mark, Peer, Time, Version};
 
 use super::gather::{Gathered, Room};
 use crate::role::lookup::Then;
-use crate::role::pull::{READING_MAX, Reading, Wanted};
+use crate::role::pull::{READING_MAX, Reading, Wanted, bytes_max_of};
 use crate::role::{AHEAD, LogServer};
 
 /// The maximum number of responses being read or kept ahead for one consumer. The disk needs enough work
@@ -54,7 +55,8 @@ impl Read {
 
     /// Keeps the versions that fit `room`. Returns the rest, if any.
     fn split_off(&mut self, room: Room) -> Option<Self> {
-        let answer = self.answer.split_off(room)?;
+        let answer =
+            self.answer.split_off_unpacked(room, |at, _| unpacked_bytes(&self.bodies[at]))?;
         let bodies = self.bodies.split_off(self.answer.blocks.len());
         Some(Self { answer, bodies, bytes: self.bytes })
     }
@@ -165,8 +167,8 @@ impl LogServer {
         }
     }
 
-    /// Responds to a pull with a completed read. A busy server sends a part, and keeps the rest for the next
-    /// pull.
+    /// Responds to a pull with a completed read. If the server is busy or the blocks are compressed, it sends
+    /// a part and keeps the rest for the next pull.
     pub(in crate::role) fn answer_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -174,7 +176,8 @@ impl LogServer {
         pull: Pull,
         mut read: Read,
     ) {
-        let rest = read.split_off(self.pulls.pace.answer_room(cx));
+        let room = self.pulls.pace.answer_room(cx);
+        let rest = read.split_off(Room { bytes: room.bytes.min(bytes_max_of(cx, &pull)), ..room });
         let Read { answer, bodies, .. } = read;
         let through = answer.through;
         if let Some(rest) = rest

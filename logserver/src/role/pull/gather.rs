@@ -60,11 +60,22 @@ impl Gathered {
 
     /// Keeps the whole versions that fit `room`, and at least one. Returns the rest, if any.
     pub(in crate::role) fn split_off(&mut self, room: Room) -> Option<Self> {
+        self.split_off_unpacked(room, |_, _| 0)
+    }
+
+    /// Like `split_off`, but a compressed block counts with the size that the consumer has to hold.
+    /// `unpacked_bytes` gets a block with its index.
+    pub(in crate::role) fn split_off_unpacked(
+        &mut self,
+        room: Room,
+        unpacked_bytes: impl Fn(usize, &(StreamId, BlockRef)) -> u64,
+    ) -> Option<Self> {
+        let bytes_of =
+            |at: usize| cost(&self.blocks[at].1).max(unpacked_bytes(at, &self.blocks[at]));
         let (mut taken, mut block_count, mut version_count) = (Room::default(), 0, 0);
         for version in &self.versions {
             let end = block_count + version.block_count as usize;
-            taken.bytes +=
-                self.blocks[block_count..end].iter().map(|(_, of)| cost(of)).sum::<u64>();
+            taken.bytes += (block_count..end).map(bytes_of).sum::<u64>();
             taken.places += self.places(block_count..end);
             taken.read_bytes += self.read_bytes_of(block_count..end);
             if version_count > 0 && !room.has(taken) {
@@ -111,6 +122,11 @@ impl Room {
     pub(in crate::role) const fn of_answer(pull_bytes_max: u64) -> Self {
         let read_bytes = pull_bytes_max.saturating_mul(2);
         Self { bytes: u64::MAX, places: u64::MAX, read_bytes }
+    }
+
+    /// A budget for the size alone.
+    pub(in crate::role) const fn of_bytes(bytes: u64) -> Self {
+        Self { bytes, places: u64::MAX, read_bytes: u64::MAX }
     }
 
     const fn has(self, taken: Self) -> bool {

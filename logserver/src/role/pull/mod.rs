@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::message::{Pull, Pulled, PulledBlock, Pulling};
+use common::packed::unpacked_bytes;
 use common::{
     Code, Cx, Endpoint, InjectedBug, Mark, Note, Payload, Peer, RequestId, Role, StreamId, Time,
     Version,
@@ -120,6 +121,10 @@ const BEHIND_MAX: usize = 64;
 /// Whether commits may be waiting for the pull: each proxy reads the catalog when its epoch begins.
 pub(super) const fn is_urgent(from: Endpoint) -> bool {
     !matches!(from.role, Role::Client)
+}
+
+fn bytes_max_of(cx: &Cx<'_>, pull: &Pull) -> u64 {
+    u64::from(pull.bytes_max).min(cx.knobs.pull_bytes_max)
 }
 
 impl Pulls {
@@ -408,7 +413,7 @@ impl LogServer {
         streams: &[StreamId],
         bytes_max: u64,
     ) -> Found<Gathered> {
-        let bytes_max = bytes_max.min(u64::from(pull.bytes_max)).min(cx.knobs.pull_bytes_max);
+        let bytes_max = bytes_max.min(bytes_max_of(cx, pull));
         let limit = self.served_limit();
         let limit =
             if cx.has_bug(InjectedBug::ServeUncommitted) { self.log.durable() } else { limit };
@@ -457,7 +462,17 @@ impl LogServer {
         self.pulls.reading.insert(id, Reading { from, pull, answer, wanted: Wanted::Now });
     }
 
-    fn answer_from_tail(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: &Pull, answer: Gathered) {
+    fn answer_from_tail(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        pull: &Pull,
+        mut answer: Gathered,
+    ) {
+        answer.split_off_unpacked(Room::of_bytes(bytes_max_of(cx, pull)), |_, (stream, block)| {
+            let body = self.log.tail().body(*stream, block.version);
+            body.and_then(|body| body.pieces().first()).map_or(0, |first| unpacked_bytes(first))
+        });
         if !answer.blocks.is_empty() {
             cx.mark(Mark::PullFromTail);
         }

@@ -1,0 +1,73 @@
+//! Rewrites responses for clients of earlier releases.
+
+use super::Pulled;
+use crate::Payload;
+use crate::packed::{is_zstd, pack, unpack};
+
+impl Pulled {
+    /// The response with its zstd blocks in LZ4, or `None` if it has none. A damaged block stays as it is, so
+    /// that the client sees the damage.
+    #[must_use]
+    pub fn without_zstd(&self) -> Option<Self> {
+        // A log server starts a piece with each block.
+        self.payload.pieces().iter().find(|piece| is_zstd(piece))?;
+        let (mut rest, mut payload) = (self.payload.contiguous(), Payload::new());
+        let mut blocks = self.blocks.clone();
+        for block in &mut blocks {
+            let mut body = rest.split_to(rest.len().min(block.bytes as usize));
+            if is_zstd(&body)
+                && crc32c::crc32c(&body) == block.checksum
+                && let Ok(raw) = unpack(&body)
+            {
+                body = pack(&raw).unwrap_or(raw);
+                (block.bytes, block.checksum) = (body.len() as u32, crc32c::crc32c(&body));
+            }
+            payload.push(body);
+        }
+        Some(Self { blocks, payload, versions: self.versions.clone(), ..*self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::message::PulledBlock;
+    use crate::packed::pack_zstd;
+    use crate::{Offset, RequestId, StreamId, Version};
+
+    fn response(bodies: &[Bytes]) -> Pulled {
+        let mut payload = Payload::new();
+        let blocks = Vec::from_iter(bodies.iter().map(|body| {
+            payload.push(body.clone());
+            let (bytes, checksum) = (body.len() as u32, crc32c::crc32c(body));
+            PulledBlock {
+                stream: StreamId(16),
+                base_offset: Offset(0),
+                record_count: 1,
+                bytes,
+                checksum,
+            }
+        }));
+        Pulled {
+            request: RequestId(1),
+            after: Version(1),
+            through: Version(2),
+            versions: vec![],
+            blocks,
+            payload,
+        }
+    }
+
+    #[test]
+    fn only_intact_zstd_blocks_are_converted() {
+        let raw = Bytes::from(vec![0; 1000]);
+        let with = |packed: Option<Bytes>| response(&[raw.clone(), Bytes::new(), packed.unwrap()]);
+        let (mut zstd, lz4) = (with(pack_zstd(&raw)), with(pack(&raw)));
+        assert_eq!(lz4.without_zstd(), None);
+        assert_eq!(zstd.without_zstd(), Some(lz4));
+        zstd.blocks[2].checksum ^= 1;
+        assert_eq!(zstd.without_zstd(), Some(zstd));
+    }
+}
