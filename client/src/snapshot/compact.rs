@@ -4,7 +4,8 @@
 //! compactions at most one commits a manifest, and a crash at any step leaves the previous snapshot in force.
 
 use common::catalog::{Kind, snapshot_name};
-use common::retention::Policy;
+use common::record::Record;
+use common::retention::{Policy, managed};
 use common::{Code, Knobs, Offset, StreamId, Version, WallTime};
 
 use super::keys::{KeyMap, Status};
@@ -31,6 +32,8 @@ pub struct Compaction {
     pub key_bytes_max: usize,
     /// The size of a chunk, unless one record is larger. Default: 1 MiB.
     pub chunk_bytes: usize,
+    /// Whether to write a snapshot even without new records, to drop tombstones. Default: no.
+    pub rewrites: bool,
 }
 
 impl Default for Compaction {
@@ -43,6 +46,7 @@ impl Default for Compaction {
             expired_through: Version::ZERO,
             key_bytes_max: 128 << 20,
             chunk_bytes: 1 << 20,
+            rewrites: false,
         }
     }
 }
@@ -70,14 +74,8 @@ pub async fn compact(
     stream: StreamId,
     settings: &Compaction,
 ) -> Result<Option<Snapshot>, Error> {
-    let drops_rows =
-        settings.start_offset > Offset::ZERO || settings.expired_through > Version::ZERO;
-    if drops_rows && handle.catalog(move |catalog| catalog.kind(stream)).await? == Some(Kind::Table)
-    {
-        return Err(Error::new(
-            Code::WrongKind,
-            format!("{stream} is a table, so its rows do not expire"),
-        ));
+    if settings.start_offset > Offset::ZERO || settings.expired_through > Version::ZERO {
+        refuse_table(handle, stream).await?;
     }
     let store = handle.ensure_internal(snapshot_name(stream)).await?;
     for stream in [stream, store] {
@@ -99,14 +97,51 @@ pub async fn compact(
     snapshot.through = snapshot.through.max(source.trimmed_through);
 
     let through = settings.through.min(source.last_version);
-    if through > snapshot.through {
+    if through > snapshot.through || settings.rewrites {
+        let through = through.max(snapshot.through);
         let start_offset = snapshot.start_offset.max(settings.start_offset);
         let new = Snapshot { stream, store, through, start_offset, ..Snapshot::default() };
-        let writer = Writer { handle, settings, head, new, entries: Vec::new() };
+        let writer = Writer::new(handle, settings, head, new);
         snapshot = writer.write(&snapshot, source.first_offset).await?;
     }
     snapshot.trim_replaced(handle, settings.trim_through).await?;
     Ok(Some(snapshot).filter(|snapshot| !snapshot.chunks.is_empty()))
+}
+
+/// Deletes the records below `start_offset` from the snapshot of `stream`, and frees the chunks that have no
+/// others. It works on a full disk.
+///
+/// # Errors
+/// As [`compact`].
+pub async fn delete_below(
+    handle: &SessionHandle,
+    stream: StreamId,
+    start_offset: Offset,
+) -> Result<(), Error> {
+    refuse_table(handle, stream).await?;
+    let store = handle.catalog(move |catalog| catalog.snapshot_stream(stream)).await?;
+    let Some(store) = store else { return Ok(()) };
+    let mut head = Head::read(handle, stream, store).await?;
+    let Some(mut snapshot) = head.snapshot.take() else { return Ok(()) };
+    let start_offset = start_offset.min(snapshot.end_offset);
+    if snapshot.record_count > 0 && snapshot.chunks[0].1 <= start_offset {
+        let settings = Compaction::default();
+        let mut writer =
+            Writer::new(handle, &settings, head, Snapshot { start_offset, ..snapshot });
+        writer.drop_chunks().await?;
+        snapshot = writer.new;
+    }
+    snapshot.trim_replaced(handle, Version::MAX).await
+}
+
+async fn refuse_table(handle: &SessionHandle, stream: StreamId) -> Result<(), Error> {
+    if handle.catalog(move |catalog| catalog.kind(stream)).await? == Some(Kind::Table) {
+        return Err(Error::new(
+            Code::WrongKind,
+            format!("{stream} is a table, so its rows do not expire"),
+        ));
+    }
+    Ok(())
 }
 
 struct Writer<'a> {
@@ -116,9 +151,45 @@ struct Writer<'a> {
     new: Snapshot,
     /// The encoded entries of the next chunk.
     entries: Vec<u8>,
+    /// Whether a full disk should admit its commits.
+    frees_space: bool,
+    /// The size of the snapshot stream before the first commit.
+    store_bytes_before: Option<u64>,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    const fn new(
+        handle: &'a SessionHandle,
+        settings: &'a Compaction,
+        head: Head,
+        new: Snapshot,
+    ) -> Self {
+        Self {
+            handle,
+            settings,
+            head,
+            new,
+            entries: Vec::new(),
+            frees_space: false,
+            store_bytes_before: None,
+        }
+    }
+
+    /// Commits a manifest without the chunks below the start offset. Its totals become estimates.
+    async fn drop_chunks(&mut self) -> Result<(), Error> {
+        self.frees_space = true;
+        let (new, count) = (&mut self.new, |of: &Snapshot| of.chunks.len() as u64);
+        let before = count(new);
+        new.chunks.retain(|(_, end)| *end > new.start_offset);
+        (new.record_count, new.bytes) =
+            (new.record_count * count(new) / before, new.bytes * count(new) / before);
+        if new.chunks.is_empty() {
+            format::encode_placeholder(&mut self.entries, new);
+            self.flush().await?;
+        }
+        self.append(format::encode_manifest(&self.new)).await.map(drop)
+    }
+
     /// `first_offset` is where the stream starts: records below it have been in a snapshot.
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
         let (keys, last_offset) = self.index_keys(previous).await?;
@@ -145,6 +216,11 @@ impl Writer<'_> {
         }
         if self.new.record_count > 0 {
             let now = self.flush().await?;
+            // Callers compare this size with the stream's, and both may be compressed.
+            let store_bytes = describe(self.handle, self.new.store).await?.0.bytes;
+            let written =
+                self.store_bytes_before.and_then(|before| store_bytes.checked_sub(before));
+            self.new.bytes = self.new.bytes.min(written.unwrap_or(u64::MAX));
             let keeps_mark = !is_mark_over && marked > Offset::ZERO;
             self.new.compacted_since =
                 if keeps_mark { (marked, since) } else { (self.new.end_offset, now) };
@@ -206,12 +282,15 @@ impl Writer<'_> {
                 format!("another client is compacting {stream}"),
             ));
         }
+        self.store_bytes_before.get_or_insert(state.bytes);
+        let record = Record::append(value);
+        let record = if self.frees_space { managed(record) } else { record };
         let (mut transaction, key) = (Transaction::new(), conflict_key(store, b""));
         transaction
             .read_version(read_version)
             .read_point(&key)
             .write_point(&key)
-            .append(store, value);
+            .record(store, &record);
         let committed = self.handle.commit(transaction).await?;
         self.head.last_version = committed.position.version;
         Ok(committed.commit_time)

@@ -56,6 +56,21 @@ pub(super) fn encode_entry(out: &mut Vec<u8>, run: &RecordRun, offset: Offset, r
     out.put_slice(record);
 }
 
+/// A manifest needs a chunk that reaches its end. This entry is below the start offset, so nobody reads it.
+pub(super) fn encode_placeholder(out: &mut Vec<u8>, of: &Snapshot) {
+    let mut encoded = bytes::BytesMut::new();
+    common::record::Record::append(Bytes::new()).encode(&mut encoded);
+    let run = RecordRun {
+        stream: of.stream,
+        offset: Offset(of.end_offset.0 - 1),
+        count: 1,
+        position: Position { version: of.through, index: 0 },
+        commit_time: WallTime(0),
+        encoded: encoded.freeze(),
+    };
+    encode_entry(out, &run, run.offset, &run.encoded);
+}
+
 pub(super) fn encode_manifest(of: &Snapshot) -> Vec<u8> {
     let head = [of.through.0, of.start_offset.0, of.end_offset.0, of.record_count, of.bytes];
     let chunks = of.chunks.iter().flat_map(|(version, end)| [version.0, end.0]);

@@ -15,7 +15,7 @@ pub struct Snapshot {
     pub end_offset: Offset,
     /// The number of records kept.
     pub record_count: u64,
-    /// The size of all chunks.
+    /// The stored size of all chunks.
     pub bytes: u64,
     /// Whether there were too many keys, so that some kept all their records.
     pub is_partial: bool,
@@ -25,4 +25,21 @@ pub struct Snapshot {
     pub(super) store: StreamId,
     /// Each chunk's version, and the offset after its last record.
     pub(super) chunks: Vec<(Version, Offset)>,
+}
+
+impl Snapshot {
+    /// The highest chunk boundary after which about `bytes` or more remain.
+    #[must_use]
+    pub fn start_keeping(&self, bytes: u64) -> Offset {
+        let count = self.chunks.len() as u64;
+        let kept = bytes.div_ceil((self.bytes / count.max(1)).max(1));
+        let dropped = &self.chunks[..count.saturating_sub(kept) as usize];
+        dropped.last().map_or(self.start_offset, |(_, end)| *end)
+    }
+
+    /// A compaction drops tombstones once [`tombstones_through`](super::Compaction) reaches this version.
+    #[must_use]
+    pub const fn tombstones_since(&self) -> Version {
+        self.compacted_since.1.0
+    }
 }

@@ -18,7 +18,7 @@ mod tables;
 use common::message::StreamState;
 use common::{Code, Offset, StreamId, Version};
 
-pub use compact::{Compaction, compact};
+pub use compact::{Compaction, compact, delete_below};
 pub use tables::TableCompactor;
 
 use self::format::Stored;
