@@ -145,6 +145,9 @@ bugs! {
     EndUnread "G12" "A conditional batch does not conflict with concurrent appends." ["K9"],
     FirstBatchOvertaken "G13" "A gateway lets an unknown producer start at any sequence." ["K1"],
     DelayedEndAccepted "G14" "A delayed EndTxn ends the producer's next transaction." ["K8"],
+    RevocationSkipped "G15" "A consumer group hands out a partition that is not yet revoked." ["K10"],
+    EpochKept "G16" "EndTxn version 5 does not raise the producer's epoch." ["K8"],
+    SnapshotExpiredEarly "G17" "Retention deletes a snapshot's records whatever their age." ["K11"],
 }
 
 bugs! {

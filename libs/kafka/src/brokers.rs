@@ -3,52 +3,93 @@
 //! Each gateway has a row. While there are several, each rewrites its row every tick, and deletes the row of
 //! one that has missed [`MISSED_MAX`] of these heartbeats. Only commits count, so an outage of the cluster
 //! removes nobody. A gateway that was removed by mistake returns with its next heartbeat.
+//!
+//! A removed broker loses its partitions and groups at once, but stays in Metadata as long as on Kafka.
+//! librdkafka can hang when a coordinator that it waits for vanishes from the list.
 
 use core::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use common::{Position, Prng, StreamId};
+use common::{Position, Prng, StreamId, Time, Version};
 
 use crate::Gateway;
 use crate::error::{Kafka, Result};
-use crate::state::State;
 use crate::state::rows::BrokerRow;
+use crate::state::{Priority, State};
 
 const MISSED_MAX: u32 = 5;
 /// From here on, answers about leaders wait for the broker's return or removal.
 const MISSED_SUSPECT: u32 = 2;
 /// A gateway that is alone only refreshes its state, once in this many ticks.
 const IDLE_TICKS: u32 = 2;
+/// Kafka's `broker.session.timeout.ms`.
+const LISTED_TICKS: u32 = 90;
+/// On a full disk, one heartbeat in this many uses the reserve.
+const FULL_DISK_TICKS: u64 = 20;
 
-/// For each other broker: its last heartbeat, and how many this gateway has committed since.
 #[derive(Default)]
-pub(crate) struct Liveness(RefCell<BTreeMap<i32, (Position, u32)>>);
+pub(crate) struct Liveness {
+    /// For each other broker: its last heartbeat, and how many this gateway has committed since.
+    heartbeats: RefCell<BTreeMap<i32, (Position, u32)>>,
+    /// Each broker's last removal, and when this gateway noticed it.
+    removals: RefCell<BTreeMap<i32, (Version, Time)>>,
+}
 
 /// The live brokers by id; never empty.
 pub(crate) struct Brokers(pub(crate) BTreeMap<i32, BrokerRow>);
 
 impl Gateway {
     pub(crate) async fn run_heartbeats(self: Rc<Self>) {
-        loop {
-            let failure = self.commit_heartbeat().await.err();
-            self.is_disk_full
-                .set(failure.as_ref().is_some_and(|of| of.error == Kafka::KafkaStorageError));
-            if let Some(error) = failure {
-                tracing::debug!("the Kafka gateway's heartbeat failed: {error}");
-                self.liveness.0.take();
+        for count in 0_u64.. {
+            let priority = if count % FULL_DISK_TICKS == 0 {
+                Priority::Coordination
+            } else {
+                Priority::Ordinary
+            };
+            let failure = self.commit_heartbeat(priority).await.err();
+            let is_full = failure.as_ref().is_some_and(|of| of.error == Kafka::KafkaStorageError);
+            if !is_full || priority != Priority::Ordinary {
+                self.is_disk_full.set(is_full);
+                if let Some(error) = failure {
+                    tracing::debug!("the Kafka gateway's heartbeat failed: {error}");
+                    self.liveness.heartbeats.take();
+                }
             }
+            self.liveness.note_removals(&self.store.state(), self.runtime.now());
             let ticks = if self.store.state().brokers.len() == 1 { IDLE_TICKS } else { 1 };
             self.runtime.sleep(self.config.tick * ticks).await;
         }
     }
 
-    /// Always includes this gateway. On a full disk it is the only one, so that clients can read and delete.
+    /// Always includes this gateway. Once a full disk's reserve is spent it is the only one, so that clients
+    /// can read and delete.
     pub(crate) fn brokers(&self) -> Brokers {
         let state = self.store.state();
         let rows = state.brokers.iter().map(|(id, stored)| (*id, stored.row.clone()));
         let rows = rows.filter(|_| !self.is_disk_full.get());
         Brokers(rows.chain([(self.config.broker_id, self.address())]).collect())
+    }
+
+    /// The live brokers, and those that were removed a short while ago.
+    pub(crate) fn listed_brokers(&self) -> BTreeMap<i32, BrokerRow> {
+        let (state, now) = (self.store.state(), self.runtime.now());
+        self.liveness.note_removals(&state, now);
+        let noticed = self.liveness.removals.borrow();
+        let recent = state
+            .removals
+            .iter()
+            .filter(|(id, _)| now.since(noticed[id].1) < self.config.tick * LISTED_TICKS);
+        recent
+            .filter_map(|(id, (_, row))| Some((*id, row.clone()?)))
+            .chain(self.brokers().0)
+            .collect()
+    }
+
+    /// Whether no broker runs a release without the consumer protocol and transactions version 2.
+    pub(crate) fn is_cluster_upgraded(&self) -> bool {
+        self.store.state().through > Version::ZERO
+            && self.listed_brokers().values().all(|row| row.is_upgraded)
     }
 
     /// Refreshes the state, and avoids naming a broker that is about to be removed: some clients retry only
@@ -64,7 +105,7 @@ impl Gateway {
         Ok(())
     }
 
-    async fn commit_heartbeat(&self) -> Result<()> {
+    async fn commit_heartbeat(&self, priority: Priority) -> Result<()> {
         let (me, address) = (self.config.broker_id, self.address());
         let heartbeat = self.store.transact(|state, changes| {
             if state.brokers.len() == 1
@@ -72,6 +113,7 @@ impl Gateway {
             {
                 return Ok(Vec::new());
             }
+            changes.priority = priority;
             changes.transaction.at_most_once();
             changes.put(&state.brokers, &me, &address)?;
             let dead = self.liveness.missed(state, MISSED_MAX);
@@ -86,12 +128,19 @@ impl Gateway {
     }
 
     fn address(&self) -> BrokerRow {
-        BrokerRow { host: self.config.host.clone(), port: self.config.port }
+        BrokerRow { host: self.config.host.clone(), port: self.config.port, is_upgraded: true }
     }
 }
 
 impl Brokers {
-    pub(crate) fn leader(&self, stream: StreamId) -> i32 {
+    /// The broker that clients are sent to: one of the `replicas` if possible.
+    pub(crate) fn leader_among(&self, stream: StreamId, replicas: &[i32]) -> i32 {
+        let live = replicas.iter().copied().filter(|id| self.0.contains_key(id));
+        live.max_by_key(|id| weight(*id, "", stream.0)).unwrap_or_else(|| self.maintainer(stream))
+    }
+
+    /// Compacts the stream, and applies retention to its snapshot.
+    pub(crate) fn maintainer(&self, stream: StreamId) -> i32 {
         self.choose("", stream.0)
     }
 
@@ -106,17 +155,29 @@ impl Brokers {
 
     /// Rendezvous hashing: a broker that comes or goes moves only its own part.
     fn choose(&self, name: &str, number: u64) -> i32 {
-        let weight = |id: &i32| Prng::derive(Prng::new(*id as u64).next(), name, number).next();
-        self.0.keys().copied().max_by_key(weight).expect("this gateway is listed")
+        self.0
+            .keys()
+            .copied()
+            .max_by_key(|id| weight(*id, name, number))
+            .expect("this gateway is listed")
     }
 }
 
 impl Liveness {
+    fn note_removals(&self, state: &State, now: Time) {
+        let mut noticed = self.removals.borrow_mut();
+        for (id, (version, _)) in &state.removals {
+            if noticed.get(id).is_none_or(|(known, _)| known != version) {
+                noticed.insert(*id, (*version, now));
+            }
+        }
+    }
+
     fn count(&self, state: &State, me: i32) {
-        let before = self.0.take();
+        let before = self.heartbeats.take();
         for (id, stored) in state.brokers.iter().filter(|(id, _)| **id != me) {
             let unchanged = before.get(id).filter(|(position, _)| *position == stored.position);
-            self.0
+            self.heartbeats
                 .borrow_mut()
                 .insert(*id, (stored.position, unchanged.map_or(0, |(_, count)| count + 1)));
         }
@@ -126,6 +187,10 @@ impl Liveness {
         let has_missed = |(id, (position, count)): (&i32, &(Position, u32))| {
             (*count >= count_min && state.brokers.get(id)?.position == *position).then_some(*id)
         };
-        self.0.borrow().iter().filter_map(has_missed).collect()
+        self.heartbeats.borrow().iter().filter_map(has_missed).collect()
     }
+}
+
+fn weight(broker: i32, name: &str, number: u64) -> u64 {
+    Prng::derive(Prng::new(broker as u64).next(), name, number).next()
 }

@@ -4,24 +4,33 @@ use core::time::Duration;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use common::Time;
-use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
+use common::{Time, Version};
+use kafka_protocol::messages::{
+    ApiKey, FetchRequest, FetchResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
+};
 
 use crate::authorize::{Authorizer, Guard};
 use crate::budget::Reservation;
+use crate::cluster::refusals;
 use crate::delayed::{OffsetCommits, SentAfter};
 use crate::error::{Close, Kafka};
+use crate::topics::TOPIC_ID_VERSION;
 use crate::wire::{ELEMENTS_MAX, Request};
-use crate::{Gateway, fetch, message, produce};
+use crate::{Gateway, fetch, groups, message, produce};
+
+/// How long ApiVersions waits for a new gateway to learn of the other brokers.
+const FIRST_LOAD_TICKS: u32 = 10;
 
 /// An authenticated client.
 pub struct Connection {
     gateway: Rc<Gateway>,
     fetcher: fetch::Fetcher,
+    fetch_session: Option<fetch::Session>,
     client_host: String,
     producer: produce::Progress,
     sent: SentAfter,
     offset_commits: OffsetCommits,
+    last_match: groups::LastMatch,
     guard: Guard,
     /// Requests wait until then, in case the client ignores its throttle time.
     throttled_until: Time,
@@ -43,11 +52,13 @@ impl Connection {
     pub fn new(gateway: Rc<Gateway>, client_host: String) -> Self {
         Self {
             fetcher: fetch::Fetcher::new(gateway.runtime.random()),
+            fetch_session: None,
             sent: gateway.sent_after_now(),
             offset_commits: OffsetCommits::new(gateway.sent_after_now()),
             gateway,
             client_host,
             producer: produce::Progress::default(),
+            last_match: groups::LastMatch::default(),
             guard: Guard::default(),
             throttled_until: Time::ZERO,
         }
@@ -99,8 +110,20 @@ impl Connection {
     }
 
     async fn fetch(&mut self, request: Request, out: &mut BytesMut) -> Result<(), Close> {
-        let handle = |body| self.gateway.fetch(body, &self.fetcher);
-        let mut response = self.guard.handle(request.decode()?, handle).await;
+        let (gateway, mut body) = (&self.gateway, request.decode::<FetchRequest>()?);
+        if let Err(error) = gateway.expand_session(&mut self.fetch_session, &mut body) {
+            return request.respond(out, &message!(FetchResponse { error_code: error.code() }));
+        }
+        if request.version >= TOPIC_ID_VERSION {
+            gateway
+                .resolve_topic_ids(body.topics.iter_mut().map(|of| (of.topic_id, &mut of.topic)))
+                .await?;
+        }
+        let handle = |body| gateway.fetch(body, request.version, &self.fetcher);
+        let mut response = self.guard.handle(body, handle).await;
+        if let Some(session) = &mut self.fetch_session {
+            session.reduce(&mut response);
+        }
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let bytes = partitions.flat_map(|of| &of.records).map(Bytes::len).sum();
         response.throttle_time_ms = self.throttle(0, bytes);
@@ -147,43 +170,91 @@ impl Connection {
                 }
             };
         }
+        // For the handlers that ask the guard themselves, and may close the connection.
+        macro_rules! answer_guarded {
+            ($handler:ident $(, $argument:expr)*) => {
+                {
+                    let response = gateway.$handler(request.decode()? $(, $argument)*, &self.guard).await?;
+                    request.respond(out, &response)
+                }
+            };
+        }
+        if matches!(
+            request.key,
+            ApiKey::DescribeConfigs | ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs
+        ) {
+            gateway.store.refresh().await.map_err(Close::outage)?;
+        }
         let error_code = Kafka::IllegalSaslState.code();
         match request.key {
-            ApiKey::ApiVersions => request.respond_api_versions(out),
+            ApiKey::ApiVersions => {
+                let loaded = gateway.store.reach(Version::ZERO.plus(1));
+                gateway.runtime.timeout(gateway.config.tick * FIRST_LOAD_TICKS, loaded).await;
+                request.respond_with_features(out, gateway.is_cluster_upgraded())
+            }
             ApiKey::SaslHandshake => {
                 request.respond(out, &message!(SaslHandshakeResponse { error_code }))
             }
             ApiKey::SaslAuthenticate => {
                 request.respond(out, &message!(SaslAuthenticateResponse { error_code }))
             }
-            ApiKey::Metadata => request
-                .respond(out, &gateway.metadata(request.decode()?, version, &self.guard).await?),
+            ApiKey::Metadata => answer_guarded!(metadata, version),
+            ApiKey::DescribeTopicPartitions => answer_guarded!(describe_topic_partitions),
+            ApiKey::DescribeCluster => answer_guarded!(describe_cluster),
+            ApiKey::DescribeLogDirs => answer_guarded!(describe_log_dirs),
+            ApiKey::ListConfigResources => answer_guarded!(list_config_resources, version),
+            ApiKey::ElectLeaders => answer_guarded!(elect_leaders),
+            ApiKey::DescribeAcls => {
+                request.respond(out, &self.guard.describe_acls(&request.decode()?))
+            }
+            ApiKey::DescribeClientQuotas => {
+                request.respond(out, &self.guard.describe_client_quotas(&request.decode()?))
+            }
+            ApiKey::CreateAcls => request.respond(out, &refusals::create_acls(&request.decode()?)),
+            ApiKey::DeleteAcls => request.respond(out, &refusals::delete_acls(&request.decode()?)),
+            ApiKey::AlterClientQuotas => {
+                request.respond(out, &refusals::alter_client_quotas(request.decode()?))
+            }
+            ApiKey::AlterPartitionReassignments => {
+                request.respond(out, &refusals::alter_reassignments(request.decode()?))
+            }
+            ApiKey::ListPartitionReassignments => {
+                request.respond(out, &refusals::list_reassignments())
+            }
+            ApiKey::OffsetForLeaderEpoch => answer!(offset_for_leader_epoch),
+            ApiKey::ConsumerGroupHeartbeat => answer!(
+                consumer_group_heartbeat,
+                &request,
+                &self.client_host,
+                (&self.guard, &self.last_match)
+            ),
+            ApiKey::ConsumerGroupDescribe => answer_guarded!(consumer_group_describe),
             ApiKey::InitProducerId => answer!(init_producer_id, version, self.sent),
             ApiKey::AddPartitionsToTxn => answer!(add_partitions_to_txn, version, self.sent),
             ApiKey::AddOffsetsToTxn => answer!(add_offsets_to_txn, version, self.sent),
-            ApiKey::TxnOffsetCommit => answer!(txn_offset_commit, self.sent),
+            ApiKey::TxnOffsetCommit => answer!(txn_offset_commit, version, self.sent),
             ApiKey::EndTxn => answer!(end_txn, version, self.sent),
             ApiKey::ListTransactions => answer!(list_transactions),
             ApiKey::DescribeTransactions => answer!(describe_transactions),
             ApiKey::DescribeProducers => answer!(describe_producers),
-            ApiKey::ListOffsets => answer!(list_offsets),
+            ApiKey::ListOffsets => answer!(list_offsets, version),
             ApiKey::DeleteRecords => answer!(delete_records),
             ApiKey::CreateTopics => answer!(create_topics),
             ApiKey::CreatePartitions => answer!(create_partitions),
-            ApiKey::DeleteTopics => answer!(delete_topics),
+            ApiKey::DeleteTopics => answer_guarded!(delete_topics),
             ApiKey::DescribeConfigs => answer!(describe_configs),
             ApiKey::AlterConfigs => answer!(alter_configs),
             ApiKey::IncrementalAlterConfigs => answer!(incremental_alter_configs),
-            ApiKey::FindCoordinator => answer!(find_coordinator),
+            ApiKey::FindCoordinator => answer_guarded!(find_coordinator, version),
             ApiKey::JoinGroup => answer!(join_group, &request, &self.client_host),
             ApiKey::SyncGroup => answer!(sync_group),
             ApiKey::Heartbeat => answer!(heartbeat),
             ApiKey::LeaveGroup => answer!(leave_group, version),
-            ApiKey::OffsetCommit => answer!(offset_commit, &self.offset_commits),
-            ApiKey::OffsetFetch => answer!(offset_fetch),
+            ApiKey::OffsetCommit => answer!(offset_commit, version, &self.offset_commits),
+            ApiKey::OffsetFetch => answer_guarded!(offset_fetch, version),
             ApiKey::OffsetDelete => answer!(offset_delete),
             ApiKey::ListGroups => answer!(list_groups),
-            ApiKey::DescribeGroups => answer!(describe_groups),
+            ApiKey::DescribeGroups => answer!(describe_groups, version, &self.guard),
             ApiKey::DeleteGroups => answer!(delete_groups),
             other => unreachable!("{other:?} is listed in APIS and has no handler"),
         }

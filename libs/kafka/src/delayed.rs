@@ -60,15 +60,16 @@ impl Gateway {
     }
 
     /// Whether to store `row`. A delayed copy of the stored offset succeeds, but must not become the last
-    /// commit: the ones behind it would pass.
+    /// commit: the ones behind it would pass. A member sends no commit before the partition is `assigned`.
     pub(crate) fn may_replace_offset(
         &self,
         key: OffsetKey,
         (stored, row): (&Stored<OffsetRow>, &OffsetRow),
         own: &OffsetCommits,
+        assigned: Version,
     ) -> Result<bool> {
         let is_own = own.positions.borrow().get(&key) == Some(&stored.position);
-        match self.check_sent_after(stored.position.version, own.sent) {
+        match self.check_sent_after(stored.position.version, SentAfter(own.sent.0.max(assigned))) {
             Err(_) if !is_own && stored.row == *row => Ok(false),
             Err(failure) if !is_own => {
                 own.is_refused.set(true);
@@ -84,6 +85,9 @@ impl Gateway {
 }
 
 impl SentAfter {
+    /// For requests of transactions version 2: a delayed one has an old epoch.
+    pub(crate) const FENCED_BY_EPOCH: Self = Self(Version::MAX);
+
     /// Clients retry this code on the same connection.
     fn check(self, event: Version) -> Result<()> {
         if event <= self.0 { Ok(()) } else { Err(Kafka::CoordinatorLoadInProgress.into()) }

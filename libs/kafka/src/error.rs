@@ -40,6 +40,16 @@ impl Failure {
         self.error.code()
     }
 
+    /// Whether the cluster did not respond.
+    pub(crate) const fn is_outage(&self) -> bool {
+        matches!(self.error, Kafka::NotLeaderOrFollower | Kafka::RequestTimedOut)
+    }
+
+    /// For a request whose clients retry only `retried` in an outage.
+    pub(crate) fn code_retrying(&self, retried: Kafka) -> i16 {
+        if self.is_outage() { retried.code() } else { self.code() }
+    }
+
     /// The code that group clients expect.
     pub(crate) fn group_code(&self) -> i16 {
         match self.error {
@@ -56,12 +66,12 @@ pub(crate) fn fail<T>(error: Kafka, message: impl AsRef<str>) -> Result<T> {
     Err(Failure::new(error, message))
 }
 
-/// The error code and message of an administrative result.
+/// The error code and message of an administrative result. Clients retry NOT_CONTROLLER.
 pub(crate) fn admin_status<T>(result: &Result<T>) -> (i16, Option<StrBytes>) {
     match result {
         Ok(_) => (0, None),
         Err(Failure { error: Kafka::NotLeaderOrFollower, message }) => {
-            (Kafka::RequestTimedOut.code(), message.clone())
+            (Kafka::NotController.code(), message.clone())
         }
         Err(failure) => (failure.code(), failure.message.clone()),
     }
@@ -69,6 +79,23 @@ pub(crate) fn admin_status<T>(result: &Result<T>) -> (i16, Option<StrBytes>) {
 
 pub(crate) fn group_status<T>(result: &Result<T>) -> i16 {
     result.as_ref().err().map_or(0, Failure::group_code)
+}
+
+/// For the requests that old Java clients do not retry after COORDINATOR_NOT_AVAILABLE.
+pub(crate) fn loading_status<T>(result: &Result<T>) -> i16 {
+    match group_status(result) {
+        code if code == Kafka::CoordinatorNotAvailable.code() => {
+            Kafka::CoordinatorLoadInProgress.code()
+        }
+        code => code,
+    }
+}
+
+impl Close {
+    /// For a request without an error code that clients retry. They try another broker.
+    pub(crate) fn outage(failure: Failure) -> Self {
+        Self(format!("the cluster is unavailable: {failure}"))
+    }
 }
 
 impl From<Close> for String {

@@ -15,6 +15,7 @@
 mod authorize;
 mod brokers;
 mod budget;
+mod cluster;
 mod connection;
 mod delayed;
 mod error;
@@ -23,6 +24,7 @@ mod groups;
 mod maintenance;
 #[cfg(test)]
 mod mutation;
+mod pattern;
 mod produce;
 pub mod records;
 pub mod report;
@@ -36,9 +38,10 @@ use core::time::Duration;
 use std::rc::Rc;
 
 use client::handle::SessionHandle;
+use common::ages::VersionAges;
 use common::{GatewayBug, Knobs};
 
-pub use authorize::{Acl, AclGrant, Authorizer, Permission};
+pub use authorize::{Acl, AclGrant, Authorizer, Permission, Quota};
 pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
 pub use kafka_protocol as protocol;
@@ -83,6 +86,8 @@ pub struct Config {
     pub producer_expiration: Duration,
     /// A transactional id without an open transaction is forgotten after this long.
     pub transactional_id_expiration: Duration,
+    /// Ages that were measured before this start, so that a restart does not prolong retention.
+    pub ages: VersionAges,
 }
 
 impl Config {
@@ -104,6 +109,7 @@ impl Config {
             atomic_bytes_max: 32 << 20,
             producer_expiration: Duration::from_hours(24),
             transactional_id_expiration: Duration::from_hours(7 * 24),
+            ages: VersionAges::default(),
         }
     }
 }
@@ -119,6 +125,9 @@ pub struct Gateway {
     is_disk_full: core::cell::Cell<bool>,
     ranges: Rc<fetch::Ranges>,
     cursors: fetch::Cursors,
+    compressed: records::CompressedBatches,
+    compression_retry_at: core::cell::Cell<common::Time>,
+    session_budget: budget::Budget,
     chunk_times: fetch::ChunkTimes,
     groups: groups::Coordinator,
     copies: transactions::Copies,
@@ -139,6 +148,9 @@ impl Gateway {
             liveness: brokers::Liveness::default(),
             is_disk_full: false.into(),
             cursors: fetch::Cursors::default(),
+            compressed: records::CompressedBatches::default(),
+            compression_retry_at: common::Time::ZERO.into(),
+            session_budget: budget::Budget::new(fetch::SESSIONS_BYTES_MAX),
             chunk_times: fetch::ChunkTimes::default(),
             groups: groups::Coordinator::default(),
             copies: transactions::Copies::default(),

@@ -143,10 +143,10 @@ async fn report(
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         GroupReport {
             group: name.clone(),
-            state: group.row.phase.name(),
+            state: state.group_state(name, &group.row),
             protocol_type: group.row.protocol_type.clone(),
             generation: group.row.generation,
-            members: group.row.members.len(),
+            members: group.row.members.len() + state.consumers_of(name).count(),
             partitions,
         }
     });

@@ -1,8 +1,12 @@
 //! The Kafka gateway and snapshots on a real node. `scripts/interop` has the tests with third-party clients.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod admin;
+mod compression;
 mod coordinator;
 mod exactly_once;
+mod protocols;
+mod retention;
 mod tables;
 mod timestamps;
 mod transaction;
@@ -18,7 +22,9 @@ use kafka::message;
 use kafka::wire::string;
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    ConsumerGroupHeartbeatRequest, DeleteTopicsRequest, MetadataRequest, MetadataResponse,
+};
 use tempfile::TempDir;
 use tests::{HANG, Node, SMALL_FILES, TINY_FILES, run};
 
@@ -38,6 +44,31 @@ async fn commit(client: &Client, stream: StreamId, records: &[Record]) {
         transaction.record(stream, record);
     }
     client.commit(transaction).await.unwrap();
+}
+
+fn stored_bytes(node: &Node, stream: &str) -> u64 {
+    node.cli(&["stream", "describe", stream]).one_json()["bytes"].as_u64().unwrap()
+}
+
+fn snapshot_bytes(node: &Node) -> u64 {
+    let id = &node.cli(&["stream", "describe", "t"]).one_json()["stream"];
+    stored_bytes(node, &format!("__snapshot/{id}"))
+}
+
+fn metadata(wire: &mut Wire, topic: &str) -> MetadataResponse {
+    let topics = Some(vec![message!(MetadataRequestTopic { name: Some(string(topic)) })]);
+    wire.call(&message!(MetadataRequest { topics }))
+}
+
+/// Of the member `m` of the group `g`.
+fn join_request() -> ConsumerGroupHeartbeatRequest {
+    message!(ConsumerGroupHeartbeatRequest {
+        group_id: string("g"),
+        member_id: string("m"),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_regex: Some(string("t.?")),
+        topic_partitions: Some(Vec::new())
+    })
 }
 
 fn wait_until(mut is_reached: impl FnMut() -> bool) {
@@ -159,10 +190,9 @@ fn a_full_disk_can_be_read_and_freed() {
     let failure = (0..1000).find_map(|_| wire.produce("t", records.clone()).err());
     assert_eq!(failure, Some(Kafka::KafkaStorageError.code()));
     let offset = wire.fetch("t", 0).high_watermark - 1;
-    // The exact start is stored once the trim has freed space.
-    assert!((0..10).any(|_| wire.delete_records("t", offset) == Ok(offset)));
+    assert_eq!(wire.delete_records("t", offset), Ok(offset));
     assert_eq!(wire.fetch("t", offset - 1).error_code, Kafka::OffsetOutOfRange.code());
-    assert_eq!(wire.produce("t", records), Ok(offset + 1));
+    wait_until(|| wire.produce("t", records.clone()) == Ok(offset + 1));
 }
 
 #[test]

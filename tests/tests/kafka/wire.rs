@@ -23,8 +23,9 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    DeleteRecordsRequest, DescribeConfigsRequest, FetchRequest, IncrementalAlterConfigsRequest,
-    OffsetCommitRequest, ProduceRequest, RequestHeader, ResponseHeader,
+    ApiKey, DeleteRecordsRequest, DescribeConfigsRequest, FetchRequest,
+    IncrementalAlterConfigsRequest, OffsetCommitRequest, ProduceRequest, RequestHeader,
+    ResponseHeader,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use tests::{HANG, Node};
@@ -47,16 +48,22 @@ impl Wire {
 
 impl<S: Read + Write> Wire<S> {
     pub(crate) fn call<R: Request>(&mut self, request: &R) -> R::Response {
-        let version = self.send(request);
+        self.call_at(usual_version::<R>(), request)
+    }
+
+    pub(crate) fn call_at<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+        self.send_at(version, request);
         let mut response = self.receive().expect("the connection stays open");
         ResponseHeader::decode(&mut response, R::Response::header_version(version)).unwrap();
         R::Response::decode(&mut response, version).unwrap()
     }
 
-    /// Uses the highest supported version, and returns it.
+    /// Returns the version.
     pub(crate) fn send<R: Request>(&mut self, request: &R) -> i16 {
-        let version =
-            *kafka::wire::APIS.iter().find(|api| api.key as i16 == R::KEY).unwrap().versions.end();
+        self.send_at(usual_version::<R>(), request)
+    }
+
+    fn send_at<R: Request>(&mut self, version: i16, request: &R) -> i16 {
         let header =
             message!(RequestHeader { request_api_key: R::KEY, request_api_version: version });
         let mut frame = BytesMut::new();
@@ -158,6 +165,20 @@ impl<S: Read + Write> Wire<S> {
                 Record { event_time_us: None, ..record },
             ));
         }
+    }
+}
+
+/// The highest version without topic ids, batches of groups or transactions version 2.
+fn usual_version<R: Request>() -> i16 {
+    let api = kafka::wire::APIS.iter().find(|api| api.key as i16 == R::KEY).unwrap();
+    match api.key {
+        ApiKey::Produce => 11,
+        ApiKey::Fetch => 12,
+        ApiKey::OffsetFetch => 7,
+        ApiKey::DeleteTopics | ApiKey::DescribeGroups => 5,
+        ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 4,
+        ApiKey::FindCoordinator => 3,
+        _ => *api.versions.end(),
     }
 }
 

@@ -8,6 +8,7 @@ use cli_support::exit::Failure;
 use common::Halt;
 use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Policy, Users};
 
+use super::ages::AgesFile;
 use super::network::raise_open_files_limit;
 use super::{Host, HostOptions};
 use crate::access::KafkaAdmission;
@@ -57,6 +58,7 @@ impl Host {
         }
         cluster.1.knobs = host.knobs.clone();
         config.knobs = host.knobs.clone();
+        config.ages = Arc::unwrap_or_clone(AgesFile::open(&host.directory)?.ages());
         let advertised = match config.host.parse() {
             Ok(ip) => SocketAddr::new(ip, config.port).to_string(),
             Err(_) => format!("{}:{}", config.host, config.port),

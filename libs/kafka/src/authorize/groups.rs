@@ -8,32 +8,11 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
-use kafka_protocol::messages::offset_fetch_response::{
-    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
-};
-use kafka_protocol::messages::{
-    FindCoordinatorResponse, OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse,
-};
+use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse};
 
-use super::Permission::{
-    DescribeGroup, DescribeTopic, DescribeTransactionalId, ReadTopic, UseGroup,
-};
+use super::Permission::{DescribeGroup, DescribeTopic, ReadTopic, UseGroup};
 use super::rule;
-use crate::groups::TRANSACTION_KEY;
 use crate::message;
-
-rule!(FindCoordinatorRequest => FindCoordinatorResponse, |request, guard, handle| {
-    let needed = match request.key_type {
-        TRANSACTION_KEY => DescribeTransactionalId(&request.key),
-        _ => DescribeGroup(&request.key),
-    };
-    match guard.denial(needed) {
-        Some(error_code) => {
-            message!(FindCoordinatorResponse { error_code, node_id: (-1).into(), port: -1 })
-        }
-        None => handle(request).await,
-    }
-});
 
 macro_rules! membership_rule {
     ($request:ident => $response:ident) => {
@@ -72,28 +51,13 @@ rule!(OffsetCommitRequest => OffsetCommitResponse, |request, guard, handle| {
     response
 });
 
-rule!(OffsetFetchRequest => OffsetFetchResponse, |request, guard, handle| {
-    let whole = guard.denial(DescribeGroup(&request.group_id));
-    // Version 1 has an error code only for each partition.
-    let denied = guard.take_denied(
-        request.topics.as_mut().unwrap_or(&mut Vec::new()),
-        |topic| whole.or_else(|| guard.denial(DescribeTopic(&topic.name))),
-        |topic, error_code| {
-            let partitions = topic.partition_indexes.iter().map(|&partition_index| {
-                let committed_offset = -1;
-                message!(OffsetFetchResponsePartition { partition_index, committed_offset, error_code })
-            });
-            let name = topic.name.clone();
-            message!(OffsetFetchResponseTopic { name, partitions: partitions.collect() })
-        },
-    );
-    let mut response = match whole {
-        Some(error_code) => message!(OffsetFetchResponse { error_code }),
+rule!(ConsumerGroupHeartbeatRequest => ConsumerGroupHeartbeatResponse, |request, guard, handle| {
+    let mut topics = request.subscribed_topic_names.iter().flatten();
+    let denial = guard.denial(UseGroup(&request.group_id));
+    match denial.or_else(|| topics.find_map(|topic| guard.denial(DescribeTopic(topic)))) {
+        Some(code) => Self::Response::default().with_error_code(code),
         None => handle(request).await,
-    };
-    response.topics.retain(|topic| guard.shows_topic(&topic.name));
-    response.topics.extend(denied);
-    response
+    }
 });
 
 rule!(OffsetDeleteRequest => OffsetDeleteResponse, |request, guard, handle| {

@@ -1,17 +1,18 @@
 //! Authorization. The denied parts of a request are taken out before its handler runs, and are answered with
 //! Kafka's authorization errors. Whether a denied topic or group exists makes no difference.
 //!
-//! The dispatcher accepts only requests that implement [`Authorized`], so a new API does not compile
-//! without a rule.
+//! A request that reaches the cluster implements [`Authorized`], or its handler takes the [`Guard`].
 
 mod acl;
 mod groups;
+mod quotas;
 mod topics;
 mod transactions;
 
 use core::time::Duration;
 
 pub use self::acl::{Acl, AclGrant};
+pub use self::quotas::Quota;
 use crate::error::Kafka;
 
 /// What a request needs.
@@ -54,7 +55,12 @@ pub trait Authorizer {
         Duration::ZERO
     }
 
-    /// The grants of all principals, for DescribeAcls.
+    /// The limits that the client may see, for DescribeClientQuotas.
+    fn quotas(&self) -> Vec<Quota> {
+        Vec::new()
+    }
+
+    /// The grants that the client may see, for DescribeAcls.
     fn acls(&self) -> Vec<Acl> {
         Vec::new()
     }
@@ -108,12 +114,12 @@ impl Guard {
     }
 
     /// Like [`Guard::check`] for the entries of a listing, which are left out silently.
-    fn shows(&self, permission: Permission<'_>) -> bool {
+    pub(crate) fn shows(&self, permission: Permission<'_>) -> bool {
         self.0.as_ref().is_none_or(|authorizer| authorizer.allows(permission))
     }
 
     /// The error code, if the client lacks the permission.
-    fn denial(&self, permission: Permission<'_>) -> Option<i16> {
+    pub(crate) fn denial(&self, permission: Permission<'_>) -> Option<i16> {
         let authorizer = self.0.as_ref().filter(|authorizer| !authorizer.allows(permission))?;
         authorizer.record_denial(permission);
         Some(permission.error().code())

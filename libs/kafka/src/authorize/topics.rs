@@ -1,15 +1,17 @@
-//! The rules for records, topics and configs. Metadata has its own, in its handler.
+//! The rules for records, topics and configs.
 
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
-use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use kafka_protocol::messages::offset_for_leader_epoch_response::{
+    EpochEndOffset, OffsetForLeaderTopicResult,
 };
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{
@@ -17,12 +19,12 @@ use kafka_protocol::messages::{
 };
 
 use super::Permission::{
-    AdminTopic, AlterBroker, DescribeBroker, DescribeTopic, ReadTopic, UseTransactionalId,
-    WriteTopic,
+    AdminTopic, AlterBroker, DescribeBroker, DescribeGroup, DescribeTopic, ReadTopic, UseGroup,
+    UseTransactionalId, WriteTopic,
 };
 use super::{Guard, rule};
 use crate::message;
-use crate::topics::RESOURCE_TOPIC;
+use crate::topics::{RESOURCE_GROUP, RESOURCE_TOPIC};
 
 impl Guard {
     /// Removes the topics that the client may not write, and returns their responses.
@@ -34,7 +36,7 @@ impl Guard {
             request.transactional_id.as_ref().and_then(|id| self.denial(UseTransactionalId(id)));
         self.take_denied(
             &mut request.topic_data,
-            |topic| whole.or_else(|| self.denial(WriteTopic(&topic.name))),
+            |topic| whole.or_else(|| self.denial(WriteTopic(resolved(&topic.name)?))),
             |topic, error_code| {
                 let partitions = topic.partition_data.iter().map(|of| {
                     message!(PartitionProduceResponse {
@@ -44,7 +46,11 @@ impl Guard {
                     })
                 });
                 let partition_responses = partitions.collect();
-                message!(TopicProduceResponse { name: topic.name.clone(), partition_responses })
+                message!(TopicProduceResponse {
+                    name: topic.name.clone(),
+                    topic_id: topic.topic_id,
+                    partition_responses
+                })
             },
         )
     }
@@ -56,9 +62,10 @@ rule!(FetchRequest => FetchResponse, |request, guard, handle| {
     };
     let denied = guard.take_denied(
         &mut request.topics,
-        |topic| guard.denial(ReadTopic(&topic.topic)),
+        |topic| guard.denial(ReadTopic(resolved(&topic.topic)?)),
         |topic, code| message!(FetchableTopicResponse {
             topic: topic.topic.clone(),
+            topic_id: topic.topic_id,
             partitions: topic.partitions.iter().map(|of| refused(of.partition, code)).collect(),
         }),
     );
@@ -68,7 +75,7 @@ rule!(FetchRequest => FetchResponse, |request, guard, handle| {
     let mut response = handle(request).await;
     // The permission may have been revoked while the fetch waited.
     for topic in &mut response.responses {
-        if let Some(code) = guard.denial(ReadTopic(&topic.topic)) {
+        if let Some(code) = resolved(&topic.topic).and_then(|name| guard.denial(ReadTopic(name))) {
             topic.partitions.iter_mut().for_each(|of| *of = refused(of.partition_index, code));
         }
     }
@@ -136,14 +143,19 @@ rule!(CreatePartitionsRequest => CreatePartitionsResponse, |request, guard, hand
     response
 });
 
-rule!(DeleteTopicsRequest => DeleteTopicsResponse, |request, guard, handle| {
+rule!(OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse, |request, guard, handle| {
     let denied = guard.take_denied(
-        &mut request.topic_names,
-        |name| guard.denial(AdminTopic(name)),
-        |name, error_code| message!(DeletableTopicResult { name: Some(name.clone()), error_code }),
+        &mut request.topics,
+        |topic| guard.denial(DescribeTopic(&topic.topic)),
+        |topic, error_code| {
+            let indexes = topic.partitions.iter().map(|of| of.partition);
+            let partitions = indexes.map(|partition| message!(EpochEndOffset { partition, error_code }));
+            let topic = topic.topic.clone();
+            message!(OffsetForLeaderTopicResult { topic, partitions: partitions.collect() })
+        },
     );
     let mut response = handle(request).await;
-    response.responses.extend(denied);
+    response.topics.extend(denied);
     response
 });
 
@@ -152,6 +164,7 @@ rule!(DescribeConfigsRequest => DescribeConfigsResponse, |request, guard, handle
         &mut request.resources,
         |of| match of.resource_type {
             RESOURCE_TOPIC => guard.denial(DescribeTopic(&of.resource_name)),
+            RESOURCE_GROUP => guard.denial(DescribeGroup(&of.resource_name)),
             _ => guard.denial(DescribeBroker),
         },
         |of, error_code| message!(DescribeConfigsResult {
@@ -174,6 +187,7 @@ macro_rules! alter_configs_rule {
                 &mut request.resources,
                 |of| match of.resource_type {
                     RESOURCE_TOPIC => guard.denial(AdminTopic(&of.resource_name)),
+                    RESOURCE_GROUP => guard.denial(UseGroup(&of.resource_name)),
                     _ => guard.denial(AlterBroker),
                 },
                 |of, error_code| message!(Response {
@@ -194,3 +208,8 @@ alter_configs_rule!(
     IncrementalAlterConfigsRequest => IncrementalAlterConfigsResponse,
     incremental_alter_configs_response
 );
+
+/// An unknown topic id has no name, and gets its error from the handler.
+fn resolved(name: &str) -> Option<&str> {
+    Some(name).filter(|name| !name.is_empty())
+}

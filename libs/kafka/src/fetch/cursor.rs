@@ -6,8 +6,10 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Buf;
-use client::{PullFrom, RecordRun};
+use client::snapshot::Snapshot;
+use client::{Block, PullFrom, RecordRun};
 use common::message::Place;
+use common::packed::unpacked_bytes;
 use common::record::RecordRef;
 use common::{Offset, StreamId, Time, Version};
 
@@ -25,9 +27,11 @@ pub(super) struct Cursor {
     /// The next record to send is the first at or after this offset.
     pub(super) offset: Offset,
     runs: VecDeque<RecordRun>,
-    /// The part of a pull response that `runs` keep in memory.
+    /// They follow `runs`, and stay compressed until they are sent: many fetches may hold one at a time.
+    blocks: VecDeque<Block>,
+    /// The uncompressed size of what `runs` and `blocks` keep in memory.
     pub(super) held_bytes: usize,
-    /// A pull after any of these versions continues where `runs` end. Partitions whose ranges overlap can
+    /// A pull after any of these versions continues where the records end. Partitions whose ranges overlap can
     /// share one pull.
     pub(super) resume: Option<RangeInclusive<Version>>,
 }
@@ -50,12 +54,13 @@ impl Cursor {
     }
 
     pub(super) fn has_records(&self) -> bool {
-        !self.runs.is_empty()
+        !self.runs.is_empty() || !self.blocks.is_empty()
     }
 
     /// The partition has at least the records below this offset.
     pub(super) fn end(&self) -> Offset {
-        self.runs.back().map_or(self.offset, RecordRun::end_offset)
+        let end = self.blocks.back().map(Block::end_offset);
+        end.or(self.runs.back().map(RecordRun::end_offset)).unwrap_or(self.offset)
     }
 
     /// Passes records to `take` until it refuses one.
@@ -63,7 +68,12 @@ impl Cursor {
         &mut self,
         mut take: impl FnMut(Offset, &RecordRun, &RecordRef<'_>) -> bool,
     ) -> Result<()> {
-        while let Some(run) = self.runs.front_mut() {
+        loop {
+            let Some(run) = self.runs.front_mut() else {
+                let Some(block) = self.blocks.pop_front() else { break };
+                self.runs = block.into_runs()?.into();
+                continue;
+            };
             let (mut count, mut bytes) = (0, 0);
             for record in run.records() {
                 let (offset, record) = record?;
@@ -80,7 +90,7 @@ impl Cursor {
             }
             self.runs.pop_front();
         }
-        (self.runs, self.held_bytes) = Default::default();
+        (self.runs, self.blocks, self.held_bytes) = Default::default();
         Ok(())
     }
 
@@ -94,6 +104,14 @@ impl Cursor {
             self.resume = Some(state.trimmed_through..=state.trimmed_through);
         } else if self.end() < state.first_offset {
             self.resume = None;
+        }
+    }
+
+    fn push_block(&mut self, block: Block) {
+        if block.end_offset() > self.end() {
+            let (body, _) = block.raw().expect("the pull is raw");
+            self.held_bytes += body.len().max(unpacked_bytes(body) as usize) + size_of::<Block>();
+            self.blocks.push_back(block);
         }
     }
 
@@ -121,6 +139,27 @@ impl Gateway {
         Ok(())
     }
 
+    /// The first wanted record of a snapshot from `offset` on.
+    pub(crate) async fn find_in_snapshot(
+        &self,
+        snapshot: &Snapshot,
+        mut offset: Offset,
+        is_wanted: impl Fn(&RecordRun) -> bool,
+    ) -> Result<Option<RecordRun>> {
+        loop {
+            let runs = self
+                .store
+                .within_timeout(snapshot.read(&self.session, offset))
+                .await
+                .inspect_err(|_| self.ranges.forget(snapshot.stream))?;
+            let Some(last) = runs.last() else { return Ok(None) };
+            offset = last.end_offset();
+            if let Some(found) = runs.into_iter().find(&is_wanted) {
+                return Ok(Some(found));
+            }
+        }
+    }
+
     /// Waits until one of the streams has records after the earliest of the cursors.
     pub(super) async fn pull(
         &self,
@@ -132,18 +171,18 @@ impl Gateway {
         let after = cursors.values().map(|cursor| resume(cursor).1).min().unwrap_or_default();
         let from =
             PullFrom::after(cursors.keys().copied().collect(), after).bytes_max(bytes_max as u64);
-        let pulled = self.session.reader(from).await?.next(Version::ZERO).await?;
-        for run in pulled.batches.iter().flat_map(|batch| batch.runs()) {
-            let cursor = cursors.get_mut(&run.stream).expect("the session checks the streams");
-            if run.offset > cursor.end() {
+        let pulled = self.session.reader(from.raw()).await?.next(Version::ZERO).await?;
+        for block in pulled.batches.into_iter().flat_map(|batch| batch.blocks) {
+            let cursor = cursors.get_mut(&block.stream).expect("the session checks the streams");
+            if block.base_offset > cursor.end() {
                 return fail(
                     Kafka::NotLeaderOrFollower,
                     "the partition was trimmed during the fetch",
                 );
             }
             let (first, last) = resume(cursor);
-            cursor.resume = Some(first.max(run.position.version)..=last);
-            cursor.push(run);
+            cursor.resume = Some(first.max(block.version)..=last);
+            cursor.push_block(block);
         }
         for cursor in cursors.values_mut() {
             let (first, last) = resume(cursor);

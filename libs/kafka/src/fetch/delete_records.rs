@@ -1,6 +1,6 @@
 //! DeleteRecords: trims the whole versions below the offset, and keeps the exact log start offset in a row.
 //!
-//! The trim comes first, because a full disk accepts trims and no rows.
+//! The trim comes first, because a full disk always accepts trims, and only a few rows.
 
 use common::message::Place;
 use common::{Offset, StreamId};
@@ -10,6 +10,7 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
 use crate::error::{Kafka, Result};
+use crate::state::Priority;
 use crate::state::rows::StartRow;
 use crate::{Gateway, message};
 
@@ -88,9 +89,10 @@ impl Gateway {
         Ok((range.state.stream, offset))
     }
 
-    async fn raise_start(&self, (stream, offset): (StreamId, Offset)) -> Result<Offset> {
+    pub(crate) async fn raise_start(&self, (stream, offset): (StreamId, Offset)) -> Result<Offset> {
         let start = self.ranges.of_stream(stream).await?.start;
         let raised = self.store.transact(|state, changes| {
+            changes.priority = Priority::Administration;
             if state.starts.get(&stream.0).map_or(0, |stored| stored.row.0) < offset.0 {
                 changes.put(&state.starts, &stream.0, &StartRow(offset.0))?;
             }

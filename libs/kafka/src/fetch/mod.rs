@@ -8,8 +8,10 @@
 
 mod cursor;
 mod delete_records;
+mod epochs;
 mod list_offsets;
 mod ranges;
+mod session;
 
 use core::cell::Cell;
 use core::time::Duration;
@@ -24,11 +26,14 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse};
 
 use self::cursor::Cursor;
 pub(crate) use self::cursor::Cursors;
+pub(crate) use self::epochs::Epochs;
 pub(crate) use self::list_offsets::ChunkTimes;
 pub(crate) use self::ranges::{Range, Ranges};
+pub(crate) use self::session::{SESSIONS_BYTES_MAX, Session};
 use crate::error::{Failure, Kafka, Result};
-use crate::records::BatchWriter;
+use crate::records::{BatchWriter, Codec, CompressedBatches};
 use crate::state::READ_TIMEOUT;
+use crate::topics::TOPIC_ID_VERSION;
 use crate::{Gateway, message};
 
 /// While reads and unsent responses hold this many bytes, further fetches are cut to [`BYTES_MIN`].
@@ -43,6 +48,8 @@ const LOOKUPS_MAX: usize = 64;
 const PULLS_MAX: usize = 4;
 /// The size of a snapshot chunk, which is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Clients of earlier versions cannot read zstd.
+const ZSTD_VERSION: i16 = 10;
 
 /// What a connection remembers between fetches.
 pub(crate) struct Fetcher {
@@ -56,6 +63,8 @@ struct Part {
     range: Range,
     cursor: Cursor,
     writer: BatchWriter,
+    codec: Codec,
+    epochs: Epochs,
     shows_versions: bool,
     bytes_max: usize,
     failure: Option<Failure>,
@@ -65,14 +74,12 @@ impl Gateway {
     pub(crate) async fn fetch(
         self: &Rc<Self>,
         request: FetchRequest,
+        version: i16,
         fetcher: &Fetcher,
     ) -> FetchResponse {
-        if request.session_epoch > 0 {
-            return message!(FetchResponse { error_code: Kafka::FetchSessionIdNotFound.code() });
-        }
         let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
         let deadline = self.runtime.now().plus(wait);
-        let mut parts = self.open_parts(&request, fetcher).await;
+        let mut parts = self.open_parts(&request, version, fetcher).await;
         let bytes_min =
             if parts.iter().any(Result::is_err) { 0 } else { request.min_bytes.max(0) as usize };
         let bytes_max = self.fetch_budget.free_bytes().clamp(BYTES_MIN, BYTES_MAX);
@@ -80,20 +87,24 @@ impl Gateway {
         self.fill(&mut Vec::from_iter(parts.iter_mut().flatten()), bytes_min, bytes_max, deadline)
             .await;
 
-        let mut results = parts
-            .iter_mut()
-            .map(|part| part.as_mut().map_err(|failure| failure.clone())?.respond());
+        let mut results = parts.iter_mut().map(|part| {
+            part.as_mut().map_err(|failure| failure.clone())?.respond(&self.compressed)
+        });
         let responses = request.topics.into_iter().map(|topic| {
             let partitions =
                 topic.partitions.iter().zip(&mut results).map(|(partition, result)| {
                     let failed = |failure: Failure| {
-                        message!(PartitionData { error_code: failure.code(), high_watermark: -1 })
+                        message!(PartitionData {
+                            error_code: failure.code_retrying(Kafka::NotLeaderOrFollower),
+                            high_watermark: -1
+                        })
                     };
                     result.unwrap_or_else(failed).with_partition_index(partition.partition)
                 });
             message!(FetchableTopicResponse {
                 partitions: partitions.collect(),
-                topic: topic.topic
+                topic: topic.topic,
+                topic_id: topic.topic_id
             })
         });
         let response = message!(FetchResponse { responses: responses.collect() });
@@ -104,21 +115,28 @@ impl Gateway {
     /// A consumer has one fetch in flight, so a lagging one's next records are pulled while it handles these.
     fn read_ahead(self: &Rc<Self>, mut parts: Vec<Part>, fetcher: &Fetcher, bytes_max: usize) {
         parts.retain(|part| part.failure.is_none());
-        let has_room = self.fetch_budget.free_bytes() > IN_FLIGHT_BYTES_MAX / 2
+        let held_bytes: usize = parts.iter().map(|part| part.cursor.held_bytes).sum();
+        let has_room = self.fetch_budget.free_bytes() > IN_FLIGHT_BYTES_MAX / 2 + held_bytes
             && self.cursors.is_half_empty();
         if !has_room || !parts.iter().any(Part::is_behind) {
             return self.keep_cursors(parts, fetcher.id);
         }
         let ((done, reading), gateway, id) = (oneshot::channel(), self.clone(), fetcher.id);
         fetcher.reading_ahead.set(Some(reading));
+        let reservation = self.fetch_budget.reserve(held_bytes);
         self.runtime.spawn(Box::pin(async move {
             gateway.read_behind(&mut Vec::from_iter(&mut parts), bytes_max.max(BYTES_MIN)).await;
             gateway.keep_cursors(parts, id);
-            drop(done);
+            drop((done, reservation));
         }));
     }
 
-    async fn open_parts(&self, request: &FetchRequest, fetcher: &Fetcher) -> Vec<Result<Part>> {
+    async fn open_parts(
+        &self,
+        request: &FetchRequest,
+        version: i16,
+        fetcher: &Fetcher,
+    ) -> Vec<Result<Part>> {
         let all = || {
             request
                 .topics
@@ -131,8 +149,16 @@ impl Gateway {
         if let Some(reading) = fetcher.reading_ahead.take() {
             let _done = reading.await;
         }
+        let state = self.store.state();
+        let epochs = Epochs::of(&state);
         let parts = all().zip(ranges).map(|((topic, partition), range)| {
+            self.check_topic_id(
+                &state,
+                &topic.topic,
+                (version >= TOPIC_ID_VERSION).then_some(topic.topic_id),
+            )?;
             let (range, timestamps) = range?;
+            epochs.check(partition.current_leader_epoch)?;
             let (stream, offset) = (range.state.stream, Offset(partition.fetch_offset as u64));
             if !(range.start..=range.end).contains(&offset) {
                 return Err(Kafka::OffsetOutOfRange.into());
@@ -143,9 +169,22 @@ impl Gateway {
             let (cursor, writer) =
                 (self.cursors.take((fetcher.id, stream), offset), BatchWriter::new(timestamps));
             let bytes_max = partition.partition_max_bytes.max(0) as usize;
-            let shows_versions =
-                self.store.state().topic(&topic.topic)?.settings().shows_versions();
-            Ok(Part { range, cursor, writer, shows_versions, bytes_max, failure: None })
+            let settings = state.topic(&topic.topic)?.settings();
+            let codec = match state.fetch_codec(stream, settings) {
+                Codec::Zstd if version < ZSTD_VERSION => Codec::Uncompressed,
+                codec => codec,
+            };
+            let (shows_versions, epochs) = (settings.shows_versions(), epochs.clone());
+            Ok(Part {
+                range,
+                cursor,
+                writer,
+                codec,
+                epochs,
+                shows_versions,
+                bytes_max,
+                failure: None,
+            })
         });
         parts.collect()
     }
@@ -283,16 +322,17 @@ impl Fetcher {
 }
 
 impl Part {
-    fn respond(&mut self) -> Result<PartitionData> {
+    fn respond(&mut self, compressed: &CompressedBatches) -> Result<PartitionData> {
         if let Some(failure) = self.failure.clone().filter(|_| self.writer.bytes() == 0) {
             return Err(failure);
         }
         let end = self.range.end.max(self.cursor.end()).0 as i64;
+        let batches = core::mem::take(&mut self.writer).finish();
         Ok(message!(PartitionData {
             high_watermark: end,
             last_stable_offset: end,
             log_start_offset: self.range.start.0 as i64,
-            records: Some(core::mem::take(&mut self.writer).finish())
+            records: Some(compressed.compress(self.range.state.stream, self.codec, batches))
         }))
     }
 
@@ -306,6 +346,7 @@ impl Part {
         let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
         self.writer.reserve(self.cursor.held_bytes.min(limit.saturating_sub(before)));
         let drained = self.cursor.drain(|offset, run, record| {
+            self.writer.set_leader_epoch(self.epochs.at(run.position.version));
             if self.shows_versions {
                 self.writer.set_commit_version(run.position.version);
             }

@@ -11,13 +11,12 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
+use crate::authorize::Guard;
 use crate::error::{Kafka, Result, group_status};
-use crate::state::rows::{GroupRow, OffsetRow, Phase};
-use crate::state::{State, Stored};
+use crate::state::rows::{ConsumerGroupRow, GroupRow, OffsetRow, Phase};
+use crate::state::{Priority, State, Stored};
 use crate::wire::string;
 use crate::{Gateway, message};
-
-const GROUP_TYPE: &str = "classic";
 
 impl Gateway {
     /// Clients ask every broker and concatenate the answers.
@@ -29,19 +28,18 @@ impl Gateway {
         let passes = |filter: &BTreeSet<_>, word: &str| {
             filter.is_empty() || filter.contains(&word.to_lowercase())
         };
-        let mut groups = Vec::new();
-        for (name, Stored { row, .. }) in
-            self.store.state().groups.iter().filter(|_| error_code == 0)
-        {
-            if self.coordinates(name)
-                && passes(&states, row.phase.name())
-                && passes(&types, GROUP_TYPE)
+        let (state, mut groups) = (self.store.state(), Vec::new());
+        for (name, Stored { row, .. }) in state.groups.iter().filter(|_| error_code == 0) {
+            let group_type =
+                if state.consumer_group(name).is_some() { "consumer" } else { "classic" };
+            let group_state = state.group_state(name, row);
+            if self.coordinates(name) && passes(&states, group_state) && passes(&types, group_type)
             {
                 groups.push(message!(ListedGroup {
                     group_id: string(name),
                     protocol_type: string(&row.protocol_type),
-                    group_state: row.phase.name().into(),
-                    group_type: GROUP_TYPE.into(),
+                    group_state: group_state.into(),
+                    group_type: group_type.into(),
                 }));
             }
         }
@@ -51,19 +49,26 @@ impl Gateway {
     pub(crate) async fn describe_groups(
         &self,
         request: DescribeGroupsRequest,
+        version: i16,
+        guard: &Guard,
     ) -> DescribeGroupsResponse {
         let error_code = group_status(&self.store.refresh().await);
         let (state, mut seen) = (self.store.state(), BTreeSet::new());
         let groups =
             request.groups.into_iter().filter(|name| seen.insert(name.clone())).map(|group_id| {
-                match state.groups.get(group_id.as_str()).filter(|_| error_code == 0) {
-                    Some(stored) => describe(&stored.row).with_group_id(group_id),
-                    None => message!(DescribedGroup {
-                        group_id,
-                        error_code,
-                        group_state: "Dead".into()
-                    }),
-                }
+                let operations =
+                    guard.group_operations(request.include_authorized_operations, &group_id);
+                let is_classic = error_code == 0 && state.consumer_group(&group_id).is_none();
+                let dead = message!(DescribedGroup { error_code, group_state: "Dead".into() });
+                let described = match state.groups.get(group_id.as_str()).filter(|_| is_classic) {
+                    Some(stored) => describe(&stored.row).with_authorized_operations(operations),
+                    None if error_code != 0 => dead,
+                    None if version < 6 => dead.with_authorized_operations(operations),
+                    None => dead
+                        .with_error_code(Kafka::GroupIdNotFound.code())
+                        .with_error_message(Some("there is no classic group of this name".into())),
+                };
+                described.with_group_id(group_id)
             });
         message!(DescribeGroupsResponse { groups: groups.collect() })
     }
@@ -93,6 +98,7 @@ impl Gateway {
                 if group.row.phase != Phase::Empty || !is_wanted(state, group) {
                     return Err(Kafka::NonEmptyGroup.into());
                 }
+                changes.priority = Priority::Administration;
                 changes.depend_on::<OffsetRow>(&(name.clone(), super::offsets::ANY_STREAM))?;
                 let mut offsets = state.offsets_of(&name);
                 for (stream, _) in offsets.by_ref().take(self.rows_per_commit()) {
@@ -100,7 +106,12 @@ impl Gateway {
                 }
                 match offsets.next() {
                     Some(_) => changes.depend_on::<GroupRow>(&name).map(|()| false),
-                    None => changes.delete::<GroupRow>(&name).map(|()| true),
+                    None => {
+                        if state.consumer_groups.contains_key(&name) {
+                            changes.delete::<ConsumerGroupRow>(&name)?;
+                        }
+                        changes.delete::<GroupRow>(&name).map(|()| true)
+                    }
                 }
             });
             if is_done.await? {

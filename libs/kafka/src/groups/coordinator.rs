@@ -11,7 +11,9 @@ use common::{GatewayBug, Position, Time};
 use futures_util::lock::Mutex;
 
 use super::check_name;
-use super::membership::{Group, Identity, Outcome};
+use super::consumer::Context;
+use super::membership::{Identity, Outcome};
+use super::protocols::AnyGroup;
 use crate::Gateway;
 use crate::error::{Kafka, Result};
 use crate::state::State;
@@ -30,7 +32,7 @@ pub(crate) struct Coordinator(RefCell<BTreeMap<String, Rc<Slot>>>);
 type Slot = Mutex<Option<Loaded>>;
 
 struct Loaded {
-    group: Group,
+    group: AnyGroup,
     /// Of its row, if it has one.
     position: Option<Position>,
 }
@@ -40,7 +42,7 @@ impl Gateway {
     pub(super) async fn with_group<T>(
         &self,
         name: &str,
-        change: impl FnOnce(&mut Group, Time) -> Outcome<T>,
+        change: impl FnOnce(&mut AnyGroup, &Context<'_>) -> Outcome<T>,
     ) -> Result<T> {
         check_name(name)?;
         let slot = self.groups.slot(name)?;
@@ -50,13 +52,21 @@ impl Gateway {
             Some(loaded) if self.is_current(name, &loaded) => loaded,
             _ => self.load_group(name).await?,
         };
-        let outcome = change(&mut loaded.group, self.runtime.now());
-        if self.has_bug(GatewayBug::AssignmentUnpersisted)
-            && loaded.group.row.phase == Phase::Stable
-        {
-            loaded.group.is_dirty = false;
-        }
-        if core::mem::take(&mut loaded.group.is_dirty) {
+        let outcome = {
+            let (state, now) = (self.store.state(), self.runtime.now());
+            let topic = |name: &str| {
+                state.topic(name).ok().map(|of| (of.id.0, of.partition_count() as i32))
+            };
+            let skips_revocation = self.has_bug(GatewayBug::RevocationSkipped);
+            change(
+                &mut loaded.group,
+                &Context { now, version: state.through, topic: &topic, skips_revocation },
+            )
+        };
+        loaded.group.downgrade_if_classic(self.runtime.now());
+        let is_skipped = self.has_bug(GatewayBug::AssignmentUnpersisted)
+            && matches!(&loaded.group, AnyGroup::Classic(of) if of.row.phase == Phase::Stable);
+        if loaded.group.take_dirty() && !is_skipped {
             self.persist_group(name, &mut loaded).await?;
         }
         loaded.group.release();
@@ -71,7 +81,7 @@ impl Gateway {
             if tick % TAKEOVER_TICKS == 0 && !self.is_stale() {
                 let (state, slots) = (self.store.state(), self.groups.0.borrow());
                 let active =
-                    state.groups.iter().filter(|(_, stored)| !stored.row.members.is_empty());
+                    state.groups.iter().filter(|(_, stored)| stored.row.phase != Phase::Empty);
                 let unloaded =
                     active.map(|(name, _)| name).filter(|name| !slots.contains_key(*name));
                 due.extend(unloaded.filter(|name| self.coordinates(name)).cloned());
@@ -85,8 +95,8 @@ impl Gateway {
 
     /// Applies the group's expired timers.
     pub(super) async fn tick_group(&self, name: &str) {
-        let tick = |group: &mut Group, now| {
-            group.tick(now);
+        let tick = |group: &mut AnyGroup, cx: &Context<'_>| {
+            group.tick(cx);
             Ok(())
         };
         if let Err(error) = self.with_group(name, tick).await {
@@ -128,9 +138,8 @@ impl Gateway {
             return Err(Kafka::NotCoordinator.into());
         }
         let state = self.store.state();
-        let row = state.groups.get(name).map(|stored| stored.row.clone()).unwrap_or_default();
         Ok(Loaded {
-            group: Group::restore(row, self.runtime.now()),
+            group: AnyGroup::restore(&state, name, self.runtime.now()),
             position: position(&state, name),
         })
     }
@@ -140,7 +149,7 @@ impl Gateway {
             if position(state, name) != loaded.position {
                 return Err(Kafka::NotCoordinator.into());
             }
-            changes.put(&state.groups, &name.to_owned(), &loaded.group.row)
+            loaded.group.write(state, changes, name)
         });
         let position = written.await?.1.expect("the row was written").position;
         loaded.position = Some(position);
@@ -154,7 +163,7 @@ impl Coordinator {
         if let Some(mut slot) = self.0.borrow().get(name).and_then(|slot| slot.try_lock())
             && let Some(loaded) = slot.as_mut()
         {
-            let _not_a_member = loaded.group.heartbeat(now, sender, generation);
+            loaded.group.renew(now, sender, generation);
         }
     }
 

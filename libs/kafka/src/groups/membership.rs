@@ -23,10 +23,10 @@ use crate::state::rows::{GroupRow, MemberRow, Phase};
 use crate::wire::string;
 
 /// Members of one group, with those that have only been given an id.
-const MEMBERS_MAX: usize = 1000;
+pub(super) const MEMBERS_MAX: usize = 1000;
 const EAGER_MEMBERS_MAX: usize = 32;
 /// The metadata of all members of a group; also their assignments.
-const BYTES_MAX: usize = 8 << 20;
+pub(super) const BYTES_MAX: usize = 8 << 20;
 
 pub(super) type Outcome<T> = Result<T, Kafka>;
 
@@ -53,6 +53,7 @@ pub(super) struct Join {
     pub(super) new_id: String,
     /// From version 4 on, a new member first fetches its id.
     pub(super) requires_id: bool,
+    pub(super) can_skip_assignment: bool,
     pub(super) protocol_type: String,
     pub(super) member: MemberRow,
     pub(super) initial_delay: Duration,
@@ -72,6 +73,24 @@ impl Group {
         group.restart_sessions(now);
         group.restart_deadline(now);
         group
+    }
+
+    /// Takes over the members of a consumer group. They rebalance, so that their own assignor applies.
+    pub(super) fn adopt(row: GroupRow, now: Time) -> Self {
+        let mut group = Self::restore(row, now);
+        group.row.protocol = group.row.elect_protocol();
+        group.enter(Phase::PreparingRebalance, now);
+        group
+    }
+
+    /// Tells the waiting members to join again, because the group changes its protocol.
+    pub(super) fn dismiss(&mut self) {
+        for sender in core::mem::take(&mut self.joining).into_values() {
+            drop(sender.send(Err(Kafka::RebalanceInProgress)));
+        }
+        for sender in core::mem::take(&mut self.syncing).into_values() {
+            drop(sender.send(Err(Kafka::RebalanceInProgress)));
+        }
     }
 
     pub(super) fn join(
@@ -118,8 +137,10 @@ impl Group {
         };
         let (sender, response) = channel();
         if keeps_generation {
-            // A restarted static leader is told its old id, so that it does not compute an assignment.
-            self.respond(sender, Ok(self.joined(&id, &leader)));
+            // A restarted static leader must not compute an assignment. An old one is told its old id.
+            let skips = join.can_skip_assignment && is_replacement && leader == previous_id;
+            let joined = self.joined(&id, if skips { &id } else { &leader });
+            self.respond(sender, Ok(joined.with_skip_assignment(skips)));
             return Ok(response);
         }
         if self.row.members.len() == 1 {
@@ -330,6 +351,7 @@ impl Group {
         });
         message!(JoinGroupResponse {
             generation_id: self.row.generation,
+            protocol_type: Some(string(&self.row.protocol_type)),
             protocol_name: Some(string(&self.row.protocol)),
             leader: string(leader),
             member_id: string(id),
@@ -389,13 +411,13 @@ impl MemberRow {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let protocols: usize =
             self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len()).sum();
         protocols + self.client_id.len() + self.instance_id.as_ref().map_or(0, String::len)
     }
 }
 
-fn millis(ms: u32) -> Duration {
+pub(super) fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }

@@ -1,10 +1,14 @@
-//! Consumer groups: the requests of the membership protocol. Member metadata and assignments are opaque, so
-//! Kafka Connect's protocol works too.
+//! Consumer groups: the requests of the classic protocol. Member metadata and assignments are opaque, so
+//! Kafka Connect's protocol works too. [`consumer`] has the protocol of KIP-848.
 
 mod admin;
+mod configs;
+mod consumer;
 mod coordinator;
 mod membership;
+mod offset_fetch;
 mod offsets;
+mod protocols;
 #[cfg(test)]
 mod tests;
 
@@ -12,6 +16,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot::Receiver;
+use kafka_protocol::messages::find_coordinator_response::Coordinator as Found;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{
@@ -21,10 +26,13 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
+pub(crate) use self::configs::validate_config;
+pub(crate) use self::consumer::LastMatch;
 pub(crate) use self::coordinator::Coordinator;
 use self::membership::{Identity, Join, Outcome};
 pub(crate) use self::offsets::{authorize_transactional, keep_group};
-use crate::error::{Kafka, Result, fail, group_status};
+use crate::authorize::{Guard, Permission};
+use crate::error::{Close, Kafka, Result, fail, group_status};
 use crate::state::rows::MemberRow;
 use crate::wire::{Request, string};
 use crate::{Gateway, message};
@@ -35,30 +43,47 @@ const ID_PREFIX_BYTES_MAX: usize = 255;
 const PROTOCOLS_MAX: usize = 64;
 const SESSION_TIMEOUT_MAX: Duration = Duration::from_mins(30);
 const GROUP_KEY: i8 = 0;
-pub(crate) const TRANSACTION_KEY: i8 = 1;
+const TRANSACTION_KEY: i8 = 1;
 
 impl Gateway {
     pub(crate) async fn find_coordinator(
         &self,
         request: FindCoordinatorRequest,
-    ) -> FindCoordinatorResponse {
+        version: i16,
+        guard: &Guard,
+    ) -> Result<FindCoordinatorResponse, Close> {
         let refreshed = match request.key_type {
             GROUP_KEY | TRANSACTION_KEY => self.refresh_brokers().await,
             _ => fail(Kafka::InvalidRequest, "only groups and transactions have coordinators"),
         };
-        if let Err(failure) = refreshed {
-            let (error_code, error_message) = (failure.group_code(), failure.message);
-            return message!(FindCoordinatorResponse {
-                error_code,
-                error_message,
-                node_id: (-1).into(),
-                port: -1
-            });
-        }
         let brokers = self.brokers();
-        let id = brokers.coordinator(&request.key);
-        let (host, port) = (string(&brokers.0[&id].host), brokers.0[&id].port.into());
-        message!(FindCoordinatorResponse { node_id: id.into(), host, port })
+        let find = |key: StrBytes| {
+            let needed = match request.key_type {
+                TRANSACTION_KEY => Permission::DescribeTransactionalId(&key),
+                _ => Permission::DescribeGroup(&key),
+            };
+            let error_code = guard.denial(needed).unwrap_or(group_status(&refreshed));
+            if error_code != 0 {
+                let error_message = refreshed.clone().err().and_then(|failure| failure.message);
+                return message!(Found {
+                    key,
+                    error_code,
+                    error_message,
+                    node_id: (-1).into(),
+                    port: -1
+                });
+            }
+            let id = brokers.coordinator(&key);
+            let (host, port) = (string(&brokers.0[&id].host), brokers.0[&id].port.into());
+            message!(Found { key, node_id: id.into(), host, port })
+        };
+        if version >= 4 {
+            return Ok(message!(FindCoordinatorResponse {
+                coordinators: request.coordinator_keys.into_iter().map(find).collect()
+            }));
+        }
+        let Found { error_code, error_message, node_id, host, port, .. } = find(request.key);
+        Ok(message!(FindCoordinatorResponse { error_code, error_message, node_id, host, port }))
     }
 
     pub(crate) async fn join_group(
@@ -77,11 +102,12 @@ impl Gateway {
                 member_id: request.member_id.to_string(),
                 new_id: new_id.clone(),
                 requires_id: frame.version >= 4,
+                can_skip_assignment: frame.version >= 9,
                 protocol_type: request.protocol_type.to_string(),
                 member: self.new_member(&request, &frame.client_id, host)?,
                 initial_delay: self.config.initial_rebalance_delay,
             };
-            response(self.with_group(&request.group_id, |group, now| group.join(now, join)).await)
+            response(self.with_group(&request.group_id, |group, cx| group.join(cx, join)).await)
                 .await
         };
         joined.await.unwrap_or_else(|failure| {
@@ -101,20 +127,35 @@ impl Gateway {
             .iter()
             .map(|of| (of.member_id.as_str(), &of.assignment[..]))
             .collect();
-        let synced = self.with_group(&request.group_id, |group, now| {
-            group.sync(now, identity, request.generation_id, &assignments)
+        let (mut protocol_type, mut protocol_name) = (None, None);
+        let synced = self.with_group(&request.group_id, |group, cx| {
+            (protocol_type, protocol_name) = group
+                .protocol_of(identity, request.generation_id)
+                .map(|(kind, name)| (string(kind), string(name)))
+                .unzip();
+            let differs = |given: &Option<StrBytes>, own: &Option<StrBytes>| {
+                given.is_some() && own.is_some() && given != own
+            };
+            if differs(&request.protocol_type, &protocol_type)
+                || differs(&request.protocol_name, &protocol_name)
+            {
+                return Err(Kafka::InconsistentGroupProtocol);
+            }
+            group.sync(cx.now, identity, request.generation_id, &assignments)
         });
         let result = response(synced.await).await;
         message!(SyncGroupResponse {
             error_code: group_status(&result),
+            protocol_type: protocol_type.filter(|_| result.is_ok()),
+            protocol_name: protocol_name.filter(|_| result.is_ok()),
             assignment: result.unwrap_or_default()
         })
     }
 
     pub(crate) async fn heartbeat(&self, request: HeartbeatRequest) -> HeartbeatResponse {
         let identity = identity(&request.member_id, &request.group_instance_id);
-        let result = self.with_group(&request.group_id, |group, now| {
-            group.heartbeat(now, identity, request.generation_id)
+        let result = self.with_group(&request.group_id, |group, cx| {
+            group.heartbeat(cx, identity, request.generation_id)
         });
         message!(HeartbeatResponse { error_code: group_status(&result.await) })
     }
@@ -127,9 +168,9 @@ impl Gateway {
         if version < 3 {
             request.members.push(message!(MemberIdentity { member_id: request.member_id }));
         }
-        let left = self.with_group(&request.group_id, |group, now| {
+        let left = self.with_group(&request.group_id, |group, cx| {
             let leave = |MemberIdentity { member_id, group_instance_id, .. }| {
-                let outcome = group.leave(now, identity(&member_id, &group_instance_id));
+                let outcome = group.leave(cx, identity(&member_id, &group_instance_id));
                 let error_code = outcome.err().map_or(0, |error| error.code());
                 message!(MemberResponse { member_id, group_instance_id, error_code })
             };

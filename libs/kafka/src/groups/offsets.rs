@@ -1,12 +1,11 @@
-//! OffsetCommit, OffsetFetch and OffsetDelete.
+//! OffsetCommit and OffsetDelete.
 //!
 //! A commit checks the member against the group's row and conflicts on that row, so it cannot land after a
 //! later generation has begun. It needs nothing from the coordinator's memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Buf;
-use common::{GatewayBug, StreamId};
+use common::{GatewayBug, StreamId, Version};
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
@@ -14,22 +13,19 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
-use kafka_protocol::messages::offset_fetch_response::{
-    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
-};
 use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
-    OffsetFetchRequest, OffsetFetchResponse, TopicName, TxnOffsetCommitRequest,
+    TopicName, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 
+use super::consumer::{PROTOCOL_TYPE, embedded};
 use super::membership::Outcome;
 use super::{NAME_BYTES_MAX, check_name, identity};
 use crate::delayed::{OffsetCommits, OffsetKey};
 use crate::error::{Kafka, Result, group_status};
 use crate::state::rows::{GroupRow, OffsetRow, Phase};
-use crate::state::{Changes, State, Stored};
-use crate::wire::string;
+use crate::state::{Changes, Priority, State, Stored};
 use crate::{Gateway, message};
 
 const METADATA_BYTES_MAX: usize = 4096;
@@ -42,6 +38,7 @@ impl Gateway {
     pub(crate) async fn offset_commit(
         &self,
         mut request: OffsetCommitRequest,
+        version: i16,
         own: &OffsetCommits,
     ) -> OffsetCommitResponse {
         if self.has_bug(GatewayBug::CommitUnfenced)
@@ -66,9 +63,11 @@ impl Gateway {
             let committed = self.store.commit(None, |state, changes| {
                 self.check_not_removed(state, own.sent)
                     .inspect_err(|_| own.is_refused.set(true))?;
-                let check =
-                    |key, stored: &_, row: &_| self.may_replace_offset(key, (stored, row), own);
-                commit(state, changes, &request, some, self.runtime.wall(), check)
+                let check = |key, stored: &_, row: &_, assigned| {
+                    self.may_replace_offset(key, (stored, row), own, assigned)
+                };
+                changes.priority = Priority::Coordination;
+                commit(state, changes, (&request, version), some, self.runtime.wall(), check)
             });
             match committed.await {
                 Ok((results, committed)) => {
@@ -97,77 +96,19 @@ impl Gateway {
         message!(OffsetCommitResponse { topics: topics.collect() })
     }
 
-    pub(crate) async fn offset_fetch(&self, request: OffsetFetchRequest) -> OffsetFetchResponse {
-        let error_code = group_status(&self.store.refresh().await);
-        let state = self.store.state();
-        let offsets: BTreeMap<_, _> =
-            state.offsets_of(&request.group_id).filter(|_| error_code == 0).collect();
-        let is_checked =
-            request.require_stable && error_code == 0 && !self.has_bug(GatewayBug::UnstableOffset);
-        let pending = state
-            .unfinished_transactions()
-            .filter(|_| is_checked)
-            .filter_map(|(_, row)| row.groups.get(request.group_id.as_str()));
-        let unstable: BTreeSet<_> = pending.flat_map(BTreeMap::keys).collect();
-        let wanted: Vec<(TopicName, Vec<i32>)> = match request.topics {
-            Some(topics) => {
-                topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
-            }
-            None => {
-                let mut topics = BTreeMap::<TopicName, Vec<i32>>::new();
-                for (topic, index) in
-                    offsets.keys().filter_map(|stream| state.partition_of(*stream))
-                {
-                    topics.entry(string(topic)).or_default().push(index);
-                }
-                topics.into_iter().collect()
-            }
-        };
-        let topics = wanted.into_iter().map(|(name, indexes)| {
-            let partitions = indexes.into_iter().map(|partition_index| {
-                let stream = state.partition(&name, partition_index).ok();
-                match stream.and_then(|(stream, _)| offsets.get_key_value(&stream)) {
-                    _ if stream.is_some_and(|(stream, _)| unstable.contains(&stream.0)) => {
-                        let (committed_offset, error_code) =
-                            (-1, Kafka::UnstableOffsetCommit.code());
-                        message!(OffsetFetchResponsePartition {
-                            partition_index,
-                            committed_offset,
-                            error_code
-                        })
-                    }
-                    Some((stream, stored @ Stored { row, .. })) => {
-                        message!(OffsetFetchResponsePartition {
-                            partition_index,
-                            committed_offset: state.resume_offset(*stream, stored),
-                            committed_leader_epoch: row.leader_epoch,
-                            metadata: StrBytes::from_utf8(row.metadata.clone()).ok(),
-                        })
-                    }
-                    None => message!(OffsetFetchResponsePartition {
-                        partition_index,
-                        committed_offset: -1,
-                        error_code
-                    }),
-                }
-            });
-            message!(OffsetFetchResponseTopic { partitions: partitions.collect(), name })
-        });
-        message!(OffsetFetchResponse { topics: topics.collect(), error_code })
-    }
-
     pub(crate) async fn offset_delete(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
         let name = request.group_id.to_string();
         let deleted = self.store.transact(|state, changes| {
             check_name(&name)?;
             let group = &state.groups.get(&name).ok_or(Kafka::GroupIdNotFound)?.row;
-            let subscribed = subscriptions(group).ok_or(Kafka::NonEmptyGroup)?;
+            let subscribed = subscriptions(state, &name, group).ok_or(Kafka::NonEmptyGroup)?;
+            changes.priority = Priority::Administration;
             changes.depend_on::<GroupRow>(&name)?;
             let mut stored: BTreeSet<_> =
                 state.offsets_of(&name).map(|(stream, _)| stream).collect();
             let mut delete = |topic: &str, index| -> Result<()> {
                 let (stream, _) = state.partition(topic, index)?;
-                if subscribed.contains(topic.as_bytes()) {
+                if subscribed.contains(topic) {
                     return Err(Kafka::GroupSubscribedToTopic.into());
                 }
                 if stored.remove(&stream) {
@@ -229,14 +170,15 @@ impl State {
 fn commit(
     state: &State,
     changes: &mut Changes,
-    request: &OffsetCommitRequest,
+    (request, version): (&OffsetCommitRequest, i16),
     partitions: &[(&TopicName, &OffsetCommitRequestPartition)],
     now: common::WallTime,
-    may_replace: impl Fn(OffsetKey, &Stored<OffsetRow>, &OffsetRow) -> Result<bool>,
+    may_replace: impl Fn(OffsetKey, &Stored<OffsetRow>, &OffsetRow, Version) -> Result<bool>,
 ) -> Result<Vec<Result<Option<OffsetKey>>>> {
     let name = request.group_id.to_string();
-    let group = state.groups.get(&name).map(|stored| &stored.row);
-    let (authorized, checksum) = (authorize(group, request), crc32c::crc32c(name.as_bytes()));
+    let member = state.consumer(&name, &request.member_id).ok();
+    let (authorized, checksum) =
+        (authorize(state, request, version), crc32c::crc32c(name.as_bytes()));
     let results = partitions.iter().map(|(topic, partition)| {
         let (stream, _) = state.partition(topic, partition.partition_index)?;
         authorized?;
@@ -246,8 +188,15 @@ fn commit(
             partition.committed_metadata.as_ref(),
         )?;
         let key = (name.clone(), stream.0);
+        let assigned =
+            member.and_then(|of| of.assigned_at(state, (topic, partition.partition_index)));
         if let Some(stored) = state.offsets.get(&key)
-            && !may_replace((checksum, stream.0), stored, &row)?
+            && !may_replace(
+                (checksum, stream.0),
+                stored,
+                &row,
+                Version(assigned.unwrap_or_default().version),
+            )?
         {
             return changes.depend_on::<OffsetRow>(&key).map(|_| None);
         }
@@ -290,11 +239,21 @@ pub(crate) fn authorize_transactional(
     {
         return Ok(());
     }
+    if state.consumer_group(&request.group_id).is_some() {
+        let partitions = request.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|of| (topic.name.as_str(), of.partition_index))
+        });
+        let member = state.consumer(&request.group_id, sender.member_id)?;
+        return member
+            .authorize_commit(state, request.generation_id, partitions)
+            .map_err(|_| Kafka::IllegalGeneration.into());
+    }
     Ok(group.ok_or(Kafka::IllegalGeneration)?.authorize(sender, request.generation_id)?)
 }
 
 /// A consumer that assigns partitions itself commits with generation -1, while the group has no members.
-fn authorize(group: Option<&GroupRow>, request: &OffsetCommitRequest) -> Outcome<()> {
+fn authorize(state: &State, request: &OffsetCommitRequest, version: i16) -> Outcome<()> {
+    let group = state.groups.get(request.group_id.as_str()).map(|stored| &stored.row);
     let generation = request.generation_id_or_member_epoch;
     if request.group_id.len() > NAME_BYTES_MAX {
         return Err(Kafka::InvalidGroupId);
@@ -302,21 +261,37 @@ fn authorize(group: Option<&GroupRow>, request: &OffsetCommitRequest) -> Outcome
     if generation < 0 && group.is_none_or(|group| group.phase == Phase::Empty) {
         return Ok(());
     }
-    let group = group.ok_or(Kafka::IllegalGeneration)?;
+    let group = group.ok_or(if version >= 9 {
+        Kafka::GroupIdNotFound
+    } else {
+        Kafka::IllegalGeneration
+    })?;
+    if state.consumer_group(&request.group_id).is_some() {
+        let member = state.consumer(&request.group_id, &request.member_id)?;
+        if version < 9 && !member.is_classic() {
+            return Err(Kafka::UnsupportedVersion);
+        }
+        let partitions = request.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|of| (topic.name.as_str(), of.partition_index))
+        });
+        return member.authorize_commit(state, generation, partitions);
+    }
     group.authorize(identity(&request.member_id, &request.group_instance_id), generation)?;
     if group.phase == Phase::CompletingRebalance { Err(Kafka::RebalanceInProgress) } else { Ok(()) }
 }
 
 /// The topics that members subscribe to, or `None` if they are not consumers.
-fn subscriptions(group: &GroupRow) -> Option<BTreeSet<&[u8]>> {
-    let mut topics = BTreeSet::new();
+fn subscriptions<'a>(
+    state: &'a State,
+    name: &'a str,
+    group: &'a GroupRow,
+) -> Option<BTreeSet<&'a str>> {
+    let consumers = state.consumers_of(name).flat_map(|(_, member)| member.subscription.topics());
+    let mut topics = BTreeSet::from_iter(consumers.map(String::as_str));
     for (_, metadata) in group.members.values().flat_map(|member| &member.protocols) {
-        // Every version of a subscription starts with its version and its topics.
-        let mut rest = metadata.get(2..).filter(|_| group.protocol_type == "consumer")?;
-        for _ in 0..rest.try_get_u32().ok()? {
-            let bytes = usize::from(rest.try_get_u16().ok()?);
-            topics.insert(rest.split_off(..bytes)?);
-        }
+        topics.extend(
+            embedded::subscription(metadata).filter(|_| group.protocol_type == PROTOCOL_TYPE)?.0,
+        );
     }
     Some(topics)
 }

@@ -66,7 +66,10 @@ fn refused_joins_leave_the_row_unchanged() {
     let mut group = stable(None);
     for (join, error) in [
         (again("c"), Kafka::UnknownMemberId),
-        (Join { requires_id: true, ..new("c", None) }, Kafka::MemberIdRequired),
+        (
+            Join { can_skip_assignment: false, requires_id: true, ..new("c", None) },
+            Kafka::MemberIdRequired,
+        ),
         (
             Join { protocol_type: "connect".into(), ..new("d", None) },
             Kafka::InconsistentGroupProtocol,

@@ -7,8 +7,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use client::RecordRun;
 use client::snapshot::{self, Compaction};
-use common::ages::VersionAges;
+use common::record::Op;
 use common::{Offset, StreamId, Time, Version};
 
 use super::PASS_TICKS;
@@ -21,7 +22,11 @@ use crate::topics::Settings;
 const TOPIC_DELAY: Duration = Duration::from_mins(1);
 /// Every gateway follows the state much more closely than this.
 const STATE_DELAY_TICKS: u32 = 20;
+/// Retention is applied to snapshots once in this many passes.
+const RETENTION_PASSES: u64 = 3;
 const DOUBLINGS_MAX: u32 = 6;
+/// A snapshot has tombstones of at most two ages.
+const SWEEPS_MAX: u32 = 2;
 
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
@@ -36,10 +41,12 @@ struct Rule {
     /// After this long, any new record makes the stream due.
     lag_max: Duration,
     delay: Duration,
-    /// For `compact,delete`. Measured from this gateway's start, so that no clock jump drops records.
+    /// For `compact,delete`. A measured age, so that no clock jump drops records.
     retention: Option<Duration>,
     /// Measured in the same way.
     tombstone_retention: Duration,
+    /// Whether tombstones alone make a compaction due.
+    sweeps: bool,
     compaction: Compaction,
 }
 
@@ -51,15 +58,24 @@ struct Progress {
     due: Option<(Version, Time)>,
     /// Each doubles the delay: a failed attempt's chunks take space until the next success.
     failures: u32,
+    /// The last version of an idle snapshot, and how often it was searched for tombstones.
+    sweeps: (Version, u32),
 }
 
 impl Gateway {
     pub(super) async fn run_compaction(&self, scope: Scope) {
         let mut streams = BTreeMap::<StreamId, Progress>::new();
-        let mut ages = VersionAges::default();
-        loop {
+        let mut ages = self.config.ages.clone();
+        let mut retained = BTreeMap::new();
+        for pass in 0_u64.. {
             self.runtime.sleep(self.config.tick * PASS_TICKS).await;
-            ages.observe(self.runtime.now(), self.store.state().through);
+            self.observe_age(&mut ages);
+            if matches!(scope, Scope::Topics)
+                && pass % RETENTION_PASSES == 0
+                && let Err(error) = self.retain_snapshots(&mut retained, &ages).await
+            {
+                tracing::debug!("cannot apply retention to snapshots: {error}");
+            }
             let owned = self.owned_streams(scope);
             streams.retain(|stream, _| self.rule(*stream).is_some());
             if owned.is_empty() {
@@ -90,7 +106,10 @@ impl Gateway {
         progress: &mut Progress,
     ) -> Result<()> {
         let stream = range.state.stream;
-        let Some(through) = progress.poll(self.runtime.now(), range, &rule) else {
+        let due = progress.poll(self.runtime.now(), range, &rule);
+        rule.compaction.rewrites =
+            due.is_none() && self.has_expired_tombstones(range, &rule, progress).await?;
+        let Some(through) = due.or(rule.compaction.rewrites.then_some(Version::ZERO)) else {
             // A cursor held the last trim back.
             if range.state.first_offset < progress.snapshot.0 {
                 self.session.trim_up_to(stream, progress.snapshot.2).await?;
@@ -111,6 +130,32 @@ impl Gateway {
         Ok(())
     }
 
+    /// Tombstones expire without further writes, too.
+    async fn has_expired_tombstones(
+        &self,
+        range: &Range,
+        rule: &Rule,
+        progress: &mut Progress,
+    ) -> Result<bool> {
+        let Some(snapshot) =
+            range.snapshot.as_ref().filter(|_| rule.sweeps && progress.due.is_none())
+        else {
+            return Ok(false);
+        };
+        let count = if progress.sweeps.0 == snapshot.through { progress.sweeps.1 } else { 0 };
+        if count == SWEEPS_MAX || snapshot.tombstones_since() > rule.compaction.tombstones_through {
+            return Ok(false);
+        }
+        // The last record always stays.
+        let is_tombstone = |run: &RecordRun| {
+            run.end_offset() < snapshot.end_offset
+                && run.records().flatten().any(|(_, of)| of.op == Op::Delete)
+        };
+        let is_found = self.find_in_snapshot(snapshot, range.start, is_tombstone).await?.is_some();
+        progress.sweeps = (snapshot.through, if is_found { count + 1 } else { SWEEPS_MAX });
+        Ok(is_found)
+    }
+
     fn owned_streams(&self, scope: Scope) -> Vec<StreamId> {
         let (state, brokers) = (self.store.state(), self.brokers());
         let mut streams: Vec<StreamId> = match scope {
@@ -123,7 +168,7 @@ impl Gateway {
                     .collect()
             }
         };
-        streams.retain(|stream| brokers.leader(*stream) == self.config.broker_id);
+        streams.retain(|stream| brokers.maintainer(*stream) == self.config.broker_id);
         streams
     }
 
@@ -134,7 +179,7 @@ impl Gateway {
             let mut rule = self.rule_of(Settings(&BTreeMap::new()));
             (rule.delay, rule.tombstone_retention) =
                 (self.config.tick * STATE_DELAY_TICKS, Duration::ZERO);
-            return Some(rule);
+            return Some(Rule { sweeps: false, ..rule });
         }
         let settings = state.topic(state.partition_of(stream)?.0).ok()?.settings();
         settings.compacts().then(|| self.rule_of(settings))
@@ -152,6 +197,7 @@ impl Gateway {
             lag_max,
             delay: TOPIC_DELAY.min(lag_max).max(settings.duration("min.compaction.lag.ms")),
             tombstone_retention: settings.duration("delete.retention.ms"),
+            sweeps: true,
             compaction: Compaction::within(&self.config.knobs),
         }
     }

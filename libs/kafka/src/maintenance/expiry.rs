@@ -27,6 +27,7 @@ impl Gateway {
         self.delete_rows(|state| &state.topics, |state, key, _| is_deleted(state, *key)).await?;
         self.delete_rows(|state| &state.starts, |state, key, _| is_deleted(state, *key)).await?;
         self.delete_rows(|state| &state.offsets, |state, key, _| is_deleted(state, key.1)).await?;
+        self.delete_rows(|state| &state.codecs, |state, key, _| is_deleted(state, *key)).await?;
         self.expire_producers(ages).await?;
         self.expire_groups(ages).await
     }

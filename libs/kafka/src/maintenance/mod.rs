@@ -1,15 +1,16 @@
-//! Background work: expiry of rows, deferred trims and policies, and compaction.
+//! Background work: expiry of rows, deferred trims and policies, compaction, and retention in snapshots.
 //!
 //! Each job has one gateway, by the same hashing as leaders. Two that do it at once do no harm.
 
 mod compaction;
 mod expiry;
+mod retention;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use common::ages::VersionAges;
-use common::{Offset, StreamId};
+use common::{Offset, StreamId, Version};
 use futures_util::future::join4;
 
 use self::compaction::Scope;
@@ -38,13 +39,21 @@ impl Gateway {
         (self.config.knobs.transaction_ranges_max / 4).clamp(1, ROWS_PER_COMMIT_MAX) as usize
     }
 
+    /// The state is at version zero until it is loaded, which would look like a rollback of all versions.
+    fn observe_age(&self, ages: &mut VersionAges) {
+        let through = self.store.state().through;
+        if through > Version::ZERO {
+            ages.observe(self.runtime.now(), through);
+        }
+    }
+
     async fn run_cleanup(&self) {
         let (mut trimmed, mut ages) = (BTreeMap::new(), VersionAges::default());
         for pass in 0_u64.. {
             self.runtime.sleep(self.config.tick * PASS_TICKS).await;
             self.cursors.expire(self.runtime.now());
             self.ranges.forget_deleted();
-            ages.observe(self.runtime.now(), self.store.state().through);
+            self.observe_age(&mut ages);
             if pass % SCAN_PASSES == 0 && self.brokers().controller() == self.config.broker_id {
                 let results = [
                     self.finish_trims(&mut trimmed).await,

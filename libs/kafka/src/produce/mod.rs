@@ -6,6 +6,7 @@
 //! An idempotent batch commits together with its producer's row, and conflicts on it. So if a retry through
 //! another connection or gateway races with the original, one of them is planned again and found a duplicate.
 
+mod compression;
 mod plan;
 mod sequences;
 mod validate;
@@ -17,12 +18,15 @@ use client::Committed;
 use common::{GatewayBug, Offset, StreamId, Version, WallTime};
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
+use uuid::Uuid;
 
 use self::plan::{Ends, Incoming, Plan, Planned, Producers};
 use crate::authorize::Guard;
 use crate::error::{Close, Failure, Kafka, Result, fail};
-use crate::records::{self, Sequence, Timestamps};
+use crate::records::{self, Codec, Sequence, Timestamps};
 use crate::state::READ_TIMEOUT;
+use crate::state::rows::Producer;
+use crate::topics::TOPIC_ID_VERSION;
 use crate::wire::Request;
 use crate::{Gateway, message};
 
@@ -32,6 +36,9 @@ pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 const BATCH_BYTES_MAX: u64 = 32 << 20;
 /// A connection is closed when it has more entries in [`Progress::failed`].
 const FAILED_MAX: usize = 4096;
+
+/// From this version on, a batch adds its partition to the transaction (KIP-890).
+const JOINING_VERSION: i16 = 12;
 
 /// What a connection remembers between Produce requests.
 #[derive(Default)]
@@ -53,6 +60,7 @@ struct Raw<'a> {
     acks: i16,
     transactional_id: Option<&'a str>,
     topic: &'a TopicName,
+    topic_id: Option<Uuid>,
     index: i32,
     data: &'a [u8],
 }
@@ -66,6 +74,9 @@ impl Gateway {
         throttle_time_ms: i32,
         out: &mut BytesMut,
     ) -> Result<(), Close> {
+        let by_id = requests.iter_mut().filter(|(_, frame)| frame.version >= TOPIC_ID_VERSION);
+        let topics = by_id.flat_map(|(request, _)| &mut request.topic_data);
+        self.resolve_topic_ids(topics.map(|of| (of.topic_id, &mut of.name))).await?;
         let denied = Vec::from_iter(
             requests.iter_mut().map(|(request, _)| guard.take_denied_batches(request)),
         );
@@ -78,6 +89,7 @@ impl Gateway {
                     acks: request.acks,
                     transactional_id: request.transactional_id.as_ref().map(|id| id.as_str()),
                     topic: &topic.name,
+                    topic_id: (frame.version >= TOPIC_ID_VERSION).then_some(topic.topic_id),
                     index: of.index,
                     data: of.records.as_deref().unwrap_or_default(),
                 }));
@@ -86,8 +98,10 @@ impl Gateway {
         let mut results = Vec::with_capacity(batches.len());
         while results.len() < batches.len() {
             self.wait_for_produce_memory().await;
-            let (incoming, bytes) = self.decode_some(&batches[results.len()..]);
+            let (mut incoming, bytes) = self.decode_some(&batches[results.len()..]);
             let _reservation = self.produce_budget.reserve(bytes);
+            self.join_transactions(&mut incoming).await;
+            self.adjust_compression(&incoming).await;
             results.extend(self.append(progress, &incoming).await);
             if progress.failed.len() > FAILED_MAX {
                 return Err(Close(format!(
@@ -101,7 +115,11 @@ impl Gateway {
             let responses = request.topic_data.into_iter().map(|topic| {
                 let partition_responses =
                     results.by_ref().take(topic.partition_data.len()).collect();
-                message!(TopicProduceResponse { name: topic.name, partition_responses })
+                message!(TopicProduceResponse {
+                    name: topic.name,
+                    topic_id: topic.topic_id,
+                    partition_responses
+                })
             });
             let response = message!(ProduceResponse {
                 responses: responses.chain(denied).collect(),
@@ -138,11 +156,12 @@ impl Gateway {
     fn decode_some<'a>(&self, batches: &[Raw<'a>]) -> (Vec<Incoming<'a>>, usize) {
         let bytes_max = self.batch_bytes_max();
         let (mut incoming, mut bytes) = (Vec::new(), 0);
-        for &Raw { version, acks, transactional_id, topic, index, data } in
+        for &Raw { version, acks, transactional_id, topic, topic_id, index, data } in
             batches.iter().take(self.rows_per_commit())
         {
+            let codec = records::codec_of(data);
             let batch = match acks {
-                _ if version < 7 && records::is_zstd(data) => {
+                _ if version < 7 && codec == Some(Codec::Zstd) => {
                     Err(Kafka::UnsupportedCompressionType.into())
                 }
                 -1..=1 => records::decode(data, bytes_max),
@@ -154,6 +173,10 @@ impl Gateway {
                 transactional_id,
                 topic,
                 index,
+                topic_id,
+                codec,
+                version,
+                refusal: None,
                 wire_bytes: data.len(),
                 batch,
             });
@@ -162,6 +185,28 @@ impl Gateway {
             }
         }
         (incoming, bytes)
+    }
+
+    async fn join_transactions(&self, incoming: &mut [Incoming<'_>]) {
+        let mut joining = BTreeMap::<_, Vec<_>>::new();
+        for of in incoming.iter_mut().filter(|of| of.version >= JOINING_VERSION) {
+            if let (Some(id), Ok(batch)) = (of.transactional_id, &of.batch)
+                && let Some(sequence) = batch.sequence.filter(|_| batch.is_transactional)
+            {
+                joining.entry((id, sequence.producer_id, sequence.epoch)).or_default().push(of);
+            }
+        }
+        for ((id, producer_id, epoch), batches) in joining {
+            let names = Vec::from_iter(batches.iter().map(|of| (of.topic, of.index)));
+            let joined = Box::pin(self.add_partitions_on_produce(
+                id,
+                Producer { id: producer_id, epoch },
+                &names,
+            ));
+            if let Err(failure) = joined.await {
+                batches.into_iter().for_each(|of| of.refusal = Some(failure.clone()));
+            }
+        }
     }
 
     async fn append(

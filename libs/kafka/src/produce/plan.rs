@@ -8,7 +8,7 @@ use super::sequences::Admission;
 use super::{Failed, Progress};
 use crate::Gateway;
 use crate::error::{Failure, Kafka, Result, fail};
-use crate::records::{Batch, Sequence, Timestamps};
+use crate::records::{Batch, Codec, Sequence, Timestamps};
 use crate::state::rows::{BatchRow, Producer, ProducerRow, Status, TransactionRow};
 use crate::state::{Changes, State};
 
@@ -20,6 +20,11 @@ pub(super) struct Incoming<'a> {
     pub(super) transactional_id: Option<&'a str>,
     pub(super) topic: &'a str,
     pub(super) index: i32,
+    pub(super) topic_id: Option<uuid::Uuid>,
+    pub(super) codec: Option<Codec>,
+    pub(super) version: i16,
+    /// Why the partition could not be added to the transaction.
+    pub(super) refusal: Option<Failure>,
     pub(super) wire_bytes: usize,
     pub(super) batch: Result<Batch>,
 }
@@ -106,6 +111,7 @@ impl<'a> Plan<'a> {
     }
 
     fn add(&mut self, incoming: &Incoming<'_>) -> Result<Planned> {
+        self.gateway.check_topic_id(self.state, incoming.topic, incoming.topic_id)?;
         let (stream, settings) = self.state.partition(incoming.topic, incoming.index)?;
         let (bytes, bytes_max) = (incoming.wire_bytes as u64, settings.number("max.message.bytes"));
         if bytes > bytes_max {
@@ -171,6 +177,7 @@ impl<'a> Plan<'a> {
             incoming.transactional_id.ok_or(Kafka::TransactionalIdAuthorizationFailed)?.to_owned();
         let (stream, producer) =
             (planned.stream, Producer { id: sequence.producer_id, epoch: sequence.epoch });
+        incoming.refusal.clone().map_or(Ok(()), Err)?;
         let transaction = self.gateway.transaction_of(self.state, &id, producer)?;
         let end = match (transaction.status, transaction.partitions.get(&stream.0)) {
             (Status::Ongoing, Some(end)) => *end,
@@ -178,7 +185,12 @@ impl<'a> Plan<'a> {
                 return fail(Kafka::RecordListTooLarge, "the transaction was aborted for its size");
             }
             _ => {
-                return fail(Kafka::InvalidTxnState, "the partition is not in an open transaction");
+                let error = if incoming.version == 11 {
+                    Kafka::TransactionAbortable
+                } else {
+                    Kafka::InvalidTxnState
+                };
+                return fail(error, "the partition is not in an open transaction");
             }
         };
         let mut row = self.producer_row(incoming, stream, sequence)?;

@@ -1,15 +1,68 @@
-//! Decompression of a batch's records, up to a limit.
+//! Kafka's codecs. Decompression stops at a limit.
 
 use std::borrow::Cow;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use bytes::Buf;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
-pub(super) const ZSTD: u16 = 4;
 /// Java's snappy framing: this, two 4-byte versions, then blocks with a 4-byte length each.
 const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// zstd's highest level uses a window of 128 MiB. Only the part that the output fills is touched.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+
+/// Fetches are compressed on the gateway's thread, so the levels favour speed.
+const GZIP_LEVEL: u32 = 3;
+const ZSTD_LEVEL: i32 = 1;
+
+/// The discriminant is the number in a batch's attributes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Codec {
+    Uncompressed,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+impl Codec {
+    const ALL: [(Self, &str); 5] = [
+        (Self::Uncompressed, "uncompressed"),
+        (Self::Gzip, "gzip"),
+        (Self::Snappy, "snappy"),
+        (Self::Lz4, "lz4"),
+        (Self::Zstd, "zstd"),
+    ];
+
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
+        Some(Self::ALL.get(usize::from(number))?.0)
+    }
+
+    /// From a value of `compression.type`.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Some(Self::ALL.iter().find(|known| known.1 == name)?.0)
+    }
+
+    pub(super) fn compress(self, records: &[u8]) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Uncompressed => Ok(records.to_vec()),
+            Self::Gzip => {
+                let mut encoder =
+                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL));
+                encoder.write_all(records)?;
+                encoder.finish()
+            }
+            Self::Snappy => Ok(snap::raw::Encoder::new().compress_vec(records)?),
+            Self::Lz4 => {
+                let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+                let mut encoder = FrameEncoder::with_frame_info(frame, Vec::new());
+                encoder.write_all(records)?;
+                Ok(encoder.finish()?)
+            }
+            Self::Zstd => zstd::bulk::compress(records, ZSTD_LEVEL),
+        }
+    }
+}
 
 /// `None` if the records exceed `bytes_max`.
 pub(super) fn decompress(
@@ -17,17 +70,17 @@ pub(super) fn decompress(
     data: &[u8],
     bytes_max: usize,
 ) -> io::Result<Option<Cow<'_, [u8]>>> {
-    let records = match codec {
-        0 => return Ok(Some(data.into())),
-        1 => read(flate2::bufread::MultiGzDecoder::new(data), bytes_max)?,
-        2 => snappy(data, bytes_max)?,
-        3 => read(lz4_flex::frame::FrameDecoder::new(data), bytes_max)?,
-        ZSTD => {
+    let records = match Codec::from_number(codec as u8) {
+        Some(Codec::Uncompressed) => return Ok(Some(data.into())),
+        Some(Codec::Gzip) => read(flate2::bufread::MultiGzDecoder::new(data), bytes_max)?,
+        Some(Codec::Snappy) => snappy(data, bytes_max)?,
+        Some(Codec::Lz4) => read(lz4_flex::frame::FrameDecoder::new(data), bytes_max)?,
+        Some(Codec::Zstd) => {
             let mut decoder = zstd::Decoder::with_buffer(data)?;
             decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
             read(decoder, bytes_max)?
         }
-        _ => return Err(io::Error::other(format!("unknown codec {codec}"))),
+        None => return Err(io::Error::other(format!("unknown codec {codec}"))),
     };
     Ok(records.map(Cow::Owned))
 }

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use common::record::{Op, encode_fields};
 
-use super::compression::{ZSTD, decompress};
+use super::compression::{Codec, decompress};
 use super::{
     CHECKSUM_END, COMMIT_VERSION, EXPECTED_OFFSET, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint,
 };
@@ -128,10 +128,8 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
     })
 }
 
-pub(crate) fn is_zstd(batch: &[u8]) -> bool {
-    batch
-        .get(CHECKSUM_END + 1)
-        .is_some_and(|attributes| u16::from(*attributes) & CODEC_BITS == ZSTD)
+pub(crate) fn codec_of(batch: &[u8]) -> Option<Codec> {
+    Codec::from_number(batch.get(CHECKSUM_END + 1)? & CODEC_BITS as u8)
 }
 
 #[derive(Default)]

@@ -33,6 +33,7 @@ pub struct BatchWriter {
     open: Option<OpenBatch>,
     /// The value of [`COMMIT_VERSION`]; empty for no such header.
     version: String,
+    leader_epoch: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +61,13 @@ impl BatchWriter {
 
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.out.reserve(bytes);
+    }
+
+    pub(crate) fn set_leader_epoch(&mut self, epoch: i32) {
+        if self.leader_epoch != Some(epoch) {
+            self.close_batch();
+            self.leader_epoch = Some(epoch);
+        }
     }
 
     /// The following records get this version as a header.
@@ -141,8 +149,7 @@ impl BatchWriter {
         header.put_i32(open.count);
         front.put_u64(open.base_offset.0);
         front.put_u32((checked.len() + CHECKSUM_END - LENGTH_END) as u32);
-        // The leader epoch.
-        front.put_i32(-1);
+        front.put_i32(self.leader_epoch.unwrap_or(-1));
         front.put_u8(MAGIC);
         front.put_u32(crc32c::crc32c(checked));
     }

@@ -10,6 +10,7 @@
 //! The batch codec of `kafka-protocol` is not used: it drops repeated header names, and decompresses without
 //! a limit.
 
+mod compressed;
 mod compression;
 mod decode;
 mod encode;
@@ -17,7 +18,9 @@ mod encode;
 mod tests;
 pub(crate) mod varint;
 
-pub(crate) use decode::is_zstd;
+pub(crate) use compressed::CompressedBatches;
+pub(crate) use compression::Codec;
+pub(crate) use decode::codec_of;
 pub use decode::{Batch, Sequence, decode};
 pub use encode::{BatchWriter, Timestamps};
 

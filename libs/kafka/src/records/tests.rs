@@ -7,7 +7,10 @@ use common::record::borrowed_records;
 use common::{Offset, Prng, WallTime};
 use kafka_protocol::records::RecordBatchDecoder;
 
-use super::{Batch, BatchWriter, CHECKSUM_END, HEADER_BYTES, LENGTH_END, decode, varint};
+use super::{
+    Batch, BatchWriter, CHECKSUM_END, Codec, CompressedBatches, HEADER_BYTES, LENGTH_END, codec_of,
+    decode, varint,
+};
 use crate::error::Kafka;
 use crate::mutation::mutate;
 
@@ -21,6 +24,18 @@ fn nulls_empty_fields_and_repeated_headers_round_trip() {
         let mut fetched = write(&decode(&batch(codec, count, &records), BYTES_MAX).unwrap());
         assert_eq!(fetched[HEADER_BYTES..], records, "seed {seed}");
         assert_eq!(RecordBatchDecoder::decode(&mut fetched).unwrap().records.len(), count as usize);
+    }
+}
+
+#[test]
+fn a_fetched_batch_is_compressed_with_each_codec() {
+    let (cache, (count, records)) =
+        (CompressedBatches::default(), random_records(&mut Prng::new(1)));
+    let produced = decode(&batch("none", 200 * count, &records.repeat(200)), 1 << 20).unwrap();
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd].repeat(2) {
+        let fetched = cache.compress(common::StreamId(16), codec, write(&produced));
+        assert_eq!(codec_of(&fetched), Some(codec));
+        assert_eq!(decode(&fetched, 1 << 20).unwrap().records, produced.records);
     }
 }
 

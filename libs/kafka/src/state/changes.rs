@@ -9,11 +9,33 @@ use common::record::Record;
 use common::retention::managed;
 
 use super::rows::{BrokerRow, FORMAT, Row, Status, TransactionRow, encode};
-use super::{OFFSETS_HEADER, STREAM_NAME, State, Table};
+use super::{OFFSETS_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER};
 use crate::error::{Kafka, Result, fail};
 
 /// Beyond this size, rows can only be deleted or rewritten without much growth.
 pub(crate) const STATE_BYTES_MAX: usize = 256 << 20;
+
+/// Whether a commit may use the segments that a full disk reserves. Those must last until retention is
+/// shortened, so each priority has a limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Priority {
+    /// Waits for space.
+    Ordinary,
+    /// Keeps consumers running.
+    Coordination,
+    /// May free space.
+    Administration,
+}
+
+impl Priority {
+    pub(super) const fn reserve_bytes_max(self, segment_bytes: u64) -> u64 {
+        match self {
+            Self::Ordinary => 0,
+            Self::Coordination => segment_bytes / 8,
+            Self::Administration => segment_bytes / 4,
+        }
+    }
+}
 
 pub(crate) struct Changes {
     pub(crate) transaction: Transaction,
@@ -21,13 +43,16 @@ pub(crate) struct Changes {
     pub(crate) needs_fresh_state: bool,
     /// Set by a TxnOffsetCommit.
     pub(crate) has_pending_offsets: bool,
+    pub(crate) priority: Priority,
+    /// Set for the second attempt on a full disk.
+    uses_reserve: bool,
     stream: Option<StreamId>,
     is_full: bool,
     appended: BTreeSet<StreamId>,
 }
 
 impl Changes {
-    pub(super) fn new(state: &State) -> Self {
+    pub(super) fn new(state: &State, uses_reserve: bool) -> Self {
         let mut transaction = Transaction::new();
         transaction.read_version(state.through);
         let is_full = state.bytes > STATE_BYTES_MAX;
@@ -35,6 +60,8 @@ impl Changes {
             transaction,
             needs_fresh_state: false,
             has_pending_offsets: false,
+            priority: Priority::Ordinary,
+            uses_reserve,
             stream: state.stream,
             is_full,
             appended: BTreeSet::new(),
@@ -68,8 +95,10 @@ impl Changes {
         if self.has_pending_offsets && R::KIND == TransactionRow::KIND {
             record.headers.push((OFFSETS_HEADER.into(), Bytes::new()));
         }
-        self.transaction.record(self.stream()?, &record);
-        Ok(())
+        if R::KIND == BrokerRow::KIND {
+            record.headers.push((UPGRADED_HEADER.into(), Bytes::new()));
+        }
+        self.record(record)
     }
 
     /// An abort is marked so that a full disk admits it: only then can its staged batches be trimmed.
@@ -105,7 +134,12 @@ impl Changes {
 
     pub(crate) fn delete<R: Row>(&mut self, key: &R::Key) -> Result<()> {
         let key = self.write::<R>(key)?;
-        self.transaction.delete(self.stream()?, key);
+        self.record(Record::delete(key))
+    }
+
+    fn record(&mut self, record: Record) -> Result<()> {
+        self.transaction
+            .record(self.stream()?, &if self.uses_reserve { managed(record) } else { record });
         Ok(())
     }
 

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Error, RecordRun};
 use common::catalog::Catalog;
-use common::record::{Op, RecordRef};
+use common::record::{Op, RecordRef, records};
+use common::retention::is_managed;
 use common::{Code, Position, StreamId, Version, WallTime};
 
-pub(crate) use self::changes::{Changes, STATE_BYTES_MAX};
+pub(crate) use self::changes::{Changes, Priority, STATE_BYTES_MAX};
 use self::rows::{
-    BrokerRow, FORMAT, GroupRow, OffsetRow, ProducerRow, Row, StartRow, Status, TopicRow,
-    TransactionRow,
+    BrokerRow, CodecRow, ConsumerGroupRow, ConsumerRow, FORMAT, GroupConfigRow, GroupRow,
+    OffsetRow, ProducerRow, Row, StartRow, Status, TopicRow, TransactionRow,
 };
 pub(crate) use self::store::{READ_TIMEOUT, Store};
 
@@ -24,6 +25,10 @@ pub(crate) use self::store::{READ_TIMEOUT, Store};
 pub const STREAM_NAME: &str = common::catalog::KAFKA_STATE;
 /// Marks a transaction's row that a TxnOffsetCommit wrote. A repeated one does not change the row.
 const OFFSETS_HEADER: &str = "offsets";
+/// Sets [`BrokerRow::is_upgraded`].
+const UPGRADED_HEADER: &str = "upgraded";
+/// Covers what the log stores for a commit beside its records.
+const COMMIT_OVERHEAD_BYTES: u64 = 512;
 /// Memory of a row beside its encoded size, roughly.
 const ROW_OVERHEAD_BYTES: usize = 200;
 
@@ -43,10 +48,16 @@ pub(crate) struct State {
     pub(crate) groups: Table<GroupRow>,
     pub(crate) offsets: Table<OffsetRow>,
     pub(crate) transactions: Table<TransactionRow>,
+    pub(crate) codecs: Table<CodecRow>,
+    pub(crate) consumer_groups: Table<ConsumerGroupRow>,
+    pub(crate) consumers: Table<ConsumerRow>,
+    pub(crate) group_configs: Table<GroupConfigRow>,
+    /// What all gateways have written to a full disk since the last ordinary commit.
+    reserve_used_bytes: u64,
     /// The ids of unfinished transactions. Flink leaves a finished one behind at each checkpoint.
     unfinished: BTreeSet<String>,
-    /// The version that last removed each broker.
-    removals: BTreeMap<i32, Version>,
+    /// The version that last removed each broker, and its row until then.
+    pub(crate) removals: BTreeMap<i32, (Version, Option<BrokerRow>)>,
     /// Removals through this version are unknown, because the state began with a snapshot.
     snapshot_through: Version,
     /// An estimate of the rows' memory.
@@ -75,10 +86,19 @@ impl State {
 
     /// The broker has not been removed after this version.
     pub(crate) fn last_removal(&self, broker_id: i32) -> Version {
-        self.removals.get(&broker_id).copied().unwrap_or_default().max(self.snapshot_through)
+        self.removals
+            .get(&broker_id)
+            .map_or(Version::ZERO, |(version, _)| *version)
+            .max(self.snapshot_through)
     }
 
     fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
+        if run.stream != StreamId::CATALOG {
+            let uses_reserve =
+                records(&run.encoded).flatten().next().is_some_and(|of| is_managed(&of));
+            let used = self.reserve_used_bytes + COMMIT_OVERHEAD_BYTES + run.encoded.len() as u64;
+            self.reserve_used_bytes = if uses_reserve { used } else { 0 };
+        }
         for record in run.records() {
             let (_, record) = record?;
             if run.stream == StreamId::CATALOG {
@@ -94,6 +114,12 @@ impl State {
                 Some(GroupRow::KIND) => apply(&mut self.groups, bytes, run, &record),
                 Some(OffsetRow::KIND) => apply(&mut self.offsets, bytes, run, &record),
                 Some(TransactionRow::KIND) => self.apply_transaction(run, &record),
+                Some(CodecRow::KIND) => apply(&mut self.codecs, bytes, run, &record),
+                Some(ConsumerGroupRow::KIND) => {
+                    apply(&mut self.consumer_groups, bytes, run, &record)
+                }
+                Some(ConsumerRow::KIND) => apply(&mut self.consumers, bytes, run, &record),
+                Some(GroupConfigRow::KIND) => apply(&mut self.group_configs, bytes, run, &record),
                 // A later release may add kinds.
                 _ => Some(()),
             };
@@ -107,11 +133,16 @@ impl State {
     }
 
     fn apply_broker(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
+        let id = postcard::from_bytes(&record.key[1..]).ok()?;
         if record.op == Op::Delete {
             self.removals
-                .insert(postcard::from_bytes(&record.key[1..]).ok()?, run.position.version);
+                .insert(id, (run.position.version, self.brokers.get(&id).map(|of| of.row.clone())));
         }
-        apply(&mut self.brokers, &mut self.bytes, run, record)
+        apply(&mut self.brokers, &mut self.bytes, run, record)?;
+        if let Some(Stored { row, .. }) = self.brokers.get_mut(&id) {
+            row.is_upgraded = record.headers().any(|(name, _)| name == UPGRADED_HEADER.as_bytes());
+        }
+        Some(())
     }
 
     fn apply_transaction(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {

@@ -8,7 +8,7 @@
 //! Postcard has no field names, so any change to these types needs a new format. Rows refer to streams by
 //! id: a topic that is deleted and created again inherits nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -30,6 +30,9 @@ pub(super) fn encode(prefix: u8, value: &impl Serialize) -> Vec<u8> {
 pub(crate) struct BrokerRow {
     pub(crate) host: String,
     pub(crate) port: u16,
+    /// Whether it knows the rows from kind 8 on, and transactions version 2. Stored as a record header.
+    #[serde(skip)]
+    pub(crate) is_upgraded: bool,
 }
 
 /// A topic, by the stream of partition 0. A stream without a row is a topic with the defaults.
@@ -42,7 +45,7 @@ pub(crate) struct TopicRow {
     pub(crate) policies_pending: usize,
 }
 
-/// The log start offset that DeleteRecords set, by stream.
+/// The log start offset that DeleteRecords or retention set, by stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StartRow(pub(crate) u64);
 
@@ -124,7 +127,7 @@ pub(crate) struct OffsetRow {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransactionRow {
     pub(crate) producer: Producer,
-    /// The producer that asked for this epoch, and may ask again.
+    /// The producer whose InitProducerId or EndTxn started this epoch. It may repeat that request.
     pub(crate) previous: Option<Producer>,
     pub(crate) timeout_ms: u32,
     pub(crate) status: Status,
@@ -170,6 +173,58 @@ pub(crate) enum Status {
     Aborted,
 }
 
+/// The codec that producers use, by stream, as Kafka numbers it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CodecRow(pub(crate) u8);
+
+/// Marks a group of the consumer protocol, by name. Its [`GroupRow`] has the epoch and no members, and is
+/// rewritten with every change of this row or of a [`ConsumerRow`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ConsumerGroupRow {
+    /// The topics that the target assignment covers, with their first stream and partition count.
+    pub(crate) topics: BTreeMap<String, (u64, i32)>,
+}
+
+/// The first stream of a topic, and a partition's index.
+pub(crate) type Partition = (u64, i32);
+
+/// A member of such a group, by group and member id.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ConsumerRow {
+    /// It has protocols only if the member speaks the classic protocol, and never an assignment.
+    pub(crate) client: MemberRow,
+    pub(crate) rack: Option<String>,
+    pub(crate) subscription: Subscription,
+    pub(crate) epoch: i32,
+    pub(crate) previous_epoch: i32,
+    pub(crate) target: BTreeSet<Partition>,
+    pub(crate) assigned: BTreeMap<Partition, AssignedAt>,
+    /// Taken from `assigned`, and not yet given up by the member.
+    pub(crate) revoking: BTreeMap<Partition, AssignedAt>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Subscription {
+    pub(crate) names: BTreeSet<String>,
+    /// Empty for none.
+    pub(crate) regex: String,
+    /// The topics that match `regex`, and that the member may describe.
+    pub(crate) matches: BTreeSet<String>,
+    pub(crate) assignor: Option<String>,
+}
+
+/// When a member got a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AssignedAt {
+    pub(crate) epoch: i32,
+    /// Includes the offset commits of the earlier owners.
+    pub(crate) version: u64,
+}
+
+/// A group's configs, by name. They may exist without the group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GroupConfigRow(pub(crate) BTreeMap<String, String>);
+
 macro_rules! kinds {
     ($($kind:literal $row:ty => $key:ty,)*) => {
         $(impl Row for $row {
@@ -187,6 +242,10 @@ kinds! {
     5 GroupRow => String,
     6 OffsetRow => (String, u64),
     7 TransactionRow => String,
+    8 CodecRow => u64,
+    9 ConsumerGroupRow => String,
+    10 ConsumerRow => (String, String),
+    11 GroupConfigRow => String,
 }
 
 #[cfg(test)]
@@ -199,8 +258,39 @@ mod tests {
     }
 
     #[test]
+    fn kinds_8_to_11_are_frozen() {
+        frozen(17, CodecRow(4), [b"\x08\x11", b"\x01\x04"]);
+        let group = ConsumerGroupRow { topics: [("t".into(), (17, 2))].into() };
+        frozen("g".into(), group, [b"\x09\x01g", b"\x01\x01\x01t\x11\x04"]);
+        let consumer = ConsumerRow {
+            client: MemberRow::default(),
+            rack: Some("r".into()),
+            subscription: Subscription {
+                names: ["n".into()].into(),
+                regex: "x".into(),
+                matches: ["t".into()].into(),
+                assignor: Some("s".into()),
+            },
+            epoch: 3,
+            previous_epoch: 2,
+            target: [(17, 0)].into(),
+            assigned: [((17, 1), AssignedAt { epoch: 3, version: 9 })].into(),
+            revoking: [((17, 2), AssignedAt { epoch: 2, version: 8 })].into(),
+        };
+        let value = b"\x01\0\0\0\0\0\0\0\x01\x01r\x01\x01n\x01x\x01\x01t\x01\x01s\x06\x04\
+                      \x01\x11\0\x01\x11\x02\x06\x09\x01\x11\x04\x04\x08";
+        frozen(("g".into(), "m".into()), consumer, [b"\x0a\x01g\x01m", value]);
+        let configs = GroupConfigRow([("k".into(), "v".into())].into());
+        frozen("g".into(), configs, [b"\x0b\x01g", b"\x01\x01\x01k\x01v"]);
+    }
+
+    #[test]
     fn format_1_is_frozen() {
-        frozen(2, BrokerRow { host: "h".into(), port: 9092 }, [b"\x01\x04", b"\x01\x01h\x84\x47"]);
+        frozen(
+            2,
+            BrokerRow { host: "h".into(), port: 9092, is_upgraded: false },
+            [b"\x01\x04", b"\x01\x01h\x84\x47"],
+        );
         let topic = TopicRow {
             partitions: vec![18],
             configs: [("a".into(), "b".into())].into(),

@@ -123,7 +123,7 @@ impl Store {
         mut build: impl FnMut(&State, &mut Changes, R) -> Result<T>,
     ) -> Result<(T, Option<Committed>)> {
         let deadline = self.runtime.now().plus(COMMIT_TIMEOUT);
-        let mut backoff_ms = 0;
+        let (mut backoff_ms, mut uses_reserve) = (0, false);
         loop {
             let is_fresh = cached.is_none();
             match cached.take() {
@@ -134,7 +134,7 @@ impl Store {
                 self.create_stream().await?;
             }
             let input = read().await?;
-            let mut changes = Changes::new(&self.state());
+            let mut changes = Changes::new(&self.state(), uses_reserve);
             let output = build(&self.state(), &mut changes, input);
             if !is_fresh && (changes.needs_fresh_state || output.is_err()) {
                 continue;
@@ -155,6 +155,16 @@ impl Store {
                     return Ok((output, Some(committed)));
                 }
                 Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {}
+                Some(Err(error @ Error::Wait(_)))
+                    if error.code() == Code::DiskFull && !uses_reserve =>
+                {
+                    let segment_bytes = self.session.with(|_, cx| cx.knobs.segment_bytes).await?;
+                    uses_reserve = self.state().reserve_used_bytes
+                        < changes.priority.reserve_bytes_max(segment_bytes);
+                    if !uses_reserve {
+                        return Err(error.into());
+                    }
+                }
                 Some(Err(error)) => return Err(error.into()),
                 None => {
                     return fail(Kafka::RequestTimedOut, "the outcome of the commit is unknown");

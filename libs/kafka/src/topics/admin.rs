@@ -1,7 +1,7 @@
 //! CreateTopics, CreatePartitions and DeleteTopics.
 
 use core::ops::Range;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::Transaction;
 use common::StreamId;
@@ -17,12 +17,14 @@ use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse,
 };
+use uuid::Uuid;
 
 use super::configs::topic_entries;
 use super::{PARTITIONS_MAX, Topic, check_name, settings};
-use crate::error::{Kafka, Result, admin_status, fail};
+use crate::authorize::{Guard, Permission};
+use crate::error::{Close, Kafka, Result, admin_status, fail};
 use crate::state::rows::TopicRow;
-use crate::state::{Changes, State};
+use crate::state::{Changes, Priority, State};
 use crate::{Gateway, message};
 
 /// Topics in one administrative request.
@@ -70,7 +72,13 @@ impl Gateway {
                     })
                 });
                 (out.num_partitions, out.replication_factor, out.configs) =
-                    (count, 1, Some(entries.collect()));
+                    (count, self.layout().await.replication(), Some(entries.collect()));
+                out.topic_id = self
+                    .store
+                    .state()
+                    .topic(&topic.name)
+                    .map(|of| self.topic_id(of.id))
+                    .unwrap_or_default();
             }
             topics.push(out);
         }
@@ -98,25 +106,57 @@ impl Gateway {
         message!(CreatePartitionsResponse { results })
     }
 
-    pub(crate) async fn delete_topics(&self, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+    pub(crate) async fn delete_topics(
+        &self,
+        request: DeleteTopicsRequest,
+        guard: &Guard,
+    ) -> Result<DeleteTopicsResponse, Close> {
+        let ambiguous = BTreeSet::from_iter(
+            request.topics.iter().filter(|of| of.name.is_some()).map(|of| of.topic_id),
+        );
+        let by_name = request.topic_names.into_iter().map(|name| (Uuid::nil(), name));
+        let mut topics = Vec::from_iter(by_name.chain(
+            request.topics.into_iter().map(|of| (of.topic_id, of.name.unwrap_or_default())),
+        ));
+        let by_id = topics.iter_mut().filter(|(id, name)| !id.is_nil() && name.is_empty());
+        self.resolve_topic_ids(by_id.map(|(id, name)| (*id, name))).await?;
         let mut responses = Vec::new();
-        for (name, admitted) in distinct(&request.topic_names, |name| name) {
-            let result = async {
+        for ((id, name), admitted) in distinct(&topics, |topic| topic) {
+            let given_id = Some(*id).filter(|id| !id.is_nil());
+            let deleted = async {
                 admitted?;
-                self.store.refresh().await?;
-                let id = self.store.state().topic(name)?.id;
-                self.delete_streams_of(id).await?;
-                // A concurrent CreatePartitions may have added some.
-                self.delete_streams_of(id).await
-            };
-            let (error_code, error_message) = admin_status(&result.await);
+                if given_id.is_some_and(|id| ambiguous.contains(&id)) {
+                    return fail(
+                        Kafka::InvalidRequest,
+                        "give either the name of a topic or its id",
+                    );
+                }
+                self.delete_topic(name, given_id, guard).await
+            }
+            .await;
+            let (error_code, error_message) = admin_status(&deleted);
+            let shows_name = id.is_nil() || (!name.is_empty() && guard.shows_topic(name));
             responses.push(message!(DeletableTopicResult {
-                name: Some(name.clone()),
+                name: shows_name.then(|| name.clone()),
+                topic_id: deleted.unwrap_or(*id),
                 error_code,
                 error_message
             }));
         }
-        message!(DeleteTopicsResponse { responses })
+        Ok(message!(DeleteTopicsResponse { responses }))
+    }
+
+    async fn delete_topic(&self, name: &str, id: Option<Uuid>, guard: &Guard) -> Result<Uuid> {
+        if !name.is_empty() && !guard.check(Permission::AdminTopic(name)) {
+            return Err(Kafka::TopicAuthorizationFailed.into());
+        }
+        self.store.refresh().await?;
+        self.check_topic_id(&self.store.state(), name, id)?;
+        let stream = self.store.state().topic(name)?.id;
+        self.delete_streams_of(stream).await?;
+        // A concurrent CreatePartitions may have added some.
+        self.delete_streams_of(stream).await?;
+        Ok(self.topic_id(stream))
     }
 
     pub(super) async fn create_topic(
@@ -200,10 +240,8 @@ impl Gateway {
         let in_sync = configs.get("min.insync.replicas").and_then(|count| count.parse().ok());
         let assigned = topic.assignments.iter().map(|of| of.broker_ids.len() as i64);
         let wanted = assigned.chain(in_sync).fold(topic.replication_factor.into(), i64::max);
-        let actual = self.session.with(|session, _| session.view().map(|view| view.replication));
-        if let Ok(Some(actual)) = actual.await
-            && wanted > actual.into()
-        {
+        let actual = self.layout().await.replication();
+        if wanted > actual.into() {
             tracing::warn!(
                 code = "kafka_fewer_replicas",
                 topic = ?topic.name.as_str(),
@@ -304,6 +342,7 @@ fn create_streams(
 
 /// Writes the row with as many of its pending policies as fit one commit.
 fn put_topic(state: &State, changes: &mut Changes, id: StreamId, mut row: TopicRow) -> Result<()> {
+    changes.priority = Priority::Administration;
     let topic = Topic { id, row: &row };
     let pending =
         topic.streams().skip(topic.partition_count().saturating_sub(row.policies_pending));

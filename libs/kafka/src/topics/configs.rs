@@ -1,4 +1,4 @@
-//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Broker configs are read-only.
+//! The requests that list, describe and alter configs. Broker configs are read-only.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +8,20 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
+use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, alter_configs_response,
-    incremental_alter_configs_response,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ListConfigResourcesRequest,
+    ListConfigResourcesResponse, alter_configs_response, incremental_alter_configs_response,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Mode, distinct};
-use super::settings::{DEFINITIONS, Kind, definition, items, validate};
+use super::settings::{DEFINITIONS, KAFKA_3_CONFIGS, Kind, definition, items, type_of, validate};
 use super::{Settings, Topic, check_name, tables};
-use crate::error::{Kafka, Result, admin_status, fail};
+use crate::authorize::{Guard, Permission};
+use crate::error::{Close, Kafka, Result, admin_status, fail};
+use crate::groups::validate_config;
 use crate::state::State;
 use crate::state::rows::TopicRow;
 use crate::wire::string;
@@ -26,6 +29,8 @@ use crate::{Gateway, message, transactions};
 
 pub(crate) const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
+pub(crate) const RESOURCE_GROUP: i8 = 32;
+const SOURCE_GROUP: i8 = 8;
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_DEFAULT: i8 = 5;
 const SET: i8 = 0;
@@ -44,11 +49,9 @@ impl Gateway {
         &self,
         request: DescribeConfigsRequest,
     ) -> DescribeConfigsResponse {
-        let ledger = async {
-            self.store.refresh().await?;
-            Ok(Ledger::from_iter(self.session.list_retention().await?))
-        };
-        let ledger: Result<Ledger> = ledger.await;
+        // The connection has just refreshed the state.
+        let ledger: Result<_> =
+            self.session.list_retention().await.map(Ledger::from_iter).map_err(Into::into);
         let describe = |resource: &DescribeConfigsResource| {
             let entries = ledger
                 .as_ref()
@@ -66,6 +69,8 @@ impl Gateway {
                     });
                     message!(DescribeConfigsResourceResult {
                         name: name.into(),
+                        config_type: type_of(name, &value),
+                        documentation: None,
                         value: Some(value),
                         read_only: resource.resource_type == RESOURCE_BROKER,
                         config_source: source,
@@ -102,7 +107,7 @@ impl Gateway {
                 configs.clear();
                 let mut given = resource.configs.iter().filter(|config| config.value.is_some());
                 given.try_for_each(|config| {
-                    edit(configs, SET, &config.name, config.value.as_deref())
+                    edit(resource_type, configs, SET, &config.name, config.value.as_deref())
                 })
             });
             let (error_code, error_message) = admin_status(&altered.await);
@@ -134,6 +139,7 @@ impl Gateway {
                     |(config, admitted)| {
                         admitted?;
                         edit(
+                            resource_type,
                             configs,
                             config.config_operation,
                             &config.name,
@@ -153,6 +159,33 @@ impl Gateway {
         message!(IncrementalAlterConfigsResponse { responses })
     }
 
+    /// Version 0 lists only subscriptions to client metrics, of which there are none.
+    pub(crate) async fn list_config_resources(
+        &self,
+        request: ListConfigResourcesRequest,
+        version: i16,
+        guard: &Guard,
+    ) -> Result<ListConfigResourcesResponse, Close> {
+        if let Some(error_code) = guard.denial(Permission::DescribeBroker) {
+            return Ok(message!(ListConfigResourcesResponse { error_code }));
+        }
+        self.store.refresh().await.map_err(Close::outage)?;
+        let (state, types) = (self.store.state(), request.resource_types);
+        let topics =
+            state.all_topics().map(|(name, _)| name).filter(|name| guard.shows_topic(name));
+        let groups =
+            state.group_configs.keys().filter(|name| guard.shows(Permission::DescribeGroup(name)));
+        let resources = topics
+            .map(|name| (RESOURCE_TOPIC, string(name)))
+            .chain(groups.map(|name| (RESOURCE_GROUP, string(name))))
+            .chain(self.brokers().0.into_keys().map(|id| (RESOURCE_BROKER, id.to_string().into())))
+            .filter(|(kind, _)| version > 0 && (types.is_empty() || types.contains(kind)))
+            .map(|(resource_type, resource_name)| {
+                message!(ConfigResource { resource_type, resource_name })
+            });
+        Ok(message!(ListConfigResourcesResponse { config_resources: resources.collect() }))
+    }
+
     async fn alter(
         &self,
         kind: i8,
@@ -161,8 +194,11 @@ impl Gateway {
         mut named: impl Iterator<Item = &StrBytes>,
         edit: impl Fn(&mut Configs) -> Result<()>,
     ) -> Result<()> {
+        if kind == RESOURCE_GROUP {
+            return self.alter_group_configs(name, mode == Mode::Apply, edit).await;
+        }
         if kind != RESOURCE_TOPIC {
-            return fail(Kafka::InvalidRequest, "only topic configs can be altered");
+            return fail(Kafka::InvalidRequest, "only topic and group configs can be altered");
         }
         self.store.refresh().await?;
         let position =
@@ -201,11 +237,21 @@ impl Gateway {
                 check_name(name)?;
                 Ok(described_entries(self.store.state().topic(name)?, ledger))
             }
+            RESOURCE_GROUP => {
+                let entries = self.group_configs(name).map(|(name, value, is_set)| {
+                    (
+                        name,
+                        value.as_millis().to_string().into(),
+                        if is_set { SOURCE_GROUP } else { SOURCE_DEFAULT },
+                    )
+                });
+                Ok(entries.into())
+            }
             RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
             RESOURCE_BROKER if name == self.config.broker_id.to_string() => {
                 Ok(self.broker_entries())
             }
-            _ => fail(Kafka::InvalidRequest, "only topics and this broker have configs"),
+            _ => fail(Kafka::InvalidRequest, "only topics, groups and this broker have configs"),
         }
     }
 
@@ -214,6 +260,7 @@ impl Gateway {
         let entries = [
             ("auto.create.topics.enable", self.config.creates_on_first_use.to_string()),
             ("broker.id", self.config.broker_id.to_string()),
+            ("compression.type", default("compression.type")),
             ("delete.topic.enable", true.to_string()),
             (
                 "group.initial.rebalance.delay.ms",
@@ -235,7 +282,10 @@ impl Gateway {
 }
 
 pub(super) fn topic_entries(configs: &Configs) -> impl Iterator<Item = Entry> {
-    DEFINITIONS.iter().map(|(name, default, _)| match configs.get(*name) {
+    let shown = DEFINITIONS
+        .iter()
+        .filter(|of| !KAFKA_3_CONFIGS.contains(&of.0) || configs.contains_key(of.0));
+    shown.map(|(name, default, _)| match configs.get(*name) {
         Some(value) => (*name, string(value), SOURCE_TOPIC),
         None => (*name, (*default).into(), SOURCE_DEFAULT),
     })
@@ -268,7 +318,13 @@ fn effective(topic: Topic<'_>, ledger: &Ledger) -> Configs {
     configs
 }
 
-fn edit(configs: &mut Configs, operation: i8, name: &str, value: Option<&str>) -> Result<()> {
+fn edit(
+    resource_type: i8,
+    configs: &mut Configs,
+    operation: i8,
+    name: &str,
+    value: Option<&str>,
+) -> Result<()> {
     let value = match (operation, value) {
         (DELETE, _) => {
             configs.remove(name);
@@ -276,7 +332,7 @@ fn edit(configs: &mut Configs, operation: i8, name: &str, value: Option<&str>) -
         }
         (SET, Some(value)) => value.to_owned(),
         (APPEND | SUBTRACT, Some(value)) => {
-            if !matches!(definition(name)?.1, Kind::ListOf(_) | Kind::Text) {
+            if !matches!(definition(name)?.1, Kind::ListOf(_) | Kind::List) {
                 return fail(Kafka::InvalidConfig, format!("{name} is not a list"));
             }
             let old = Settings(configs).text(name);
@@ -292,6 +348,10 @@ fn edit(configs: &mut Configs, operation: i8, name: &str, value: Option<&str>) -
             );
         }
     };
-    configs.insert(name.to_owned(), validate(name, Some(&value))?);
+    let value = match resource_type {
+        RESOURCE_GROUP => validate_config(name, &value)?,
+        _ => validate(name, Some(&value))?,
+    };
+    configs.insert(name.to_owned(), value);
     Ok(())
 }

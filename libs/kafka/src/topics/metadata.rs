@@ -2,17 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::StreamId;
-use kafka_protocol::messages::metadata_response::{
-    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
-};
+use kafka_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
-use uuid::Uuid;
 
 use super::admin::Mode;
-use super::{Topic, check_name};
+use super::check_name;
 use crate::authorize::{Guard, Permission};
-use crate::brokers::Brokers;
 use crate::error::{Close, Kafka, Result};
 use crate::wire::string;
 use crate::{Gateway, message};
@@ -21,7 +16,7 @@ use crate::{Gateway, message};
 const CREATIONS_MAX: usize = 100;
 
 impl Gateway {
-    /// The response has no error code, so a gateway that cannot reach the cluster closes the connection, and
+    /// The response has no error code that clients retry, so a gateway that cannot reach the cluster closes the connection, and
     /// the client tries another.
     pub(crate) async fn metadata(
         &self,
@@ -29,7 +24,7 @@ impl Gateway {
         version: i16,
         guard: &Guard,
     ) -> Result<MetadataResponse, Close> {
-        self.refresh_brokers().await.map_err(|error| Close(format!("Metadata: {error}")))?;
+        self.refresh_brokers().await.map_err(Close::outage)?;
         let mut unknown_ids = Vec::new();
         let mut names: Vec<TopicName> =
             match request.topics.filter(|all| version > 0 || !all.is_empty()) {
@@ -68,10 +63,13 @@ impl Gateway {
             self.create_missing(&names, guard).await;
         }
 
+        let layout = self.layout().await;
         let (state, brokers) = (self.store.state(), self.brokers());
+        let shows_operations = request.include_topic_authorized_operations;
         let describe = |name: TopicName| match check_name(&name).and_then(|()| state.topic(&name)) {
             Ok(topic) => message!(MetadataResponseTopic {
-                partitions: partitions(topic, &brokers),
+                partitions: (0..).zip(topic.streams()).map(|of| layout.partition(of)).collect(),
+                topic_authorized_operations: guard.topic_operations(shows_operations, &name),
                 topic_id: self.topic_id(topic.id),
                 name: Some(name)
             }),
@@ -83,30 +81,21 @@ impl Gateway {
             let error_code = Kafka::UnknownTopicId.code();
             message!(MetadataResponseTopic { name: None, topic_id, error_code })
         });
-        let listed = brokers.0.iter().map(|(id, row)| {
+        let listed = self.listed_brokers().into_iter().map(|(id, row)| {
             message!(MetadataResponseBroker {
-                node_id: (*id).into(),
+                node_id: id.into(),
                 host: string(&row.host),
                 port: row.port.into()
             })
         });
         Ok(message!(MetadataResponse {
             brokers: listed.collect(),
+            cluster_authorized_operations: guard
+                .cluster_operations(request.include_cluster_authorized_operations),
             cluster_id: Some(string(&self.config.cluster_id)),
             controller_id: brokers.controller().into(),
             topics: names.into_iter().map(describe).chain(unknown).chain(denied).collect(),
         }))
-    }
-
-    /// Stream ids are not reused. librdkafka lowers a topic's partition count only when this id changes.
-    fn topic_id(&self, stream: StreamId) -> Uuid {
-        Uuid::from_u64_pair(crc32c::crc32c(self.config.cluster_id.as_bytes()).into(), stream.0)
-    }
-
-    fn topic_name(&self, id: Uuid) -> Option<TopicName> {
-        let (state, stream) = (self.store.state(), StreamId(id.as_u64_pair().1));
-        let (name, index) = state.partition_of(stream)?;
-        (index == 0 && self.topic_id(stream) == id).then(|| string(name))
     }
 
     async fn create_missing(&self, names: &[TopicName], guard: &Guard) {
@@ -129,14 +118,4 @@ impl Gateway {
             }
         }
     }
-}
-
-/// Replication is the cluster's, so only the leader is listed as a replica.
-fn partitions(topic: Topic<'_>, brokers: &Brokers) -> Vec<MetadataResponsePartition> {
-    let describe = |(partition_index, stream)| {
-        let leader_id = brokers.leader(stream).into();
-        let (replica_nodes, isr_nodes) = (vec![leader_id], vec![leader_id]);
-        message!(MetadataResponsePartition { partition_index, leader_id, replica_nodes, isr_nodes })
-    };
-    (0..).zip(topic.streams()).map(describe).collect()
 }

@@ -5,7 +5,9 @@
 
 mod admin;
 mod configs;
+mod ids;
 mod metadata;
+mod partitions;
 mod settings;
 mod tables;
 
@@ -14,7 +16,8 @@ use std::collections::BTreeMap;
 use common::StreamId;
 use common::catalog::Kind;
 
-pub(crate) use self::configs::RESOURCE_TOPIC;
+pub(crate) use self::configs::{RESOURCE_GROUP, RESOURCE_TOPIC};
+pub(crate) use self::ids::TOPIC_ID_VERSION;
 pub(crate) use self::settings::Settings;
 use crate::error::{Kafka, Result, fail};
 use crate::state::State;
@@ -24,6 +27,8 @@ use crate::state::rows::TopicRow;
 pub const PARTITIONS_MAX: i32 = 4096;
 /// Leaves room for `/4095` in a stream's name.
 const NAME_BYTES_MAX: usize = 195;
+/// Monitors read these on Kafka. An ordinary topic of such a name would tell them that nothing lags.
+const KAFKA_INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 static PLAIN: TopicRow =
     TopicRow { partitions: Vec::new(), configs: BTreeMap::new(), policies_pending: 0 };
@@ -101,11 +106,20 @@ fn check_name(name: &str) -> Result<()> {
     if is_legal(name) {
         return Ok(());
     }
+    if KAFKA_INTERNAL_TOPICS.contains(&name) {
+        return fail(
+            Kafka::InvalidTopicException,
+            format!("Millrace has no topic {name}; use the admin API"),
+        );
+    }
     let message = format!("a topic name needs 1 to {NAME_BYTES_MAX} characters from A-Za-z0-9._-");
     fail(Kafka::InvalidTopicException, message)
 }
 
 fn is_legal(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    !matches!(name, "" | "." | "..") && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_allowed)
+    !matches!(name, "" | "." | "..")
+        && !KAFKA_INTERNAL_TOPICS.contains(&name)
+        && name.len() <= NAME_BYTES_MAX
+        && name.bytes().all(is_allowed)
 }

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
     DescribeTransactionsResponse, ListTransactionsRequest, ListTransactionsResponse,
 };
 
-use crate::error::{Kafka, Result, group_status};
+use crate::error::{Kafka, Result, group_status, loading_status};
 use crate::state::rows::TransactionRow;
 use crate::state::{State, Stored};
 use crate::wire::string;
@@ -39,7 +39,10 @@ impl Gateway {
         &self,
         request: ListTransactionsRequest,
     ) -> ListTransactionsResponse {
-        let error_code = group_status(&self.store.refresh().await);
+        let pattern = request.transactional_id_pattern.as_deref().filter(|of| !of.is_empty());
+        let pattern =
+            self.store.refresh().await.and(pattern.map(crate::pattern::compile).transpose());
+        let error_code = loading_status(&pattern);
         let statuses = BTreeSet::from_iter(request.state_filters.iter().map(|name| name.as_str()));
         let producers = BTreeSet::from_iter(request.producer_id_filters.iter().map(|id| id.0));
         let now_ms = self.runtime.wall().0 / 1000;
@@ -51,6 +54,7 @@ impl Gateway {
             if (statuses.is_empty() || statuses.contains(status))
                 && (producers.is_empty() || producers.contains(&row.producer.id))
                 && now_ms.saturating_sub(row.started_ms) as i64 > request.duration_filter
+                && pattern.iter().flatten().all(|pattern| pattern.is_match(id))
                 && self.coordinates(id)
             {
                 transaction_states.push(message!(Listed {

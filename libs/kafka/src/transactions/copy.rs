@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use common::{GatewayBug, StreamId, Version};
 
+use super::end::Epoch;
 use super::staging::Part;
 use crate::Gateway;
 use crate::error::{Failure, Kafka, Result};
@@ -27,10 +28,15 @@ struct Copying<'a>(&'a Copies, &'a str);
 impl Gateway {
     /// Commits the transaction that was opened at `begun`. It may be decided after an error too, so every
     /// error is one that clients retry.
-    pub(super) async fn commit_transaction(&self, id: &str, begun: u64) -> Result<()> {
+    pub(super) async fn commit_transaction(
+        &self,
+        id: &str,
+        begun: u64,
+        epoch: Epoch,
+    ) -> Result<()> {
         let _copying = self.copies.start(id).ok_or(Kafka::ConcurrentTransactions)?;
         loop {
-            match self.copy_part(id, begun).await {
+            match self.copy_part(id, begun, epoch).await {
                 Ok(Status::Committed) => return Ok(()),
                 Ok(Status::Ongoing | Status::Committing) => {}
                 Ok(_) => return Err(Kafka::ConcurrentTransactions.into()),
@@ -43,7 +49,7 @@ impl Gateway {
     }
 
     /// Returns the transaction's status, or `Empty` if it has been replaced.
-    async fn copy_part(&self, id: &str, begun: u64) -> Result<Status> {
+    async fn copy_part(&self, id: &str, begun: u64, epoch: Epoch) -> Result<Status> {
         self.wait_for_produce_memory().await;
         let current = |state: &State| {
             state
@@ -72,6 +78,7 @@ impl Gateway {
             changes.allow_growth();
             row.depend_on_staged(changes)?;
             let next = self.write_part(state, changes, &row, &part)?;
+            let next = if row.status == Status::Ongoing { epoch.apply(next) } else { next };
             changes.put_transaction(state, id, &next).map(|()| next.status)
         });
         let (status, committed) = copied.await?;

@@ -7,9 +7,13 @@
 //!
 //! Every step reads the transactional id's row and conflicts on it, so any gateway can take any step. Topics
 //! get only committed records: they need no markers, and an open transaction holds up no reader.
+//!
+//! In version 2 (KIP-890), Produce and TxnOffsetCommit replace the Add requests, and EndTxn raises the epoch.
+//! The epoch then fences delayed requests.
 
 mod admin;
 mod copy;
+mod end;
 mod row;
 mod staging;
 mod timers;
@@ -25,8 +29,8 @@ use kafka_protocol::messages::txn_offset_commit_response::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
-    AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
-    InitProducerIdResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    AddPartitionsToTxnResponse, InitProducerIdRequest, InitProducerIdResponse,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 
 pub(crate) use self::copy::Copies;
@@ -40,6 +44,8 @@ use crate::{Gateway, message};
 /// Long, because Flink loses the output of a checkpoint whose transaction expires during an outage.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_hours(24);
 const ID_BYTES_MAX: usize = 1024;
+/// From this version on, TxnOffsetCommit and EndTxn follow transactions version 2.
+const BUMPING_VERSION: i16 = 5;
 
 impl Gateway {
     pub(crate) async fn init_producer_id(
@@ -48,8 +54,7 @@ impl Gateway {
         version: i16,
         sent: SentAfter,
     ) -> InitProducerIdResponse {
-        // Random ids need no counter, and stay unique after a restore from backup.
-        let new = Producer { id: (self.runtime.random() >> 1) as i64, epoch: 0 };
+        let new = self.new_producer();
         let result = match &request.transactional_id {
             Some(id) => self.start_epoch(id.to_string(), &request, new, sent).await,
             None => Ok(new),
@@ -77,9 +82,7 @@ impl Gateway {
         let ranges = self.ranges.of_partitions(&Vec::from_iter(names)).await;
         let added = self.update_transaction(&id, producer, sent, |state, changes, row| {
             self.begin(state, changes, row, sent)?;
-            for (range, _) in ranges.iter().flatten() {
-                row.partitions.entry(range.state.stream.0).or_insert(range.end.0);
-            }
+            ranges.iter().flatten().for_each(|(range, _)| row.add_partition(range));
             Ok(())
         });
         let added = if ranges.iter().all(Result::is_ok) {
@@ -124,12 +127,17 @@ impl Gateway {
     pub(crate) async fn txn_offset_commit(
         &self,
         request: TxnOffsetCommitRequest,
+        version: i16,
         sent: SentAfter,
     ) -> TxnOffsetCommitResponse {
         let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
         let results = self
             .update_transaction(&request.transactional_id, producer, sent, |state, changes, row| {
                 self.check_sent_after(row.history.offsets_settled, sent)?;
+                if version >= BUMPING_VERSION {
+                    self.begin(state, changes, row, SentAfter::FENCED_BY_EPOCH)?;
+                    row.groups.entry(request.group_id.to_string()).or_default();
+                }
                 changes.has_pending_offsets = true;
                 self.add_offsets(state, changes, row, &request)
             })
@@ -150,14 +158,35 @@ impl Gateway {
         message!(TxnOffsetCommitResponse { topics: topics.collect() })
     }
 
-    pub(crate) async fn end_txn(
+    /// An unknown partition is left out; its batch gets that error.
+    pub(crate) async fn add_partitions_on_produce(
         &self,
-        request: EndTxnRequest,
-        version: i16,
-        sent: SentAfter,
-    ) -> EndTxnResponse {
-        let error_code = status(&self.end(&request, sent).await, version >= 2);
-        message!(EndTxnResponse { error_code })
+        id: &str,
+        producer: Producer,
+        names: &[(&str, i32)],
+    ) -> Result<()> {
+        let has_all = |state: &State| {
+            self.transaction_of(state, id, producer).is_ok_and(|row| {
+                let mut streams = names.iter().map(|(topic, index)| state.partition(topic, *index));
+                streams.all(|found| {
+                    found.is_ok_and(|(stream, _)| row.partitions.contains_key(&stream.0))
+                }) && row.status == Status::Ongoing
+            })
+        };
+        if has_all(&self.store.state()) {
+            return Ok(());
+        }
+        let mut ranges = self.ranges.of_partitions(names).await;
+        ranges.retain(|range| {
+            !range.as_ref().is_err_and(|of| of.error == Kafka::UnknownTopicOrPartition)
+        });
+        let ranges: Vec<_> = ranges.into_iter().collect::<Result<_>>()?;
+        self.update_transaction(id, producer, SentAfter::FENCED_BY_EPOCH, |state, changes, row| {
+            self.begin(state, changes, row, SentAfter::FENCED_BY_EPOCH)?;
+            ranges.iter().for_each(|(range, _)| row.add_partition(range));
+            Ok(())
+        })
+        .await
     }
 
     /// The row of the transactional id, if `producer` is its current one.
@@ -173,6 +202,11 @@ impl Gateway {
             return Err(Kafka::InvalidProducerEpoch.into());
         }
         Ok(row)
+    }
+
+    /// Random ids need no counter, and stay unique after a restore from backup.
+    fn new_producer(&self) -> Producer {
+        Producer { id: (self.runtime.random() >> 1) as i64, epoch: 0 }
     }
 
     async fn start_epoch(
@@ -195,9 +229,11 @@ impl Gateway {
             self.check_not_removed(state, sent)?;
             let producer = match state.transactions.get(&id).map(|stored| &stored.row) {
                 None => new,
-                Some(row) if previous.is_some() && previous == row.previous => {
-                    return Ok(row.producer);
-                }
+                Some(row) if previous.is_some() && previous == row.previous => match row.status {
+                    Status::Committing => return Err(Kafka::ConcurrentTransactions.into()),
+                    _ if row.is_exhausted() => new,
+                    _ => return Ok(row.producer),
+                },
                 Some(row) if previous.is_some_and(|of| of != row.producer) => {
                     return Err(Kafka::InvalidProducerEpoch.into());
                 }
@@ -267,36 +303,6 @@ impl Gateway {
             Ok(())
         });
         Ok(results.collect())
-    }
-
-    async fn end(&self, request: &EndTxnRequest, sent: SentAfter) -> Result<()> {
-        let id = request.transactional_id.as_str();
-        let producer = Producer { id: request.producer_id.0, epoch: request.producer_epoch };
-        self.store.refresh().await?;
-        let (status, begun) = {
-            let state = self.store.state();
-            let row = self.transaction_of(&state, id, producer)?;
-            self.check_begun(row, sent)?;
-            (row.status, row.begun)
-        };
-        let abort = |_: &State, _: &mut Changes, row: &mut TransactionRow| {
-            // A retry after a conflict must not end a later transaction.
-            if (row.status, row.begun) != (status, begun) {
-                return Err(Kafka::ConcurrentTransactions.into());
-            }
-            *row = row.closed(Status::Aborted);
-            Ok(())
-        };
-        match (status, request.committed) {
-            (Status::Committed, true) | (Status::Aborted, false) => Ok(()),
-            (Status::Ongoing | Status::Committing, true) => {
-                self.commit_transaction(id, begun).await
-            }
-            (Status::Ongoing | Status::OverLimit, false) => {
-                self.update_transaction(id, producer, sent, abort).await
-            }
-            _ => Err(Kafka::InvalidTxnState.into()),
-        }
     }
 
     /// Commits a change to the producer's row, or aborts the transaction if the row becomes too large.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use common::Knobs;
 
+use crate::fetch::Range;
 use crate::state::rows::{Producer, ProducerRow, Status, TransactionRow};
 use crate::state::{State, Stored};
 
@@ -41,10 +42,24 @@ impl TransactionRow {
         rows.filter(|stored| stored.row.staged.begun == self.begun)
     }
 
+    pub(super) fn add_partition(&mut self, range: &Range) {
+        self.partitions.entry(range.state.stream.0).or_insert(range.end.0);
+    }
+
+    /// Under the next epoch. The id stays, because the staged batches are stored under it.
+    pub(super) fn bumped(self) -> Self {
+        let producer = Producer { epoch: self.producer.epoch.saturating_add(1), ..self.producer };
+        Self { producer, previous: Some(self.producer), ..self }
+    }
+
+    /// No producer gets the last epoch.
+    pub(super) const fn is_exhausted(&self) -> bool {
+        self.producer.epoch == i16::MAX
+    }
+
     /// Aborted, under an epoch that no producer has.
     pub(super) fn fenced(&self) -> Self {
-        let producer = Producer { epoch: self.producer.epoch.saturating_add(1), ..self.producer };
-        Self { producer, previous: None, ..self.closed(Status::Aborted) }
+        Self { previous: None, ..self.closed(Status::Aborted).bumped() }
     }
 
     /// `None` once the epochs are used up; the last is kept for a timeout. As in Kafka, an abort takes one.

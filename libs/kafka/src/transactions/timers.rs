@@ -10,6 +10,7 @@ use std::rc::Rc;
 use common::Time;
 use futures_util::future::join_all;
 
+use super::end::Epoch;
 use crate::Gateway;
 use crate::state::rows::Status;
 
@@ -40,7 +41,7 @@ impl Gateway {
             if row.status == Status::Committing && self.coordinates(id) {
                 let (gateway, id, begun) = (self.clone(), id.clone(), row.begun);
                 self.runtime.spawn(Box::pin(async move {
-                    let _retried_later = gateway.commit_transaction(&id, begun).await;
+                    let _retried_later = gateway.commit_transaction(&id, begun, Epoch::Keep).await;
                 }));
             }
         }

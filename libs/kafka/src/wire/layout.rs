@@ -8,7 +8,7 @@ use core::ops::RangeInclusive;
 use bytes::Buf;
 use kafka_protocol::messages::ApiKey;
 
-use self::Field::{Array, Blob, Fixed, Since, Structs, Text, Until};
+use self::Field::{Array, Blob, Fixed, Nullable, Since, Struct, Structs, Tagged, Text, Until};
 use crate::records::varint;
 
 /// Array elements and tagged fields in one request. Each takes up to 200 bytes once decoded.
@@ -33,61 +33,82 @@ pub(super) enum Field {
     Array(&'static Self),
     /// An array whose elements end in tagged fields in flexible versions.
     Structs(&'static [Self]),
+    Struct(&'static [Self]),
+    /// Present if the byte before it is 1.
+    Nullable(&'static Self),
+    /// A tagged field that the library decodes, ignoring its declared size.
+    Tagged(usize, &'static Self),
     Since(i16, &'static Self),
     Until(i16, &'static Self),
 }
 
 const INTS: Field = Array(&Fixed(4));
 const TEXTS: Field = Array(&Text);
+const PARTITIONS: Field = Structs(&[Text, INTS]);
+const ACL: &[Field] = &[Fixed(1), Text, Fixed(1), Text, Text, Fixed(2)];
+/// Produce and Fetch name a topic by one of these.
+const NAME: Field = Until(12, &Text);
+const ID: Field = Since(13, &Fixed(16));
 
 /// All supported requests.
 #[rustfmt::skip]
 pub const APIS: &[Api] = &[
-    api(ApiKey::Produce, 3..=9, &[Text, Fixed(6), Structs(&[Text, Structs(&[Fixed(4), Blob])])]),
-    api(ApiKey::Fetch, 4..=12, &[
-        Fixed(17), Since(7, &Fixed(8)),
-        Structs(&[Text, Structs(&[
+    api(ApiKey::Produce, 3..=13, &[Text, Fixed(6), Structs(&[NAME, ID, Structs(&[Fixed(4), Blob])])]),
+    api(ApiKey::Fetch, 4..=18, &[
+        Until(14, &Fixed(4)), Fixed(13), Since(7, &Fixed(8)),
+        Structs(&[NAME, ID, Structs(&[
             Fixed(16), Since(5, &Fixed(8)), Since(9, &Fixed(4)), Since(12, &Fixed(4)),
+            Tagged(0, &Fixed(16)), Tagged(1, &Fixed(8)),
         ])]),
-        Since(7, &Structs(&[Text, INTS])), Since(11, &Text),
+        Since(7, &Structs(&[NAME, ID, INTS])), Since(11, &Text),
+        Tagged(0, &Text), Tagged(1, &Struct(&[Fixed(12)])),
     ]),
-    api(ApiKey::ListOffsets, 1..=6, &[
+    api(ApiKey::ListOffsets, 1..=10, &[
         Fixed(4), Since(2, &Fixed(1)), Structs(&[Text, Structs(&[Fixed(12), Since(4, &Fixed(4))])]),
+        Since(10, &Fixed(4)),
     ]),
-    api(ApiKey::Metadata, 0..=12, &[
+    api(ApiKey::Metadata, 0..=13, &[
         Structs(&[Since(10, &Fixed(16)), Text]),
         Since(4, &Fixed(1)), Since(8, &Fixed(1)), Since(8, &Until(10, &Fixed(1))),
     ]),
-    api(ApiKey::OffsetCommit, 2..=8, &[
+    api(ApiKey::OffsetCommit, 2..=9, &[
         Text, Fixed(4), Text, Since(7, &Text), Until(4, &Fixed(8)),
         Structs(&[Text, Structs(&[Fixed(12), Since(6, &Fixed(4)), Text])]),
     ]),
-    api(ApiKey::OffsetFetch, 1..=7, &[Text, Structs(&[Text, INTS]), Since(7, &Fixed(1))]),
-    api(ApiKey::FindCoordinator, 0..=3, &[Text, Since(1, &Fixed(1))]),
-    api(ApiKey::JoinGroup, 0..=5, &[
-        Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, Structs(&[Text, Blob]),
+    api(ApiKey::OffsetFetch, 1..=9, &[
+        Until(7, &Text), Until(7, &PARTITIONS),
+        Since(8, &Structs(&[Text, Since(9, &Text), Since(9, &Fixed(4)), PARTITIONS])), Since(7, &Fixed(1)),
     ]),
-    api(ApiKey::Heartbeat, 0..=3, &[Text, Fixed(4), Text, Since(3, &Text)]),
-    api(ApiKey::LeaveGroup, 0..=3, &[Text, Until(2, &Text), Since(3, &Structs(&[Text, Text]))]),
-    api(ApiKey::SyncGroup, 0..=3, &[Text, Fixed(4), Text, Since(3, &Text), Structs(&[Text, Blob])]),
-    api(ApiKey::DescribeGroups, 0..=5, &[TEXTS, Since(3, &Fixed(1))]),
+    api(ApiKey::FindCoordinator, 0..=6, &[Until(3, &Text), Since(1, &Fixed(1)), Since(4, &TEXTS)]),
+    api(ApiKey::JoinGroup, 0..=9, &[
+        Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, Structs(&[Text, Blob]),
+        Since(8, &Text),
+    ]),
+    api(ApiKey::Heartbeat, 0..=4, &[Text, Fixed(4), Text, Since(3, &Text)]),
+    api(ApiKey::LeaveGroup, 0..=5, &[
+        Text, Until(2, &Text), Since(3, &Structs(&[Text, Text, Since(5, &Text)])),
+    ]),
+    api(ApiKey::SyncGroup, 0..=5, &[
+        Text, Fixed(4), Text, Since(3, &Text), Since(5, &Text), Since(5, &Text), Structs(&[Text, Blob]),
+    ]),
+    api(ApiKey::DescribeGroups, 0..=6, &[TEXTS, Since(3, &Fixed(1))]),
     api(ApiKey::ListGroups, 0..=5, &[Since(4, &TEXTS), Since(5, &TEXTS)]),
     api(ApiKey::SaslHandshake, 0..=1, &[Text]),
-    api(ApiKey::ApiVersions, 0..=3, &[Since(3, &Text), Since(3, &Text)]),
-    api(ApiKey::CreateTopics, 2..=5, &[
+    api(ApiKey::ApiVersions, 0..=4, &[Since(3, &Text), Since(3, &Text)]),
+    api(ApiKey::CreateTopics, 2..=7, &[
         Structs(&[Text, Fixed(6), Structs(&[Fixed(4), INTS]), Structs(&[Text, Text])]), Fixed(5),
     ]),
-    api(ApiKey::DeleteTopics, 1..=5, &[TEXTS, Fixed(4)]),
+    api(ApiKey::DeleteTopics, 1..=6, &[Since(6, &Structs(&[Text, Fixed(16)])), Until(5, &TEXTS), Fixed(4)]),
     api(ApiKey::DeleteRecords, 0..=2, &[Structs(&[Text, Structs(&[Fixed(12)])]), Fixed(4)]),
-    api(ApiKey::InitProducerId, 0..=4, &[Text, Fixed(4), Since(3, &Fixed(10))]),
-    api(ApiKey::AddPartitionsToTxn, 0..=3, &[Text, Fixed(10), Structs(&[Text, INTS])]),
-    api(ApiKey::AddOffsetsToTxn, 0..=3, &[Text, Fixed(10), Text]),
-    api(ApiKey::EndTxn, 0..=3, &[Text, Fixed(11)]),
-    api(ApiKey::TxnOffsetCommit, 0..=3, &[
+    api(ApiKey::InitProducerId, 0..=5, &[Text, Fixed(4), Since(3, &Fixed(10))]),
+    api(ApiKey::AddPartitionsToTxn, 0..=3, &[Text, Fixed(10), PARTITIONS]),
+    api(ApiKey::AddOffsetsToTxn, 0..=4, &[Text, Fixed(10), Text]),
+    api(ApiKey::EndTxn, 0..=5, &[Text, Fixed(11)]),
+    api(ApiKey::TxnOffsetCommit, 0..=5, &[
         Text, Text, Fixed(10), Since(3, &Fixed(4)), Since(3, &Text), Since(3, &Text),
         Structs(&[Text, Structs(&[Fixed(12), Since(2, &Fixed(4)), Text])]),
     ]),
-    api(ApiKey::DescribeConfigs, 1..=2, &[Structs(&[Fixed(1), Text, TEXTS]), Fixed(1)]),
+    api(ApiKey::DescribeConfigs, 1..=4, &[Structs(&[Fixed(1), Text, TEXTS]), Fixed(1), Since(3, &Fixed(1))]),
     api(ApiKey::AlterConfigs, 0..=2, &[Structs(&[Fixed(1), Text, Structs(&[Text, Text])]), Fixed(1)]),
     api(ApiKey::SaslAuthenticate, 0..=2, &[Blob]),
     api(ApiKey::CreatePartitions, 0..=3, &[Structs(&[Text, Fixed(4), Structs(&[INTS])]), Fixed(5)]),
@@ -96,9 +117,32 @@ pub const APIS: &[Api] = &[
         Structs(&[Fixed(1), Text, Structs(&[Text, Fixed(1), Text])]), Fixed(1),
     ]),
     api(ApiKey::OffsetDelete, 0..=0, &[Text, Structs(&[Text, Structs(&[Fixed(4)])])]),
-    api(ApiKey::DescribeProducers, 0..=0, &[Structs(&[Text, INTS])]),
+    api(ApiKey::DescribeProducers, 0..=0, &[PARTITIONS]),
     api(ApiKey::DescribeTransactions, 0..=0, &[TEXTS]),
-    api(ApiKey::ListTransactions, 0..=1, &[TEXTS, Array(&Fixed(8)), Since(1, &Fixed(8))]),
+    api(ApiKey::ListTransactions, 0..=2, &[TEXTS, Array(&Fixed(8)), Since(1, &Fixed(8)), Since(2, &Text)]),
+    api(ApiKey::OffsetForLeaderEpoch, 2..=4, &[Since(3, &Fixed(4)), Structs(&[Text, Structs(&[Fixed(12)])])]),
+    api(ApiKey::ConsumerGroupHeartbeat, 0..=1, &[
+        Text, Text, Fixed(4), Text, Text, Fixed(4), TEXTS, Since(1, &Text), Text, Structs(&[Fixed(16), INTS]),
+    ]),
+    api(ApiKey::ConsumerGroupDescribe, 0..=1, &[TEXTS, Fixed(1)]),
+    api(ApiKey::DescribeCluster, 0..=2, &[Fixed(1), Since(1, &Fixed(1)), Since(2, &Fixed(1))]),
+    api(ApiKey::DescribeLogDirs, 1..=4, &[PARTITIONS]),
+    api(ApiKey::DescribeTopicPartitions, 0..=0, &[
+        Structs(&[Text]), Fixed(4), Nullable(&Struct(&[Text, Fixed(4)])),
+    ]),
+    api(ApiKey::DescribeAcls, 1..=3, ACL),
+    api(ApiKey::CreateAcls, 1..=3, &[Structs(ACL)]),
+    api(ApiKey::DeleteAcls, 1..=3, &[Structs(ACL)]),
+    api(ApiKey::AlterPartitionReassignments, 0..=1, &[
+        Fixed(4), Since(1, &Fixed(1)), Structs(&[Text, Structs(&[Fixed(4), INTS])]),
+    ]),
+    api(ApiKey::ListPartitionReassignments, 0..=0, &[Fixed(4), PARTITIONS]),
+    api(ApiKey::ElectLeaders, 0..=2, &[Since(1, &Fixed(1)), PARTITIONS, Fixed(4)]),
+    api(ApiKey::DescribeClientQuotas, 0..=1, &[Structs(&[Text, Fixed(1), Text]), Fixed(1)]),
+    api(ApiKey::AlterClientQuotas, 0..=1, &[
+        Structs(&[Structs(&[Text, Text]), Structs(&[Text, Fixed(9)])]), Fixed(1),
+    ]),
+    api(ApiKey::ListConfigResources, 0..=1, &[Since(1, &Array(&Fixed(1)))]),
 ];
 
 const fn api(key: ApiKey, versions: RangeInclusive<i16>, fields: &'static [Field]) -> Api {
@@ -108,11 +152,10 @@ const fn api(key: ApiKey, versions: RangeInclusive<i16>, fields: &'static [Field
 impl Api {
     /// Advances `frame` over the header and the body, and returns the number of elements.
     pub(super) fn check(&self, frame: &mut &[u8], version: i16) -> Result<usize, String> {
-        let mut walk =
-            Walk { rest: frame, key: self.key, version, is_flexible: false, element_count: 0 };
+        let mut walk = Walk { rest: frame, version, is_flexible: false, element_count: 0 };
         let walked = walk.fields(&[Fixed(8), Text]).and_then(|()| {
             walk.is_flexible = self.key.request_header_version(version) >= 2;
-            walk.tagged_fields()?;
+            walk.tagged_fields(&[])?;
             walk.fields(self.fields)
         });
         *frame = walk.rest;
@@ -128,7 +171,6 @@ impl Api {
 
 struct Walk<'a> {
     rest: &'a [u8],
-    key: ApiKey,
     version: i16,
     is_flexible: bool,
     element_count: usize,
@@ -137,7 +179,7 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn fields(&mut self, fields: &[Field]) -> Option<()> {
         fields.iter().try_for_each(|field| self.field(field))?;
-        self.tagged_fields()
+        self.tagged_fields(fields)
     }
 
     fn field(&mut self, field: &Field) -> Option<()> {
@@ -157,18 +199,25 @@ impl Walk<'_> {
             }
             Since(first, field) if self.version >= first => self.field(field),
             Until(last, field) if self.version <= last => self.field(field),
-            Since(..) | Until(..) => Some(()),
+            Struct(fields) => self.fields(fields),
+            Nullable(field) => match self.rest.split_off_first()? {
+                1 => self.field(field),
+                _ => Some(()),
+            },
+            Since(..) | Until(..) | Tagged(..) => Some(()),
         }
     }
 
-    fn tagged_fields(&mut self) -> Option<()> {
+    fn tagged_fields(&mut self, fields: &[Field]) -> Option<()> {
         let count = if self.is_flexible { self.varint()? } else { 0 };
         self.repeat(count, |walk| {
             let (tag, bytes) = (walk.varint()?, walk.varint()?);
             let left = walk.rest.len().checked_sub(bytes)?;
-            // The library ignores the size of a tag that it knows. Fetch's cluster id is the only one.
-            let is_cluster_id = walk.key == ApiKey::Fetch && tag == 0;
-            walk.field(&if is_cluster_id { Text } else { Fixed(bytes) })?;
+            let known = fields.iter().find_map(|field| match field {
+                Tagged(number, field) if *number == tag => Some(*field),
+                _ => None,
+            });
+            walk.field(known.unwrap_or(&Fixed(bytes)))?;
             (walk.rest.len() == left).then_some(())
         })
     }

@@ -5,7 +5,9 @@ mod layout;
 mod tests;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::api_versions_response::{
+    ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
+};
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, ProduceRequest, RequestHeader, ResponseHeader,
 };
@@ -19,6 +21,9 @@ use crate::message;
 pub const REQUEST_BYTES_MAX: usize = 32 << 20;
 /// The largest response frame.
 pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// Kafka's features with their levels.
+const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
 
 /// A request whose lengths and counts fit its frame.
 #[derive(Debug)]
@@ -111,8 +116,33 @@ impl Request {
     ///
     /// # Errors
     /// As [`Request::respond`].
-    pub fn respond_api_versions(mut self, out: &mut BytesMut) -> Result<(), Close> {
+    pub fn respond_api_versions(self, out: &mut BytesMut) -> Result<(), Close> {
+        self.respond_with_features(out, false)
+    }
+
+    /// Clients use a finalized feature with every broker, so all brokers must have it.
+    pub(crate) fn respond_with_features(
+        mut self,
+        out: &mut BytesMut,
+        are_final: bool,
+    ) -> Result<(), Close> {
         let mut response = ApiVersionsResponse::default();
+        for (name, level) in FEATURES {
+            // Older clients fail on a minimum of 0.
+            if self.version >= 4 {
+                response
+                    .supported_features
+                    .push(message!(SupportedFeatureKey { name: name.into(), max_version: level }));
+            }
+            if are_final {
+                response.finalized_features_epoch = 1;
+                response.finalized_features.push(message!(FinalizedFeatureKey {
+                    name: name.into(),
+                    min_version_level: level,
+                    max_version_level: level
+                }));
+            }
+        }
         for Api { key, versions, .. } in APIS {
             if *key == self.key && !versions.contains(&self.version) {
                 (self.version, response.error_code) = (0, Kafka::UnsupportedVersion.code());

@@ -93,7 +93,11 @@ fn undecoded_bytes(frame: &[u8]) -> Option<usize> {
         AlterConfigsRequest SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest
         IncrementalAlterConfigsRequest OffsetDeleteRequest AddPartitionsToTxnRequest AddOffsetsToTxnRequest
         EndTxnRequest TxnOffsetCommitRequest DescribeProducersRequest DescribeTransactionsRequest
-        ListTransactionsRequest
+        ListTransactionsRequest OffsetForLeaderEpochRequest ConsumerGroupHeartbeatRequest
+        ConsumerGroupDescribeRequest DescribeClusterRequest DescribeLogDirsRequest DescribeAclsRequest
+        DescribeTopicPartitionsRequest CreateAclsRequest DeleteAclsRequest AlterPartitionReassignmentsRequest
+        ListPartitionReassignmentsRequest ElectLeadersRequest DescribeClientQuotasRequest
+        AlterClientQuotasRequest ListConfigResourcesRequest
     };
     is_decoded.then_some(body.len())
 }
@@ -145,6 +149,12 @@ impl Frame {
             Field::Blob => self.repeat(4, |frame| frame.bytes.push(0xff)),
             Field::Array(element) => self.repeat(4, |frame| frame.field(element)),
             Field::Structs(fields) => self.repeat(4, |frame| frame.fields(fields)),
+            Field::Struct(fields) => self.fields(fields),
+            Field::Nullable(_) if self.rng.chance(1, 2) => self.bytes.push(0xff),
+            Field::Nullable(field) => {
+                self.bytes.push(1);
+                self.field(field);
+            }
             Field::Since(first, field) if self.version >= first => self.field(field),
             Field::Until(last, field) if self.version <= last => self.field(field),
             _ => {}

@@ -8,6 +8,11 @@ use client::Transaction;
 use common::catalog::Fork;
 use common::record::Record;
 use common::{Code, IdempotencyId, StreamId, Version};
+use kafka::message;
+use kafka_protocol::messages::OffsetForLeaderEpochRequest;
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use millrace_client::{Config, Database, Offset, PullOptions, Start};
 use tests::{HANG, Node, copy, millrace, run, wait_until};
 
@@ -136,6 +141,16 @@ fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
     // The offset that its row still has.
     assert_eq!(wire.commit_offset("topic", 3), 0);
     assert_eq!(committed_offset(&mut wire), Some(3));
+
+    // A running consumer learns of the truncation through the leader epoch.
+    let partitions =
+        [0, 1].map(|leader_epoch| message!(OffsetForLeaderPartition { leader_epoch })).into();
+    let topics =
+        vec![message!(OffsetForLeaderTopic { topic: kafka::wire::string("topic"), partitions })];
+    let ends =
+        wire.call(&message!(OffsetForLeaderEpochRequest { topics })).topics.remove(0).partitions;
+    assert_eq!([ends[0].end_offset, ends[1].end_offset], [1, 4]);
+    assert_eq!([0, 1].map(|offset| wire.fetch("topic", offset).records.unwrap()[15]), [0, 1]);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use kafka::protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use kafka::protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka::protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderTopic;
 use kafka::protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -57,10 +58,22 @@ pub(super) fn check(row: &mut Row<'_>, wire: &mut Kafka) {
     cells.groups();
     cells.transactions();
     cells.topics();
+    cells.current_protocols();
+    cells.cluster();
     let missing = APIS.iter().map(|api| api.key).filter(|key| !cells.keys.contains(&(*key as i16)));
     assert_eq!(
         Vec::from_iter(missing),
-        [ApiKey::SaslHandshake, ApiKey::ApiVersions, ApiKey::SaslAuthenticate]
+        [
+            ApiKey::SaslHandshake,
+            ApiKey::ApiVersions,
+            ApiKey::SaslAuthenticate,
+            // These get the same response whoever asks.
+            ApiKey::CreateAcls,
+            ApiKey::DeleteAcls,
+            ApiKey::AlterPartitionReassignments,
+            ApiKey::ListPartitionReassignments,
+            ApiKey::AlterClientQuotas
+        ]
     );
 }
 
@@ -266,6 +279,100 @@ impl Cells<'_, '_> {
         let request =
             message!(EndTxnRequest { transactional_id: id(), producer_id, producer_epoch });
         self.cell(("EndTxn", "CW"), by_id, request, |of| of.error_code);
+    }
+
+    fn current_protocols(&mut self) {
+        let (topic, group) = ((None, &DENIALS[..1]), |outcome| (Some(outcome), &DENIALS[1..2]));
+        let topics = vec![message!(OffsetForLeaderTopic {
+            topic: string(TOPIC),
+            partitions: vec![Default::default()]
+        })];
+        self.cell(
+            ("OffsetForLeaderEpoch", "CMAWR"),
+            topic,
+            message!(OffsetForLeaderEpochRequest { topics }),
+            |of| of.topics[0].partitions[0].error_code,
+        );
+        let request = message!(ConsumerGroupHeartbeatRequest { group_id: string(GROUP) });
+        self.cell(("ConsumerGroupHeartbeat", "CR"), group(InvalidRequest), request.clone(), |of| {
+            of.error_code
+        });
+        let request = request.with_subscribed_topic_names(Some(vec![string("z.none")]));
+        self.cell(
+            ("ConsumerGroupHeartbeat for another topic", "C"),
+            (Some(InvalidRequest), &DENIALS),
+            request,
+            |of| of.error_code,
+        );
+        let request = message!(ConsumerGroupDescribeRequest { group_ids: vec![string(GROUP)] });
+        self.cell(
+            ("ConsumerGroupDescribe", "CMR"),
+            group(ResponseError::GroupIdNotFound),
+            request,
+            |of| of.groups[0].error_code,
+        );
+        let topics = vec![
+            describe_topic_partitions_request::TopicRequest::default().with_name(string(TOPIC)),
+        ];
+        let request = message!(DescribeTopicPartitionsRequest { topics });
+        self.cell(("DescribeTopicPartitions", "CMAWR"), topic, request.clone(), |of| {
+            of.topics[0].error_code
+        });
+        let (described, mut fetch) =
+            (self.wire.call(&request).topics.remove(0), fetch_request("", 0));
+        fetch.topics[0].topic_id = described.topic_id;
+        let error_code = self.wire.call_at(18, &fetch).responses[0].partitions[0].error_code;
+        self.row.cell("Fetch by id", "CAR", error_code == 0);
+        self.row.cell(
+            "the operation READ",
+            "CAR",
+            described.topic_authorized_operations & 1 << 3 != 0,
+        );
+    }
+
+    fn cluster(&mut self) {
+        let cluster = (None, &DENIALS[3..]);
+        let request =
+            message!(DescribeClusterRequest { include_cluster_authorized_operations: true });
+        self.listing(("the operation ALTER", "C"), request, |of| {
+            of.cluster_authorized_operations & 1 << 7 != 0
+        });
+        self.listing(
+            ("DescribeLogDirs", "CMAWR"),
+            message!(DescribeLogDirsRequest { topics: None }),
+            |of| of.results.iter().flat_map(|of| &of.topics).any(|of| of.name.as_str() == TOPIC),
+        );
+        self.listing(
+            ("ListConfigResources", "CMAWR"),
+            ListConfigResourcesRequest::default(),
+            |of| of.config_resources.iter().any(|of| of.resource_name.as_str() == TOPIC),
+        );
+        let readers = message!(DescribeAclsRequest {
+            resource_type_filter: RESOURCE_TOPIC,
+            resource_name_filter: Some(string(TOPIC)),
+            pattern_type_filter: 2,
+            principal_filter: None,
+            host_filter: None,
+            operation: 3,
+            permission_type: 1
+        });
+        self.listing(("DescribeAcls", "CR"), readers, |of| !of.resources.is_empty());
+        self.cell(
+            ("DescribeClientQuotas", "CMAWROI"),
+            cluster,
+            DescribeClientQuotasRequest::default(),
+            |of| of.error_code,
+        );
+        let partition = elect_leaders_request::TopicPartitions::default()
+            .with_topic(string(TOPIC))
+            .with_partitions(vec![0]);
+        let request = message!(ElectLeadersRequest { topic_partitions: Some(vec![partition]) });
+        self.cell(
+            ("ElectLeaders", "C"),
+            (Some(ResponseError::ElectionNotNeeded), cluster.1),
+            request,
+            |of| of.replica_election_results[0].partition_result[0].error_code,
+        );
     }
 
     fn topics(&mut self) {

@@ -1,0 +1,65 @@
+//! Replicas in Kafka's terms. They are the log servers that hold a stream, and in sync unless absent.
+
+use common::message::ClusterView;
+use common::{NodeId, StreamId, placement};
+use kafka_protocol::messages::BrokerId;
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
+
+use crate::brokers::Brokers;
+use crate::fetch::Epochs;
+use crate::{Gateway, message};
+
+pub(crate) struct Layout {
+    brokers: Brokers,
+    leader_epoch: i32,
+    /// `None` for a standalone node, whose broker id is not its node id.
+    view: Option<ClusterView>,
+}
+
+impl Gateway {
+    pub(crate) async fn layout(&self) -> Layout {
+        let view = self.session.with(|session, _| session.view().cloned()).await.ok().flatten();
+        Layout {
+            brokers: self.brokers(),
+            leader_epoch: Epochs::of(&self.store.state()).current(),
+            view: view.filter(|view| !view.cluster.is_empty() && !view.log_servers.is_empty()),
+        }
+    }
+}
+
+impl Layout {
+    pub(crate) fn replication(&self) -> i16 {
+        self.view.as_ref().map_or(1, |view| view.replication.into())
+    }
+
+    pub(crate) fn partition(
+        &self,
+        (partition_index, stream): (i32, StreamId),
+    ) -> MetadataResponsePartition {
+        let (mut in_sync, absent) = match &self.view {
+            Some(view) => replicas(view, stream),
+            None => (vec![self.brokers.maintainer(stream)], Vec::new()),
+        };
+        let leader = self.brokers.leader_among(stream, &in_sync);
+        in_sync.sort_by_key(|id| *id != leader);
+        let offline = absent.iter().filter(|id| !self.brokers.0.contains_key(id));
+        message!(MetadataResponsePartition {
+            partition_index,
+            leader_id: leader.into(),
+            leader_epoch: self.leader_epoch,
+            replica_nodes: in_sync.iter().chain(&absent).copied().map(BrokerId).collect(),
+            isr_nodes: in_sync.into_iter().map(BrokerId).collect(),
+            offline_replicas: offline.copied().map(BrokerId).collect(),
+        })
+    }
+}
+
+/// The present ones and the absent ones.
+fn replicas(view: &ClusterView, stream: StreamId) -> (Vec<i32>, Vec<i32>) {
+    let present = Vec::from_iter(view.log_servers.iter().map(|server| server.node));
+    let among = |some: &[NodeId], others: &[NodeId]| {
+        let holders = placement::holders(stream, &view.seats, some, others, view.replication);
+        holders.into_iter().map(|index| some[index].0 as i32).collect()
+    };
+    (among(&present, &view.absent), among(&view.absent, &present))
+}

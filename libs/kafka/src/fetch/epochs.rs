@@ -1,0 +1,115 @@
+//! Leader epochs, and OffsetForLeaderEpoch.
+//!
+//! Clients use epochs to notice that a log was truncated. A change of leader truncates nothing here; only a
+//! restore from a backup does. So a record's epoch is the number of restores before it.
+
+use core::cmp::Ordering;
+use std::rc::Rc;
+
+use client::PullFrom;
+use common::{Offset, Version};
+use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
+use kafka_protocol::messages::offset_for_leader_epoch_response::{
+    EpochEndOffset, OffsetForLeaderTopicResult,
+};
+use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+
+use super::Range;
+use crate::error::{Kafka, Result};
+use crate::state::State;
+use crate::{Gateway, message};
+
+/// The version at which each epoch ended.
+#[derive(Clone)]
+pub(crate) struct Epochs(Rc<[Version]>);
+
+impl Gateway {
+    pub(crate) async fn offset_for_leader_epoch(
+        &self,
+        request: OffsetForLeaderEpochRequest,
+    ) -> OffsetForLeaderEpochResponse {
+        let names = request.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|of| (topic.topic.as_str(), of.partition))
+        });
+        let mut ranges = self.ranges.of_partitions(&Vec::from_iter(names)).await.into_iter();
+        let mut topics = Vec::new();
+        for topic in request.topics {
+            let mut partitions = Vec::new();
+            for (asked, range) in topic.partitions.iter().zip(&mut ranges) {
+                let end =
+                    self.store.within_timeout(async { self.epoch_end(&range?.0, asked).await });
+                let end = end.await.unwrap_or_else(|failure| {
+                    message!(EpochEndOffset {
+                        error_code: failure.code_retrying(Kafka::NotLeaderOrFollower)
+                    })
+                });
+                partitions.push(end.with_partition(asked.partition));
+            }
+            topics.push(message!(OffsetForLeaderTopicResult { topic: topic.topic, partitions }));
+        }
+        message!(OffsetForLeaderEpochResponse { topics })
+    }
+
+    async fn epoch_end(
+        &self,
+        range: &Range,
+        asked: &OffsetForLeaderPartition,
+    ) -> Result<EpochEndOffset> {
+        let (epochs, leader_epoch) = (Epochs::of(&self.store.state()), asked.leader_epoch);
+        epochs.check(asked.current_leader_epoch)?;
+        if !(0..=epochs.current()).contains(&leader_epoch) {
+            return Ok(EpochEndOffset::default());
+        }
+        let end = match epochs.0.get(leader_epoch as usize) {
+            Some(version) => self.first_offset_after(range, *version).await?,
+            None => range.end,
+        };
+        Ok(message!(EpochEndOffset { leader_epoch, end_offset: end.0 as i64 }))
+    }
+
+    /// The offset of the first record after `version`, or the partition's end.
+    async fn first_offset_after(&self, range: &Range, version: Version) -> Result<Offset> {
+        let after = version.max(range.state.trimmed_through);
+        if let Some(snapshot) = range.snapshot.as_ref().filter(|_| version < after)
+            && let Some(run) = self
+                .find_in_snapshot(snapshot, range.start, |run| run.position.version > version)
+                .await?
+        {
+            return Ok(run.offset);
+        }
+        if after >= range.state.last_version {
+            return Ok(range.end);
+        }
+        let from = PullFrom::after(vec![range.state.stream], after).bytes_max(1);
+        let pulled = self.session.reader(from).await?.next(range.state.last_version).await?;
+        Ok(pulled
+            .batches
+            .iter()
+            .flat_map(|batch| batch.runs())
+            .next()
+            .map_or(range.end, |run| run.offset))
+    }
+}
+
+impl Epochs {
+    pub(crate) fn of(state: &State) -> Self {
+        Self(state.catalog.restores().collect())
+    }
+
+    pub(crate) fn current(&self) -> i32 {
+        self.0.len() as i32
+    }
+
+    pub(super) fn at(&self, version: Version) -> i32 {
+        self.0.partition_point(|end| *end < version) as i32
+    }
+
+    /// Checks the epoch that a client takes for the current one; -1 stands for none.
+    pub(super) fn check(&self, epoch: i32) -> Result<()> {
+        match epoch.cmp(&self.current()) {
+            Ordering::Less if epoch >= 0 => Err(Kafka::FencedLeaderEpoch.into()),
+            Ordering::Greater => Err(Kafka::UnknownLeaderEpoch.into()),
+            _ => Ok(()),
+        }
+    }
+}

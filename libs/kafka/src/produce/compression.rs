@@ -1,0 +1,103 @@
+//! Turns compression on for the partitions whose producers or settings ask for it.
+//!
+//! The proxy then stores their blocks with zstd, whatever the producer's codec. That codec is remembered for
+//! fetches, because the topic's consumers may know no other.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use common::StreamId;
+use common::packed::Compression;
+
+use super::plan::Incoming;
+use crate::Gateway;
+use crate::error::Failure;
+use crate::records::Codec;
+use crate::state::State;
+use crate::state::rows::CodecRow;
+use crate::topics::Settings;
+
+/// Producers with different codecs replace a partition's codec at most this often.
+const CODEC_LIFETIME: Duration = Duration::from_mins(1);
+/// How long batches wait for the change.
+const WAIT_TICKS: u32 = 20;
+/// The pause after a failure, as during a rolling upgrade.
+const RETRY_TICKS: u32 = 300;
+
+#[derive(Default)]
+struct Adjustments {
+    storage: BTreeMap<StreamId, Compression>,
+    codecs: BTreeMap<StreamId, Codec>,
+}
+
+impl Gateway {
+    /// The batches are stored even if this fails.
+    pub(super) async fn adjust_compression(&self, incoming: &[Incoming<'_>]) {
+        let Adjustments { storage, codecs } = self.adjustments(&self.store.state(), incoming);
+        // The state may not show a new topic yet.
+        let are_known = incoming.iter().all(|of| {
+            of.codec == Some(Codec::Uncompressed)
+                || self.store.state().partition(of.topic, of.index).is_ok()
+        });
+        if (are_known && storage.is_empty() && codecs.is_empty())
+            || self.runtime.now() < self.compression_retry_at.get()
+        {
+            return;
+        }
+        let adjusted = self.store.transact(|state, changes| {
+            let Adjustments { storage, codecs } = self.adjustments(state, incoming);
+            for (stream, compression) in storage {
+                if let Some(entry) = state.catalog.compression_change(stream, compression) {
+                    changes.transaction.record(StreamId::CATALOG, &entry.to_record());
+                }
+            }
+            codecs.iter().try_for_each(|(stream, codec)| {
+                changes.put(&state.codecs, &stream.0, &CodecRow(*codec as u8))
+            })
+        });
+        // An old proxy's refusal looks like a conflict, which is retried for long.
+        let adjusted = self.runtime.timeout(self.config.tick * WAIT_TICKS, adjusted).await;
+        if let Err(failure) = adjusted.unwrap_or_else(|| Err(Failure::unavailable())) {
+            tracing::warn!(code = "kafka_compression_delayed", "{failure}");
+            self.compression_retry_at.set(self.runtime.now().plus(self.config.tick * RETRY_TICKS));
+        }
+    }
+
+    fn adjustments(&self, state: &State, incoming: &[Incoming<'_>]) -> Adjustments {
+        let mut needed = Adjustments::default();
+        for batch in incoming.iter().filter(|of| of.batch.is_ok()) {
+            let Ok((stream, settings)) = state.partition(batch.topic, batch.index) else {
+                continue;
+            };
+            // Producers leave a batch uncompressed if it would not shrink, so such a batch shows nothing.
+            let produced = batch.codec.filter(|codec| *codec != Codec::Uncompressed);
+            let Some(codec) = settings.codec().or(produced) else { continue };
+            if codec == Codec::Uncompressed {
+                needed.storage.insert(stream, Compression::None);
+                continue;
+            }
+            let transaction = batch.transactional_id.and_then(|id| state.transactions.get(id));
+            let staging =
+                transaction.filter(|of| of.row.is_open()).map(|of| StreamId(of.row.staging));
+            needed
+                .storage
+                .extend(staging.into_iter().chain([stream]).map(|of| (of, Compression::Zstd)));
+            let is_kept = state.codecs.get(&stream.0).is_some_and(|known| {
+                known.row.0 == codec as u8
+                    || state.age_of(known, self.runtime.wall()) < CODEC_LIFETIME
+            });
+            if !is_kept && settings.codec().is_none() {
+                needed.codecs.insert(stream, codec);
+            }
+        }
+        needed.storage.retain(|stream, wanted| state.catalog.compression(*stream) != *wanted);
+        needed
+    }
+}
+
+impl State {
+    pub(crate) fn fetch_codec(&self, stream: StreamId, settings: Settings<'_>) -> Codec {
+        let produced = || Codec::from_number(self.codecs.get(&stream.0)?.row.0);
+        settings.codec().or_else(produced).unwrap_or(Codec::Uncompressed)
+    }
+}
