@@ -25,12 +25,14 @@ impl Workload {
         let configs = [
             ("cleanup.policy", "compact"),
             ("segment.ms", "1"),
+            ("compression.type", self.pick(&["producer", "zstd", "uncompressed"])),
             ("delete.retention.ms", self.pick(&["0", "86400000"])),
         ];
         for request in [
             create_request(PLAIN, 2, &[]),
             create_request(COMPACTED, 1, &configs),
             create_request(EXACT, 3, &[]),
+            self.expiring_topic(),
         ] {
             loop {
                 self.pause(2).await;

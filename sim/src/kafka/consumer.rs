@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use kafka::message;
 use kafka::wire::string;
 use kafka_protocol::ResponseError as Kafka;
@@ -9,14 +10,14 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest};
-use kafka_protocol::records::{Record, RecordBatchDecoder};
+use kafka_protocol::records::{Compression, Record, RecordBatchDecoder};
 
 use super::link::Link;
 use super::partition::Bounds;
 use super::{PARTITIONS, Workload};
 
 pub(super) const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub(super) const EARLIEST: i64 = -2;
 /// A read that overlaps a compaction may see a value and miss its expired tombstone.
 const FULL_READS_MAX: u32 = 3;
 
@@ -208,6 +209,20 @@ pub(super) fn list_request(
 }
 
 pub(super) fn records_of(data: &PartitionData) -> Vec<Record> {
-    let batches = RecordBatchDecoder::decode_all(&mut data.records.clone().unwrap_or_default());
-    batches.expect("valid batches").into_iter().flat_map(|batch| batch.records).collect()
+    let decompress = |bytes: &mut Bytes, codec| {
+        Ok(match codec {
+            Compression::Snappy => snap::raw::Decoder::new().decompress_vec(bytes)?.into(),
+            Compression::Zstd => zstd::decode_all(&bytes[..])?.into(),
+            _ => bytes.clone(),
+        })
+    };
+    let (mut rest, mut records) = (data.records.clone().unwrap_or_default(), Vec::new());
+    while !rest.is_empty() {
+        records.extend(
+            RecordBatchDecoder::decode_with_custom_compression(&mut rest, Some(decompress))
+                .expect("a valid batch")
+                .records,
+        );
+    }
+    records
 }

@@ -58,7 +58,7 @@ impl Workload {
         let (group_id, resource_name) = (string(name), string(name));
         let resource_type = self.pick(&[2, 2, 4, i8::MIN]);
         let mut link = self.connect();
-        match self.below(25) {
+        match self.below(32) {
             0..3 => {
                 let configs = [
                     ("cleanup.policy", self.pick(&["", "delete", "compact,delete"])),
@@ -157,6 +157,30 @@ impl Workload {
                 transaction_timeout_ms: int(),
                 producer_id: long().into()
             })),
+            24 => link.send(&message!(ConsumerGroupHeartbeatRequest {
+                group_id,
+                member_id: string(name),
+                member_epoch: self.pick(&[0, int()]),
+                instance_id: self.one_in(2).then(|| string(name)),
+                rebalance_timeout_ms: int(),
+                subscribed_topic_regex: Some(string(self.pick(&[".*", "(", name]))),
+                topic_partitions: Some(Vec::new())
+            })),
+            25 => {
+                link.send(&message!(ConsumerGroupDescribeRequest { group_ids: vec![group_id; 2] }))
+            }
+            26 => link.send(&message!(DescribeClusterRequest {
+                include_cluster_authorized_operations: true
+            })),
+            27 => link.send(&message!(DescribeLogDirsRequest { topics: None })),
+            28 => link.send(&message!(DescribeTopicPartitionsRequest {
+                response_partition_limit: int()
+            })),
+            29 => link.at_version(self.pick(&[7, 12, 18])).send(&message!(FetchRequest {
+                session_epoch: self.pick(&[0, int()]),
+                topics: vec![fetch_topic(partition, 0, int()); 2]
+            })),
+            30 => link.send(&ApiVersionsRequest::default()),
             _ => link.send(&ListGroupsRequest::default()),
         }
     }

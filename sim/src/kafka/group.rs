@@ -93,11 +93,15 @@ impl Workload {
         Some(response.topics[0].partitions.iter().find(|of| of.error_code == 0)?.committed_offset)
     }
 
+    pub(super) async fn connect_to_coordinator(self: &Rc<Self>, group: &str) -> Option<Link> {
+        let found =
+            self.connect().call(message!(FindCoordinatorRequest { key: string(group) })).await?;
+        Some(self.connect_to(NodeId(found.node_id.0.try_into().ok()?)))
+    }
+
     /// Returns at the first error.
     async fn follow_coordinator(self: &Rc<Self>, member: &mut Member) -> Option<()> {
-        let found =
-            self.connect().call(message!(FindCoordinatorRequest { key: string(GROUP) })).await?;
-        let mut link = self.connect_to(NodeId(found.node_id.0.try_into().ok()?));
+        let mut link = self.connect_to_coordinator(GROUP).await?;
         loop {
             if member.generation.is_none() {
                 self.join(&mut link, member).await?;

@@ -19,7 +19,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use super::Workload;
 
 /// The reasons for closing a connection whose requests are well formed, besides a refused OffsetCommit.
-const EXPECTED_CLOSES: [&str; 2] = ["Metadata: ", "Produce with acks=0"];
+const EXPECTED_CLOSES: [&str; 2] = ["the cluster is unavailable: ", "Produce with acks=0"];
 
 /// Holds at most a producer's window of frames. `None` from a method means that it must be replaced.
 pub(super) struct Link {
@@ -28,6 +28,7 @@ pub(super) struct Link {
     requests: UnboundedSender<Bytes>,
     responses: UnboundedReceiver<Bytes>,
     versions: Vec<i16>,
+    pinned_version: Option<i16>,
     received_count: usize,
 }
 
@@ -51,6 +52,7 @@ impl Workload {
             requests,
             responses,
             versions: Vec::new(),
+            pinned_version: None,
             received_count: 0,
         }
     }
@@ -106,7 +108,24 @@ fn is_refused_offset_commit(mut request: &[u8], mut response: Bytes) -> bool {
     partitions.any(|of| of.error_code == ResponseError::CoordinatorLoadInProgress.code())
 }
 
+/// Later versions have topic ids, batches of groups or transactions version 2, and are sent only on request.
+const fn usual_version_max(key: ApiKey) -> i16 {
+    match key {
+        ApiKey::Produce => 11,
+        ApiKey::Fetch => 12,
+        ApiKey::OffsetFetch => 7,
+        ApiKey::DeleteTopics => 5,
+        ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 4,
+        ApiKey::FindCoordinator => 3,
+        _ => i16::MAX,
+    }
+}
+
 impl Link {
+    pub(super) fn at_version(self, version: impl Into<Option<i16>>) -> Self {
+        Self { pinned_version: version.into(), ..self }
+    }
+
     pub(super) async fn call<R: Request<Response: Debug> + Debug>(
         &mut self,
         request: R,
@@ -120,7 +139,9 @@ impl Link {
         let api = APIS.iter().find(|api| api.key as i16 == R::KEY).expect("a supported request");
         let versions =
             api.versions.clone().filter(|version| request.compute_size(*version).is_ok());
-        let version = self.workload.pick(&Vec::from_iter(versions));
+        let versions =
+            Vec::from_iter(versions.filter(|version| *version <= usual_version_max(api.key)));
+        let version = self.pinned_version.unwrap_or_else(|| self.workload.pick(&versions));
         let correlation_id = self.versions.len() as i32;
         let header = message!(RequestHeader {
             request_api_key: R::KEY,

@@ -18,12 +18,15 @@ macro_rules! require {
 mod admin;
 mod conditional;
 mod consumer;
+mod consumer_group;
 mod extremes;
 mod group;
 mod host;
 mod link;
 mod partition;
 mod producer;
+mod retention;
+mod session;
 mod transactions;
 
 use core::cell::{Cell, RefCell};
@@ -32,7 +35,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use common::{NodeId, Prng, Time, WallTime};
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join5};
 use kafka::Gateway;
 
 pub(crate) use self::host::Host;
@@ -153,13 +156,21 @@ impl Workload {
         (0..2).for_each(|_| self.executor.spawn(Box::pin(self.clone().run_consumer())));
         (0..group::MEMBERS)
             .for_each(|index| self.executor.spawn(Box::pin(self.clone().run_member(index))));
+        self.executor.spawn(Box::pin(self.clone().run_session_consumer()));
         self.executor.spawn(Box::pin(self.clone().run_record_deletion()));
         self.executor.spawn(Box::pin(self.clone().run_topic_recreation()));
         if self.one_in(3) {
             self.executor.spawn(Box::pin(self.clone().run_extremes()));
         }
         let producers = join_all((0..PRODUCERS).map(|index| self.run_producer(index)));
-        join3(producers, self.run_transactions(), self.run_conditional_writers()).await;
+        join5(
+            producers,
+            self.run_transactions(),
+            self.run_conditional_writers(),
+            self.run_consumer_group(),
+            self.run_retention(),
+        )
+        .await;
         self.phase.set(Phase::ReadingAll);
         join_all((0..PARTITIONS.len()).map(|partition| self.read_all(partition))).await;
         self.phase.set(Phase::StabilizingGroup);

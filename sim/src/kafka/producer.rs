@@ -138,9 +138,19 @@ pub(super) fn request_of(
     (topic, index): (&str, i32),
     records: impl IntoIterator<Item = Record>,
 ) -> ProduceRequest {
-    let (mut batch, options) =
-        (BytesMut::new(), RecordEncodeOptions { version: 2, compression: Compression::None });
-    RecordBatchEncoder::encode(&mut batch, &Vec::from_iter(records), &options)
+    let (records, mut batch) = (Vec::from_iter(records), BytesMut::new());
+    // Requests of every version may carry it.
+    let compression =
+        if records[0].timestamp % 3 == 0 { Compression::Snappy } else { Compression::None };
+    let compress = |plain: &mut BytesMut, out: &mut BytesMut, _| {
+        out.extend(snap::raw::Encoder::new().compress_vec(plain)?);
+        Ok(())
+    };
+    let (options, compress) = (
+        RecordEncodeOptions { version: 2, compression },
+        (compression != Compression::None).then_some(compress),
+    );
+    RecordBatchEncoder::encode_with_custom_compression(&mut batch, &records, &options, compress)
         .expect("valid records");
     let partition_data =
         vec![message!(PartitionProduceData { index, records: Some(batch.freeze()) })];

@@ -18,7 +18,7 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
-    TxnOffsetCommitRequest,
+    ProduceRequest, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
@@ -48,6 +48,7 @@ struct Producer<'a> {
 #[derive(Default)]
 struct Epoch {
     producer: (i64, i16),
+    is_version_2: bool,
     timeout_ticks: u32,
     sequences: [i32; 2],
     /// A copy of the last EndTxn, which the network delivers during the next transaction.
@@ -107,14 +108,21 @@ impl Producer<'_> {
         });
         if let Some(response) = self.call(request, |of| of.error_code).await {
             let producer = (response.producer_id.0, response.producer_epoch);
-            self.epoch = Epoch { producer, timeout_ticks, ..Epoch::default() };
+            self.epoch = Epoch {
+                producer,
+                timeout_ticks,
+                is_version_2: self.workload.one_in(2),
+                ..Epoch::default()
+            };
         }
     }
 
     /// `None` if the producer was fenced or has crashed.
     async fn transact(&mut self, attempt: &mut Attempt) -> Option<()> {
         let workload = self.workload;
-        self.add_partitions().await?;
+        if !self.epoch.is_version_2 {
+            self.add_partitions().await?;
+        }
         for _ in 0..workload.below(6) {
             self.produce(attempt).await?;
         }
@@ -148,12 +156,18 @@ impl Producer<'_> {
         if workload.fault(3) {
             // An idle gateway learns of the transaction meanwhile; otherwise it would ask for a retry.
             workload.pause(3).await;
-            self.connect(4).send(&request);
+            self.connect::<EndTxnRequest>(4).send(&request);
             workload.pause(2).await;
             return self.await_coordinator().await.and(None);
         }
-        self.epoch.delayed_end = workload.fault(2).then(|| (workload.connect(), request.clone()));
-        self.call(request, |of| of.error_code).await?;
+        self.epoch.delayed_end =
+            workload.fault(2).then(|| (self.connect::<EndTxnRequest>(i64::MAX), request.clone()));
+        let ended = self.call(request, |of| of.error_code).await?;
+        let next = (ended.producer_id.0, ended.producer_epoch);
+        if self.epoch.is_version_2 && next != self.epoch.producer {
+            (self.epoch.producer, self.epoch.sequences) = (next, [0; 2]);
+            workload.count("kafka.epoch_bumps");
+        }
         attempt.outcome.get_or_insert(true);
         Some(())
     }
@@ -192,7 +206,9 @@ impl Producer<'_> {
 
     async fn commit_offset(&mut self, committed_offset: i64) -> Option<()> {
         let added = self.add_offsets_request();
-        self.call(added.clone(), |of| of.error_code).await?;
+        if !self.epoch.is_version_2 {
+            self.call(added.clone(), |of| of.error_code).await?;
+        }
         let partitions = vec![message!(TxnOffsetCommitRequestPartition { committed_offset })];
         let topics =
             vec![message!(TxnOffsetCommitRequestTopic { name: string(EXACT), partitions })];
@@ -206,7 +222,10 @@ impl Producer<'_> {
             producer_epoch,
             topics
         });
-        let copy = self.workload.fault(2).then(|| (self.workload.connect(), request.clone()));
+        let copy = self
+            .workload
+            .fault(2)
+            .then(|| (self.connect::<TxnOffsetCommitRequest>(i64::MAX), request.clone()));
         self.call(request, |of| of.topics[0].partitions[0].error_code).await?;
         if let Some((mut link, request)) = core::mem::replace(&mut self.epoch.delayed_offset, copy)
         {
@@ -283,7 +302,7 @@ impl Producer<'_> {
     ) -> Option<R::Response> {
         loop {
             let kill_one_in = if R::KEY == EndTxnRequest::KEY { 4 } else { 100 };
-            let mut link = self.connect(kill_one_in);
+            let mut link = self.connect::<R>(kill_one_in);
             while let Some(response) = link.call(request.clone()).await {
                 match Kafka::try_from_code(code(&response)) {
                     None => return Some(response),
@@ -300,11 +319,12 @@ impl Producer<'_> {
         }
     }
 
-    fn connect(&self, kill_one_in: i64) -> Link {
+    fn connect<R: Request>(&self, kill_one_in: i64) -> Link {
         let (workload, node) = (self.workload, self.workload.pick(&self.workload.nodes));
         if workload.fault(kill_one_in) {
             workload.planned_kill.set(Some((node, workload.below(KILL_CALLS_MAX) as u32)));
         }
-        workload.connect_to(node)
+        let version = if R::KEY == ProduceRequest::KEY { 12 } else { 5 };
+        workload.connect_to(node).at_version(self.epoch.is_version_2.then_some(version))
     }
 }
