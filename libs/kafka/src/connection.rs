@@ -1,10 +1,9 @@
 //! One client connection: requests are handled in order, one at a time, as in Kafka.
 
-use core::time::Duration;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use common::{Time, Version};
+use common::Version;
 use kafka_protocol::messages::{
     ApiKey, FetchRequest, FetchResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
@@ -32,8 +31,6 @@ pub struct Connection {
     offset_commits: OffsetCommits,
     last_match: groups::LastMatch,
     guard: Guard,
-    /// Requests wait until then, in case the client ignores its throttle time.
-    throttled_until: Time,
 }
 
 /// The result of [`Connection::handle`]. Keep it until it is sent: it counts against the limit for fetches.
@@ -60,7 +57,6 @@ impl Connection {
             producer: produce::Progress::default(),
             last_match: groups::LastMatch::default(),
             guard: Guard::default(),
-            throttled_until: Time::ZERO,
         }
     }
 
@@ -80,7 +76,6 @@ impl Connection {
                 "OffsetCommit: it may have been delayed past a reconnect".to_owned(),
             ));
         }
-        self.wait_out_throttle().await;
         let (first, others) = frames.split_first().expect("the caller has a frame");
         let (request, mut out, mut frame_count) =
             (Request::parse(first.clone())?, BytesMut::new(), 1);
@@ -94,7 +89,8 @@ impl Connection {
                 Some((next.decode().ok()?, next))
             }));
             frame_count = requests.len();
-            let throttle_ms = self.throttle(frames[..frame_count].iter().map(Bytes::len).sum(), 0);
+            let throttle_ms =
+                self.guard.throttle_time_ms(frames[..frame_count].iter().map(Bytes::len).sum(), 0);
             self.gateway
                 .produce(&mut self.producer, &self.guard, requests, throttle_ms, &mut out)
                 .await?;
@@ -126,22 +122,8 @@ impl Connection {
         }
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let bytes = partitions.flat_map(|of| &of.records).map(Bytes::len).sum();
-        response.throttle_time_ms = self.throttle(0, bytes);
+        response.throttle_time_ms = self.guard.throttle_time_ms(0, bytes);
         request.respond(out, &response)
-    }
-
-    /// Returns the response's throttle time.
-    fn throttle(&mut self, produced_bytes: usize, fetched_bytes: usize) -> i32 {
-        let pause = self.guard.throttle(produced_bytes, fetched_bytes);
-        self.throttled_until = self.gateway.runtime.now().plus(pause);
-        pause.as_millis().try_into().unwrap_or(i32::MAX)
-    }
-
-    async fn wait_out_throttle(&self) {
-        let left = self.throttled_until.since(self.gateway.runtime.now());
-        if left > Duration::ZERO {
-            self.gateway.runtime.sleep(left).await;
-        }
     }
 
     /// Moves the bounds for [delayed requests](crate::delayed) past a response that clients wait for.

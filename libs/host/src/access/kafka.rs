@@ -152,6 +152,10 @@ impl Authorizer for Connection {
         pauses.max().unwrap_or_default().min(THROTTLE_MAX)
     }
 
+    fn quotas(&self) -> Vec<kafka::Quota> {
+        self.access.read().policy.quotas(&self.caller.principal)
+    }
+
     fn acls(&self) -> Vec<Acl> {
         self.access.read().policy.acls(&self.caller.principal)
     }

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use cli_support::toml_file;
 use common::catalog::check_name;
-use kafka::{Acl, AclGrant};
+use kafka::{Acl, AclGrant, Quota};
 use serde::Deserialize;
 
 use super::Principal;
-use super::limits::Limits;
+use super::limits::{Direction, Limits};
 
 /// Read by cluster admins, and written by no client.
 const AUDIT_STREAM: &str = common::catalog::AUDIT;
@@ -117,12 +117,26 @@ impl Policy {
         }
     }
 
-    /// The grants that `viewer` may see: its own, or everyone's for a cluster admin.
     pub(super) fn acls(&self, viewer: &Principal) -> Vec<Acl> {
+        self.shown_to(viewer).flat_map(|(name, grants)| grants.acls(name)).collect()
+    }
+
+    pub(super) fn quotas(&self, viewer: &Principal) -> Vec<Quota> {
+        self.shown_to(viewer)
+            .map(|(name, of)| {
+                Quota::new(
+                    name.clone(),
+                    of.limits.rate(Direction::Write),
+                    of.limits.rate(Direction::Read),
+                )
+            })
+            .collect()
+    }
+
+    /// A principal sees its own entry, and a cluster admin everyone's.
+    fn shown_to(&self, viewer: &Principal) -> impl Iterator<Item = (&String, &Arc<Grants>)> {
         let own = self.grants(viewer);
-        let shown =
-            self.principals.iter().filter(|(_, of)| own.cluster_admin || Arc::ptr_eq(of, &own));
-        shown.flat_map(|(name, grants)| grants.acls(name)).collect()
+        self.principals.iter().filter(move |(_, of)| own.cluster_admin || Arc::ptr_eq(of, &own))
     }
 
     /// A principal that must authenticate.
@@ -338,6 +352,17 @@ pub(super) mod tests {
             assert!(!grants.is_listed && allowed(&grants, "a").is_empty(), "{name}");
         }
         assert_eq!(policy.first_named(), None);
+    }
+
+    #[test]
+    fn a_principal_sees_its_rates_as_quotas() {
+        let policy =
+            Policy::parse("limits.read_bytes_per_second = 7\n[principals]\na = {}\nb = {}")
+                .unwrap();
+        assert_eq!(
+            policy.quotas(&Principal::Named("a".into())),
+            [Quota::new("a".into(), None, Some(7))]
+        );
     }
 
     #[test]

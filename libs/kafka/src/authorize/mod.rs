@@ -50,7 +50,8 @@ pub trait Authorizer {
     /// A request was refused for lack of `permission`. Not called for entries left out of a listing.
     fn record_denial(&self, permission: Permission<'_>);
 
-    /// Counts records against the principal's limits, and returns how long the client must pause.
+    /// Counts records against the principal's limits, and returns the response's throttle time.
+    /// The listener enforces it.
     fn throttle(&self, _produced_bytes: usize, _fetched_bytes: usize) -> Duration {
         Duration::ZERO
     }
@@ -104,9 +105,9 @@ impl Guard {
         self.denial(permission).is_none()
     }
 
-    pub(crate) fn throttle(&self, produced_bytes: usize, fetched_bytes: usize) -> Duration {
+    pub(crate) fn throttle_time_ms(&self, produced_bytes: usize, fetched_bytes: usize) -> i32 {
         let throttle = self.0.as_ref().map(|of| of.throttle(produced_bytes, fetched_bytes));
-        throttle.unwrap_or_default()
+        throttle.unwrap_or_default().as_millis().try_into().unwrap_or(i32::MAX)
     }
 
     pub(crate) fn shows_topic(&self, topic: &str) -> bool {
