@@ -49,7 +49,7 @@ use common::{Code, Cx, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Ro
 
 use crate::batch::Transaction;
 use crate::catalog::CatalogCheck;
-use crate::full_disk::makes_room;
+use crate::full_disk::{makes_room, metered_bytes};
 use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
@@ -73,6 +73,8 @@ impl Charge {
 pub(crate) struct AdmissionControl {
     clients: BTreeMap<Endpoint, Client>,
     bytes: u64,
+    /// Admitted since a disk became full; see [`makes_room`].
+    reserve_used_bytes: u64,
     /// The sum over all clients.
     outcome_bytes: u64,
 }
@@ -297,6 +299,11 @@ impl Proxy {
         client.outcome_bytes += reserved;
         self.admission.outcome_bytes += reserved;
         let refusal = self.refuse_admission(cx, from, &request, open).or(over_budget);
+        if self.log_servers.iter().all(|server| server.state != LogState::Full) {
+            self.admission.reserve_used_bytes = 0;
+        } else if refusal.is_none() {
+            self.admission.reserve_used_bytes += metered_bytes(&self.catalog.catalog, &request);
+        }
         self.admit(cx, from, request, refusal);
     }
 
@@ -371,7 +378,7 @@ impl Proxy {
         let leaves_record = !request.sections.is_empty() || request.id.is_some();
         let full = self.log_servers.iter().find(|server| server.state == LogState::Full);
         if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind)
-            && !makes_room(knobs, &self.catalog.catalog, request)
+            && !makes_room(knobs, &self.catalog.catalog, self.admission.reserve_used_bytes, request)
         {
             let detail = format!("log server {} is out of disk space", full.endpoint.node);
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));

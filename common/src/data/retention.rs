@@ -322,6 +322,12 @@ pub fn is_managed(record: &Record) -> bool {
     record.headers.iter().any(|(name, _)| name == MANAGED_HEADER)
 }
 
+/// The size of the managed records that a full disk admits at once.
+#[must_use]
+pub const fn managed_bytes_max(segment_bytes: u64) -> u64 {
+    segment_bytes / 64
+}
+
 /// Whether each transaction in a block's body begins with a record from [`managed`].
 #[must_use]
 pub fn is_managed_block(body: &Bytes) -> bool {

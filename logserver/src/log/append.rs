@@ -12,6 +12,8 @@
 use bytes::Bytes;
 use common::disk::{DiskOp, File, Lane, padded};
 use common::message::{LogState, PushBlock};
+use common::packed::unpacked_bytes;
+use common::retention::{is_managed_block, managed_bytes_max};
 use common::{
     Cx, Epoch, InjectedBug, Mark, Note, Offset, Payload, Sequence, StreamId, Version, WallTime,
 };
@@ -148,8 +150,13 @@ impl Log {
         self.files.has_more_than_kept(cx.knobs.segment_bytes)
             || blocks.all(|AcceptedBlock { block, body, .. }| match block.stream {
                 StreamId::AUDIT => block.bytes <= common::AUDIT_BYTES_WHEN_FULL,
-                stream => {
-                    stream.is_system() || common::retention::is_managed_block(&body.contiguous())
+                stream if stream.is_system() => true,
+                _ => {
+                    let unpacked = body.pieces().first().map_or(0, |first| unpacked_bytes(first));
+                    // With room for the section's header.
+                    unpacked.max(block.bytes.into())
+                        <= 2 * managed_bytes_max(cx.knobs.segment_bytes)
+                        && is_managed_block(&body.contiguous())
                 }
             })
     }

@@ -120,11 +120,9 @@ impl Ahead {
     }
 }
 
-/// Whether a response to `expected` is also a response to `pull`.
+/// Whether a response to `expected` is also a response to `pull`, once it is cut to that pull's limit.
 fn is_expected(expected: &Pull, pull: &Pull) -> bool {
-    expected.after == pull.after
-        && expected.bytes_max == pull.bytes_max
-        && selects_same(expected, pull)
+    expected.after == pull.after && selects_same(expected, pull)
 }
 
 /// Whether two pulls read the same blocks.
