@@ -13,6 +13,9 @@ use super::{Head, Scan, Snapshot, describe, format};
 use crate::handle::SessionHandle;
 use crate::{Error, RecordRun, Transaction, conflict_key};
 
+/// Each manifest lists all chunks, so chunks are freed only once they are this part of a snapshot.
+const DROPPED_DIVISOR: usize = 16;
+
 /// Settings of one compaction.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -108,8 +111,8 @@ pub async fn compact(
     Ok(Some(snapshot).filter(|snapshot| !snapshot.chunks.is_empty()))
 }
 
-/// Deletes the records below `start_offset` from the snapshot of `stream`, and frees the chunks that have no
-/// others. It works on a full disk.
+/// Frees the chunks of the snapshot of `stream` that have only records below `start_offset`, unless they are
+/// few. It works on a full disk.
 ///
 /// # Errors
 /// As [`compact`].
@@ -124,7 +127,9 @@ pub async fn delete_below(
     let mut head = Head::read(handle, stream, store).await?;
     let Some(mut snapshot) = head.snapshot.take() else { return Ok(()) };
     let start_offset = start_offset.min(snapshot.end_offset);
-    if snapshot.record_count > 0 && snapshot.chunks[0].1 <= start_offset {
+    if snapshot.record_count > 0
+        && snapshot.chunks[snapshot.chunks.len() / DROPPED_DIVISOR].1 <= start_offset
+    {
         let settings = Compaction::default();
         let mut writer =
             Writer::new(handle, &settings, head, Snapshot { start_offset, ..snapshot });

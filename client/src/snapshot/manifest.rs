@@ -28,15 +28,6 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The highest chunk boundary after which about `bytes` or more remain.
-    #[must_use]
-    pub fn start_keeping(&self, bytes: u64) -> Offset {
-        let count = self.chunks.len() as u64;
-        let kept = bytes.div_ceil((self.bytes / count.max(1)).max(1));
-        let dropped = &self.chunks[..count.saturating_sub(kept) as usize];
-        dropped.last().map_or(self.start_offset, |(_, end)| *end)
-    }
-
     /// A compaction drops tombstones once [`tombstones_through`](super::Compaction) reaches this version.
     #[must_use]
     pub const fn tombstones_since(&self) -> Version {

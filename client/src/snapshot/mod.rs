@@ -15,7 +15,7 @@ mod keys;
 mod manifest;
 mod tables;
 
-use common::message::StreamState;
+use common::message::{Place, StreamState};
 use common::{Code, Offset, StreamId, Version};
 
 pub use compact::{Compaction, compact, delete_below};
@@ -137,6 +137,34 @@ impl Snapshot {
             _ => Err(format::corrupt(self.stream)),
         }
     }
+    /// The highest chunk boundary after which at least `bytes` remain, as they are stored.
+    ///
+    /// # Errors
+    /// As [`Snapshot::read`].
+    pub async fn start_keeping(
+        &self,
+        handle: &SessionHandle,
+        mut bytes: u64,
+    ) -> Result<Offset, Error> {
+        let Some(&(mut position, _)) = self.chunks.last().filter(|_| bytes > 0) else {
+            return Ok(self.end_offset);
+        };
+        // The log counts from the end, where manifests and the chunks of failed compactions follow.
+        let last = describe(handle, self.store).await?.0.last_version;
+        let mut reader = handle.reader(PullFrom::after(vec![self.store], position).raw()).await?;
+        while position < last {
+            let pulled = reader.next(last).await?;
+            let bodies =
+                pulled.batches.iter().flat_map(|batch| &batch.blocks).filter_map(|of| of.raw());
+            bytes = bodies.fold(bytes, |sum, (body, _)| sum.saturating_add(body.len() as u64));
+            position = pulled.through;
+        }
+        let (through, _) = handle.locate(self.store, Place::Bytes(bytes)).await?;
+        let is_unchanged = describe(handle, self.store).await?.0.last_version == last;
+        let dropped = self.chunks.iter().rfind(|(version, _)| is_unchanged && *version <= through);
+        Ok(dropped.map_or(self.start_offset, |(_, end)| *end))
+    }
+
     /// Trims the records and the older snapshots that this one replaces, at most through `limit`.
     async fn trim_replaced(&self, handle: &SessionHandle, limit: Version) -> Result<(), Error> {
         let Some((first_chunk, _)) = self.chunks.first() else { return Ok(()) };

@@ -88,8 +88,10 @@ impl Gateway {
 
     /// Whether no broker runs a release without the consumer protocol and transactions version 2.
     pub(crate) fn is_cluster_upgraded(&self) -> bool {
-        self.store.state().through > Version::ZERO
-            && self.listed_brokers().values().all(|row| row.is_upgraded)
+        let (state, listed) = (self.store.state(), self.listed_brokers());
+        let others = state.brokers.iter().filter(|(id, _)| **id != self.config.broker_id);
+        state.through > Version::ZERO
+            && others.map(|(_, of)| &of.row).chain(listed.values()).all(|row| row.is_upgraded)
     }
 
     /// Refreshes the state, and avoids naming a broker that is about to be removed: some clients retry only

@@ -77,25 +77,7 @@ fn sizes_pages_configs_and_refusals() {
 
 #[test]
 fn a_lost_node_leaves_the_in_sync_replicas_first_and_the_brokers_later() {
-    let directory = tempfile::tempdir().unwrap();
-    let (mut cluster, addresses) =
-        (Cluster::new(directory.path(), Roles::all(3)), [(); 3].map(|()| free_address()));
-    let definition = cluster.definition();
-    for (id, address) in (1..).zip(&addresses) {
-        cluster.start_with(
-            id,
-            &[
-                "--cluster",
-                definition.to_str().unwrap(),
-                "--kafka",
-                address,
-                "--kafka-partitions",
-                "12",
-            ],
-        );
-    }
-    (1..=3).for_each(|id| cluster.wait_until_serving(id));
-    let mut wire = Wire::connect_to(&addresses[0]);
+    let (_directory, mut cluster, mut wire) = start_cluster();
     wait_until(|| {
         let all = metadata(&mut wire, "t");
         let healthy = all.topics[0]
@@ -114,8 +96,36 @@ fn a_lost_node_leaves_the_in_sync_replicas_first_and_the_brokers_later() {
         && of.leader_id != 3
         && !of.isr_nodes.contains(&3.into())));
     wait_until(|| metadata(&mut wire, "t").brokers.len() == 2);
+}
 
-    cluster.kill(2);
+#[test]
+fn in_an_outage_offset_fetch_gets_a_code_that_old_clients_retry() {
+    let (_directory, cluster, mut wire) = start_cluster();
+    metadata(&mut wire, "t");
+    (2..=3).for_each(|id| cluster.freeze(id));
     let fetched = wire.call(&message!(OffsetFetchRequest { group_id: string("g") }));
     assert_eq!(fetched.error_code, Kafka::CoordinatorLoadInProgress.code());
+}
+
+fn start_cluster() -> (tempfile::TempDir, Cluster, Wire) {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut cluster, addresses) =
+        (Cluster::new(directory.path(), Roles::all(3)), [(); 3].map(|()| free_address()));
+    let definition = cluster.definition();
+    for (id, address) in (1..).zip(&addresses) {
+        cluster.start_with(
+            id,
+            &[
+                "--cluster",
+                definition.to_str().unwrap(),
+                "--kafka",
+                address,
+                "--kafka-partitions",
+                "12",
+            ],
+        );
+    }
+    (1..=3).for_each(|id| cluster.wait_until_serving(id));
+    let wire = Wire::connect_to(&addresses[0]);
+    (directory, cluster, wire)
 }

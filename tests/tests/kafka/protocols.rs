@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use tests::{Node, SMALL_FILES, run};
 
-use crate::transaction::{HOUR_MS, init_request};
+use crate::transaction::{HOUR_MS, Open, init_request};
 use crate::wire::{Wire, batch, fetch_request, produce_request, with_producer};
 use crate::{join_request, metadata, start, wait_until};
 
@@ -87,6 +87,8 @@ fn each_transaction_has_its_own_epoch_and_the_last_gives_a_new_id() {
         [Ok((id, 1)), Ok((id, 1)), Err(Kafka::InvalidTxnState)]
     );
     assert_eq!(produce(&mut wire), Kafka::InvalidProducerEpoch.code());
+    // Flink repeats a commit after its restart, in version 4.
+    assert_eq!(Open { producer_id: id.into() }.end(&mut wire, true), 0);
     assert_eq!(end(&mut wire, (id, 1), false), Ok((id, 2)));
     assert_eq!(end(&mut wire, (id, 0), true), Err(Kafka::ProducerFenced));
     assert_eq!(wire.read_all("t").len(), 1);
@@ -102,7 +104,7 @@ fn new_protocols_wait_for_a_broker_of_an_earlier_release() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     assert_eq!(wire.commit_offset("t", 0), 0);
     put_row(&node, b"\x01\x04", b"\x01\x01h\x84\x47");
-    assert_eq!(wire.call(&join_request()).error_code, Kafka::UnsupportedVersion.code());
+    assert_eq!(wire.call(&join_request()).error_code, Kafka::CoordinatorLoadInProgress.code());
     let mut features = || wire.call(&ApiVersionsRequest::default()).finalized_features.len();
     assert_eq!(features(), 0);
     wait_until(|| features() == 2);

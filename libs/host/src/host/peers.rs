@@ -122,6 +122,8 @@ pub(super) struct Peers {
     pub(super) guard: Option<Guard>,
     connections: BTreeMap<ConnectionId, Known>,
     by_peer: BTreeMap<Peer, ConnectionId>,
+    /// The nodes that could not read zstd when they were last linked.
+    without_zstd: BTreeSet<NodeId>,
     /// Throttled responses, by when they are due.
     delayed: BTreeMap<(Instant, ConnectionId, Role, RequestId), Envelope>,
     answers_refused: u64,
@@ -146,6 +148,7 @@ impl Peers {
             guard,
             connections: BTreeMap::new(),
             by_peer: BTreeMap::new(),
+            without_zstd: BTreeSet::new(),
             delayed: BTreeMap::new(),
             answers_refused: 0,
             clients_max: connections_max - 2 * nameless_max,
@@ -236,6 +239,10 @@ impl Peers {
         let known = self.connections.get_mut(&id).expect("the caller found it");
         assert!(known.peer.is_none(), "{id} led to {:?}, now to {peer:?}", known.peer);
         (known.peer, known.is_client, known.protocol) = (Some(peer), is_client, protocol);
+        if !is_client {
+            self.without_zstd.remove(&peer.node);
+            self.without_zstd.extend((protocol < wire::ZSTD_PROTOCOL).then_some(peer.node));
+        }
         let twin = self.by_peer.insert(peer, id);
         assert!(twin.is_none(), "{peer:?} has two connections, {twin:?} and {id}");
         std::mem::take(&mut known.held)
@@ -539,9 +546,9 @@ impl Host {
         }
         if let Message::CommitRequest(request) = &mut envelope.message
             && common::transaction::changes_compression(request)
-            && let Some(old) = self.peers.node_below(wire::ZSTD_PROTOCOL)
+            && let Some(old) = self.peers.without_zstd.first()
         {
-            let why = format!("{old} runs a release without compression; upgrade it first");
+            let why = format!("{old} last ran a release without compression; upgrade it first");
             **request =
                 common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
         }

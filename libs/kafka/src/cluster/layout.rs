@@ -12,7 +12,7 @@ use crate::{Gateway, message};
 pub(crate) struct Layout {
     brokers: Brokers,
     leader_epoch: i32,
-    /// `None` for a standalone node, whose broker id is not its node id.
+    /// `None` for a standalone node, whose random node id is not its broker id.
     view: Option<ClusterView>,
 }
 
@@ -22,7 +22,9 @@ impl Gateway {
         Layout {
             brokers: self.brokers(),
             leader_epoch: Epochs::of(&self.store.state()).current(),
-            view: view.filter(|view| !view.cluster.is_empty() && !view.log_servers.is_empty()),
+            view: view.filter(|view| {
+                view.log_servers.first().is_some_and(|of| i32::try_from(of.node.0).is_ok())
+            }),
         }
     }
 }

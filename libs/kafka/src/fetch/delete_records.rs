@@ -38,7 +38,11 @@ impl Gateway {
             let mut partitions = Vec::new();
             for (partition, trimmed) in topic.partitions.iter().zip(&mut trimmed) {
                 let (low_watermark, error_code) = loop {
-                    match async { self.raise_start(trimmed.clone()?).await }.await {
+                    match async {
+                        self.raise_start(trimmed.clone()?, Priority::Administration).await
+                    }
+                    .await
+                    {
                         Ok(start) => break (start.0 as i64, 0),
                         Err(full)
                             if full.error == Kafka::KafkaStorageError
@@ -89,10 +93,14 @@ impl Gateway {
         Ok((range.state.stream, offset))
     }
 
-    pub(crate) async fn raise_start(&self, (stream, offset): (StreamId, Offset)) -> Result<Offset> {
+    pub(crate) async fn raise_start(
+        &self,
+        (stream, offset): (StreamId, Offset),
+        priority: Priority,
+    ) -> Result<Offset> {
         let start = self.ranges.of_stream(stream).await?.start;
         let raised = self.store.transact(|state, changes| {
-            changes.priority = Priority::Administration;
+            changes.priority = priority;
             if state.starts.get(&stream.0).map_or(0, |stored| stored.row.0) < offset.0 {
                 changes.put(&state.starts, &stream.0, &StartRow(offset.0))?;
             }

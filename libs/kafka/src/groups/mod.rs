@@ -174,7 +174,9 @@ impl Gateway {
                 let error_code = outcome.err().map_or(0, |error| error.code());
                 message!(MemberResponse { member_id, group_instance_id, error_code })
             };
-            Ok(Vec::from_iter(request.members.into_iter().map(leave)))
+            let members = Vec::from_iter(request.members.into_iter().map(leave));
+            group.tick(cx);
+            Ok(members)
         });
         match left.await {
             Ok(members) if version < 3 => {

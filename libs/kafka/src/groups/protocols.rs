@@ -170,7 +170,7 @@ impl AnyGroup {
     pub(super) fn leave(&mut self, cx: &Context<'_>, sender: Identity<'_>) -> Outcome<()> {
         match self {
             Self::Classic(group) => group.leave(cx.now, sender),
-            Self::Consumer(group) => group.leave(cx, sender),
+            Self::Consumer(group) => group.leave(sender),
         }
     }
 

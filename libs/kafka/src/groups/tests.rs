@@ -66,10 +66,7 @@ fn refused_joins_leave_the_row_unchanged() {
     let mut group = stable(None);
     for (join, error) in [
         (again("c"), Kafka::UnknownMemberId),
-        (
-            Join { can_skip_assignment: false, requires_id: true, ..new("c", None) },
-            Kafka::MemberIdRequired,
-        ),
+        (Join { requires_id: true, ..new("c", None) }, Kafka::MemberIdRequired),
         (
             Join { protocol_type: "connect".into(), ..new("d", None) },
             Kafka::InconsistentGroupProtocol,
@@ -137,6 +134,7 @@ fn new(id: &str, instance: Option<&str>) -> Join {
     Join {
         member_id: String::new(),
         new_id: id.into(),
+        can_skip_assignment: false,
         requires_id: false,
         protocol_type: "consumer".into(),
         member,

@@ -60,6 +60,7 @@ struct Progress {
     failures: u32,
     /// The last version of an idle snapshot, and how often it was searched for tombstones.
     sweeps: (Version, u32),
+    sweep_after: Time,
 }
 
 impl Gateway {
@@ -121,7 +122,11 @@ impl Gateway {
         self.ranges.forget(stream);
         progress.failures =
             if compacted.is_ok() { 0 } else { DOUBLINGS_MAX.min(progress.failures + 1) };
+        if compacted.is_err() {
+            progress.sweep_after = self.runtime.now().plus(TOPIC_DELAY * (1 << progress.failures));
+        }
         if let Some(snapshot) = compacted? {
+            progress.sweeps.1 += u32::from(rule.compaction.rewrites);
             progress.snapshot = (snapshot.end_offset, snapshot.bytes, snapshot.through);
             if snapshot.is_partial {
                 tracing::warn!(code = "too_many_keys", %stream, "compaction kept all records of some keys");
@@ -143,7 +148,10 @@ impl Gateway {
             return Ok(false);
         };
         let count = if progress.sweeps.0 == snapshot.through { progress.sweeps.1 } else { 0 };
-        if count == SWEEPS_MAX || snapshot.tombstones_since() > rule.compaction.tombstones_through {
+        if count == SWEEPS_MAX
+            || self.runtime.now() < progress.sweep_after
+            || snapshot.tombstones_since() > rule.compaction.tombstones_through
+        {
             return Ok(false);
         }
         // The last record always stays.
@@ -152,7 +160,7 @@ impl Gateway {
                 && run.records().flatten().any(|(_, of)| of.op == Op::Delete)
         };
         let is_found = self.find_in_snapshot(snapshot, range.start, is_tombstone).await?.is_some();
-        progress.sweeps = (snapshot.through, if is_found { count + 1 } else { SWEEPS_MAX });
+        progress.sweeps = (snapshot.through, if is_found { count } else { SWEEPS_MAX });
         Ok(is_found)
     }
 

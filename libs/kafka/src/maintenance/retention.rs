@@ -12,13 +12,16 @@ use common::retention::Policy;
 use common::{GatewayBug, Offset, StreamId, Version};
 
 use crate::Gateway;
-use crate::error::Result;
+use crate::error::{Kafka, Result};
 use crate::fetch::Range;
+use crate::state::Priority;
 
 #[derive(Default)]
 pub(super) struct Progress {
     /// No record that is left has a lower version.
     oldest: Version,
+    /// The snapshot that was last cut to a size, and that size.
+    sized: (Version, u64),
     freed_below: Offset,
 }
 
@@ -58,9 +61,15 @@ impl Gateway {
     ) -> Result<()> {
         let (stream, mut start) = (range.state.stream, range.start);
         if let (Some(snapshot), Some(Policy { age_ms, bytes })) = (&range.snapshot, policy) {
-            if bytes > 0 {
-                let newer_bytes = snapshot::bytes_from(&range.state, snapshot.end_offset);
-                start = start.max(snapshot.start_keeping(bytes.saturating_sub(newer_bytes)));
+            let room_bytes =
+                bytes.saturating_sub(snapshot::bytes_from(&range.state, snapshot.end_offset));
+            let sized = (snapshot.through, room_bytes);
+            if bytes > 0 && room_bytes < snapshot.bytes && sized != progress.sized {
+                let kept = self
+                    .store
+                    .within_timeout(snapshot.start_keeping(&self.session, room_bytes))
+                    .await;
+                start = start.max(kept.inspect_err(|_| self.ranges.forget(stream))?);
             }
             let age_ms = if self.has_bug(GatewayBug::SnapshotExpiredEarly) { 1 } else { age_ms };
             let (expired, mut oldest) =
@@ -68,10 +77,17 @@ impl Gateway {
             if age_ms > 0 && oldest <= expired && start < snapshot.end_offset {
                 (start, oldest) = self.first_unexpired(snapshot, start, expired).await?;
             }
-            if start > range.start {
-                self.raise_start((stream, start)).await?;
+            let raised = if start > range.start {
+                self.raise_start((stream, start), Priority::Ordinary).await
+            } else {
+                Ok(start)
+            };
+            match raised {
+                Ok(_) => (progress.oldest, progress.sized) = (oldest, sized),
+                // The reserve of a full disk is for the operator. The new manifest has the start too.
+                Err(full) if full.error == Kafka::KafkaStorageError => {}
+                Err(failure) => return Err(failure),
             }
-            progress.oldest = oldest;
         }
         if start > progress.freed_below {
             let freed = snapshot::delete_below(&self.session, stream, start).await;

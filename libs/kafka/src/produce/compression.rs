@@ -19,6 +19,8 @@ use crate::topics::Settings;
 
 /// Producers with different codecs replace a partition's codec at most this often.
 const CODEC_LIFETIME: Duration = Duration::from_mins(1);
+/// A producer with a codec may leave a smaller batch uncompressed, because it would not shrink.
+const UNCOMPRESSED_BYTES_MIN: usize = 512;
 /// How long batches wait for the change.
 const WAIT_TICKS: u32 = 20;
 /// The pause after a failure, as during a rolling upgrade.
@@ -40,6 +42,7 @@ impl Gateway {
                 || self.store.state().partition(of.topic, of.index).is_ok()
         });
         if (are_known && storage.is_empty() && codecs.is_empty())
+            || !self.is_cluster_upgraded()
             || self.runtime.now() < self.compression_retry_at.get()
         {
             return;
@@ -69,11 +72,17 @@ impl Gateway {
             let Ok((stream, settings)) = state.partition(batch.topic, batch.index) else {
                 continue;
             };
-            // Producers leave a batch uncompressed if it would not shrink, so such a batch shows nothing.
-            let produced = batch.codec.filter(|codec| *codec != Codec::Uncompressed);
-            let Some(codec) = settings.codec().or(produced) else { continue };
-            if codec == Codec::Uncompressed {
-                needed.storage.insert(stream, Compression::None);
+            if batch.wire_bytes as u64 > settings.number("max.message.bytes") {
+                continue;
+            }
+            let produced = batch.codec.unwrap_or(Codec::Uncompressed);
+            if settings.codec().is_none()
+                && self.replaces_codec(state, stream, produced, batch.wire_bytes)
+            {
+                needed.codecs.insert(stream, produced);
+            }
+            if settings.codec().unwrap_or(produced) == Codec::Uncompressed {
+                needed.storage.extend(settings.codec().map(|_| (stream, Compression::None)));
                 continue;
             }
             let transaction = batch.transactional_id.and_then(|id| state.transactions.get(id));
@@ -82,16 +91,25 @@ impl Gateway {
             needed
                 .storage
                 .extend(staging.into_iter().chain([stream]).map(|of| (of, Compression::Zstd)));
-            let is_kept = state.codecs.get(&stream.0).is_some_and(|known| {
-                known.row.0 == codec as u8
-                    || state.age_of(known, self.runtime.wall()) < CODEC_LIFETIME
-            });
-            if !is_kept && settings.codec().is_none() {
-                needed.codecs.insert(stream, codec);
-            }
         }
         needed.storage.retain(|stream, wanted| state.catalog.compression(*stream) != *wanted);
         needed
+    }
+
+    fn replaces_codec(
+        &self,
+        state: &State,
+        stream: StreamId,
+        codec: Codec,
+        batch_bytes: usize,
+    ) -> bool {
+        let is_compressed = codec != Codec::Uncompressed;
+        let known = state.codecs.get(&stream.0).filter(|of| of.row.0 != Codec::Uncompressed as u8);
+        known.map_or(is_compressed, |known| {
+            known.row.0 != codec as u8
+                && (is_compressed || batch_bytes >= UNCOMPRESSED_BYTES_MIN)
+                && state.age_of(known, self.runtime.wall()) >= CODEC_LIFETIME
+        })
     }
 }
 

@@ -39,10 +39,7 @@ impl Gateway {
         &self,
         request: ListTransactionsRequest,
     ) -> ListTransactionsResponse {
-        let pattern = request.transactional_id_pattern.as_deref().filter(|of| !of.is_empty());
-        let pattern =
-            self.store.refresh().await.and(pattern.map(crate::pattern::compile).transpose());
-        let error_code = loading_status(&pattern);
+        let mut error_code = loading_status(&self.store.refresh().await);
         let statuses = BTreeSet::from_iter(request.state_filters.iter().map(|name| name.as_str()));
         let producers = BTreeSet::from_iter(request.producer_id_filters.iter().map(|id| id.0));
         let now_ms = self.runtime.wall().0 / 1000;
@@ -54,7 +51,6 @@ impl Gateway {
             if (statuses.is_empty() || statuses.contains(status))
                 && (producers.is_empty() || producers.contains(&row.producer.id))
                 && now_ms.saturating_sub(row.started_ms) as i64 > request.duration_filter
-                && pattern.iter().flatten().all(|pattern| pattern.is_match(id))
                 && self.coordinates(id)
             {
                 transaction_states.push(message!(Listed {
@@ -63,6 +59,16 @@ impl Gateway {
                     transaction_state: status.into()
                 }));
             }
+        }
+        if let Some(pattern) = request
+            .transactional_id_pattern
+            .as_deref()
+            .filter(|of| !of.is_empty() && error_code == 0)
+        {
+            let matching =
+                self.matching(pattern, transaction_states, |of| &of.transactional_id).await;
+            (error_code, transaction_states) =
+                (group_status(&matching), matching.unwrap_or_default());
         }
         let unknown_state_filters =
             statuses.into_iter().filter(|name| !STATUS_NAMES.contains(name)).map(string).collect();

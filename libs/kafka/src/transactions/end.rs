@@ -50,11 +50,12 @@ impl Gateway {
         self.store.refresh().await?;
         let (status, begun, may_be_retry) = {
             let state = self.store.state();
-            let ended = state
-                .transactions
-                .get(id)
-                .map(|of| &of.row)
-                .filter(|row| epoch == Epoch::Bump && row.was_ended_by(sender));
+            let ended =
+                state.transactions.get(id).map(|of| &of.row).filter(|row| row.was_ended_by(sender));
+            // After a restart, Flink repeats its commit in an earlier version.
+            let ended = ended.filter(|row| {
+                epoch == Epoch::Bump || (request.committed && row.status != Status::Aborted)
+            });
             let row = ended.map_or_else(|| self.transaction_of(&state, id, sender), Ok)?;
             self.check_begun(row, sent)?;
             (row.status, row.begun, epoch == Epoch::Keep || ended.is_some())
@@ -110,7 +111,12 @@ impl Gateway {
 
 impl Epoch {
     pub(super) fn apply(self, row: TransactionRow) -> TransactionRow {
-        if self == Self::Bump { row.bumped() } else { row }
+        match self {
+            Self::Bump => row.bumped(),
+            Self::Keep if row.status == Status::Aborted => row,
+            // The previous epoch must not take this commit for its own.
+            Self::Keep => TransactionRow { previous: None, ..row },
+        }
     }
 }
 

@@ -305,12 +305,9 @@ impl Cells<'_, '_> {
             |of| of.error_code,
         );
         let request = message!(ConsumerGroupDescribeRequest { group_ids: vec![string(GROUP)] });
-        self.cell(
-            ("ConsumerGroupDescribe", "CMR"),
-            group(ResponseError::GroupIdNotFound),
-            request,
-            |of| of.groups[0].error_code,
-        );
+        self.cell(("ConsumerGroupDescribe", "CMR"), group(GroupIdNotFound), request, |of| {
+            of.groups[0].error_code
+        });
         let topics = vec![
             describe_topic_partitions_request::TopicRequest::default().with_name(string(TOPIC)),
         ];
@@ -367,12 +364,9 @@ impl Cells<'_, '_> {
             .with_topic(string(TOPIC))
             .with_partitions(vec![0]);
         let request = message!(ElectLeadersRequest { topic_partitions: Some(vec![partition]) });
-        self.cell(
-            ("ElectLeaders", "C"),
-            (Some(ResponseError::ElectionNotNeeded), cluster.1),
-            request,
-            |of| of.replica_election_results[0].partition_result[0].error_code,
-        );
+        self.cell(("ElectLeaders", "C"), (Some(ElectionNotNeeded), cluster.1), request, |of| {
+            of.replica_election_results[0].partition_result[0].error_code
+        });
     }
 
     fn topics(&mut self) {

@@ -120,17 +120,14 @@ impl ConsumerGroup {
         })
     }
 
-    /// An administrator may name a static member by its instance id alone.
-    pub(in crate::groups) fn leave(
-        &mut self,
-        cx: &Context<'_>,
-        sender: Identity<'_>,
-    ) -> Outcome<()> {
+    /// An administrator may name a static member by its instance id alone. Call [`Self::tick`] afterwards,
+    /// so that many can leave with one new target.
+    pub(in crate::groups) fn leave(&mut self, sender: Identity<'_>) -> Outcome<()> {
         let id = match self.member_of(sender.instance_id) {
             Some((id, _)) if sender.member_id.is_empty() => id,
             _ => self.identify(sender).map(|_| sender.member_id)?,
         };
-        self.evict(cx, &[id.to_owned()]);
+        self.timers.insert(id.to_owned(), Timers::default());
         Ok(())
     }
 
@@ -281,7 +278,7 @@ impl ConsumerGroup {
     fn depart(&mut self, cx: &Context<'_>, sender: Identity<'_>, epoch: i32) -> Outcome<Reply> {
         self.identify(sender)?;
         if epoch == LEAVING_EPOCH {
-            self.leave(cx, sender)?;
+            self.evict(cx, &[sender.member_id.to_owned()]);
         } else {
             let member = self.members.get_mut(sender.member_id).expect("it was identified");
             (member.epoch, member.previous_epoch, self.is_dirty) = (AWAY_EPOCH, AWAY_EPOCH, true);

@@ -25,7 +25,7 @@ use crate::authorize::Guard;
 use crate::error::{Kafka, Result, fail};
 use crate::state::rows::{ConsumerRow, Partition};
 use crate::wire::Request;
-use crate::{Gateway, message, pattern};
+use crate::{Gateway, message};
 
 pub(super) const PROTOCOL_TYPE: &str = "consumer";
 /// The heartbeat interval of a member that waits for partitions.
@@ -60,11 +60,15 @@ impl Gateway {
             }
             if request.member_epoch == 0 && !self.is_cluster_upgraded() {
                 return fail(
-                    Kafka::UnsupportedVersion,
+                    Kafka::CoordinatorLoadInProgress,
                     "a broker runs a release without the consumer protocol",
                 );
             }
-            let matches = self.match_topics(&request, guard, last)?;
+            let matches = match self.pattern_to_match(&request, last).as_deref() {
+                None => None,
+                Some("") => Some(BTreeSet::new()),
+                Some(pattern) => Some(self.match_topics(pattern, guard).await?),
+            };
             let [_, (_, session_timeout, _)] = self.group_configs(&request.group_id);
             let update = |member: &mut ConsumerRow| {
                 apply(&request, member);
@@ -143,13 +147,12 @@ impl Gateway {
         )
     }
 
-    /// The topics of the member's regular expression, or `None` if the stored ones are current.
-    fn match_topics(
+    /// The member's regular expression, unless its stored matches are current.
+    fn pattern_to_match(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
-        guard: &Guard,
         last: &LastMatch,
-    ) -> Result<Option<BTreeSet<String>>> {
+    ) -> Option<String> {
         let (state, now) = (self.store.state(), self.runtime.now());
         let (member, next_id) = (
             (request.group_id.to_string(), request.member_id.to_string()),
@@ -164,17 +167,16 @@ impl Gateway {
             .get(&member)
             .filter(|_| !is_current && request.member_epoch > 0)
             .map(|of| of.row.subscription.regex.as_str());
-        let regex = match request.subscribed_topic_regex.as_deref().or(stored) {
-            None => return Ok(None),
-            Some("") => return Ok(Some(BTreeSet::new())),
-            Some(regex) => pattern::compile(regex)?,
-        };
+        let pattern = request.subscribed_topic_regex.as_deref().or(stored)?;
         last.0.replace(Some((member, next_id, now)));
-        let names = state
-            .all_topics()
-            .map(|(name, _)| name)
-            .filter(|name| guard.shows_topic(name) && regex.is_match(name));
-        Ok(Some(names.map(str::to_owned).collect()))
+        Some(pattern.to_owned())
+    }
+
+    async fn match_topics(&self, pattern: &str, guard: &Guard) -> Result<BTreeSet<String>> {
+        let mut names =
+            Vec::from_iter(self.store.state().all_topics().map(|(name, _)| name.to_owned()));
+        names.retain(|name| guard.shows_topic(name));
+        Ok(self.matching(pattern, names, String::as_str).await?.into_iter().collect())
     }
 }
 
