@@ -80,7 +80,7 @@ pub(crate) enum StreamVerb {
         /// Stream name, or an id such as `s17`.
         name: String,
         /// `zstd` or `none`.
-        #[arg(value_parser = |name: &str| Compression::from_name(name.as_bytes()).ok_or("expected zstd or none"))]
+        #[arg(value_parser = parse_codec)]
         codec: Compression,
         #[command(flatten)]
         connect: ConnectArgs,
@@ -158,6 +158,10 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
         }
         Ok(Exit::Done)
     })
+}
+
+fn parse_codec(name: &str) -> Result<Compression, &'static str> {
+    Compression::from_name(name.as_bytes()).ok_or("expected zstd or none")
 }
 
 async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {

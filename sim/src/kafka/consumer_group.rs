@@ -1,4 +1,4 @@
-//! A group of the consumer protocol with one classic member, which changes protocol as the others come and go.
+//! A group with one classic member. It changes protocol as members of the consumer protocol come and go.
 //!
 //! K10: a partition has one owner in an epoch, an earlier owner cannot commit once a later one has it, and in
 //! the end every partition is owned.

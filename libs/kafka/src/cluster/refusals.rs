@@ -15,7 +15,8 @@ use kafka_protocol::messages::{
 use crate::error::Kafka;
 use crate::message;
 
-const POLICY: &str = "Millrace takes permissions and limits from its policy file: edit the file of `millrace serve --policy`";
+const POLICY: &str =
+    "Millrace takes permissions and limits from the file of `millrace serve --policy`";
 const PLACEMENT: &str = "Millrace places replicas itself: use `millrace cluster configure`";
 
 macro_rules! refusal {

@@ -31,8 +31,8 @@ pub(super) struct Cursor {
     blocks: VecDeque<Block>,
     /// The uncompressed size of what `runs` and `blocks` keep in memory.
     pub(super) held_bytes: usize,
-    /// A pull after any of these versions continues where the records end. Partitions whose ranges overlap can
-    /// share one pull.
+    /// A pull after any of these versions continues where the records end. Partitions whose ranges overlap
+    /// can share one pull.
     pub(super) resume: Option<RangeInclusive<Version>>,
 }
 

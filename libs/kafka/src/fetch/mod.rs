@@ -31,7 +31,7 @@ pub(crate) use self::list_offsets::ChunkTimes;
 pub(crate) use self::ranges::{Range, Ranges};
 pub(crate) use self::session::{SESSIONS_BYTES_MAX, Session};
 use crate::error::{Failure, Kafka, Result};
-use crate::records::{BatchWriter, Codec, CompressedBatches};
+use crate::records::{BatchWriter, Codec};
 use crate::state::READ_TIMEOUT;
 use crate::topics::TOPIC_ID_VERSION;
 use crate::{Gateway, message};
@@ -63,7 +63,6 @@ struct Part {
     range: Range,
     cursor: Cursor,
     writer: BatchWriter,
-    codec: Codec,
     epochs: Epochs,
     shows_versions: bool,
     bytes_max: usize,
@@ -87,9 +86,9 @@ impl Gateway {
         self.fill(&mut Vec::from_iter(parts.iter_mut().flatten()), bytes_min, bytes_max, deadline)
             .await;
 
-        let mut results = parts.iter_mut().map(|part| {
-            part.as_mut().map_err(|failure| failure.clone())?.respond(&self.compressed)
-        });
+        let mut results = parts
+            .iter_mut()
+            .map(|part| part.as_mut().map_err(|failure| failure.clone())?.respond(self, version));
         let responses = request.topics.into_iter().map(|topic| {
             let partitions =
                 topic.partitions.iter().zip(&mut results).map(|(partition, result)| {
@@ -170,21 +169,8 @@ impl Gateway {
                 (self.cursors.take((fetcher.id, stream), offset), BatchWriter::new(timestamps));
             let bytes_max = partition.partition_max_bytes.max(0) as usize;
             let settings = state.topic(&topic.topic)?.settings();
-            let codec = match state.fetch_codec(stream, settings) {
-                Codec::Zstd if version < ZSTD_VERSION => Codec::Uncompressed,
-                codec => codec,
-            };
             let (shows_versions, epochs) = (settings.shows_versions(), epochs.clone());
-            Ok(Part {
-                range,
-                cursor,
-                writer,
-                codec,
-                epochs,
-                shows_versions,
-                bytes_max,
-                failure: None,
-            })
+            Ok(Part { range, cursor, writer, epochs, shows_versions, bytes_max, failure: None })
         });
         parts.collect()
     }
@@ -322,17 +308,22 @@ impl Fetcher {
 }
 
 impl Part {
-    fn respond(&mut self, compressed: &CompressedBatches) -> Result<PartitionData> {
+    fn respond(&mut self, gateway: &Gateway, version: i16) -> Result<PartitionData> {
         if let Some(failure) = self.failure.clone().filter(|_| self.writer.bytes() == 0) {
             return Err(failure);
         }
         let end = self.range.end.max(self.cursor.end()).0 as i64;
+        // Chosen only now: the first compressed batch may have arrived while the fetch waited.
+        let codec = gateway.store.state().fetch_codec(self.range.state.stream);
+        let codec = codec
+            .filter(|codec| *codec != Codec::Zstd || version >= ZSTD_VERSION)
+            .unwrap_or(Codec::Uncompressed);
         let batches = core::mem::take(&mut self.writer).finish();
         Ok(message!(PartitionData {
             high_watermark: end,
             last_stable_offset: end,
             log_start_offset: self.range.start.0 as i64,
-            records: Some(compressed.compress(self.range.state.stream, self.codec, batches))
+            records: Some(gateway.compressed.compress(self.range.state.stream, codec, batches))
         }))
     }
 

@@ -15,7 +15,6 @@ use crate::error::Failure;
 use crate::records::Codec;
 use crate::state::State;
 use crate::state::rows::CodecRow;
-use crate::topics::Settings;
 
 /// Producers with different codecs replace a partition's codec at most this often.
 const CODEC_LIFETIME: Duration = Duration::from_mins(1);
@@ -114,8 +113,8 @@ impl Gateway {
 }
 
 impl State {
-    pub(crate) fn fetch_codec(&self, stream: StreamId, settings: Settings<'_>) -> Codec {
+    pub(crate) fn fetch_codec(&self, stream: StreamId) -> Option<Codec> {
         let produced = || Codec::from_number(self.codecs.get(&stream.0)?.row.0);
-        settings.codec().or_else(produced).unwrap_or(Codec::Uncompressed)
+        self.topic(self.partition_of(stream)?.0).ok()?.settings().codec().or_else(produced)
     }
 }

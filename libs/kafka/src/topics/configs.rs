@@ -17,7 +17,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Mode, distinct};
-use super::settings::{DEFINITIONS, KAFKA_3_CONFIGS, Kind, definition, items, type_of, validate};
+use super::settings::{
+    DEFINITIONS, KAFKA_3_CONFIGS, Kind, definition, has_effect, items, type_of, validate,
+};
 use super::{Settings, Topic, check_name, tables};
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, Result, admin_status, fail};
@@ -70,7 +72,8 @@ impl Gateway {
                     message!(DescribeConfigsResourceResult {
                         name: name.into(),
                         config_type: type_of(name, &value),
-                        documentation: None,
+                        documentation: remark(resource.resource_type, name)
+                            .filter(|_| request.include_documentation),
                         value: Some(value),
                         read_only: resource.resource_type == RESOURCE_BROKER,
                         config_source: source,
@@ -278,6 +281,17 @@ impl Gateway {
             ("transaction.max.timeout.ms", transactions::TIMEOUT_MAX.as_millis().to_string()),
         ];
         entries.map(|(name, value)| (name, value.into(), SOURCE_DEFAULT)).into()
+    }
+}
+
+/// What a console should say of a config that differs from Kafka's.
+fn remark(resource_type: i8, name: &str) -> Option<StrBytes> {
+    match resource_type {
+        RESOURCE_BROKER => {
+            Some("Read-only: fixed, or set by the options of `millrace serve`.".into())
+        }
+        RESOURCE_TOPIC if !has_effect(name) => Some("Stored, with no effect on Millrace.".into()),
+        _ => None,
     }
 }
 

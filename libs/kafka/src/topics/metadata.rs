@@ -16,8 +16,7 @@ use crate::{Gateway, message};
 const CREATIONS_MAX: usize = 100;
 
 impl Gateway {
-    /// The response has no error code that clients retry, so a gateway that cannot reach the cluster closes the connection, and
-    /// the client tries another.
+    /// A gateway that cannot reach the cluster closes the connection, and the client tries another.
     pub(crate) async fn metadata(
         &self,
         request: MetadataRequest,

@@ -10,6 +10,7 @@ use crate::error::{Kafka, Result, fail};
 use crate::records::{Codec, Timestamps};
 
 const VALUE_BYTES_MAX: usize = 256;
+const FIRST_WITHOUT_EFFECT: &str = "compression.gzip.level";
 const NEVER: &str = "9223372036854775807";
 /// Kafka 4 has dropped these and refuses them, so they are reported only where they are set.
 pub(super) const KAFKA_3_CONFIGS: [&str; 3] = [
@@ -51,7 +52,7 @@ pub(super) const DEFINITIONS: &[(&str, &str, Kind)] = &[
     ("segment.bytes", "1073741824", IntAtLeast(14)),
     ("segment.ms", "604800000", AtLeast(1)),
     // The others are stored and reported, so that tools which set them work, and have no effect.
-    ("compression.gzip.level", "-1", IntAtLeast(-1)),
+    (FIRST_WITHOUT_EFFECT, "-1", IntAtLeast(-1)),
     ("compression.lz4.level", "9", IntAtLeast(1)),
     ("compression.zstd.level", "3", IntAtLeast(-131_072)),
     ("file.delete.delay.ms", "60000", AtLeast(0)),
@@ -178,6 +179,10 @@ pub(super) fn type_of(name: &str, value: &str) -> i8 {
         Ok(List | ListOf(_)) => 7,
         Ok(OneOf(_) | Text) | Err(_) => 2,
     }
+}
+
+pub(super) fn has_effect(name: &str) -> bool {
+    DEFINITIONS.iter().take_while(|of| of.0 != FIRST_WITHOUT_EFFECT).any(|of| of.0 == name)
 }
 
 pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {

@@ -139,7 +139,7 @@ impl Gateway {
                     row.groups.entry(request.group_id.to_string()).or_default();
                 }
                 changes.has_pending_offsets = true;
-                self.add_offsets(state, changes, row, &request)
+                self.add_offsets(state, changes, row, &request, version)
             })
             .await;
         let shared_code = group_status(&results);
@@ -277,6 +277,7 @@ impl Gateway {
         changes: &mut Changes,
         row: &mut TransactionRow,
         request: &TxnOffsetCommitRequest,
+        version: i16,
     ) -> Result<Vec<Result<()>>> {
         let group = request.group_id.to_string();
         let pending = match row.status {
@@ -284,7 +285,11 @@ impl Gateway {
             Status::OverLimit => return Err(Kafka::InvalidCommitOffsetSize.into()),
             _ => None,
         };
-        let pending = pending.ok_or(Kafka::InvalidTxnState)?;
+        let pending = pending.ok_or(if version >= 4 {
+            Kafka::TransactionAbortable
+        } else {
+            Kafka::InvalidTxnState
+        })?;
         authorize_transactional(state, request)?;
         keep_group(state, changes, &group, self.runtime.wall())?;
         // Conflicts do not show that a topic was created, or deleted and created again.

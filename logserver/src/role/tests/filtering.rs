@@ -98,8 +98,8 @@ fn blocks_without_a_match_are_named_and_stay_behind() {
 #[test]
 fn what_would_take_too_much_to_unpack_is_sent() {
     let mut rig = filled(4, 10, |body| pack(&body).expect("it repeats itself"));
-    // All ten blocks would fit as they are stored, but the first alone unpacks to over four times the limit.
-    rig.knobs.pull_bytes_max = 900;
+    // Several blocks would fit as they are stored, but the first alone unpacks to over four times the limit.
+    rig.knobs.pull_bytes_max = 600;
     rig.send(client(), 0, only(1, 0, eu()));
     let pulled = answers(&mut rig).remove(0);
     assert_eq!((whole(&pulled), pulled.through.0), (vec![10], 10));

@@ -4,7 +4,7 @@
 //! member. Members then *reconcile* one by one, in their heartbeats:
 //!
 //! ```text
-//! revoke what is not in the target --confirmed--> move to the group epoch --> take partitions as they are freed
+//! revoke what is not in the target --confirmed--> move to the group epoch --> take freed partitions
 //! ```
 //!
 //! A partition is assigned only while no other member holds or revokes it. A member frees partitions only
