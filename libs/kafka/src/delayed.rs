@@ -14,6 +14,7 @@
 //!
 //! Offset commits are pipelined, so a response does not show when the next one was sent. Their bound moves
 //! only when the client gets its partitions, and a refusal ends the connection with whatever waits on it.
+//! franz-go gets its partitions on another connection, so the group's state gives a second bound.
 
 use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

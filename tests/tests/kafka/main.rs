@@ -5,6 +5,7 @@ mod admin;
 mod compression;
 mod coordinator;
 mod exactly_once;
+mod offsets;
 mod protocols;
 mod retention;
 mod tables;

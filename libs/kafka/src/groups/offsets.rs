@@ -177,6 +177,7 @@ fn commit(
 ) -> Result<Vec<Result<Option<OffsetKey>>>> {
     let name = request.group_id.to_string();
     let member = state.consumer(&name, &request.member_id).ok();
+    let generation_start = state.generation_starts.get(&name).copied().unwrap_or(Version::ZERO);
     let (authorized, checksum) =
         (authorize(state, request, version), crc32c::crc32c(name.as_bytes()));
     let results = partitions.iter().map(|(topic, partition)| {
@@ -188,15 +189,11 @@ fn commit(
             partition.committed_metadata.as_ref(),
         )?;
         let key = (name.clone(), stream.0);
-        let assigned =
-            member.and_then(|of| of.assigned_at(state, (topic, partition.partition_index)));
+        let assigned = member
+            .and_then(|of| of.assigned_at(state, (topic, partition.partition_index)))
+            .map_or(generation_start, |assigned| Version(assigned.version).max(generation_start));
         if let Some(stored) = state.offsets.get(&key)
-            && !may_replace(
-                (checksum, stream.0),
-                stored,
-                &row,
-                Version(assigned.unwrap_or_default().version),
-            )?
+            && !may_replace((checksum, stream.0), stored, &row, assigned)?
         {
             return changes.depend_on::<OffsetRow>(&key).map(|_| None);
         }

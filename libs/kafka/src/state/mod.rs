@@ -17,7 +17,7 @@ use common::{Code, Position, StreamId, Version, WallTime};
 pub(crate) use self::changes::{Changes, Priority, STATE_BYTES_MAX};
 use self::rows::{
     BrokerRow, CodecRow, ConsumerGroupRow, ConsumerRow, FORMAT, GroupConfigRow, GroupRow,
-    OffsetRow, ProducerRow, Row, StartRow, Status, TopicRow, TransactionRow,
+    OffsetRow, Phase, ProducerRow, Row, StartRow, Status, TopicRow, TransactionRow,
 };
 pub(crate) use self::store::{READ_TIMEOUT, Store};
 
@@ -52,6 +52,8 @@ pub(crate) struct State {
     pub(crate) consumer_groups: Table<ConsumerGroupRow>,
     pub(crate) consumers: Table<ConsumerRow>,
     pub(crate) group_configs: Table<GroupConfigRow>,
+    /// The version that began each classic group's generation, unless a snapshot has hidden it.
+    pub(crate) generation_starts: BTreeMap<String, Version>,
     /// What all gateways have written to a full disk since the last ordinary commit.
     reserve_used_bytes: u64,
     /// The ids of unfinished transactions. Flink leaves a finished one behind at each checkpoint.
@@ -111,7 +113,7 @@ impl State {
                 Some(TopicRow::KIND) => apply(&mut self.topics, bytes, run, &record),
                 Some(StartRow::KIND) => apply(&mut self.starts, bytes, run, &record),
                 Some(ProducerRow::KIND) => apply(&mut self.producers, bytes, run, &record),
-                Some(GroupRow::KIND) => apply(&mut self.groups, bytes, run, &record),
+                Some(GroupRow::KIND) => self.apply_group(run, &record),
                 Some(OffsetRow::KIND) => apply(&mut self.offsets, bytes, run, &record),
                 Some(TransactionRow::KIND) => self.apply_transaction(run, &record),
                 Some(CodecRow::KIND) => apply(&mut self.codecs, bytes, run, &record),
@@ -142,6 +144,18 @@ impl State {
         if let Some(Stored { row, .. }) = self.brokers.get_mut(&id) {
             row.is_upgraded = record.headers().any(|(name, _)| name == UPGRADED_HEADER.as_bytes());
         }
+        Some(())
+    }
+
+    fn apply_group(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
+        let name: String = postcard::from_bytes(&record.key[1..]).ok()?;
+        apply(&mut self.groups, &mut self.bytes, run, record)?;
+        match self.groups.get(&name).map_or(Phase::Empty, |group| group.row.phase) {
+            Phase::CompletingRebalance => self.generation_starts.insert(name, run.position.version),
+            // The commits to an empty group name no generation.
+            Phase::Empty => self.generation_starts.remove(&name),
+            Phase::PreparingRebalance | Phase::Stable => None,
+        };
         Some(())
     }
 
