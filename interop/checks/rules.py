@@ -23,7 +23,10 @@ def check(context: Context) -> str:
         missing = {name for name in alert_names() if f"Millrace{name}" not in file.read_text()}
         expect(not missing, f"{file.name} lacks the alerts {missing}")
 
-    cluster = start_nodes(context, 3)
+    # Only a node with a policy has metrics by principal.
+    policy = context.directory / "policy.toml"
+    policy.write_text("[principals.anonymous]\ncluster_admin = true\n")
+    cluster = start_nodes(context, 3, ["--policy", policy])
     prometheus = Prometheus(context, {"millrace": cluster})
     cluster.cli("stream", "create", "orders")
     commit_offset(cluster, "billing", "orders", 0)
