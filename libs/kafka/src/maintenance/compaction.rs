@@ -189,7 +189,7 @@ impl Gateway {
                 (self.config.tick * STATE_DELAY_TICKS, Duration::ZERO);
             return Some(Rule { sweeps: false, ..rule });
         }
-        let settings = state.topic(state.partition_of(stream)?.0).ok()?.settings();
+        let settings = state.topic_containing(stream)?.settings();
         settings.compacts().then(|| self.rule_of(settings))
     }
 

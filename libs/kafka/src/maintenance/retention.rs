@@ -124,9 +124,7 @@ impl Gateway {
     }
 
     fn has_retention(&self, stream: StreamId) -> bool {
-        let state = self.store.state();
-        let topic = state.partition_of(stream).and_then(|(name, _)| state.topic(name).ok());
-        topic.is_some_and(|topic| {
+        self.store.state().topic_containing(stream).is_some_and(|topic| {
             topic.row.policies_pending == 0 && topic.settings().policy() != Policy::UNLIMITED
         })
     }

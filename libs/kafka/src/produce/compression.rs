@@ -74,14 +74,15 @@ impl Gateway {
             if batch.wire_bytes as u64 > settings.number("max.message.bytes") {
                 continue;
             }
+            let configured = settings.codec();
             let produced = batch.codec.unwrap_or(Codec::Uncompressed);
-            if settings.codec().is_none()
+            if configured.is_none()
                 && self.replaces_codec(state, stream, produced, batch.wire_bytes)
             {
                 needed.codecs.insert(stream, produced);
             }
-            if settings.codec().unwrap_or(produced) == Codec::Uncompressed {
-                needed.storage.extend(settings.codec().map(|_| (stream, Compression::None)));
+            if configured.unwrap_or(produced) == Codec::Uncompressed {
+                needed.storage.extend(configured.map(|_| (stream, Compression::None)));
                 continue;
             }
             let transaction = batch.transactional_id.and_then(|id| state.transactions.get(id));
@@ -115,6 +116,6 @@ impl Gateway {
 impl State {
     pub(crate) fn fetch_codec(&self, stream: StreamId) -> Option<Codec> {
         let produced = || Codec::from_number(self.codecs.get(&stream.0)?.row.0);
-        self.topic(self.partition_of(stream)?.0).ok()?.settings().codec().or_else(produced)
+        self.topic_containing(stream)?.settings().codec().or_else(produced)
     }
 }

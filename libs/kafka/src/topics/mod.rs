@@ -93,6 +93,11 @@ impl State {
         Ok((live.ok_or(Kafka::UnknownTopicOrPartition)?, topic.settings()))
     }
 
+    /// The topic that has `stream` as one of its partitions.
+    pub(crate) fn topic_containing(&self, stream: StreamId) -> Option<Topic<'_>> {
+        self.topic(self.partition_of(stream)?.0).ok()
+    }
+
     /// The inverse of [`State::partition`].
     pub(crate) fn partition_of(&self, stream: StreamId) -> Option<(&str, i32)> {
         let name = self.catalog.name(stream)?;
