@@ -545,8 +545,8 @@ impl Host {
             return self.refuse(envelope.from, asked.request, Refusal::new(Code::Unsupported, why));
         }
         if let Message::CommitRequest(request) = &mut envelope.message
-            && common::transaction::changes_compression(request)
             && let Some(old) = self.peers.without_zstd.first()
+            && common::transaction::changes_compression(request)
         {
             let why = format!("{old} last ran a release without compression; upgrade it first");
             **request =
