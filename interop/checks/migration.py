@@ -2,9 +2,12 @@
 
 import re
 import signal
+from contextlib import closing
+
+from confluent_kafka import TopicPartition
 
 from interop.apache import Kafka, java
-from interop.drivers import Confluent
+from interop.drivers import Confluent, Java
 from interop.engines.jvm import LOGGER
 from interop.harness import HANG_SECONDS, ROOT, Context, Server, expect, expect_same
 from interop.install import maven_jars
@@ -65,6 +68,7 @@ def check(context: Context) -> str:
     expect_same("copies", by_partition(read(millrace, "audit", ends())), by_partition(records))
     rest = read(millrace, "lagging", ends() - sum(offsets("lagging")))
     expect(set(rest) >= set(live), "the lagging group skipped records")
+    resume_from_copied_epochs(millrace, ends())
     write(millrace, "new")
     expect_same(
         "after the cut-over", *(by_partition(read(millrace, group, ROWS)) for group in ("current", "audit"))
@@ -86,6 +90,19 @@ def start_mirror(context: Context, kafka: Kafka, millrace: Millrace) -> Server:
     jars = maven_jars("mirror", "org.apache.kafka:connect-mirror:4.3.0", LOGGER)
     command = java("org.apache.kafka.connect.mirror.MirrorMaker", class_path=f"{jars}/*")
     return Server(context, context.directory / "mirror.log", *command, file)
+
+
+def resume_from_copied_epochs(millrace: Millrace, count: int) -> None:
+    """A tool that copies offsets may copy Kafka's leader epochs too."""
+    offsets = [TopicPartition(TOPIC, partition, 1, leader_epoch=7) for partition in range(PARTITIONS)]
+    for driver in (Confluent, Java):
+        with closing(Confluent(millrace.bootstrap, topic=TOPIC).consumer({})) as consumer:
+            consumer.commit(offsets=offsets, asynchronous=False)
+            epochs = {offset.leader_epoch for offset in consumer.committed(offsets, HANG_SECONDS)}
+        expect(epochs == {7}, f"epoch 7 was committed, and {epochs} returned")
+        lines = driver(millrace.bootstrap, topic=TOPIC).consume(count - PARTITIONS)
+        resumed = len(lines), min(int(line.split("\t")[2]) for line in lines)
+        expect(resumed == (count - PARTITIONS, 1), f"{driver.name}: records and first offset are {resumed}")
 
 
 def write(broker: Kafka | Millrace, label: str, commits: bool = True) -> None:

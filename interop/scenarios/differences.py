@@ -18,9 +18,6 @@ class Difference(NamedTuple):
 
 
 DIFFERENCES = [
-    Difference(
-        "A committed leader epoch above the current one is dropped", None, "committed_leader_epoch", 3, -1
-    ),
     Difference("A topic that is only validated gets no id", "validate only", "topic_id", ..., None),
     Difference("A deleted topic's id is unknown at once", "topic deleted in a session", "error_code", 3, 100),
     Difference("Members poll faster during a rebalance", None, "heartbeat_interval_ms", 5000, 500),

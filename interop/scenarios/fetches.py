@@ -80,16 +80,16 @@ def leader_epochs(s: Session) -> None:
     s.create_topic(s.name)
     s.produce(s.name, 0, BATCH)
     batch = s.fetch(s.name, 0, 0)["records"]
-    s.note(batch_epoch=int.from_bytes(batch[12:16], signed=True))
-    for epoch in (-1, 0, 1):
-        s.case(f"current leader epoch {epoch}")
+    s.note(batch_epoch=int.from_bytes(batch[12:16], signed=True) - s.first_epoch)
+    for name, epoch in dict(none=-1, first=s.first_epoch, future=s.first_epoch + 1).items():
+        s.case(f"current leader epoch {name}")
         request = fetch_request(s.name, {0: 0})
         request["topics"][0]["partitions"][0]["current_leader_epoch"] = epoch
         s.call("Fetch", **request)
         partitions = [dict(partition_index=0, timestamp=LATEST, current_leader_epoch=epoch)]
         s.call("ListOffsets", replica_id=-1, topics=[dict(name=s.name, partitions=partitions)])
-        end_of_epoch(s, leader_epoch=0, current_leader_epoch=epoch)
-        end_of_epoch(s.case(f"end of epoch {epoch}"), leader_epoch=epoch)
+        end_of_epoch(s, leader_epoch=s.first_epoch, current_leader_epoch=epoch)
+        end_of_epoch(s.case(f"end of epoch {name}"), leader_epoch=epoch)
     end_of_epoch(s.case("unknown partition"), partition=9)
 
 

@@ -101,6 +101,7 @@ class Session(Admin):
         super().__init__(bootstrap)
         self.bootstrap, self.name, self.steps, self.is_kafka = bootstrap, name, steps, is_kafka
         self.unrecorded = Admin(bootstrap)
+        self.first_epoch = 0 if is_kafka else 1_000_000_000
         self.random = random.Random(name)
         self.vary_versions = False
         self.label = "setup"
@@ -175,6 +176,8 @@ class Session(Admin):
             return {name: self._normalise(item, name) for name, item in value.items() if name not in IGNORED}
         if isinstance(value, list) and value and isinstance(value[0], dict):
             return sorted(map(self._normalise, value), key=lambda item: [item.get(key) for key in SORT_KEYS])
+        if field == "leader_epoch" and value >= 0:
+            return value - self.first_epoch
         if field in GENERATED and value not in NO_IDS and (field, value) != ("session_id", 0):
             return self.aliases.setdefault(value, f"id-{len(self.aliases)}")
         return value

@@ -1,7 +1,7 @@
 //! Leader epochs, and OffsetForLeaderEpoch.
 //!
 //! Clients use epochs to notice that a log was truncated. A change of leader truncates nothing here; only a
-//! restore from a backup does. So a record's epoch is the number of restores before it.
+//! restore from a backup does. So a record's epoch is [`FIRST_EPOCH`] plus the number of restores before it.
 
 use core::cmp::Ordering;
 use std::rc::Rc;
@@ -18,6 +18,10 @@ use super::Range;
 use crate::error::{Kafka, Result};
 use crate::state::State;
 use crate::{Gateway, message};
+
+/// Above the epochs of any Kafka cluster, which arrive here in copied offsets. A consumer ignores metadata
+/// with a lower epoch than its committed one, and so would never find a leader.
+const FIRST_EPOCH: i32 = 1_000_000_000;
 
 /// The version at which each epoch ended.
 #[derive(Clone)]
@@ -60,7 +64,9 @@ impl Gateway {
         if !(0..=epochs.current()).contains(&leader_epoch) {
             return Ok(EpochEndOffset::default());
         }
-        let end = match epochs.0.get(leader_epoch as usize) {
+        // Another cluster's epoch says nothing about this log, so it must not look truncated.
+        let index = usize::try_from(leader_epoch - FIRST_EPOCH).ok();
+        let end = match index.and_then(|index| epochs.0.get(index)) {
             Some(version) => self.first_offset_after(range, *version).await?,
             None => range.end,
         };
@@ -97,17 +103,21 @@ impl Epochs {
     }
 
     pub(crate) fn current(&self) -> i32 {
-        self.0.len() as i32
+        FIRST_EPOCH + self.0.len() as i32
+    }
+
+    pub(super) fn has_restores(&self) -> bool {
+        !self.0.is_empty()
     }
 
     pub(super) fn at(&self, version: Version) -> i32 {
-        self.0.partition_point(|end| *end < version) as i32
+        FIRST_EPOCH + self.0.partition_point(|end| *end < version) as i32
     }
 
-    /// Checks the epoch that a client takes for the current one; -1 stands for none.
+    /// Checks the epoch that a client takes for the current one. Those below the first stand for none.
     pub(super) fn check(&self, epoch: i32) -> Result<()> {
         match epoch.cmp(&self.current()) {
-            Ordering::Less if epoch >= 0 => Err(Kafka::FencedLeaderEpoch.into()),
+            Ordering::Less if epoch >= FIRST_EPOCH => Err(Kafka::FencedLeaderEpoch.into()),
             Ordering::Greater => Err(Kafka::UnknownLeaderEpoch.into()),
             _ => Ok(()),
         }

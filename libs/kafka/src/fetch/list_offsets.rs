@@ -85,7 +85,7 @@ impl Gateway {
                 let response = match found {
                     Ok((offset, timestamp)) => {
                         // After a restore, only the end's epoch is known without a read.
-                        let is_known = epochs.current() == 0 || partition.timestamp == LATEST;
+                        let is_known = !epochs.has_restores() || partition.timestamp == LATEST;
                         let leader_epoch = if version >= 4 && offset >= 0 && is_known {
                             epochs.current()
                         } else {

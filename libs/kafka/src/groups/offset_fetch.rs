@@ -16,7 +16,6 @@ use kafka_protocol::protocol::StrBytes;
 use super::membership::Outcome;
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, loading_status};
-use crate::fetch::Epochs;
 use crate::state::State;
 use crate::wire::string;
 use crate::{Gateway, message};
@@ -80,8 +79,7 @@ fn offsets(
     requires_stable: bool,
     group_code: i16,
 ) -> Vec<OffsetFetchResponseTopics> {
-    let (offsets, epoch) =
-        (BTreeMap::from_iter(state.offsets_of(&request.group_id)), Epochs::of(state).current());
+    let offsets = BTreeMap::from_iter(state.offsets_of(&request.group_id));
     let pending = state
         .unfinished_transactions()
         .take_while(|_| requires_stable)
@@ -94,12 +92,9 @@ fn offsets(
             return Err(Kafka::UnstableOffsetCommit.code());
         }
         let stored = offsets.get(&stream).ok_or(0_i16)?;
-        // A consumer would wait for ever for a later epoch, as in an offset that was copied from Kafka.
-        let committed_leader_epoch =
-            if stored.row.leader_epoch > epoch { -1 } else { stored.row.leader_epoch };
         Ok(message!(Fetched {
             committed_offset: state.resume_offset(stream, stored),
-            committed_leader_epoch,
+            committed_leader_epoch: stored.row.leader_epoch,
             metadata: StrBytes::from_utf8(stored.row.metadata.clone()).ok()
         }))
     };

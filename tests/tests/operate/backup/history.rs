@@ -4,6 +4,7 @@ use std::fs;
 use std::pin::pin;
 
 use backup::{ErrorKind, S3Options, Store};
+use bytes::Buf;
 use client::Transaction;
 use common::catalog::Fork;
 use common::record::Record;
@@ -142,15 +143,18 @@ fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
     assert_eq!(wire.commit_offset("topic", 3), 0);
     assert_eq!(committed_offset(&mut wire), Some(3));
 
-    // A running consumer learns of the truncation through the leader epoch.
-    let partitions =
-        [0, 1].map(|leader_epoch| message!(OffsetForLeaderPartition { leader_epoch })).into();
+    // A running consumer learns of the truncation through the leader epoch. Epoch 7 is Kafka's.
+    let epochs =
+        [0, 1].map(|offset| wire.fetch("topic", offset).records.unwrap().slice(12..).get_i32());
+    assert_eq!(epochs, [1_000_000_000, 1_000_000_001]);
+    let partitions = [epochs[0], epochs[1], 7]
+        .map(|leader_epoch| message!(OffsetForLeaderPartition { leader_epoch }))
+        .into();
     let topics =
         vec![message!(OffsetForLeaderTopic { topic: kafka::wire::string("topic"), partitions })];
     let ends =
         wire.call(&message!(OffsetForLeaderEpochRequest { topics })).topics.remove(0).partitions;
-    assert_eq!([ends[0].end_offset, ends[1].end_offset], [1, 4]);
-    assert_eq!([0, 1].map(|offset| wire.fetch("topic", offset).records.unwrap()[15]), [0, 1]);
+    assert_eq!(Vec::from_iter(ends.iter().map(|end| end.end_offset)), [1, 4, 4]);
 }
 
 #[test]
