@@ -23,10 +23,6 @@ DIFFERENCES = [
     Difference("Members poll faster during a rebalance", None, "heartbeat_interval_ms", 5000, 500),
     Difference("A member of an unknown group may rejoin", "unknown consumer group", "error_code", 69, 25),
     Difference("A group becomes classic only once it is stable", "downgrade", "rebalances", 1, 2),
-    *(
-        Difference("A timeout fences the producer", "version 2 timeout", "error_code", code, 90)
-        for code in (0, 48)
-    ),
     Difference(
         "Topic names have at most 195 characters", "topic name of 196 characters", "error_code", 0, 17
     ),

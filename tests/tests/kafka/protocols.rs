@@ -100,6 +100,22 @@ fn each_transaction_has_its_own_epoch_and_the_last_gives_a_new_id() {
 }
 
 #[test]
+fn after_a_timeout_only_an_abort_of_version_2_gets_the_next_epoch() {
+    let (_directory, _node, mut wire) = start(SMALL_FILES);
+    let open = Open::begin(&mut wire, 1);
+    let (id, fenced) = (open.producer_id.0, Kafka::ProducerFenced.code());
+    wait_until(|| open.try_add_partition(&mut wire) == fenced);
+    let init = init_request(HOUR_MS).with_producer_id(id.into()).with_producer_epoch(0);
+    assert_eq!([open.end(&mut wire, false), wire.call(&init).error_code], [fenced; 2]);
+    assert_eq!(
+        [true, false].map(|commits| end(&mut wire, (id, 0), commits)),
+        [Err(Kafka::InvalidTxnState), Ok((id, 1))]
+    );
+    assert_eq!(wire.call(&init_request(HOUR_MS)).producer_epoch, 2);
+    assert_eq!(end(&mut wire, (id, 0), false), Err(Kafka::ProducerFenced));
+}
+
+#[test]
 fn new_protocols_wait_for_a_broker_of_an_earlier_release() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     assert_eq!(wire.commit_offset("t", 0), 0);

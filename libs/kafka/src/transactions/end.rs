@@ -122,7 +122,10 @@ impl Epoch {
 
 impl TransactionRow {
     fn was_ended_by(&self, sender: Producer) -> bool {
-        self.previous == Some(sender)
-            && matches!(self.status, Status::Committing | Status::Committed | Status::Aborted)
+        match self.status {
+            Status::Committing | Status::Committed => self.previous == Some(sender),
+            Status::Aborted => [Some(sender), Some(sender.timed_out())].contains(&self.previous),
+            Status::Empty | Status::Ongoing | Status::OverLimit => false,
+        }
     }
 }

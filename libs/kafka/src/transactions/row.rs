@@ -59,7 +59,7 @@ impl TransactionRow {
 
     /// Aborted, under an epoch that no producer has.
     pub(super) fn fenced(&self) -> Self {
-        Self { previous: None, ..self.closed(Status::Aborted).bumped() }
+        Self { previous: Some(self.producer.timed_out()), ..self.closed(Status::Aborted).bumped() }
     }
 
     /// `None` once the epochs are used up; the last is kept for a timeout. As in Kafka, an abort takes one.
@@ -79,6 +79,13 @@ impl TransactionRow {
         }
         (count as u64) < knobs.pull_streams_max.min(knobs.transaction_ranges_max / 4)
             && (bytes + count * ENTRY_BYTES) as u64 <= knobs.transaction_bytes_max / 8
+    }
+}
+
+impl Producer {
+    /// Its form in [`TransactionRow::previous`] after a timeout, which no InitProducerId matches.
+    pub(super) const fn timed_out(self) -> Self {
+        Self { id: !self.id, ..self }
     }
 }
 
