@@ -113,7 +113,7 @@ impl Connection {
         if request.version >= TOPIC_ID_VERSION {
             gateway
                 .resolve_topic_ids(body.topics.iter_mut().map(|of| (of.topic_id, &mut of.topic)))
-                .await?;
+                .await;
         }
         let handle = |body| gateway.fetch(body, request.version, &self.fetcher);
         let mut response = self.guard.handle(body, handle).await;
@@ -223,7 +223,9 @@ impl Connection {
             ApiKey::DeleteRecords => answer!(delete_records),
             ApiKey::CreateTopics => answer!(create_topics),
             ApiKey::CreatePartitions => answer!(create_partitions),
-            ApiKey::DeleteTopics => answer_guarded!(delete_topics),
+            ApiKey::DeleteTopics => {
+                request.respond(out, &gateway.delete_topics(request.decode()?, &self.guard).await)
+            }
             ApiKey::DescribeConfigs => answer!(describe_configs),
             ApiKey::AlterConfigs => answer!(alter_configs),
             ApiKey::IncrementalAlterConfigs => answer!(incremental_alter_configs),

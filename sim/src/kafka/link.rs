@@ -18,8 +18,15 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 
 use super::Workload;
 
-/// The reasons for closing a connection whose requests are well formed, besides a refused OffsetCommit.
-const EXPECTED_CLOSES: [&str; 2] = ["the cluster is unavailable: ", "Produce with acks=0"];
+/// Java clients retry these after a closed connection, and after no error code.
+const CLOSED_IN_OUTAGE: [ApiKey; 6] = [
+    ApiKey::Metadata,
+    ApiKey::DescribeTopicPartitions,
+    ApiKey::DescribeCluster,
+    ApiKey::DescribeLogDirs,
+    ApiKey::DescribeConfigs,
+    ApiKey::IncrementalAlterConfigs,
+];
 
 /// Holds at most a producer's window of frames. `None` from a method means that it must be replaced.
 pub(super) struct Link {
@@ -78,7 +85,7 @@ impl Workload {
             {
                 Ok(handled) => handled,
                 Err(Close(why)) => {
-                    let is_expected = EXPECTED_CLOSES.iter().any(|start| why.starts_with(start));
+                    let is_expected = is_expected_close(&frames[0], &why);
                     let follows_refusal = was_refused && why.starts_with("OffsetCommit: ");
                     require!(self, "K7.closed", is_expected || follows_refusal, "{why}");
                     return None;
@@ -92,6 +99,12 @@ impl Workload {
             }
         }
     }
+}
+
+fn is_expected_close(mut request: &[u8], why: &str) -> bool {
+    let has_no_retry_code = CLOSED_IN_OUTAGE.map(|key| key as i16).contains(&request.get_i16());
+    why.starts_with("Produce with acks=0")
+        || (has_no_retry_code && why.starts_with("the cluster is unavailable: "))
 }
 
 /// Whether the gateway has told the client to send an offset commit again.

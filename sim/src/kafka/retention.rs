@@ -49,9 +49,9 @@ impl Workload {
             for (offset, at) in
                 sent_at.extract_if(..response.topics[0].partitions[0].offset, |_, _| true)
             {
-                // The gateways' clocks drift.
+                // The gateways' clocks drift by up to 5 %.
                 let (age, age_min) =
-                    (self.executor.now().since(at), self.tick * RETENTION_TICKS * 9 / 10);
+                    (self.executor.now().since(at), self.tick * RETENTION_TICKS * 95 / 100);
                 require!(
                     self,
                     "K11.early",

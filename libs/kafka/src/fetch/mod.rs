@@ -151,11 +151,10 @@ impl Gateway {
         let state = self.store.state();
         let epochs = Epochs::of(&state);
         let parts = all().zip(ranges).map(|((topic, partition), range)| {
-            self.check_topic_id(
-                &state,
-                &topic.topic,
-                (version >= TOPIC_ID_VERSION).then_some(topic.topic_id),
-            )?;
+            // In an outage, the state may lack a new topic.
+            if version >= TOPIC_ID_VERSION && !range.as_ref().is_err_and(Failure::is_outage) {
+                self.check_topic_id(&state, &topic.topic, Some(topic.topic_id))?;
+            }
             let (range, timestamps) = range?;
             epochs.check(partition.current_leader_epoch)?;
             let (stream, offset) = (range.state.stream, Offset(partition.fetch_offset as u64));

@@ -76,7 +76,7 @@ impl Gateway {
     ) -> Result<(), Close> {
         let by_id = requests.iter_mut().filter(|(_, frame)| frame.version >= TOPIC_ID_VERSION);
         let topics = by_id.flat_map(|(request, _)| &mut request.topic_data);
-        self.resolve_topic_ids(topics.map(|of| (of.topic_id, &mut of.name))).await?;
+        self.resolve_topic_ids(topics.map(|of| (of.topic_id, &mut of.name))).await;
         let denied = Vec::from_iter(
             requests.iter_mut().map(|(request, _)| guard.take_denied_batches(request)),
         );

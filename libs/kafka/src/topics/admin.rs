@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::configs::topic_entries;
 use super::{PARTITIONS_MAX, Topic, check_name, settings};
 use crate::authorize::{Guard, Permission};
-use crate::error::{Close, Kafka, Result, admin_status, fail};
+use crate::error::{Kafka, Result, admin_status, fail};
 use crate::state::rows::TopicRow;
 use crate::state::{Changes, Priority, State};
 use crate::{Gateway, message};
@@ -110,7 +110,7 @@ impl Gateway {
         &self,
         request: DeleteTopicsRequest,
         guard: &Guard,
-    ) -> Result<DeleteTopicsResponse, Close> {
+    ) -> DeleteTopicsResponse {
         let ambiguous = BTreeSet::from_iter(
             request.topics.iter().filter(|of| of.name.is_some()).map(|of| of.topic_id),
         );
@@ -119,7 +119,7 @@ impl Gateway {
             request.topics.into_iter().map(|of| (of.topic_id, of.name.unwrap_or_default())),
         ));
         let by_id = topics.iter_mut().filter(|(id, name)| !id.is_nil() && name.is_empty());
-        self.resolve_topic_ids(by_id.map(|(id, name)| (*id, name))).await?;
+        self.resolve_topic_ids(by_id.map(|(id, name)| (*id, name))).await;
         let mut responses = Vec::new();
         for ((id, name), admitted) in distinct(&topics, |topic| topic) {
             let given_id = Some(*id).filter(|id| !id.is_nil());
@@ -143,7 +143,7 @@ impl Gateway {
                 error_message
             }));
         }
-        Ok(message!(DeleteTopicsResponse { responses }))
+        message!(DeleteTopicsResponse { responses })
     }
 
     async fn delete_topic(&self, name: &str, id: Option<Uuid>, guard: &Guard) -> Result<Uuid> {

@@ -203,7 +203,6 @@ impl Gateway {
         if kind != RESOURCE_TOPIC {
             return fail(Kafka::InvalidRequest, "only topic and group configs can be altered");
         }
-        self.store.refresh().await?;
         let position =
             |state: &State, topic: Topic<'_>| state.topics.get(&topic.id.0).map(|of| of.position);
         let seen =

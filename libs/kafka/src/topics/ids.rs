@@ -5,7 +5,7 @@ use kafka_protocol::messages::TopicName;
 use uuid::Uuid;
 
 use crate::Gateway;
-use crate::error::{Close, Kafka, Result};
+use crate::error::{Failure, Kafka, Result};
 use crate::state::State;
 use crate::wire::string;
 
@@ -17,24 +17,27 @@ impl Gateway {
     pub(crate) async fn resolve_topic_ids(
         &self,
         topics: impl Iterator<Item = (Uuid, &mut TopicName)>,
-    ) -> Result<(), Close> {
+    ) {
         let mut is_refreshed = false;
         for (id, name) in topics {
             let mut found = self.topic_name(id);
             if found.is_none() && !core::mem::replace(&mut is_refreshed, true) {
-                self.store.refresh().await.map_err(Close::outage)?;
+                // The handler meets an outage too, and reports it.
+                let _outage = self.store.refresh().await;
                 found = self.topic_name(id);
             }
             *name = found.unwrap_or_default();
         }
-        Ok(())
     }
 
     /// The topic may have been deleted and created again since its id was resolved.
     pub(crate) fn check_topic_id(&self, state: &State, name: &str, id: Option<Uuid>) -> Result<()> {
-        let is_same =
-            id.is_none_or(|id| state.topic(name).is_ok_and(|topic| self.topic_id(topic.id) == id));
-        if is_same { Ok(()) } else { Err(Kafka::UnknownTopicId.into()) }
+        let Some(id) = id else { return Ok(()) };
+        if state.topic(name).is_ok_and(|topic| self.topic_id(topic.id) == id) {
+            return Ok(());
+        }
+        // An outage can leave an existing topic's id unresolved.
+        Err(self.topic_name(id).map_or(Kafka::UnknownTopicId.into(), |_| Failure::unavailable()))
     }
 
     /// Stream ids are not reused. librdkafka lowers a topic's partition count only when this id changes.
