@@ -1,28 +1,47 @@
-"""The terminal console Kaskade shows the brokers, topics, record counts and lag of three nodes."""
+"""The console Kaskade and kafka-python's admin command show brokers, topics, sizes and lag."""
 
+import json
+import random
 import re
 import shutil
 import sys
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 from confluent_kafka import TopicPartition
 
 from interop.engines.topics import create
-from interop.harness import DIE_WITH_PARENT, HANG_SECONDS, HOST, Argument, Context, Server, expect, run
+from interop.harness import (
+    DIE_WITH_PARENT,
+    HANG_SECONDS,
+    HOST,
+    Argument,
+    Context,
+    Server,
+    expect,
+    expect_same,
+    run,
+)
 from interop.install import once, slowly
 from interop.millrace import Millrace
 
 VERSION = "5.1.0"
 # By partition. Kaskade cuts off a lag of more than two digits in its list of topics.
 RECORDS, COMMITTED = (100, 200, 300), (100, 150, 293)
+# Per record. Values are random, so compression cannot shrink them.
+VALUE_BYTES, OVERHEAD_BYTES_MAX = 1000, 100
 
 
 def check(context: Context) -> str:
-    kaskade = once("kaskade", VERSION, install) / "bin" / "kaskade"
     cluster = Millrace(context, nodes=3, replication=2)
     cluster.wait_until_replicated()
     fill(cluster)
+    return f"{check_kaskade(context, cluster)}; {check_admin_command(cluster)}"
+
+
+def check_kaskade(context: Context, cluster: Millrace) -> str:
+    kaskade = once("kaskade", VERSION, install) / "bin" / "kaskade"
     records, lag = sum(RECORDS), sum(RECORDS) - sum(COMMITTED)
     terminal = Terminal(context, kaskade, "admin", "-b", cluster.bootstrap)
 
@@ -50,6 +69,48 @@ def check(context: Context) -> str:
     return f"Kaskade {VERSION} shows 2 topics, {records} records and a lag of {lag}"
 
 
+def check_admin_command(cluster: Millrace) -> str:
+    """Kaskade has no list of brokers and no sizes in bytes."""
+
+    def admin(*command: str) -> Any:
+        options = ("-b", cluster.bootstrap, "--format", "json")
+        return json.loads(run(sys.executable, "-m", "kafka.admin", *options, *command))
+
+    brokers = [
+        (row["broker_id"], row["host"], row["port"]) for row in admin("cluster", "describe")["brokers"]
+    ]
+    expect_same("brokers", sorted(brokers), [(node, HOST, port) for node, port in cluster.ports.items()])
+    expect_same("topics", sorted(admin("topics", "list")), ["orders", "returns"])
+
+    offsets = admin("groups", "list-offsets", "-g", "billing")["orders"]
+    lags = [offsets[partition]["lag"] for partition in sorted(offsets)]
+    expect_same("lags", lags, [end - offset for end, offset in zip(RECORDS, COMMITTED, strict=True)])
+
+    sizes = {
+        (topic["name"], partition["partition_index"], broker["broker"]): partition["partition_size"]
+        for broker in admin("cluster", "describe-log-dirs")
+        for directory in broker["log_dirs"]
+        for topic in directory["topics"]
+        for partition in topic["partitions"]
+    }
+    replicas = [
+        (topic["name"], partition["partition_index"], node)
+        for topic in admin("topics", "describe", "-t", "orders", "-t", "returns")
+        for partition in topic["partitions"]
+        for node in partition["replica_nodes"]
+    ]
+    expect_same("replicas with a size", sorted(sizes), sorted(replicas))
+    for (topic, partition, node), size in sizes.items():
+        records = RECORDS[partition] if topic == "orders" else 0
+        low, high = records * VALUE_BYTES, records * (VALUE_BYTES + OVERHEAD_BYTES_MAX)
+        expect(
+            low <= size <= high, f"{topic}-{partition} has {size} bytes on node {node}, not {low} to {high}"
+        )
+    return (
+        f"kafka-python shows {len(brokers)} brokers and {sum(sizes.values())} bytes in {len(sizes)} replicas"
+    )
+
+
 def install(directory: Path) -> None:
     run(sys.executable, "-m", "venv", directory)
     slowly(directory / "bin" / "pip", "install", "--quiet", "--no-compile", f"kaskade=={VERSION}")
@@ -61,7 +122,7 @@ def fill(cluster: Millrace) -> None:
     producer = client.producer({})
     for partition, count in enumerate(RECORDS):
         for _ in range(count):
-            producer.produce("orders", b"order", partition=partition)
+            producer.produce("orders", random.randbytes(VALUE_BYTES), partition=partition)
     producer.flush(HANG_SECONDS)
     with closing(client.consumer({"group.id": "billing"})) as consumer:
         offsets = [TopicPartition("orders", partition, offset) for partition, offset in enumerate(COMMITTED)]
