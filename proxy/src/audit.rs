@@ -6,6 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use common::catalog::AUDIT;
 use common::message::{CommitKind, CommitOutcome, LogState, PushBlock};
+use common::packed::raw_bytes;
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
 use common::wire::FRAME_BYTES_MAX;
 use common::{
@@ -88,7 +89,6 @@ fn room_bytes(knobs: &Knobs, blocks: &[(PushBlock, Bytes)]) -> usize {
     let batch_bytes = knobs.transaction_bytes_max.saturating_add(knobs.batch_bytes_max);
     let limit = batch_bytes.min(FRAME_BYTES_MAX as u64 * 7 / 8) as usize;
     // An old client may get the version uncompressed.
-    let raw_bytes = |body: &Bytes| body.len().max(common::packed::unpacked_bytes(body) as usize);
     let used: usize = blocks.iter().map(|(_, body)| raw_bytes(body) + BLOCK_OVERHEAD_BYTES).sum();
     limit.saturating_sub(used)
 }

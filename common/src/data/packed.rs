@@ -80,7 +80,9 @@ fn with_header(codec: u16, body: &[u8], compressed: &[u8]) -> Option<Bytes> {
     })
 }
 
-pub(crate) fn is_zstd(body: &[u8]) -> bool {
+/// Whether a body is compressed with zstd, which releases before 0.3.0 cannot read.
+#[must_use]
+pub fn is_zstd(body: &[u8]) -> bool {
     is_packed(body) && body[2..].starts_with(&ZSTD.to_le_bytes())
 }
 
@@ -97,6 +99,12 @@ pub fn unpacked_bytes(body: &[u8]) -> u64 {
         Some(mut raw_bytes) if is_packed(body) => u64::from(raw_bytes.get_u32_le()),
         _ => 0,
     }
+}
+
+/// The size of a body's sections, whether or not it is compressed.
+#[must_use]
+pub fn raw_bytes(body: &[u8]) -> usize {
+    body.len().max(unpacked_bytes(body) as usize)
 }
 
 /// Decompresses a body into its encoded sections.
