@@ -11,11 +11,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use client::Client;
 use common::catalog::Catalog;
 use common::message::StreamState;
+use common::packed::is_zstd;
 use common::{Code, Offset, StreamId, Version};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ring::rand::{SystemRandom, generate};
 
-use crate::manifest::{DATA, FORMAT};
+use crate::manifest::{DATA, FORMAT, ZSTD_FORMAT};
 use crate::merge::Merge;
 use crate::restore::restore_count;
 use crate::source::Source;
@@ -289,7 +290,10 @@ impl Capture<'_> {
 
     /// Checks that the blocks continue their streams.
     fn count(&mut self, batch: &Batch) -> Result<()> {
-        for (entry, _) in &batch.blocks {
+        for (entry, body) in &batch.blocks {
+            if is_zstd(body) {
+                self.manifest.format = ZSTD_FORMAT;
+            }
             let known = self.manifest.streams.entry(entry.stream.0).or_default();
             if entry.base_offset.0 != known.next_offset {
                 return Err(offsets_differ(&known.name, entry.base_offset, known.next_offset));

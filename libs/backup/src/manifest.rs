@@ -14,6 +14,8 @@ pub(crate) const EXPIRING: [StreamId; 2] = [StreamId::IDS, StreamId::AUDIT];
 
 /// The format of manifests and data objects.
 pub(crate) const FORMAT: u32 = 1;
+/// The format of a manifest whose objects have zstd blocks. 0.2.0 would restore them, and fail to read them.
+pub(crate) const ZSTD_FORMAT: u32 = 2;
 /// Enough for about a million streams, or 30 TB in one backup.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// Versions, offsets, epochs and stream ids stay below this, so that sums cannot overflow.
@@ -161,8 +163,10 @@ impl Manifest {
             return Err(Error::damaged(object, "the content does not match its SHA-256"));
         }
         let Format { format } = serde_json::from_str(text).map_err(damaged)?;
-        if format != FORMAT {
-            let what = format!("{object} has format {format}; this build reads format {FORMAT}");
+        if ![FORMAT, ZSTD_FORMAT].contains(&format) {
+            let what = format!(
+                "{object} has format {format}; this build reads formats {FORMAT} and {ZSTD_FORMAT}"
+            );
             return Err(ErrorKind::UnknownFormat.with(what));
         }
         let manifest: Self = serde_json::from_str(text).map_err(damaged)?;

@@ -99,9 +99,9 @@ fn manifests_may_have_a_byte_order_mark_and_crlf_but_no_newer_format() {
         fs::write(object, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
     }
     let _ = scratch.verify().with_code(0);
-    let hash = "0b0a51ca69f81b9b374767da7a28f0721a61251140339f82e3f9da3c55bb871b";
-    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":2}}}}"#)).unwrap();
-    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 2"]);
+    let hash = "17c50fa9f5f8e8b6b4db7455674eaa799d028604d71876ba3da542ff32ad2934";
+    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":3}}}}"#)).unwrap();
+    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 3"]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Restores to a version, and backups that must not join a chain.
 
 use std::fs;
+use std::path::Path;
 use std::pin::pin;
 
 use backup::{ErrorKind, S3Options, Store};
@@ -10,10 +11,10 @@ use common::catalog::Fork;
 use common::record::Record;
 use common::{Code, IdempotencyId, StreamId, Version};
 use kafka::message;
-use kafka_protocol::messages::OffsetForLeaderEpochRequest;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
+use kafka_protocol::messages::{ConsumerGroupDescribeRequest, OffsetForLeaderEpochRequest};
 use millrace_client::{Config, Database, Offset, PullOptions, Start};
 use tests::{HANG, Node, copy, millrace, run, wait_until};
 
@@ -155,6 +156,35 @@ fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
     let ends =
         wire.call(&message!(OffsetForLeaderEpochRequest { topics })).topics.remove(0).partitions;
     assert_eq!(Vec::from_iter(ends.iter().map(|end| end.end_offset)), [1, 4, 4]);
+}
+
+#[test]
+fn a_backup_of_format_2_restores_a_compressed_topic_and_a_consumer_group() {
+    let scratch = Scratch::new();
+    copy(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operate/backup/format-2"),
+        &scratch.path("backups"),
+    );
+    let _ = scratch.try_restore("new", &[]).with_code(0);
+    let node = scratch.start("new", &["--kafka", "127.0.0.1:0"]);
+    let values = Vec::from_iter(pull(&node, "topic").into_iter().map(|of| of["value"].clone()));
+    assert_eq!(values, Vec::from_iter((0..20).map(|number| format!("{number:500}"))));
+
+    let mut wire = Wire::connect(&node);
+    wait_until(|| committed_offset(&mut wire) == Some(5));
+    assert_eq!(wire.fetch("topic", 0).records.unwrap()[22], 1, "the producer used gzip");
+    let group_ids = vec![kafka::wire::string("g")];
+    let group = wire.call(&message!(ConsumerGroupDescribeRequest { group_ids })).groups.remove(0);
+    assert_eq!(group.members[0].assignment.topic_partitions[0].partitions, [0]);
+
+    for format in [2, 1] {
+        fs::remove_dir_all(scratch.path("backups")).unwrap();
+        let source = if format == 2 { &node } else { &scratch.start("plain", &[]) };
+        scratch.back_up(source);
+        let manifest =
+            fs::read_to_string(&sorted_entries(&scratch.path("backups/manifests"))[0]).unwrap();
+        assert!(manifest.contains(&format!(r#""format":{format},"#)), "{manifest}");
+    }
 }
 
 #[test]
