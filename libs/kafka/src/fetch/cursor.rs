@@ -9,7 +9,7 @@ use bytes::Buf;
 use client::snapshot::Snapshot;
 use client::{Block, PullFrom, RecordRun};
 use common::message::Place;
-use common::packed::unpacked_bytes;
+use common::packed::raw_bytes;
 use common::record::RecordRef;
 use common::{Offset, StreamId, Time, Version};
 
@@ -63,12 +63,13 @@ impl Cursor {
         end.or(self.runs.back().map(RecordRun::end_offset)).unwrap_or(self.offset)
     }
 
-    /// Passes records to `take` until it refuses one.
-    pub(super) fn drain(
+    /// Passes records to `take` until it refuses one, or the cursor has reached `until`.
+    pub(super) fn drain_until(
         &mut self,
+        until: Offset,
         mut take: impl FnMut(Offset, &RecordRun, &RecordRef<'_>) -> bool,
     ) -> Result<()> {
-        loop {
+        while self.offset < until {
             let Some(run) = self.runs.front_mut() else {
                 let Some(block) = self.blocks.pop_front() else { break };
                 self.runs = block.into_runs()?.into();
@@ -77,7 +78,7 @@ impl Cursor {
             let (mut count, mut bytes) = (0, 0);
             for record in run.records() {
                 let (offset, record) = record?;
-                if offset >= self.offset && !take(offset, run, &record) {
+                if self.offset >= until || (offset >= self.offset && !take(offset, run, &record)) {
                     break;
                 }
                 self.offset = self.offset.max(offset.plus(1));
@@ -90,8 +91,19 @@ impl Cursor {
             }
             self.runs.pop_front();
         }
-        (self.runs, self.blocks, self.held_bytes) = Default::default();
+        self.release_if_empty();
         Ok(())
+    }
+
+    /// Drops the records below `offset`, without decompressing them.
+    pub(super) fn skip_to(&mut self, offset: Offset) {
+        if offset > self.end() {
+            self.resume = None;
+        }
+        self.offset = offset;
+        while self.runs.pop_front_if(|run| run.end_offset() <= offset).is_some() {}
+        while self.blocks.pop_front_if(|block| block.end_offset() <= offset).is_some() {}
+        self.release_if_empty();
     }
 
     /// Sets [`Cursor::resume`] where that needs no request.
@@ -107,10 +119,16 @@ impl Cursor {
         }
     }
 
+    fn release_if_empty(&mut self) {
+        if !self.has_records() {
+            (self.runs, self.blocks, self.held_bytes) = Default::default();
+        }
+    }
+
     fn push_block(&mut self, block: Block) {
         if block.end_offset() > self.end() {
             let (body, _) = block.raw().expect("the pull is raw");
-            self.held_bytes += body.len().max(unpacked_bytes(body) as usize) + size_of::<Block>();
+            self.held_bytes += raw_bytes(body) + size_of::<Block>();
             self.blocks.push_back(block);
         }
     }

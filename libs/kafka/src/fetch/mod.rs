@@ -5,11 +5,15 @@
 //!               ^        all are at their end:     one pull, which the log server holds     ------'
 //!               `------------------------ until min_bytes or max_wait_ms -------------------------'
 //! ```
+//!
+//! Batches in the [cache] need no pull and no encoding.
 
+mod cache;
 mod cursor;
 mod delete_records;
 mod epochs;
 mod list_offsets;
+mod part;
 mod ranges;
 mod session;
 
@@ -24,14 +28,15 @@ use futures_util::future::join_all;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 
-use self::cursor::Cursor;
+pub(crate) use self::cache::{BatchCache, Encoding};
 pub(crate) use self::cursor::Cursors;
 pub(crate) use self::epochs::Epochs;
 pub(crate) use self::list_offsets::ChunkTimes;
+use self::part::Part;
 pub(crate) use self::ranges::{Range, Ranges};
 pub(crate) use self::session::{SESSIONS_BYTES_MAX, Session};
 use crate::error::{Failure, Kafka, Result};
-use crate::records::{BatchWriter, Codec};
+use crate::records::Codec;
 use crate::state::READ_TIMEOUT;
 use crate::topics::TOPIC_ID_VERSION;
 use crate::{Gateway, message};
@@ -48,25 +53,12 @@ const LOOKUPS_MAX: usize = 64;
 const PULLS_MAX: usize = 4;
 /// The size of a snapshot chunk, which is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Clients of earlier versions cannot read zstd.
-const ZSTD_VERSION: i16 = 10;
 
 /// What a connection remembers between fetches.
 pub(crate) struct Fetcher {
     id: u64,
     /// Completes when the read-ahead has returned its cursors to the cache.
     reading_ahead: Cell<Option<oneshot::Receiver<()>>>,
-}
-
-/// One partition of a fetch.
-struct Part {
-    range: Range,
-    cursor: Cursor,
-    writer: BatchWriter,
-    epochs: Epochs,
-    shows_versions: bool,
-    bytes_max: usize,
-    failure: Option<Failure>,
 }
 
 impl Gateway {
@@ -88,7 +80,7 @@ impl Gateway {
 
         let mut results = parts
             .iter_mut()
-            .map(|part| part.as_mut().map_err(|failure| failure.clone())?.respond(self, version));
+            .map(|part| part.as_mut().map_err(|failure| failure.clone())?.respond(self));
         let responses = request.topics.into_iter().map(|topic| {
             let partitions =
                 topic.partitions.iter().zip(&mut results).map(|(partition, result)| {
@@ -164,12 +156,11 @@ impl Gateway {
             if !seen.insert(stream) {
                 return Err(Kafka::InvalidRequest.into());
             }
-            let (cursor, writer) =
-                (self.cursors.take((fetcher.id, stream), offset), BatchWriter::new(timestamps));
+            let cursor = self.cursors.take((fetcher.id, stream), offset);
             let bytes_max = partition.partition_max_bytes.max(0) as usize;
-            let settings = state.topic(&topic.topic)?.settings();
-            let (shows_versions, epochs) = (settings.shows_versions(), epochs.clone());
-            Ok(Part { range, cursor, writer, epochs, shows_versions, bytes_max, failure: None })
+            let shows_versions = state.topic(&topic.topic)?.settings().shows_versions();
+            let encoding = Encoding { codec: Codec::Uncompressed, timestamps, shows_versions };
+            Ok(Part::new(range, cursor, encoding, epochs.clone(), bytes_max, version))
         });
         parts.collect()
     }
@@ -183,13 +174,20 @@ impl Gateway {
     ) {
         let mut bytes = 0;
         loop {
+            for part in parts.iter_mut() {
+                bytes += part.add_cached(self, bytes_max.saturating_sub(bytes));
+                // The first partition with records must start the response: its record may exceed the limits.
+                if bytes == 0 && (part.is_behind() || part.has_records()) {
+                    break;
+                }
+            }
             parts.iter_mut().for_each(|part| part.cursor.orient(&part.range));
             let left = deadline.since(self.runtime.now());
             if parts.iter().any(|part| part.is_behind()) {
                 self.read_behind(parts, bytes_max.saturating_sub(bytes).max(BYTES_MIN)).await;
             } else if bytes < bytes_min
                 && !left.is_zero()
-                && !parts.iter().any(|part| part.cursor.has_records())
+                && !parts.iter().any(|part| part.has_records())
             {
                 let waiting = parts.iter_mut().take(self.config.knobs.pull_streams_max as usize);
                 self.runtime
@@ -200,10 +198,9 @@ impl Gateway {
                     .await;
             }
             for part in parts.iter_mut() {
-                bytes += part.encode(bytes, bytes_max);
+                bytes += part.add_pulled(self, bytes, bytes_max);
             }
-            let is_cut =
-                parts.iter().any(|part| part.failure.is_some() || part.cursor.has_records());
+            let is_cut = parts.iter().any(|part| part.failure.is_some() || part.has_records());
             // An empty response for a partition that has records looks like its end to some clients.
             let is_owed = bytes == 0 && parts.iter().any(|part| part.is_behind());
             let is_due = bytes >= bytes_min || self.runtime.now() >= deadline || parts.is_empty();
@@ -303,52 +300,5 @@ impl Gateway {
 impl Fetcher {
     pub(crate) const fn new(id: u64) -> Self {
         Self { id, reading_ahead: Cell::new(None) }
-    }
-}
-
-impl Part {
-    fn respond(&mut self, gateway: &Gateway, version: i16) -> Result<PartitionData> {
-        if let Some(failure) = self.failure.clone().filter(|_| self.writer.bytes() == 0) {
-            return Err(failure);
-        }
-        let end = self.range.end.max(self.cursor.end()).0 as i64;
-        // Chosen only now: the first compressed batch may have arrived while the fetch waited.
-        let codec = gateway.store.state().fetch_codec(self.range.state.stream);
-        let codec = codec
-            .filter(|codec| *codec != Codec::Zstd || version >= ZSTD_VERSION)
-            .unwrap_or(Codec::Uncompressed);
-        let batches = core::mem::take(&mut self.writer).finish();
-        Ok(message!(PartitionData {
-            high_watermark: end,
-            last_stable_offset: end,
-            log_start_offset: self.range.start.0 as i64,
-            records: Some(gateway.compressed.compress(self.range.state.stream, codec, batches))
-        }))
-    }
-
-    fn is_behind(&self) -> bool {
-        !self.cursor.has_records() && self.cursor.offset < self.range.end
-    }
-
-    /// Returns the bytes added. The first record of a response is sent whatever its size.
-    fn encode(&mut self, response_bytes: usize, response_bytes_max: usize) -> usize {
-        let before = self.writer.bytes();
-        let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
-        self.writer.reserve(self.cursor.held_bytes.min(limit.saturating_sub(before)));
-        let drained = self.cursor.drain(|offset, run, record| {
-            self.writer.set_leader_epoch(self.epochs.at(run.position.version));
-            if self.shows_versions {
-                self.writer.set_commit_version(run.position.version);
-            }
-            let is_first = response_bytes + self.writer.bytes() == 0;
-            self.writer.push(
-                offset,
-                run.commit_time,
-                record,
-                if is_first { usize::MAX } else { limit },
-            )
-        });
-        self.failure = self.failure.take().or(drained.err());
-        self.writer.bytes() - before
     }
 }

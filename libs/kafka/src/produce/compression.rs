@@ -6,13 +6,14 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use common::StreamId;
 use common::packed::Compression;
+use common::{Offset, StreamId};
 
 use super::plan::Incoming;
 use crate::Gateway;
 use crate::error::Failure;
-use crate::records::Codec;
+use crate::fetch::{Encoding, Epochs};
+use crate::records::{Codec, Timestamps};
 use crate::state::State;
 use crate::state::rows::CodecRow;
 
@@ -62,6 +63,19 @@ impl Gateway {
         if let Err(failure) = adjusted.unwrap_or_else(|| Err(Failure::unavailable())) {
             tracing::warn!(code = "kafka_compression_delayed", "{failure}");
             self.compression_retry_at.set(self.runtime.now().plus(self.config.tick * RETRY_TICKS));
+        }
+    }
+
+    /// Keeps a committed batch for the consumers, if they get its codec.
+    pub(super) fn cache_produced(&self, batch: &Incoming<'_>, stream: StreamId, base: Offset) {
+        let state = self.store.state();
+        if let (Some(verbatim), Some(codec)) = (batch.verbatim, batch.codec)
+            && codec != Codec::Uncompressed
+            && state.fetch_codec(stream) == Some(codec)
+        {
+            let encoding =
+                Encoding { codec, timestamps: Timestamps::CreateTime, shows_versions: false };
+            self.batches.insert(stream, encoding, verbatim.at(base, Epochs::of(&state).current()));
         }
     }
 

@@ -160,13 +160,15 @@ impl Gateway {
             batches.iter().take(self.rows_per_commit())
         {
             let codec = records::codec_of(data);
-            let batch = match acks {
+            let decoded = match acks {
                 _ if version < 7 && codec == Some(Codec::Zstd) => {
                     Err(Kafka::UnsupportedCompressionType.into())
                 }
-                -1..=1 => records::decode(data, bytes_max),
+                -1..=1 => records::decode_produced(data, bytes_max),
                 _ => fail(Kafka::InvalidRequiredAcks, "acks must be -1, 0 or 1"),
             };
+            let verbatim = decoded.as_ref().ok().and_then(|(_, verbatim)| *verbatim);
+            let batch = decoded.map(|(batch, _)| batch);
             bytes += batch.as_ref().map_or(0, |batch| batch.records.len());
             let is_last = batch.is_err() || bytes >= bytes_max / 8;
             incoming.push(Incoming {
@@ -179,6 +181,7 @@ impl Gateway {
                 refusal: None,
                 wire_bytes: data.len(),
                 batch,
+                verbatim,
             });
             if is_last {
                 break;
@@ -240,7 +243,8 @@ impl Gateway {
         for (batch, planned) in incoming.iter().zip(plans) {
             batch.track(&mut progress.failed, &planned);
 
-            let response = async { self.acknowledge(planned?, committed.as_ref()).await }.await;
+            let response =
+                async { self.acknowledge(batch, planned?, committed.as_ref()).await }.await;
             let response = response.unwrap_or_else(|failure| {
                 let (error_code, error_message) = (failure.code(), failure.message);
                 let record_errors = if failure.error == Kafka::InvalidRecord {
@@ -279,10 +283,12 @@ impl Gateway {
 
     async fn acknowledge(
         &self,
+        batch: &Incoming<'_>,
         planned: Planned,
         committed: Option<&Committed>,
     ) -> Result<PartitionProduceResponse> {
-        let Planned { stream, preceding, earlier, staged_offset, timestamps } = planned;
+        let Planned { stream, preceding, earlier, staged_offset, timestamps, is_duplicate } =
+            planned;
         let preceding = if self.has_bug(GatewayBug::SharedBaseOffset) { 0 } else { preceding };
         let (base, commit_time) = match (staged_offset, earlier) {
             (Some(offset), _) => (Some(Offset(offset)), self.runtime.wall()),
@@ -293,8 +299,13 @@ impl Gateway {
                 (index.ok().and_then(|index| committed.offsets[index].1), committed.commit_time)
             }
         };
+        let base = base.map(|base| base.plus(preceding.into()));
+        // A duplicate may have other records than the original.
+        if let Some(base) = base.filter(|_| !is_duplicate && staged_offset.is_none()) {
+            self.cache_produced(batch, stream, base);
+        }
         Ok(message!(PartitionProduceResponse {
-            base_offset: base.map_or(-1, |base| base.plus(preceding.into()).0 as i64),
+            base_offset: base.map_or(-1, |base| base.0 as i64),
             log_start_offset: self.ranges.last_known_start(stream).0 as i64,
             log_append_time_ms: match timestamps {
                 Timestamps::LogAppendTime => commit_time.0 as i64 / 1000,

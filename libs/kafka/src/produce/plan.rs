@@ -8,7 +8,7 @@ use super::sequences::Admission;
 use super::{Failed, Progress};
 use crate::Gateway;
 use crate::error::{Failure, Kafka, Result, fail};
-use crate::records::{Batch, Codec, Sequence, Timestamps};
+use crate::records::{Batch, Codec, Sequence, Timestamps, Verbatim};
 use crate::state::rows::{BatchRow, Producer, ProducerRow, Status, TransactionRow};
 use crate::state::{Changes, State};
 
@@ -27,6 +27,7 @@ pub(super) struct Incoming<'a> {
     pub(super) refusal: Option<Failure>,
     pub(super) wire_bytes: usize,
     pub(super) batch: Result<Batch>,
+    pub(super) verbatim: Option<Verbatim<'a>>,
 }
 
 /// Where a batch's records are.
@@ -40,6 +41,7 @@ pub(super) struct Planned {
     /// For a batch of a Kafka transaction: a lower bound of its offset.
     pub(super) staged_offset: Option<u64>,
     pub(super) timestamps: Timestamps,
+    pub(super) is_duplicate: bool,
 }
 
 pub(super) type Producers = BTreeMap<(u64, i64), ProducerRow>;
@@ -132,6 +134,7 @@ impl<'a> Plan<'a> {
             preceding: 0,
             staged_offset: None,
             timestamps: settings.timestamps(),
+            is_duplicate: false,
         };
         match batch.sequence.filter(|_| batch.is_transactional) {
             Some(sequence) => self.stage(incoming, batch, sequence, planned),
@@ -262,7 +265,7 @@ impl<'a> Plan<'a> {
 impl Planned {
     const fn duplicate_of(self, original: BatchRow) -> Self {
         let BatchRow { position, preceding, staged_offset, .. } = original;
-        Self { earlier: position, preceding, staged_offset, ..self }
+        Self { earlier: position, preceding, staged_offset, is_duplicate: true, ..self }
     }
 }
 

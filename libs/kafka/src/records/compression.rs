@@ -8,6 +8,8 @@ use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
 /// Java's snappy framing: this, two 4-byte versions, then blocks with a 4-byte length each.
 const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
+const LZ4_MAGIC: &[u8] = b"\x04\x22\x4d\x18";
+const LZ4_INDEPENDENT_BIT: u8 = 0x20;
 /// zstd's highest level uses a window of 128 MiB. Only the part that the output fills is touched.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
@@ -41,6 +43,13 @@ impl Codec {
     /// From a value of `compression.type`.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Some(Self::ALL.iter().find(|known| known.1 == name)?.0)
+    }
+
+    /// Whether consumers can decompress `data`, given that the gateway can.
+    pub(super) fn is_portable(self, data: &[u8]) -> bool {
+        // The Java client reads no legacy LZ4 frames, and no linked blocks.
+        self != Self::Lz4
+            || matches!(data.strip_prefix(LZ4_MAGIC), Some([flags, ..]) if flags & LZ4_INDEPENDENT_BIT != 0)
     }
 
     pub(super) fn compress(self, records: &[u8]) -> io::Result<Vec<u8>> {

@@ -5,11 +5,12 @@ use common::record::{Op, encode_fields};
 
 use super::compression::{Codec, decompress};
 use super::{
-    CHECKSUM_END, COMMIT_VERSION, EXPECTED_OFFSET, HEADER_BYTES, LENGTH_END, MAGIC, NULLS, varint,
+    CHECKSUM_END, COMMIT_VERSION, EXPECTED_OFFSET, HEADER_BYTES, LENGTH_END, MAGIC, NULLS,
+    Verbatim, varint,
 };
 use crate::error::{Failure, Kafka, Result, fail};
 
-const CODEC_BITS: u16 = 0x07;
+pub(super) const CODEC_BITS: u16 = 0x07;
 const TRANSACTIONAL_BIT: u16 = 0x10;
 const CONTROL_BIT: u16 = 0x20;
 const NO_TIMESTAMP: i64 = -1;
@@ -53,6 +54,14 @@ pub struct Sequence {
 /// CORRUPT_MESSAGE, INVALID_RECORD or INVALID_TIMESTAMP; MESSAGE_TOO_LARGE if the records exceed `bytes_max`
 /// once decompressed or translated.
 pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
+    Ok(decode_produced(batch, bytes_max)?.0)
+}
+
+/// As [`decode`]. Also returns the batch itself, if it reads exactly as the stored records will.
+pub(crate) fn decode_produced(
+    batch: &[u8],
+    bytes_max: usize,
+) -> Result<(Batch, Option<Verbatim<'_>>)> {
     let Some((mut header, data)) = batch.split_at_checked(HEADER_BYTES) else {
         return invalid("the record batch is missing or truncated");
     };
@@ -81,6 +90,8 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
         return invalid("the record batch has an invalid count, last offset or sequence");
     }
 
+    let mut is_verbatim = codec_of(batch).is_some_and(|codec| codec.is_portable(data));
+    let mut max_ms = i64::MIN;
     let too_large = || {
         Failure::new(
             Kafka::MessageTooLarge,
@@ -98,6 +109,9 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
     for index in 0..count as u64 {
         let Some(record) = Record::read(&mut rest) else { return invalid("a record is malformed") };
         has_null_key |= record.key.is_none();
+        let ms = base_timestamp.saturating_add(record.timestamp_delta);
+        max_ms = max_ms.max(ms);
+        is_verbatim = is_verbatim && ms != NO_TIMESTAMP && record.is_canonical(index as i64);
         for text in &record.expected_offsets {
             let offset = str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
             let base = offset.and_then(|offset| offset.checked_sub(index));
@@ -118,14 +132,15 @@ pub fn decode(batch: &[u8], bytes_max: usize) -> Result<Batch> {
     if is_transactional && expected_offset.is_some() {
         return invalid("millrace.expected-offset cannot be used in a transaction");
     }
-    Ok(Batch {
+    let decoded = Batch {
         records: out.freeze(),
         count: count as u32,
         sequence,
         has_null_key,
         is_transactional,
         expected_offset,
-    })
+    };
+    Ok((decoded, is_verbatim.then_some(Verbatim { batch, max_ms })))
 }
 
 pub(crate) fn codec_of(batch: &[u8]) -> Option<Codec> {
@@ -134,6 +149,10 @@ pub(crate) fn codec_of(batch: &[u8]) -> Option<Codec> {
 
 #[derive(Default)]
 struct Record<'a> {
+    /// With its length field.
+    bytes: usize,
+    attributes: u8,
+    offset_delta: i64,
     timestamp_delta: i64,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
@@ -144,10 +163,20 @@ struct Record<'a> {
 
 impl<'a> Record<'a> {
     fn read(rest: &mut &'a [u8]) -> Option<Self> {
-        let (_attributes, mut body) = nullable(rest)??.split_first()?;
-        let (timestamp_delta, _offset_delta) = (varint::get(&mut body)?, varint::get(&mut body)?);
+        let before = rest.len();
+        let (&attributes, mut body) = nullable(rest)??.split_first()?;
+        let (timestamp_delta, offset_delta) = (varint::get(&mut body)?, varint::get(&mut body)?);
         let (key, value) = (nullable(&mut body)?, nullable(&mut body)?);
-        let mut record = Self { timestamp_delta, key, value, ..Self::default() };
+        let bytes = before - rest.len();
+        let mut record = Self {
+            bytes,
+            attributes,
+            offset_delta,
+            timestamp_delta,
+            key,
+            value,
+            ..Self::default()
+        };
         if key.is_none() && value.is_none() {
             record.set_null(0);
         }
@@ -167,6 +196,19 @@ impl<'a> Record<'a> {
             }
         }
         body.is_empty().then_some(record)
+    }
+
+    /// False if it has a wrong offset, a padded varint, or anything that is not stored.
+    fn is_canonical(&self, index: i64) -> bool {
+        let field = |bytes: &[u8]| varint::size(bytes.len() as i64) + bytes.len();
+        let numbers = [0, self.timestamp_delta, index, self.headers.len() as i64];
+        let body = numbers.into_iter().map(varint::size).sum::<usize>()
+            + field(self.key.unwrap_or_default())
+            + field(self.value.unwrap_or_default())
+            + self.headers.iter().map(|(name, value)| field(name) + field(value)).sum::<usize>();
+        self.attributes == 0
+            && self.offset_delta == index
+            && self.bytes == varint::size(body as i64) + body
     }
 
     fn set_null(&mut self, bit: usize) {

@@ -9,7 +9,7 @@ use super::{CHECKSUM_END, COMMIT_VERSION, HEADER_BYTES, LENGTH_END, MAGIC, NULLS
 const LOG_APPEND_TIME_BIT: u16 = 0x08;
 
 /// A topic's `message.timestamp.type`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timestamps {
     /// The event time, or the commit time of a record without one.
     #[default]

@@ -10,19 +10,19 @@
 //! The batch codec of `kafka-protocol` is not used: it drops repeated header names, and decompresses without
 //! a limit.
 
-mod compressed;
 mod compression;
 mod decode;
 mod encode;
+mod fetched;
 #[cfg(test)]
 mod tests;
 pub(crate) mod varint;
 
-pub(crate) use compressed::CompressedBatches;
 pub(crate) use compression::Codec;
-pub(crate) use decode::codec_of;
 pub use decode::{Batch, Sequence, decode};
+pub(crate) use decode::{codec_of, decode_produced};
 pub use encode::{BatchWriter, Timestamps};
+pub(crate) use fetched::{FetchedBatch, Verbatim};
 
 /// A record's last header, present if something is null that the op cannot express. Its value is a bitmap,
 /// lowest bit first: bit 0 for the record's value, and bit 1 + n for the value of header n.

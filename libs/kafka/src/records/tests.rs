@@ -8,8 +8,8 @@ use common::{Offset, Prng, WallTime};
 use kafka_protocol::records::RecordBatchDecoder;
 
 use super::{
-    Batch, BatchWriter, CHECKSUM_END, Codec, CompressedBatches, HEADER_BYTES, LENGTH_END, codec_of,
-    decode, varint,
+    Batch, BatchWriter, CHECKSUM_END, Codec, FetchedBatch, HEADER_BYTES, LENGTH_END, codec_of,
+    decode, decode_produced, varint,
 };
 use crate::error::Kafka;
 use crate::mutation::mutate;
@@ -29,14 +29,36 @@ fn nulls_empty_fields_and_repeated_headers_round_trip() {
 
 #[test]
 fn a_fetched_batch_is_compressed_with_each_codec() {
-    let (cache, (count, records)) =
-        (CompressedBatches::default(), random_records(&mut Prng::new(1)));
+    let (count, records) = random_records(&mut Prng::new(1));
     let produced = decode(&batch("none", 200 * count, &records.repeat(200)), 1 << 20).unwrap();
-    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd].repeat(2) {
-        let fetched = cache.compress(common::StreamId(16), codec, write(&produced));
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        let fetched = FetchedBatch(write(&produced)).compress(codec).unwrap().0;
         assert_eq!(codec_of(&fetched), Some(codec));
         assert_eq!(decode(&fetched, 1 << 20).unwrap().records, produced.records);
     }
+}
+
+#[test]
+fn a_batch_is_verbatim_only_if_it_reads_as_its_stored_records() {
+    for seed in 0..200 {
+        let (count, records) = random_records(&mut Prng::new(seed));
+        let produced = batch("none", count, &records);
+        let (decoded, verbatim) = decode_produced(&produced, BYTES_MAX).unwrap();
+        assert_eq!(verbatim.unwrap().at(Offset(0), -1).0, write(&decoded), "seed {seed}");
+    }
+    let altered: [(&str, &[u8]); 5] = [
+        ("attributes", b"\x01\0\0\0\0\0"),
+        ("no timestamp", b"\0\x81\x89\x7a\0\0\0\0"),
+        ("wrong offset", b"\0\0\x02\0\0\0"),
+        ("padded varint", b"\0\0\0\x80\0\0\0"),
+        ("dropped header", b"\0\0\0\0\0\x02\x2emillrace.commit-version\0"),
+    ];
+    for (case, body) in altered {
+        let produced = batch("zstd", 1, &[&[2 * body.len() as u8], body].concat());
+        assert!(decode_produced(&produced, BYTES_MAX).unwrap().1.is_none(), "{case}");
+    }
+    let lz4_frames = [&compress("lz4", b"records").1[..], b"\x04\x22\x4d\x18\x40"];
+    assert_eq!(lz4_frames.map(|frame| Codec::Lz4.is_portable(frame)), [true, false]);
 }
 
 #[test]
@@ -77,8 +99,19 @@ fn fuzz(seed_count: u64) {
         let (count, records) = random_records(&mut rng);
         for mut bytes in vec![batch(codec, count, &records); 100] {
             mutate(&mut rng, &mut bytes, CHECKSUM_END);
-            let Ok(decoded) = decode(&seal(bytes), BYTES_MAX) else { continue };
+            let bytes = seal(bytes);
+            let Ok((decoded, verbatim)) = decode_produced(&bytes, BYTES_MAX) else { continue };
             let fetched = write(&decoded);
+            if let Some(verbatim) =
+                verbatim.filter(|_| codec_of(&bytes) == Some(Codec::Uncompressed))
+            {
+                let read = |mut batch: Bytes| RecordBatchDecoder::decode(&mut batch).ok();
+                assert_eq!(
+                    read(verbatim.at(Offset(0), -1).0),
+                    read(fetched.clone()),
+                    "seed {seed}"
+                );
+            }
             let again = decode(&fetched, BYTES_MAX).unwrap();
             assert_eq!((again.count, write(&again)), (decoded.count, fetched), "seed {seed}");
             accepted_count += 1;

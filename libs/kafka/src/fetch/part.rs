@@ -1,0 +1,181 @@
+//! One partition of a fetch: collects its batches from the cache and from pulled records.
+
+use bytes::Bytes;
+use common::Offset;
+use kafka_protocol::messages::fetch_response::PartitionData;
+
+use super::cursor::Cursor;
+use super::{Encoding, Epochs, Range};
+use crate::error::{Failure, Result};
+use crate::records::{BatchWriter, Codec, FetchedBatch};
+use crate::{Gateway, message};
+
+/// Clients of earlier versions cannot read zstd.
+const ZSTD_VERSION: i16 = 10;
+
+pub(super) struct Part {
+    pub(super) range: Range,
+    pub(super) cursor: Cursor,
+    pub(super) bytes_max: usize,
+    pub(super) failure: Option<Failure>,
+    request_version: i16,
+    epochs: Epochs,
+    encoding: Encoding,
+    batches: Vec<Bytes>,
+    /// What `batches` count towards the limits: the uncompressed size, unless they were cached.
+    batches_bytes: usize,
+    /// The records after `batches`.
+    writer: BatchWriter,
+    /// The next batch is cached, and left for the next fetch.
+    is_full: bool,
+}
+
+impl Part {
+    pub(super) fn new(
+        range: Range,
+        cursor: Cursor,
+        encoding: Encoding,
+        epochs: Epochs,
+        bytes_max: usize,
+        request_version: i16,
+    ) -> Self {
+        Self {
+            range,
+            cursor,
+            bytes_max,
+            failure: None,
+            request_version,
+            epochs,
+            encoding,
+            batches: Vec::new(),
+            batches_bytes: 0,
+            writer: BatchWriter::new(encoding.timestamps),
+            is_full: false,
+        }
+    }
+
+    /// Whether it has records to send without a read.
+    pub(super) fn has_records(&self) -> bool {
+        self.is_full || self.cursor.has_records()
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        !self.has_records() && self.cursor.offset < self.range.end
+    }
+
+    /// Adds the cached batches that follow, within `room_bytes`. Returns the bytes added.
+    pub(super) fn add_cached(&mut self, gateway: &Gateway, room_bytes: usize) -> usize {
+        let (stream, before, end) =
+            (self.range.state.stream, self.bytes(), self.range.end.max(self.cursor.end()));
+        if self.cursor.offset >= end {
+            return 0;
+        }
+        // Chosen only now: the first compressed batch may have arrived while the fetch waited.
+        let codec = gateway.store.state().fetch_codec(stream);
+        self.encoding.codec = codec
+            .filter(|codec| *codec != Codec::Zstd || self.request_version >= ZSTD_VERSION)
+            .unwrap_or(Codec::Uncompressed);
+        while let Some(batch) = self.next_cached(gateway, self.cursor.offset)
+            && batch.offsets().start == self.cursor.offset
+            && batch.offsets().end <= end
+        {
+            if self.bytes() + batch.0.len() > self.bytes_max.min(before + room_bytes) {
+                self.is_full = self.bytes() > 0;
+                break;
+            }
+            self.flush(gateway);
+            self.cursor.skip_to(batch.offsets().end);
+            self.batches_bytes += batch.0.len();
+            self.batches.push(batch.0);
+        }
+        self.bytes() - before
+    }
+
+    /// Returns the bytes added. The first record of a response is sent whatever its size.
+    pub(super) fn add_pulled(
+        &mut self,
+        gateway: &Gateway,
+        response_bytes: usize,
+        response_bytes_max: usize,
+    ) -> usize {
+        let before = self.bytes();
+        let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
+        while self.cursor.has_records() {
+            self.add_cached(gateway, limit.saturating_sub(self.bytes()));
+            let next = self.next_cached(gateway, self.cursor.offset.plus(1));
+            let until = next.map_or(Offset(u64::MAX), |batch| batch.offsets().start);
+            if !self.is_full {
+                self.encode(until, limit, response_bytes == 0);
+            }
+            if self.cursor.offset < until || self.failure.is_some() {
+                break;
+            }
+        }
+        self.bytes() - before
+    }
+
+    pub(super) fn respond(&mut self, gateway: &Gateway) -> Result<PartitionData> {
+        if let Some(failure) = self.failure.clone().filter(|_| self.bytes() == 0) {
+            return Err(failure);
+        }
+        self.flush(gateway);
+        let records = match &core::mem::take(&mut self.batches)[..] {
+            [only] => only.clone(),
+            batches => batches.concat().into(),
+        };
+        let end = self.range.end.max(self.cursor.end()).0 as i64;
+        Ok(message!(PartitionData {
+            high_watermark: end,
+            last_stable_offset: end,
+            log_start_offset: self.range.start.0 as i64,
+            records: Some(records)
+        }))
+    }
+
+    const fn bytes(&self) -> usize {
+        self.batches_bytes + self.writer.bytes()
+    }
+
+    /// Not below the log's first offset, where compaction may have removed records.
+    fn next_cached(&self, gateway: &Gateway, offset: Offset) -> Option<FetchedBatch> {
+        let state = &self.range.state;
+        gateway.batches.first_from(state.stream, self.encoding, offset.max(state.first_offset))
+    }
+
+    /// Writes pulled records until the cursor reaches `until`, or the part `bytes_max`.
+    fn encode(&mut self, until: Offset, bytes_max: usize, starts_response: bool) {
+        // Between cached batches, each small run of records would keep such a buffer allocated.
+        if self.batches.is_empty() {
+            self.writer.reserve(self.cursor.held_bytes.min(bytes_max.saturating_sub(self.bytes())));
+        }
+        let drained = self.cursor.drain_until(until, |offset, run, record| {
+            self.writer.set_leader_epoch(self.epochs.at(run.position.version));
+            if self.encoding.shows_versions {
+                self.writer.set_commit_version(run.position.version);
+            }
+            let is_first = starts_response && self.batches_bytes + self.writer.bytes() == 0;
+            let limit =
+                if is_first { usize::MAX } else { bytes_max.saturating_sub(self.batches_bytes) };
+            self.writer.push(offset, run.commit_time, record, limit)
+        });
+        self.failure = self.failure.take().or(drained.err());
+    }
+
+    /// Compresses the writer's batches.
+    fn flush(&mut self, gateway: &Gateway) {
+        let written =
+            core::mem::replace(&mut self.writer, BatchWriter::new(self.encoding.timestamps))
+                .finish();
+        self.batches_bytes += written.len();
+        for batch in FetchedBatch::split(written) {
+            let compressed = batch.compress(self.encoding.codec);
+            // A lagging consumer must not evict the batches that the others are about to read.
+            if let Some(compressed) = &compressed
+                && self.cursor.offset >= self.range.end
+            {
+                gateway.batches.insert(self.range.state.stream, self.encoding, compressed.clone());
+            }
+            self.batches.push(compressed.unwrap_or(batch).0);
+        }
+    }
+}
