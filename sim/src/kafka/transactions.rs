@@ -17,8 +17,8 @@ use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, EndTxnResponse,
-    InitProducerIdRequest, ProduceRequest, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
+    ProduceRequest, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
@@ -163,7 +163,7 @@ impl Producer<'_> {
         }
         self.epoch.delayed_end =
             workload.fault(2).then(|| (self.connect::<EndTxnRequest>(i64::MAX), request.clone()));
-        let ended = self.end(request, attempt).await?;
+        let ended = self.call(request, |of| of.error_code).await?;
         let next = (ended.producer_id.0, ended.producer_epoch);
         if self.epoch.is_version_2 && next != self.epoch.producer {
             (self.epoch.producer, self.epoch.sequences) = (next, [0; 2]);
@@ -171,28 +171,6 @@ impl Producer<'_> {
         }
         attempt.outcome.get_or_insert(true);
         Some(())
-    }
-
-    /// In version 2, a commit after a timeout is refused, and the producer aborts instead.
-    async fn end(
-        &mut self,
-        mut request: EndTxnRequest,
-        attempt: &mut Attempt,
-    ) -> Option<EndTxnResponse> {
-        if request.committed
-            && self.epoch.is_version_2
-            && self.epoch.timeout_ticks == SHORT_TIMEOUT_TICKS
-        {
-            let other_code = |of: &EndTxnResponse| {
-                if of.error_code == Kafka::InvalidTxnState.code() { 0 } else { of.error_code }
-            };
-            let ended = self.call(request.clone(), other_code).await?;
-            if ended.error_code == 0 {
-                return Some(ended);
-            }
-            (request.committed, attempt.outcome) = (false, Some(false));
-        }
-        self.call(request, |of| of.error_code).await
     }
 
     async fn add_partitions(&mut self) -> Option<()> {

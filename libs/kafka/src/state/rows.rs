@@ -128,7 +128,7 @@ pub(crate) struct OffsetRow {
 pub(crate) struct TransactionRow {
     pub(crate) producer: Producer,
     /// The producer whose InitProducerId or EndTxn started this epoch. It may repeat that request.
-    /// After a timeout, its id is inverted: it may only abort, in version 2, to get this epoch.
+    /// After a timeout, its id is stored as `!id`: it may only abort, in version 2, to get this epoch.
     pub(crate) previous: Option<Producer>,
     pub(crate) timeout_ms: u32,
     pub(crate) status: Status,

@@ -52,6 +52,8 @@ impl Gateway {
             let state = self.store.state();
             let ended =
                 state.transactions.get(id).map(|of| &of.row).filter(|row| row.was_ended_by(sender));
+            // A commit after a timeout is fenced, as in version 1.
+            let ended = ended.filter(|row| !request.committed || row.previous == Some(sender));
             // After a restart, Flink repeats its commit in an earlier version.
             let ended = ended.filter(|row| {
                 epoch == Epoch::Bump || (request.committed && row.status != Status::Aborted)

@@ -57,7 +57,7 @@ impl TransactionRow {
         self.producer.epoch == i16::MAX
     }
 
-    /// Aborted, under an epoch that no producer has.
+    /// Aborted, under an epoch that the producer gets only by an abort in version 2.
     pub(super) fn fenced(&self) -> Self {
         Self { previous: Some(self.producer.timed_out()), ..self.closed(Status::Aborted).bumped() }
     }
