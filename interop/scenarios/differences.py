@@ -18,6 +18,8 @@ class Difference(NamedTuple):
 
 
 DIFFERENCES = [
+    Difference("Metadata has leader epochs only from version 13", None, "epoch_before_13", 0, -1),
+    Difference("A commit after a timeout is fenced", "version 2 timeout", "error_code", 48, 90),
     Difference("A topic that is only validated gets no id", "validate only", "topic_id", ..., None),
     Difference("A deleted topic's id is unknown at once", "topic deleted in a session", "error_code", 3, 100),
     Difference("Members poll faster during a rebalance", None, "heartbeat_interval_ms", 5000, 500),

@@ -155,6 +155,10 @@ class Session(Admin):
                 topic["configs"] = [
                     c for c in topic.get("configs") or [] if c["config_source"] == SET_ON_TOPIC
                 ]
+        if connection.api == "Metadata" and 7 <= connection.version < 13:
+            # Under its own name, so that the listed difference covers no other response.
+            for partition in (p for topic in normal["topics"] for p in topic["partitions"]):
+                partition["epoch_before_13"] = partition.pop("leader_epoch")
         if connection.api == "ListGroups":
             normal["groups"] = [group for group in normal["groups"] if group["group_id"] == self.name]
         self.transcript.append(Exchange(self.label, connection.api, connection.version, request, normal))

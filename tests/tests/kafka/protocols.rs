@@ -8,7 +8,7 @@ use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::{
     ApiVersionsRequest, ConsumerGroupHeartbeatRequest, DeleteTopicsRequest, EndTxnRequest,
-    FetchRequest,
+    FetchRequest, MetadataRequest,
 };
 use tests::{Node, SMALL_FILES, run};
 
@@ -35,6 +35,14 @@ fn the_id_of_a_deleted_topic_does_not_reach_its_successor() {
     assert_eq!(codes(), [0; 3]);
     node.cli(&["stream", "create", "t"]);
     assert_eq!(codes(), [Kafka::UnknownTopicId.code(); 3]);
+}
+
+#[test]
+fn only_the_newest_metadata_has_a_leader_epoch() {
+    let (_directory, _node, mut wire) = start(SMALL_FILES);
+    let request = message!(MetadataRequest { topics: None });
+    let epoch = |version| wire.call_at(version, &request).topics[0].partitions[0].leader_epoch;
+    assert_eq!([12, 13].map(epoch), [-1, 1_000_000_000]);
 }
 
 #[test]
@@ -109,7 +117,7 @@ fn after_a_timeout_only_an_abort_of_version_2_gets_the_next_epoch() {
     assert_eq!([open.end(&mut wire, false), wire.call(&init).error_code], [fenced; 2]);
     assert_eq!(
         [true, false].map(|commits| end(&mut wire, (id, 0), commits)),
-        [Err(Kafka::InvalidTxnState), Ok((id, 1))]
+        [Err(Kafka::ProducerFenced), Ok((id, 1))]
     );
     assert_eq!(wire.call(&init_request(HOUR_MS)).producer_epoch, 2);
     assert_eq!(end(&mut wire, (id, 0), false), Err(Kafka::ProducerFenced));

@@ -9,6 +9,10 @@ use crate::brokers::Brokers;
 use crate::fetch::Epochs;
 use crate::{Gateway, message};
 
+/// Earlier versions of Metadata get no leader epoch. Ours does not rise when the leader changes, and then
+/// librdkafka 2.4 to 2.6, which use version 12, would stay with the old leader.
+const EPOCH_METADATA_VERSION: i16 = 13;
+
 pub(crate) struct Layout {
     brokers: Brokers,
     leader_epoch: i32,
@@ -30,6 +34,13 @@ impl Gateway {
 }
 
 impl Layout {
+    pub(crate) const fn for_metadata_version(mut self, version: i16) -> Self {
+        if version < EPOCH_METADATA_VERSION {
+            self.leader_epoch = -1;
+        }
+        self
+    }
+
     pub(crate) fn replication(&self) -> i16 {
         self.view.as_ref().map_or(1, |view| view.replication.into())
     }

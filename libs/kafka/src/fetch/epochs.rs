@@ -1,6 +1,6 @@
 //! Leader epochs, and OffsetForLeaderEpoch.
 //!
-//! Clients use epochs to notice that a log was truncated. A change of leader truncates nothing here; only a
+//! Clients use epochs to notice that a log was truncated. A change of leader truncates nothing here; a
 //! restore from a backup does. So a record's epoch is [`FIRST_EPOCH`] plus the number of restores before it.
 
 use core::cmp::Ordering;

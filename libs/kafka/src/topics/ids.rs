@@ -22,7 +22,7 @@ impl Gateway {
         for (id, name) in topics {
             let mut found = self.topic_name(id);
             if found.is_none() && !core::mem::replace(&mut is_refreshed, true) {
-                // The handler meets an outage too, and reports it.
+                // If this fails, the handler returns a retriable error.
                 let _outage = self.store.refresh().await;
                 found = self.topic_name(id);
             }

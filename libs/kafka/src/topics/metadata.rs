@@ -62,7 +62,7 @@ impl Gateway {
             self.create_missing(&names, guard).await;
         }
 
-        let layout = self.layout().await;
+        let layout = self.layout().await.for_metadata_version(version);
         let (state, brokers) = (self.store.state(), self.brokers());
         let shows_operations = request.include_topic_authorized_operations;
         let describe = |name: TopicName| match check_name(&name).and_then(|()| state.topic(&name)) {
