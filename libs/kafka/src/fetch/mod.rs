@@ -175,7 +175,7 @@ impl Gateway {
         let mut bytes = 0;
         loop {
             for part in parts.iter_mut() {
-                bytes += part.add_cached(self, bytes_max.saturating_sub(bytes));
+                bytes += part.add_cached(self, bytes, bytes_max);
                 // The first partition with records must start the response: its record may exceed the limits.
                 if bytes == 0 && (part.is_behind() || part.has_records()) {
                     break;

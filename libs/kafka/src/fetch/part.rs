@@ -63,8 +63,13 @@ impl Part {
         !self.has_records() && self.cursor.offset < self.range.end
     }
 
-    /// Adds the cached batches that follow, within `room_bytes`. Returns the bytes added.
-    pub(super) fn add_cached(&mut self, gateway: &Gateway, room_bytes: usize) -> usize {
+    /// Adds the cached batches that follow. Returns the bytes added.
+    pub(super) fn add_cached(
+        &mut self,
+        gateway: &Gateway,
+        response_bytes: usize,
+        response_bytes_max: usize,
+    ) -> usize {
         let (stream, before, end) =
             (self.range.state.stream, self.bytes(), self.range.end.max(self.cursor.end()));
         if self.cursor.offset >= end {
@@ -75,12 +80,15 @@ impl Part {
         self.encoding.codec = codec
             .filter(|codec| *codec != Codec::Zstd || self.request_version >= ZSTD_VERSION)
             .unwrap_or(Codec::Uncompressed);
+        let limit = self.limit(response_bytes, response_bytes_max);
         while let Some(batch) = self.next_cached(gateway, self.cursor.offset)
             && batch.offsets().start == self.cursor.offset
             && batch.offsets().end <= end
         {
-            if self.bytes() + batch.0.len() > self.bytes_max.min(before + room_bytes) {
-                self.is_full = self.bytes() > 0;
+            if self.bytes() + batch.0.len() > limit {
+                // A batch that may never fit is read from the log, and sent in parts.
+                self.is_full =
+                    self.bytes() > 0 || batch.0.len() <= self.bytes_max.min(response_bytes);
                 break;
             }
             self.flush(gateway);
@@ -99,9 +107,9 @@ impl Part {
         response_bytes_max: usize,
     ) -> usize {
         let before = self.bytes();
-        let limit = self.bytes_max.min(before + response_bytes_max.saturating_sub(response_bytes));
+        let limit = self.limit(response_bytes, response_bytes_max);
         while self.cursor.has_records() {
-            self.add_cached(gateway, limit.saturating_sub(self.bytes()));
+            self.add_cached(gateway, response_bytes + self.bytes() - before, response_bytes_max);
             let next = self.next_cached(gateway, self.cursor.offset.plus(1));
             let until = next.map_or(Offset(u64::MAX), |batch| batch.offsets().start);
             if !self.is_full {
@@ -134,6 +142,11 @@ impl Part {
 
     const fn bytes(&self) -> usize {
         self.batches_bytes + self.writer.bytes()
+    }
+
+    /// The size to which it may grow.
+    fn limit(&self, response_bytes: usize, response_bytes_max: usize) -> usize {
+        self.bytes_max.min(self.bytes() + response_bytes_max.saturating_sub(response_bytes))
     }
 
     /// Not below the log's first offset, where compaction may have removed records.

@@ -66,12 +66,15 @@ impl Gateway {
         }
     }
 
-    /// Keeps a committed batch for the consumers, if they get its codec.
+    /// Keeps a committed batch for the consumers, if the topic's settings leave it unchanged.
     pub(super) fn cache_produced(&self, batch: &Incoming<'_>, stream: StreamId, base: Offset) {
         let state = self.store.state();
         if let (Some(verbatim), Some(codec)) = (batch.verbatim, batch.codec)
             && codec != Codec::Uncompressed
             && state.fetch_codec(stream) == Some(codec)
+            && let Ok((_, settings)) = state.partition(batch.topic, batch.index)
+            && settings.timestamps() == Timestamps::CreateTime
+            && !settings.shows_versions()
         {
             let encoding =
                 Encoding { codec, timestamps: Timestamps::CreateTime, shows_versions: false };

@@ -7,11 +7,11 @@ use bytes::Buf;
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
 /// Java's snappy framing: this, two 4-byte versions, then blocks with a 4-byte length each.
-const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
-const LZ4_MAGIC: &[u8] = b"\x04\x22\x4d\x18";
-const LZ4_INDEPENDENT_BIT: u8 = 0x20;
+pub(super) const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// zstd's highest level uses a window of 128 MiB. Only the part that the output fills is touched.
-const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+/// Up to this ratio, a batch is decompressed straight into its buffer, without a window and a copy.
+const ZSTD_RATIO_USUAL: usize = 24;
 
 /// Fetches are compressed on the gateway's thread, so the levels favour speed.
 const GZIP_LEVEL: u32 = 3;
@@ -43,13 +43,6 @@ impl Codec {
     /// From a value of `compression.type`.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Some(Self::ALL.iter().find(|known| known.1 == name)?.0)
-    }
-
-    /// Whether consumers can decompress `data`, given that the gateway can.
-    pub(super) fn is_portable(self, data: &[u8]) -> bool {
-        // The Java client reads no legacy LZ4 frames, and no linked blocks.
-        self != Self::Lz4
-            || matches!(data.strip_prefix(LZ4_MAGIC), Some([flags, ..]) if flags & LZ4_INDEPENDENT_BIT != 0)
     }
 
     pub(super) fn compress(self, records: &[u8]) -> io::Result<Vec<u8>> {
@@ -84,11 +77,7 @@ pub(super) fn decompress(
         Some(Codec::Gzip) => read(flate2::bufread::MultiGzDecoder::new(data), bytes_max)?,
         Some(Codec::Snappy) => snappy(data, bytes_max)?,
         Some(Codec::Lz4) => read(lz4_flex::frame::FrameDecoder::new(data), bytes_max)?,
-        Some(Codec::Zstd) => {
-            let mut decoder = zstd::Decoder::with_buffer(data)?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-            read(decoder, bytes_max)?
-        }
+        Some(Codec::Zstd) => zstd(data, bytes_max)?,
         None => return Err(io::Error::other(format!("unknown codec {codec}"))),
     };
     Ok(records.map(Cow::Owned))
@@ -98,6 +87,16 @@ fn read(decoder: impl Read, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut out = Vec::new();
     decoder.take(bytes_max as u64 + 1).read_to_end(&mut out)?;
     Ok((out.len() <= bytes_max).then_some(out))
+}
+
+fn zstd(data: &[u8], bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
+    if let Ok(records) = zstd::bulk::decompress(data, bytes_max.min(data.len() * ZSTD_RATIO_USUAL))
+    {
+        return Ok(Some(records));
+    }
+    let mut decoder = zstd::Decoder::with_buffer(data)?;
+    decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+    read(decoder, bytes_max)
 }
 
 fn snappy(mut data: &[u8], bytes_max: usize) -> io::Result<Option<Vec<u8>>> {

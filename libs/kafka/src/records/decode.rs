@@ -4,6 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use common::record::{Op, encode_fields};
 
 use super::compression::{Codec, decompress};
+use super::framing::is_portable;
 use super::{
     CHECKSUM_END, COMMIT_VERSION, EXPECTED_OFFSET, HEADER_BYTES, LENGTH_END, MAGIC, NULLS,
     Verbatim, varint,
@@ -62,7 +63,7 @@ pub(crate) fn decode_produced(
     batch: &[u8],
     bytes_max: usize,
 ) -> Result<(Batch, Option<Verbatim<'_>>)> {
-    let Some((mut header, data)) = batch.split_at_checked(HEADER_BYTES) else {
+    let Some((mut header, compressed)) = batch.split_at_checked(HEADER_BYTES) else {
         return invalid("the record batch is missing or truncated");
     };
     let (_base_offset, length, _leader_epoch) =
@@ -90,15 +91,13 @@ pub(crate) fn decode_produced(
         return invalid("the record batch has an invalid count, last offset or sequence");
     }
 
-    let mut is_verbatim = codec_of(batch).is_some_and(|codec| codec.is_portable(data));
-    let mut max_ms = i64::MIN;
     let too_large = || {
         Failure::new(
             Kafka::MessageTooLarge,
             format!("the uncompressed batch exceeds {bytes_max} bytes"),
         )
     };
-    let data = decompress(attributes & CODEC_BITS, data, bytes_max)
+    let data = decompress(attributes & CODEC_BITS, compressed, bytes_max)
         .or_else(|error| {
             fail(Kafka::CorruptMessage, format!("cannot decompress the batch: {error}"))
         })?
@@ -106,6 +105,9 @@ pub(crate) fn decode_produced(
     let expected_bytes = data.len() + GROWTH_BYTES * data.len().min(count as usize);
     let mut out = BytesMut::with_capacity(expected_bytes.min(bytes_max));
     let (mut rest, mut has_null_key, mut expected_offset) = (&data[..], false, None);
+    let mut is_verbatim =
+        codec_of(batch).is_some_and(|codec| is_portable(codec, compressed, data.len()));
+    let mut max_ms = i64::MIN;
     for index in 0..count as u64 {
         let Some(record) = Record::read(&mut rest) else { return invalid("a record is malformed") };
         has_null_key |= record.key.is_none();

@@ -14,6 +14,7 @@ mod compression;
 mod decode;
 mod encode;
 mod fetched;
+mod framing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod varint;

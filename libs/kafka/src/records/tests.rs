@@ -57,8 +57,6 @@ fn a_batch_is_verbatim_only_if_it_reads_as_its_stored_records() {
         let produced = batch("zstd", 1, &[&[2 * body.len() as u8], body].concat());
         assert!(decode_produced(&produced, BYTES_MAX).unwrap().1.is_none(), "{case}");
     }
-    let lz4_frames = [&compress("lz4", b"records").1[..], b"\x04\x22\x4d\x18\x40"];
-    assert_eq!(lz4_frames.map(|frame| Codec::Lz4.is_portable(frame)), [true, false]);
 }
 
 #[test]
