@@ -12,7 +12,7 @@ use crate::{Error, ErrorKind, Result};
 /// Streams whose gaps do not prevent a restore.
 pub(crate) const EXPIRING: [StreamId; 2] = [StreamId::IDS, StreamId::AUDIT];
 
-/// The format of manifests and data objects.
+/// The format of data objects, and of a manifest without zstd blocks.
 pub(crate) const FORMAT: u32 = 1;
 /// The format of a manifest whose objects have zstd blocks. 0.2.0 would restore them, and fail to read them.
 pub(crate) const ZSTD_FORMAT: u32 = 2;
