@@ -1,4 +1,4 @@
-//! Offset commits of a member that uses several connections, as franz-go does.
+//! Offset commits through several connections, as franz-go and admin clients send them.
 
 use kafka::message;
 use kafka::wire::string;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    JoinGroupRequest, JoinGroupResponse, OffsetCommitRequest, SyncGroupRequest,
+    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest,
 };
 use tests::SMALL_FILES;
 
@@ -27,6 +27,21 @@ fn a_commit_replaces_an_offset_of_an_earlier_generation_but_not_a_newer_one() {
 
     assert_eq!(commit(&mut Wire::connect(&node), &member, 5), 0);
     assert_eq!(commit(&mut commits, &member, 4), Kafka::CoordinatorLoadInProgress.code());
+}
+
+#[test]
+fn an_old_connection_resets_a_group_whose_members_have_left() {
+    let (_directory, node, mut admin) = start(SMALL_FILES);
+    assert_eq!(admin.commit_offset("t", 0), 0);
+    let mut wire = Wire::connect(&node);
+    let member = join(&mut wire);
+    assert_eq!(commit(&mut wire, &member, 5), 0);
+    let leave = message!(LeaveGroupRequest { group_id: string("g"), member_id: member.member_id });
+    assert_eq!(wire.call_at(2, &leave).error_code, 0);
+    assert_eq!(admin.commit_offset("t", 1), 0);
+
+    assert_eq!(Wire::connect(&node).commit_offset("t", 3), 0);
+    assert_eq!(admin.commit_offset("t", 2), Kafka::CoordinatorLoadInProgress.code());
 }
 
 fn join(wire: &mut Wire) -> JoinGroupResponse {

@@ -52,7 +52,8 @@ pub(crate) struct State {
     pub(crate) consumer_groups: Table<ConsumerGroupRow>,
     pub(crate) consumers: Table<ConsumerRow>,
     pub(crate) group_configs: Table<GroupConfigRow>,
-    /// The version that began each classic group's generation, unless a snapshot has hidden it.
+    /// The version that began each classic group's generation or left a group empty, unless a snapshot has
+    /// hidden it.
     pub(crate) generation_starts: BTreeMap<String, Version>,
     /// What all gateways have written to a full disk since the last ordinary commit.
     reserve_used_bytes: u64,
@@ -149,12 +150,16 @@ impl State {
 
     fn apply_group(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
         let name: String = postcard::from_bytes(&record.key[1..]).ok()?;
+        let had_members =
+            self.groups.get(&name).is_some_and(|group| group.row.phase != Phase::Empty);
         apply(&mut self.groups, &mut self.bytes, run, record)?;
-        match self.groups.get(&name).map_or(Phase::Empty, |group| group.row.phase) {
-            Phase::CompletingRebalance => self.generation_starts.insert(name, run.position.version),
-            // The commits to an empty group name no generation.
-            Phase::Empty => self.generation_starts.remove(&name),
-            Phase::PreparingRebalance | Phase::Stable => None,
+        match (self.groups.get(&name).map(|group| group.row.phase), had_members) {
+            // An operator's reset may replace the members' offsets. librdkafka would not retry it.
+            (Some(Phase::CompletingRebalance), _) | (Some(Phase::Empty), true) => {
+                self.generation_starts.insert(name, run.position.version)
+            }
+            (Some(_), _) => None,
+            (None, _) => self.generation_starts.remove(&name),
         };
         Some(())
     }
