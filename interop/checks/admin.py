@@ -68,6 +68,8 @@ def check(context: Context) -> str:
     kafka, millrace = results
     for call, expected in kafka.items():
         actual, pattern = millrace.get(call, "absent"), DIFFERENCES.get(call)
+        # Millrace's first leader epoch stands for Kafka's.
+        actual = re.sub(r"(leaderEpoch=(?:Optional\[)?)1000000000\b", r"\g<1>0", actual)
         right = actual != expected and re.search(pattern, actual) if pattern else actual == expected
         if not right or "Exception:" in expected:
             problems.append(f"{call}: Kafka {expected}, Millrace {actual}")
