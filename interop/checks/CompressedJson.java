@@ -8,6 +8,7 @@ import org.apache.kafka.common.serialization.*;
 
 /**
  * In each round, produces the lines of a file, consumes them, and prints the fields of bench_compression.Round.
+ * Then reads the first quarter of the rounds again, and prints the records a second.
  * Arguments: BOOTSTRAP TOPIC FILE SECONDS BROKER_PID [PRODUCER_SETTING=VALUE...].
  */
 class CompressedJson {
@@ -22,21 +23,32 @@ class CompressedJson {
         var partition = new TopicPartition(topic, 0);
         consumer.assign(List.of(partition));
         consumer.seek(partition, 0);
-        for (double first = now(); now() < first + Double.parseDouble(arguments[3]); ) {
+        int rounds = 0;
+        for (double first = now(); now() < first + Double.parseDouble(arguments[3]); rounds++) {
             double start = now(), startCpu = cpu(broker), startBytes = received(consumer);
             values.forEach(value -> producer.send(new ProducerRecord<>(topic, value)));
             producer.flush();
             double middle = now(), middleCpu = cpu(broker);
-            for (var expected = values.iterator(); expected.hasNext(); ) {
-                for (var record : consumer.poll(Duration.ofSeconds(1))) {
-                    if (!Arrays.equals(record.value(), expected.next())) {
-                        throw new AssertionError("wrong value at offset " + record.offset());
-                    }
-                }
-            }
+            consume(consumer, values, values.size());
             System.out.println(List.of(start - first, middle - start, now() - middle,
                 middleCpu - startCpu, cpu(broker) - middleCpu, received(consumer) - startBytes));
         }
+        consumer.seek(partition, 0);
+        double start = now();
+        System.out.println(consume(consumer, values, (long) rounds * values.size() / 4) / (now() - start));
+    }
+
+    /** Reads at least `count` records from the start of a round, and returns their number. */
+    static long consume(KafkaConsumer<?, byte[]> consumer, List<byte[]> values, long count) {
+        long read = 0;
+        while (read < count) {
+            for (var record : consumer.poll(Duration.ofSeconds(1))) {
+                if (!Arrays.equals(record.value(), values.get((int) (read++ % values.size())))) {
+                    throw new AssertionError("wrong value at offset " + record.offset());
+                }
+            }
+        }
+        return read;
     }
 
     static double now() {

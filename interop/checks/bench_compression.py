@@ -50,6 +50,7 @@ def check(context: Context) -> str:
         "fetched bytes",
         "produced/s",
         "consumed/s",
+        "old consumed/s",
         "produce CPU us",
         "consume CPU us",
     )
@@ -103,7 +104,8 @@ def measure(parent: Context, name: str, file: Path, count: int) -> dict[str, flo
         else:
             disk = json.loads(broker.cli("status", "-o", "json"))["disk"]["log"]["bytes_written"]
     shutil.rmtree(context.directory)
-    rounds = [Round(*json.loads(line)) for line in output.splitlines()]
+    *lines, catch_up_rate = output.splitlines()
+    rounds = [Round(*json.loads(line)) for line in lines]
     measured = [one for one in rounds if one.started >= warm_up]
     expect(measured, f"{name}: a round took over {seconds} s; lower --records")
     per_record = Round(*(sum(column) / len(measured) / count for column in zip(*measured, strict=True)))
@@ -112,6 +114,7 @@ def measure(parent: Context, name: str, file: Path, count: int) -> dict[str, flo
         fetched_bytes=per_record.fetched_bytes,
         produce_rate=1 / per_record.produce_seconds,
         consume_rate=1 / per_record.consume_seconds,
+        catch_up_rate=float(catch_up_rate),
         produce_cpu_us=1e6 * per_record.produce_cpu,
         consume_cpu_us=1e6 * per_record.consume_cpu,
     )

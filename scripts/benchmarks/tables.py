@@ -98,9 +98,10 @@ def kafka_compression(results: list[Json]) -> Rows:
         "disk_bytes": "disk bytes per record",
         "fetched_bytes": "fetched bytes per record",
         "produce_rate": "records produced a second",
-        "consume_rate": "records consumed a second",
+        "consume_rate": "recent records consumed a second",
+        "catch_up_rate": "old records consumed a second",
         "produce_cpu_us": "broker CPU per produced record, µs",
-        "consume_cpu_us": "broker CPU per consumed record, µs",
+        "consume_cpu_us": "broker CPU per recent consumed record, µs",
     }
     yield "measurement | Millrace | Kafka | Millrace / Kafka"
     for name, title in titles.items():
