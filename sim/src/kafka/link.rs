@@ -18,7 +18,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 
 use super::Workload;
 
-/// Java clients retry these after a closed connection, and after no error code.
+/// Java clients retry these requests only if the connection closes: they report any error code.
 const CLOSED_IN_OUTAGE: [ApiKey; 6] = [
     ApiKey::Metadata,
     ApiKey::DescribeTopicPartitions,

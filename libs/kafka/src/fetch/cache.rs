@@ -1,5 +1,5 @@
-//! Recent compressed batches, as producers sent them or as a fetch at a partition's end built them. A consumer
-//! that keeps up needs no decompression and no compression.
+//! Recent compressed batches, as producers sent them or as a fetch at a partition's end built them. A
+//! consumer that keeps up needs no decompression and no compression.
 //!
 //! Entries are never invalidated: a stored record does not change, and stream ids are not reused. A fetch
 //! checks that the records are still in the log.

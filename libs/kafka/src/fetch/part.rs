@@ -180,6 +180,9 @@ impl Part {
             core::mem::replace(&mut self.writer, BatchWriter::new(self.encoding.timestamps))
                 .finish();
         self.batches_bytes += written.len();
+        if self.encoding.codec == Codec::Uncompressed {
+            return self.batches.push(written);
+        }
         for batch in FetchedBatch::split(written) {
             let compressed = batch.compress(self.encoding.codec);
             // A lagging consumer must not evict the batches that the others are about to read.
