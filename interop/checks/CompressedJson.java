@@ -29,7 +29,9 @@ class CompressedJson {
             values.forEach(value -> producer.send(new ProducerRecord<>(topic, value)));
             producer.flush();
             double middle = now(), middleCpu = cpu(broker);
-            consume(consumer, values, values.size());
+            if (consume(consumer, values, values.size()) != values.size()) {
+                throw new AssertionError("more records were consumed than produced");
+            }
             System.out.println(List.of(start - first, middle - start, now() - middle,
                 middleCpu - startCpu, cpu(broker) - middleCpu, received(consumer) - startBytes));
         }

@@ -6,19 +6,12 @@
 //! 2. `orders` gets d. `clicks` gets 2 and 3, and is trimmed through 2. `seats` is compacted, then gets 12B.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::Value;
-use tests::{Node, SMALL_FILES, copy, millrace};
+use tests::{Node, SMALL_FILES, millrace};
 
 use super::{Scratch, assert_refused, pull, sorted_entries, version_of};
-
-fn stored() -> Scratch {
-    let scratch = Scratch::new();
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operate/backup/format-1");
-    copy(&fixture, &scratch.path("backups"));
-    scratch
-}
 
 fn values(records: &[Value]) -> Vec<&str> {
     records.iter().map(|record| record["value"].as_str().unwrap()).collect()
@@ -36,7 +29,7 @@ fn objects(scratch: &Scratch) -> Vec<PathBuf> {
 
 #[test]
 fn a_backup_of_format_1_is_restored() {
-    let scratch = stored();
+    let scratch = Scratch::with_fixture(1);
     let backups = scratch.verify().with_code(0).json();
     let node = scratch.restore("end", None);
     assert_eq!(values(&pull(&node, "orders")), ["a", "b", "c", "d"]);
@@ -56,7 +49,7 @@ fn a_backup_of_format_1_is_restored() {
 
 #[test]
 fn a_damaged_missing_or_swapped_object_is_refused_by_name() {
-    let scratch = stored();
+    let scratch = Scratch::with_fixture(1);
     let objects = objects(&scratch);
     for (index, object) in objects.iter().enumerate() {
         let intact = fs::read(object).unwrap();
@@ -83,7 +76,7 @@ fn a_damaged_missing_or_swapped_object_is_refused_by_name() {
 
 #[test]
 fn a_chain_with_a_missing_object_is_not_extended() {
-    let scratch = stored();
+    let scratch = Scratch::with_fixture(1);
     let object = &objects(&scratch)[2];
     fs::remove_file(object).unwrap();
     let ended = scratch.start("node", &[]).try_cli(&["backup", &scratch.target()]);
@@ -92,7 +85,7 @@ fn a_chain_with_a_missing_object_is_not_extended() {
 
 #[test]
 fn manifests_may_have_a_byte_order_mark_and_crlf_but_no_newer_format() {
-    let scratch = stored();
+    let scratch = Scratch::with_fixture(1);
     let objects = objects(&scratch);
     for object in [&objects[0], &objects[4]] {
         let text = fs::read_to_string(object).unwrap();
@@ -106,7 +99,7 @@ fn manifests_may_have_a_byte_order_mark_and_crlf_but_no_newer_format() {
 
 #[test]
 fn a_restore_needs_a_backup_and_an_empty_directory() {
-    let scratch = stored();
+    let scratch = Scratch::with_fixture(1);
     fs::create_dir_all(scratch.path("used/log")).unwrap();
     fs::write(scratch.path("used/log/meta-0"), "precious").unwrap();
     assert_refused(scratch.try_restore("used", &[]), 3, &["restore_directory", "meta-0"]);

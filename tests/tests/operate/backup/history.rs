@@ -1,7 +1,6 @@
 //! Restores to a version, and backups that must not join a chain.
 
 use std::fs;
-use std::path::Path;
 use std::pin::pin;
 
 use backup::{ErrorKind, S3Options, Store};
@@ -160,11 +159,7 @@ fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
 
 #[test]
 fn a_backup_of_format_2_restores_a_compressed_topic_and_a_consumer_group() {
-    let scratch = Scratch::new();
-    copy(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operate/backup/format-2"),
-        &scratch.path("backups"),
-    );
+    let scratch = Scratch::with_fixture(2);
     let _ = scratch.try_restore("new", &[]).with_code(0);
     let node = scratch.start("new", &["--kafka", "127.0.0.1:0"]);
     let values = Vec::from_iter(pull(&node, "topic").into_iter().map(|of| of["value"].clone()));

@@ -14,7 +14,7 @@ use client::{Client, Transaction};
 use common::{StreamId, Version};
 use serde_json::Value;
 use tempfile::TempDir;
-use tests::{Ended, Node, SMALL_FILES, millrace};
+use tests::{Ended, Node, SMALL_FILES, copy, millrace};
 
 /// A directory for nodes, restores and one target.
 struct Scratch(TempDir);
@@ -22,6 +22,13 @@ struct Scratch(TempDir);
 impl Scratch {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
+    }
+
+    /// With a copy of the stored backup of this format.
+    fn with_fixture(format: u32) -> Self {
+        let (scratch, fixture) = (Self::new(), format!("tests/operate/backup/format-{format}"));
+        copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join(fixture), &scratch.path("backups"));
+        scratch
     }
 
     fn path(&self, name: &str) -> PathBuf {
