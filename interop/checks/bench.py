@@ -108,7 +108,7 @@ def measure(parent: Context, name: str, partitions: int, records: int) -> Result
 
 
 def start_millrace(context: Context) -> Millrace:
-    return Millrace(context, options=[f"--knob={knob}" for knob in context.options.knob], profile="dist")
+    return Millrace(context, options=[f"--knob={knob}" for knob in context.options.knob], profile="release")
 
 
 def produce(context: Context, bootstrap: str, topic: str, count: int) -> float:

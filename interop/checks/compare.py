@@ -1,7 +1,7 @@
 """Millrace beside Redis, PostgreSQL and Kafka, at equal durability and connections. Not part of `all`.
 
-Every system fsyncs before it acknowledges, and one generator drives them all on loopback. Only Millrace
-encrypts. Within a round the systems take turns, and the order rotates from round to round.
+Every system fsyncs before it acknowledges, and one generator drives them all on loopback. Within a round
+the systems take turns, and the order rotates from round to round.
 """
 
 import argparse

@@ -33,7 +33,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def check(context: Context) -> str:
     options = context.options
     expect(os.geteuid() == 0 and shutil.which("ip"), "network namespaces need root and iproute2")
-    millrace, directory, port = binary("dist"), context.subdirectory("millrace"), free_port()
+    millrace, directory, port = binary("release"), context.subdirectory("millrace"), free_port()
     program()
     near, far = connect_namespaces(context)
     node = Server(

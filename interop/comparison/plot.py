@@ -7,7 +7,7 @@ from statistics import median
 from interop.comparison.report import Series, by_workload, number
 
 COLUMNS, MARGIN, HEADER = 2, 16, 44
-PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 368, 100, 190
+PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 368, 112, 178
 TITLE_HEIGHT, ROW_HEIGHT, BAR_HEIGHT, PANEL_GAP = 22, 20, 14, 14
 # An image cannot see the theme of its page, so it has its own background.
 BACKGROUND, BORDER, INK, MILLRACE, PEER = "#fafbfc", "#c9ced6", "#1f2530", "#2f7ed8", "#aab1bc"
@@ -15,7 +15,7 @@ CAPTION = "Durable operations per second: median and range. Each panel has its o
 
 
 def svg(results: Sequence[Series]) -> str:
-    groups = list(by_workload(results).values())
+    groups = list(by_workload(series for series in results if series.workload.group != "tail").values())
     shapes, top = [text(MARGIN, MARGIN + 10, CAPTION)], HEADER
     for first in range(0, len(groups), COLUMNS):
         row = groups[first : first + COLUMNS]

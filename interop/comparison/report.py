@@ -42,7 +42,7 @@ def by_workload(results: Iterable[Series]) -> dict[Workload, list[Series]]:
 
 
 def markdown(results: Sequence[Series]) -> str:
-    header = ["workload", "system", "per second", "ratio", "p50 ms", "p99 ms"]
+    header = ["workload", "system", "per second", "ratio", "p50 ms", "p99 ms", "p99.9 ms"]
     header += ["server CPU", "main thread", "client CPU"]
     rows: list[list[str]] = []
     sweep_rows: list[list[str]] = []
@@ -85,10 +85,10 @@ def as_json(results: Sequence[Series]) -> list[dict[str, object]]:
 def cells(series: Series, first: Series) -> list[str]:
     if series.failure:
         return [series.failure]
-    names = ("p50_ms", "p99_ms", "server_cpu_us", "main_thread_cpu_us", "client_cpu_us")
-    p50, p99, server, main, client = (number(median(series.values(name))) for name in names)
+    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_us", "main_thread_cpu_us", "client_cpu_us")
+    *latencies, server, main, client = (number(median(series.values(name))) for name in names)
     main = main if series.system == "millrace" else ""
-    return [spread(series.values("rate")), spread(ratios(first, series)), p50, p99, server, main, client]
+    return [spread(series.values("rate")), spread(ratios(first, series)), *latencies, server, main, client]
 
 
 def ratios(first: Series, other: Series) -> list[float]:

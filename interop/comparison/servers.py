@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from interop.apache import Kafka
+from interop.certificates import Authority
 from interop.checks.bench import BROKER_JVM
-from interop.comparison.generator import Figures, generate, with_scheme
+from interop.comparison.generator import Figures, generate, program, with_scheme
 from interop.comparison.workloads import Load
 from interop.engines.postgres import Postgres
 from interop.harness import HOST, Argument, Context, Server, expect, free_port, run
@@ -53,15 +54,16 @@ class Target(NamedTuple):
 class Servers:
     """The systems at one replication factor.
 
-    Millrace and Redis start empty for each run, so that their memory is that run's. PostgreSQL and Kafka
-    keep running, because they are faster with recycled WAL files and compiled code.
+    Millrace, the floor and Redis start empty for each run, so that their memory is that run's. PostgreSQL
+    and Kafka keep running, because they are faster with recycled WAL files and compiled code.
     """
 
     def __init__(self, context: Context, replicas: int, systems: set[str]) -> None:
         self.context, self.replicas = context, replicas
         self.running: dict[str, Target] = {}
-        if "postgres" in systems:
-            self.running["postgres"] = start_postgres(context)
+        if systems & {"postgres", "postgres-tls"}:
+            self.running["postgres-tls"] = start_postgres(context)
+            self.running["postgres"] = self.running["postgres-tls"]._replace(options=())
         if "kafka" in systems:
             self.running["kafka"] = start_kafka(context, replicas)
 
@@ -70,8 +72,10 @@ class Servers:
         with scratch(self.context) as context:
             if system == "millrace":
                 yield start_millrace(context, self.replicas, transport)
+            elif system == "floor":
+                yield start_floor(context)
             else:
-                yield self.running.get(system) or start_redis(context)
+                yield self.running.get(system) or start_redis(context, uses_tls=system == "redis-tls")
 
 
 @contextmanager
@@ -85,7 +89,9 @@ def scratch(parent: Context) -> Iterator[Context]:
 
 def start_millrace(context: Context, replicas: int, transport: str) -> Target:
     options = shlex.split(context.options.serve_arguments)
-    nodes = Millrace(context, replicas, options=options, profile="dist", replication=replicas, gateway=False)
+    nodes = Millrace(
+        context, replicas, options=options, profile="release", replication=replicas, gateway=False
+    )
     if replicas > 1:
         nodes.wait_until_replicated()
     return Target(
@@ -97,24 +103,44 @@ def start_millrace(context: Context, replicas: int, transport: str) -> Target:
     )
 
 
-def start_redis(context: Context) -> Target:
+def start_floor(context: Context) -> Target:
+    address, directory = f"{HOST}:{free_port()}", context.subdirectory("floor")
+    authority = Authority(directory)
+    authority.issue("floor")
+    command: tuple[Argument, ...] = (program(), "floor", "serve", address, "--dir", directory)
+    server = Server(context, directory / "floor.log", *command)
+    server.wait_until("ready", lambda: "ready" in server.output().splitlines())
+    return Target("floor", "", address, [server], ("--tls-ca", authority.certificate))
+
+
+def start_redis(context: Context, uses_tls: bool) -> Target:
     port, directory = free_port(), context.subdirectory("redis")
     settings = {"bind": HOST, "port": port, "dir": directory, **REDIS_SETTINGS}
+    options: Sequence[Argument] = ()
+    if uses_tls:
+        authority = Authority(directory)
+        settings["tls-cert-file"], settings["tls-key-file"] = authority.issue("redis")
+        settings |= {"port": 0, "tls-port": port, "tls-auth-clients": "no"}
+        options = ("--tls-ca", authority.certificate)
     words = (word for name, value in settings.items() for word in (f"--{name}", str(value)))
     server = Server(context, directory / "redis.log", *redis_server(), *words)
     server.wait_until("ready", lambda: "Ready to accept connections" in server.output())
-    return Target("redis", re.findall(r"version=([\d.]+)", server.output())[0], f"{HOST}:{port}", [server])
+    version = re.findall(r"version=([\d.]+)", server.output())[0]
+    return Target("redis", version, f"{HOST}:{port}", [server], options)
 
 
 def start_postgres(context: Context) -> Target:
-    postgres = Postgres(context, POSTGRES_SETTINGS)
+    authority = Authority(context.subdirectory("postgres"))
+    postgres = Postgres(context, POSTGRES_SETTINGS, authority.issue("postgres"))
     data = Path(postgres.sql("SHOW data_directory").strip())
     expect(
         data.stat().st_dev == context.directory.stat().st_dev,
         f"PostgreSQL's {data} must be on the file system of {context.directory}: set TMPDIR",
     )
     version = postgres.sql("SHOW server_version").split()[0]
-    return Target("postgres", version, postgres.url, [postgres.server], env={"PGPASSWORD": postgres.password})
+    options: Sequence[Argument] = ("--tls-ca", authority.certificate)
+    env = {"PGPASSWORD": postgres.password}
+    return Target("postgres", version, postgres.url, [postgres.server], options, env)
 
 
 def start_kafka(context: Context, replicas: int) -> Target:

@@ -2,7 +2,17 @@
 
 from typing import NamedTuple
 
-SYSTEMS = {"millrace": "Millrace", "redis": "Redis", "postgres": "PostgreSQL", "kafka": "Kafka"}
+SYSTEMS = {
+    "millrace": "Millrace",
+    "floor": "floor",
+    "redis-tls": "Redis, TLS",
+    "redis": "Redis",
+    "postgres-tls": "PostgreSQL, TLS",
+    "postgres": "PostgreSQL",
+    "kafka": "Kafka",
+}
+FASTEST = ("floor", "redis-tls", "redis")
+TRANSACTIONAL = (*FASTEST, "postgres-tls", "postgres")
 SWEEP_CONNECTIONS = (10, 100, 1000, 5000)
 
 
@@ -20,7 +30,7 @@ class Workload(NamedTuple):
     name: str
     title: str
     load: Load
-    peers: tuple[str, ...] = ("redis", "postgres", "kafka")
+    peers: tuple[str, ...] = (*TRANSACTIONAL, "kafka")
     # Only where the peers' callers cannot share connections.
     millrace_connections: int | None = None
 
@@ -37,13 +47,13 @@ class Workload(NamedTuple):
 TRANSACTIONS = Load("transact", 64, 64)
 WORKLOADS = (
     Workload("append-1", "appends, 1 caller", Load("append", 1, 1)),
+    Workload("append-64", "appends, 64 connections", Load("append", 64, 64), FASTEST),
     Workload("append-256", "appends, 256 connections", Load("append", 256, 256)),
     Workload("append-16x16", "appends, 16 connections with 16 in flight", Load("append", 256, 16)),
     Workload("batch", "records in batches of 100, 16 connections", Load("append", 16, 16, batch=100)),
-    Workload("txn-each", "transactions, 64 connections", TRANSACTIONS, ("redis", "postgres")),
-    Workload(
-        "txn-shared", "transactions, 64 connections (Millrace: 4)", TRANSACTIONS, ("redis", "postgres"), 4
-    ),
+    Workload("txn-each", "transactions, 64 connections", TRANSACTIONS, TRANSACTIONAL),
+    Workload("txn-shared", "transactions, 64 connections (Millrace: 4)", TRANSACTIONS, TRANSACTIONAL, 4),
+    Workload("tail", "append to consumer, 1,000 a second", Load("tail", 1, 1), FASTEST),
     Workload("replicated-1", "3 replicas, 1 caller", Load("append", 1, 1, replicas=3), ("kafka",)),
     Workload(
         "replicated-16x16",

@@ -15,7 +15,9 @@ DECODING = ("wal_level=logical", "fsync=off")
 
 
 class Postgres:
-    def __init__(self, context: Context, settings: Sequence[str] = DECODING) -> None:
+    def __init__(
+        self, context: Context, settings: Sequence[str] = DECODING, tls: tuple[Path, Path] | None = None
+    ) -> None:
         self.programs = find_programs()
         self.port, self.password = free_port(), secrets.token_hex(8)
         self.url = f"postgres://{USER}@{HOST}:{self.port}/postgres"
@@ -23,11 +25,14 @@ class Postgres:
         directory = Path(context.enter_context(tempfile.TemporaryDirectory(prefix="millrace-postgres-")))
         data, self.password_file = directory / "data", directory / "password"
         self.password_file.write_text(self.password)
+        if tls:
+            certificate, key = (shutil.copy(path, directory) for path in tls)
+            settings = (*settings, "ssl=on", f"ssl_cert_file={certificate}", f"ssl_key_file={key}")
         as_owner = []
         # PostgreSQL refuses to run as root, and a change of user clears the parent-death signal.
         if os.geteuid() == 0:
             as_owner = [*DIE_WITH_PARENT, "--reuid", USER, "--regid", USER, "--clear-groups"]
-            for path in (directory, self.password_file):
+            for path in (directory, *directory.iterdir()):
                 shutil.chown(path, USER)
         run(
             *as_owner,

@@ -71,8 +71,8 @@ def parse() -> argparse.Namespace:
 def find_binary() -> str:
     binary = os.environ.get("MILLRACE") or os.environ.get("MILLRACE_BINARY")
     if not binary:
-        check_call(["cargo", "build", "--profile", "dist", "--quiet", "-p", "millrace"])
-        binary = f"{os.environ.get('CARGO_TARGET_DIR') or 'target'}/dist/millrace"
+        check_call(["cargo", "build", "--release", "--quiet", "-p", "millrace"])
+        binary = f"{os.environ.get('CARGO_TARGET_DIR') or 'target'}/release/millrace"
     return os.path.abspath(shutil.which(binary) or sys.exit(f"{binary} is not an executable file"))
 
 

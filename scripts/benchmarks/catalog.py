@@ -71,7 +71,7 @@ def import_rows(context: Context) -> list[Json]:
 KAFKA = "bench --memory-seconds 0 --records"
 CONFLICTS = [f"resolver --workload {name} --repeat 3" for name in tables.CONFLICT_WORKLOADS]
 BENCHMARKS = {
-    "compare": Benchmark(10, "cargo java venv postgres", compare, tables.compare),
+    "compare": Benchmark(25, "cargo java venv postgres", compare, tables.compare),
     "pauses": Benchmark(2, "cargo root postgres", script("faults", "pauses", "pauses"), tables.pauses),
     "table": Benchmark(2, "", bench(["table"], "table --updates 2000"), tables.table),
     "kafka": Benchmark(

@@ -42,16 +42,16 @@ def replace(page: str, name: str, table: str) -> str:
 
 def compare(results: list[Json]) -> Rows:
     cpu = "server CPU | main thread | client CPU"
-    yield f"workload | system | per second | Millrace / this | p50 ms | p99 ms | {cpu}"
-    fields = ("rate", "p50_ms", "p99_ms", "server_cpu_us", "main_thread_cpu_us", "client_cpu_us")
+    yield f"workload | system | per second | Millrace / this | p50 ms | p99 ms | p99.9 ms | {cpu}"
+    fields = ("rate", "p50_ms", "p99_ms", "p999_ms", "server_cpu_us", "main_thread_cpu_us", "client_cpu_us")
     titles = {workload.name: workload.title for workload in WORKLOADS if workload.group != "sweep"}
     for series in (series for series in results[0]["results"] if series["workload"] in titles):
         if series["failure"]:
             raise Failure(f"{series['workload']} on {series['system']}: {series['failure']}")
-        rate, p50, p99, server, main, client = (number(series["median"][field]) for field in fields)
+        rate, *latencies, server, main, client = (number(series["median"][field]) for field in fields)
         title, main = (titles[series["workload"]], main) if series["system"] == "millrace" else ("", "")
         system, ratio = SYSTEMS[series["system"]], spread(series["ratios"])
-        yield " | ".join([title, system, rate, ratio, p50, p99, server, main, client])
+        yield " | ".join([title, system, rate, ratio, *latencies, server, main, client])
 
 
 def pauses(results: list[Json]) -> Rows:

@@ -59,21 +59,12 @@ pub(crate) async fn run<S: Store>(options: &Options) -> Result<Value> {
 
     let commits = tally.us.len() as f64;
     let records = if options.work == Work::Append { options.batch } else { 1 };
-    let operations = commits * f64::from(records);
-    let us_each = |cpu_seconds: f64| cpu_seconds * 1e6 / operations;
-    Ok(json!({
-        "rate": operations / seconds,
-        "p50_ms": tally.us.value_at_quantile(0.5) as f64 / 1e3,
-        "p99_ms": tally.us.value_at_quantile(0.99) as f64 / 1e3,
-        "aborted_share": tally.aborted as f64 / (tally.aborted as f64 + commits),
-        "server_cpu_us": us_each(usage.server),
-        "main_thread_cpu_us": us_each(usage.busiest_main_thread()),
-        "client_cpu_us": us_each(usage.client),
-        "other_cpu_share": usage.other_share(),
-        "connected_mib": connected_mib,
-        "loaded_mib": loaded_mib,
-        "verified_writes": stored,
-    }))
+    let mut figures = usage.figures(&tally.us, records, seconds);
+    figures["aborted_share"] = json!(tally.aborted as f64 / (tally.aborted as f64 + commits));
+    figures["connected_mib"] = json!(connected_mib);
+    figures["loaded_mib"] = json!(loaded_mib);
+    figures["verified_writes"] = json!(stored);
+    Ok(figures)
 }
 
 struct Run<S: Store> {

@@ -1,4 +1,4 @@
-//! One closed-loop load generator for Millrace, Redis, PostgreSQL and Apache Kafka.
+//! One load generator for Millrace, Redis, PostgreSQL, Apache Kafka and the [floor].
 //!
 //! Every system gets the same runtime, callers, values and accounting. Each run creates a log or table of
 //! its own, and prints its figures as one line of JSON.
@@ -6,6 +6,7 @@
 #![expect(clippy::print_stdout, reason = "the figures are the program's output")]
 
 mod closed_loop;
+mod floor;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod millrace;
@@ -14,6 +15,8 @@ mod pull;
 mod redis;
 mod resp;
 mod store;
+mod tail;
+mod tls;
 mod usage;
 mod value;
 
@@ -38,6 +41,13 @@ async fn run(options: &Options) -> Result<serde_json::Value> {
         (System::Millrace, Work::Fill) => pull::fill(options).await,
         (System::Millrace, Work::Pull) => pull::pull(options).await,
         (_, Work::Fill | Work::Pull) => anyhow::bail!("fill and pull are only for millrace"),
+        (System::Floor, Work::Serve) => floor::server::serve(options).await,
+        (_, Work::Serve) => anyhow::bail!("serve is only for floor"),
+        (System::Millrace, Work::Tail) => tail::run::<millrace::Millrace>(options).await,
+        (System::Floor, Work::Tail) => tail::run::<floor::Floor>(options).await,
+        (System::Redis, Work::Tail) => tail::run::<redis::Redis>(options).await,
+        (_, Work::Tail) => anyhow::bail!("tail is only for millrace, floor and redis"),
+        (System::Floor, _) => closed_loop::run::<floor::Floor>(options).await,
         (System::Millrace, _) => closed_loop::run::<millrace::Millrace>(options).await,
         (System::Redis, _) => closed_loop::run::<redis::Redis>(options).await,
         (System::Postgres, _) => closed_loop::run::<postgres::Postgres>(options).await,
@@ -80,9 +90,12 @@ struct Options {
     /// Threads of the runtime
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
     threads: u16,
-    /// Millrace: the CA that signed the nodes' certificates (PEM)
+    /// The CA that signed the servers' certificates (PEM); turns TLS on for Redis and PostgreSQL
     #[arg(long, required_if_eq("system", "millrace"))]
     tls_ca: Option<PathBuf>,
+    /// For `floor serve`: has floor.pem and floor.key, and gets the log
+    #[arg(long)]
+    dir: Option<PathBuf>,
     /// Kafka: the topic's replication factor and min.insync.replicas
     #[cfg(feature = "kafka")]
     #[arg(long, default_value_t = 1)]
@@ -102,6 +115,7 @@ impl Options {
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum System {
     Millrace,
+    Floor,
     Redis,
     Postgres,
     #[cfg(feature = "kafka")]
@@ -114,6 +128,10 @@ enum Work {
     Append,
     /// Reads two values and overwrites both
     Transact,
+    /// Appends 1,000 records a second for a waiting consumer
+    Tail,
+    /// Floor: runs the server
+    Serve,
     /// Millrace: writes the stream that `pull` reads
     Fill,
     /// Millrace: reads that stream from its start

@@ -3,11 +3,11 @@
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use client::{Client, ConnectOptions, Error, LiveView, ReadTransaction, Transaction};
-use common::{Prng, StreamId};
+use common::{Prng, StreamId, Version};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 
-use crate::store::{Outcome, Store, unique_name};
+use crate::store::{Follow, Outcome, Store, unique_name};
 use crate::{Options, Work, value};
 
 pub(crate) struct Millrace {
@@ -90,6 +90,17 @@ impl Store for Millrace {
     async fn close(&self, clients: Vec<Client>) -> Result<()> {
         join_all(clients.into_iter().map(|client| async move { client.close().await })).await;
         Ok(())
+    }
+}
+
+impl Follow for Millrace {
+    async fn follow(&self, mut received: impl FnMut(usize) -> Result<()>) -> Result<()> {
+        let mut pull = self.connect(1).await?.pull([self.stream], Version::ZERO).await?;
+        loop {
+            let pulled = pull.next().await?;
+            let blocks = pulled.batches.iter().flat_map(|batch| &batch.blocks);
+            received(blocks.map(|block| block.record_count as usize).sum())?;
+        }
     }
 }
 

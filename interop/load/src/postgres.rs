@@ -4,17 +4,20 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use common::Prng;
 use futures_util::future::join;
+use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, Statement};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::store::{Outcome, Store, unique_name};
-use crate::{Options, Work, value};
+use crate::{Options, Work, tls, value};
 
 /// Serializable here, because a transaction writes every row that it reads, and cheaper than SERIALIZABLE.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ";
 
 pub(crate) struct Postgres {
     config: Config,
+    tls: Option<MakeRustlsConnect>,
     admin: Client,
     table: String,
 }
@@ -35,7 +38,10 @@ impl Store for Postgres {
         if let Ok(password) = std::env::var("PGPASSWORD") {
             config.password(password);
         }
-        let (admin, table) = (open(&config).await?, unique_name()?);
+        let tls =
+            options.tls_ca.as_deref().map(tls::client).transpose()?.map(MakeRustlsConnect::new);
+        config.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
+        let (admin, table) = (open(&config, tls.clone()).await?, unique_name()?);
         // Free space in each page lets most updates skip the index.
         let fillfactor = if options.work == Work::Transact { 80 } else { 100 };
         let columns = "k bigserial PRIMARY KEY, v bytea NOT NULL";
@@ -59,11 +65,11 @@ impl Store for Postgres {
             }
             admin.batch_execute(&format!("VACUUM ANALYZE {table}")).await?;
         }
-        Ok(Self { config, admin, table })
+        Ok(Self { config, tls, admin, table })
     }
 
     async fn connect(&self, _index: u32) -> Result<Session> {
-        let (client, table) = (open(&self.config).await?, &self.table);
+        let (client, table) = (open(&self.config, self.tls.clone()).await?, &self.table);
         let prepare = async |sql: String| client.prepare(&sql).await;
         let new_value = "CASE k WHEN $1::int8 THEN $3::bytea ELSE $4::bytea END";
         let (insert_one, insert_many, select, update) = tokio::try_join!(
@@ -136,7 +142,12 @@ impl Postgres {
     }
 }
 
-async fn open(config: &Config) -> Result<Client> {
+async fn open(config: &Config, tls: Option<MakeRustlsConnect>) -> Result<Client> {
+    if let Some(tls) = tls {
+        let (client, connection) = config.connect(tls).await?;
+        tokio::spawn(connection);
+        return Ok(client);
+    }
     let (client, connection) = config.connect(NoTls).await?;
     tokio::spawn(connection);
     Ok(client)

@@ -1,18 +1,18 @@
 //! Redis: a stream is the log, and string keys under WATCH are the table.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use common::Prng;
 
-use crate::resp::{Connection, Pipeline, Reply};
-use crate::store::{Outcome, Store, unique_name};
+use crate::resp::{Connection, Connector, Pipeline, Reply};
+use crate::store::{Follow, Outcome, Store, unique_name};
 use crate::{Options, Work, value};
 
 /// Keys per MGET while counting.
 const COUNT_KEYS: usize = 1000;
 
 pub(crate) struct Redis {
-    address: String,
+    connector: Connector,
     admin: Connection,
     log: String,
     keys: u32,
@@ -22,7 +22,8 @@ impl Store for Redis {
     type Connection = Connection;
 
     async fn create(options: &Options) -> Result<Self> {
-        let admin = Connection::open(&options.address).await?;
+        let connector = Connector::new(options)?;
+        let admin = connector.open().await?;
         if options.work == Work::Transact {
             ensure!(
                 options.connections() == options.callers,
@@ -38,16 +39,11 @@ impl Store for Redis {
                 admin.send(pipeline).await?;
             }
         }
-        Ok(Self {
-            address: options.address.clone(),
-            admin,
-            log: unique_name()?,
-            keys: options.keys,
-        })
+        Ok(Self { connector, admin, log: unique_name()?, keys: options.keys })
     }
 
     async fn connect(&self, _index: u32) -> Result<Connection> {
-        let connection = Connection::open(&self.address).await?;
+        let connection = self.connector.open().await?;
         // Redis refuses a client only after it has accepted the socket.
         connection.send(Pipeline::of(&[b"PING"])).await?;
         Ok(connection)
@@ -93,10 +89,7 @@ impl Store for Redis {
     }
 
     async fn count_records(&self) -> Result<u64> {
-        match self.admin.send(Pipeline::of(&[b"XLEN", self.log.as_bytes()])).await? {
-            Reply::Integer(count) => Ok(count.try_into()?),
-            other => bail!("XLEN returned {other:?}"),
-        }
+        self.admin.send(Pipeline::of(&[b"XLEN", self.log.as_bytes()])).await?.into_count()
     }
 
     async fn count_updates(&self) -> Result<u64> {
@@ -109,6 +102,21 @@ impl Store for Redis {
             }
         }
         Ok(updates)
+    }
+}
+
+impl Follow for Redis {
+    async fn follow(&self, mut received: impl FnMut(usize) -> Result<()>) -> Result<()> {
+        let last = |reply: Reply| reply.into_items()?.pop().context("XREAD returned nothing");
+        let mut after = b"0".to_vec();
+        loop {
+            let read =
+                Pipeline::of(&[b"XREAD", b"BLOCK", b"0", b"STREAMS", self.log.as_bytes(), &after]);
+            for entry in last(last(self.admin.send(read).await?)?)?.into_items()? {
+                after = entry.into_items()?.into_iter().next().context("no id")?.into_string()?;
+                received(1)?;
+            }
+        }
     }
 }
 

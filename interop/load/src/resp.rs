@@ -4,15 +4,42 @@
 
 use std::collections::VecDeque;
 use std::io::Write as _;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
+use tokio_rustls::TlsConnector;
+
+use crate::{Options, tls};
 
 /// Requests that wait to be written; further callers wait.
 const QUEUED_MAX: usize = 1024;
 const READ_BYTES: usize = 16 << 10;
+
+/// A server's address, and whether to use TLS.
+pub(crate) struct Connector {
+    address: String,
+    tls: Option<TlsConnector>,
+}
+
+impl Connector {
+    pub(crate) fn new(options: &Options) -> Result<Self> {
+        let tls = options.tls_ca.as_deref().map(tls::client).transpose()?;
+        Ok(Self { address: options.address.clone(), tls: tls.map(|tls| Arc::new(tls).into()) })
+    }
+
+    pub(crate) async fn open(&self) -> Result<Connection> {
+        let socket = TcpStream::connect(&self.address).await?;
+        socket.set_nodelay(true)?;
+        let Some(tls) = &self.tls else { return Ok(Connection::start(socket)) };
+        let name = socket.peer_addr()?.ip().into();
+        Ok(Connection::start(
+            tls.connect(name, BufReader::with_capacity(READ_BYTES, socket)).await?,
+        ))
+    }
+}
 
 pub(crate) struct Connection {
     requests: mpsc::Sender<(Pipeline, Responder)>,
@@ -21,9 +48,7 @@ pub(crate) struct Connection {
 type Responder = oneshot::Sender<Result<Reply>>;
 
 impl Connection {
-    pub(crate) async fn open(address: &str) -> Result<Self> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
+    fn start(socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Self {
         let (requests, queue) = mpsc::channel(QUEUED_MAX);
         tokio::spawn(async move {
             let mut waiting = VecDeque::new();
@@ -33,7 +58,7 @@ impl Connection {
                 }
             }
         });
-        Ok(Self { requests })
+        Self { requests }
     }
 
     /// Returns the reply to the last command. An error reply to any command ends the connection.
@@ -56,6 +81,11 @@ impl Pipeline {
         let mut pipeline = Self::default();
         pipeline.push(command);
         pipeline
+    }
+
+    /// One request in another encoding, which has one reply.
+    pub(crate) const fn encoded(bytes: Vec<u8>) -> Self {
+        Self { bytes, commands: 1 }
     }
 
     pub(crate) fn push(&mut self, command: &[&[u8]]) {
@@ -82,18 +112,28 @@ pub(crate) enum Reply {
 
 impl Reply {
     pub(crate) fn into_strings(self) -> Result<Vec<Vec<u8>>> {
+        self.into_items()?.into_iter().map(Self::into_string).collect()
+    }
+
+    pub(crate) fn into_items(self) -> Result<Vec<Self>> {
         let Self::Array(items) = self else { bail!("expected an array, got {self:?}") };
-        let string = |item| match item {
-            Self::String(bytes) => Ok(bytes),
-            other => bail!("expected a string, got {other:?}"),
-        };
-        items.into_iter().map(string).collect()
+        Ok(items)
+    }
+
+    pub(crate) fn into_string(self) -> Result<Vec<u8>> {
+        let Self::String(bytes) = self else { bail!("expected a string, got {self:?}") };
+        Ok(bytes)
+    }
+
+    pub(crate) fn into_count(self) -> Result<u64> {
+        let Self::Integer(count) = self else { bail!("expected a number, got {self:?}") };
+        Ok(count.try_into()?)
     }
 }
 
 /// `waiting` has each request's count of outstanding replies, in the order sent.
 async fn drive(
-    mut socket: TcpStream,
+    mut socket: impl AsyncRead + AsyncWrite + Unpin,
     mut queue: mpsc::Receiver<(Pipeline, Responder)>,
     waiting: &mut VecDeque<(usize, Responder)>,
 ) -> Result<()> {
@@ -113,10 +153,11 @@ async fn drive(
                 }
                 // Cannot deadlock: Redis keeps reading while its replies queue up.
                 socket.write_all(&output).await?;
+                socket.flush().await?;
             }
             count = socket.read_buf(&mut input), if !waiting.is_empty() => {
                 if count? == 0 {
-                    bail!("Redis closed the connection");
+                    bail!("the server closed the connection");
                 }
                 let used = deliver(&input, waiting)?;
                 input.drain(..used);

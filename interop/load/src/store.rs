@@ -45,6 +45,12 @@ pub(crate) trait Store: Sized + Send + Sync + 'static {
     }
 }
 
+/// A log with a consumer.
+pub(crate) trait Follow: Store {
+    /// Reads the log from its start, and reports how many records each response has. Ends only on an error.
+    async fn follow(&self, received: impl FnMut(usize) -> Result<()>) -> Result<()>;
+}
+
 #[must_use]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {

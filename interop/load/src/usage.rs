@@ -4,7 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
+use serde_json::{Value, json};
 
 // Fields of /proc/PID/stat, numbered as in proc(5).
 const PARENT: usize = 4;
@@ -52,6 +54,23 @@ impl Usage {
             host_idle: self.host_idle - before.host_idle,
             host_total: self.host_total - before.host_total,
         }
+    }
+
+    /// The result of a window with this usage. `us` has the latency of each request of `records` records.
+    pub(crate) fn figures(&self, us: &Histogram<u64>, records: u32, seconds: f64) -> Value {
+        let operations = us.len() as f64 * f64::from(records);
+        let us_each = |cpu_seconds: f64| cpu_seconds * 1e6 / operations;
+        let ms = |quantile| us.value_at_quantile(quantile) as f64 / 1e3;
+        json!({
+            "rate": operations / seconds,
+            "p50_ms": ms(0.5),
+            "p99_ms": ms(0.99),
+            "p999_ms": ms(0.999),
+            "server_cpu_us": us_each(self.server),
+            "main_thread_cpu_us": us_each(self.busiest_main_thread()),
+            "client_cpu_us": us_each(self.client),
+            "other_cpu_share": self.other_share(),
+        })
     }
 
     /// Of several nodes, this one limits the rate.
