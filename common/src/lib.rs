@@ -61,6 +61,7 @@ pub use message::Message;
 #[doc(hidden)]
 pub use released::root::*;
 pub use util::backoff::Backoff;
+pub use util::deque_map::DequeMap;
 pub use util::gather::{Gather, Gathered};
 pub use util::ordered::{Offer, Ordered};
 pub use util::pool::{Lent, Pool};

@@ -109,6 +109,7 @@ pub struct Cx<'a> {
 
 impl Cx<'_> {
     /// Sends a message that belongs to `epoch`.
+    #[inline]
     pub fn send(&mut self, to: Endpoint, epoch: Epoch, message: impl Into<Message>) {
         self.out.push(Output::Send { to, epoch, message: message.into() });
     }
@@ -144,6 +145,7 @@ impl Cx<'_> {
     }
 
     /// Reports an event to oracles, metrics and traces.
+    #[inline]
     pub fn note(&mut self, note: Note) {
         self.out.push(Output::Note(note));
     }

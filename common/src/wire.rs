@@ -173,11 +173,23 @@ impl WireError {
 /// Encodes an envelope. The payload is not copied.
 #[must_use]
 pub fn encode(envelope: &Envelope) -> Frame {
+    encode_with(envelope, envelope.message.payload())
+}
+
+/// Like [`encode`], for a caller that already has the message's payload.
+pub(crate) fn encode_with(envelope: &Envelope, payload: Payload) -> Frame {
     let mut head = Vec::with_capacity(HEAD_BYTES_USUAL);
-    head.resize(FRAME_HEADER_BYTES, 0);
-    let mut head = envelope.message.encode_body(head);
+    append_head(&mut head, envelope, &payload);
+    Frame { head: head.into(), payload }
+}
+
+/// Appends the header and the body of a frame.
+pub(crate) fn append_head(out: &mut Vec<u8>, envelope: &Envelope, payload: &Payload) {
+    let start = out.len();
+    out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
+    *out = envelope.message.encode_body(core::mem::take(out));
+    let head = &mut out[start..];
     let body_bytes = head.len() - FRAME_HEADER_BYTES;
-    let payload = envelope.message.payload();
     let flags = if envelope.message.has_checksums() { PAYLOAD_HAS_CHECKSUMS } else { 0 };
     let total = head.len() + payload.len();
     assert!(
@@ -207,7 +219,6 @@ pub fn encode(envelope: &Envelope) -> Frame {
         }
     }
     head[4..8].copy_from_slice(&checksum.to_le_bytes());
-    Frame { head: head.into(), payload }
 }
 
 /// Decodes one whole frame that came from `peer` to `node`. The payload shares the frame's bytes.

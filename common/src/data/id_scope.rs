@@ -55,10 +55,15 @@ impl IdScope {
     /// The scope of an id's record.
     #[must_use]
     pub fn from_record(record: &Record) -> Self {
+        Self::from_headers(record.headers.iter().map(|(name, value)| (&name[..], &value[..])))
+    }
+
+    /// The scope of an id's record with these headers.
+    pub fn from_headers<'a>(mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
         let read = |mut value: &[u8]| {
             Some(Self::new(value.try_get_u64_le().ok()?, value.try_get_u8().ok()? & 1 == 1))
         };
-        let header = record.headers.iter().find(|(name, _)| name == HEADER);
+        let header = headers.find(|(name, _)| *name == HEADER);
         header.and_then(|(_, value)| read(value)).unwrap_or_default()
     }
 }

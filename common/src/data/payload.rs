@@ -3,27 +3,46 @@
 //! A message that is built from pieces (blocks of the log's tail, sections of a batch) does not copy them;
 //! the transport writes them in order. A received payload is one piece.
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 
 /// A byte string in shared pieces. Cloning it does not copy the bytes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Payload {
-    pieces: Vec<Bytes>,
+    pieces: Pieces,
     len: usize,
+}
+
+/// The usual single piece needs no allocation.
+#[derive(Clone, Debug)]
+enum Pieces {
+    One(Bytes),
+    Many(Vec<Bytes>),
+}
+
+impl Default for Payload {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Payload {
     /// An empty payload.
     #[must_use]
     pub const fn new() -> Self {
-        Self { pieces: Vec::new(), len: 0 }
+        Self { pieces: Pieces::Many(Vec::new()), len: 0 }
     }
 
     /// Appends a piece.
+    #[inline]
     pub fn push(&mut self, piece: Bytes) {
-        if !piece.is_empty() {
-            self.len += piece.len();
-            self.pieces.push(piece);
+        self.len += piece.len();
+        match &mut self.pieces {
+            _ if piece.is_empty() => {}
+            Pieces::Many(none) if none.is_empty() => self.pieces = Pieces::One(piece),
+            Pieces::One(first) => self.pieces = Pieces::Many(vec![core::mem::take(first), piece]),
+            Pieces::Many(pieces) => pieces.push(piece),
         }
     }
 
@@ -42,12 +61,19 @@ impl Payload {
     /// The pieces in order.
     #[must_use]
     pub fn pieces(&self) -> &[Bytes] {
-        &self.pieces
+        match &self.pieces {
+            Pieces::One(piece) => core::slice::from_ref(piece),
+            Pieces::Many(pieces) => pieces,
+        }
     }
 
     /// The pieces in order, by value.
     pub fn into_pieces(self) -> impl Iterator<Item = Bytes> {
-        self.pieces.into_iter()
+        let (one, many) = match self.pieces {
+            Pieces::One(piece) => (Some(piece), Vec::new()),
+            Pieces::Many(pieces) => (None, pieces),
+        };
+        one.into_iter().chain(many)
     }
 
     /// The bytes `start..start + len`, without a copy if they lie in one piece. `None` if out of bounds.
@@ -59,7 +85,7 @@ impl Payload {
         }
         let (mut skip, mut want) = (start, len);
         let mut copied: Option<BytesMut> = None;
-        for piece in &self.pieces {
+        for piece in self.pieces() {
             if skip >= piece.len() {
                 skip -= piece.len();
                 continue;
@@ -79,6 +105,16 @@ impl Payload {
         Some(copied.map(BytesMut::freeze).unwrap_or_default())
     }
 
+    /// Like [`Payload::contiguous`], without counting a reference.
+    #[must_use]
+    #[inline]
+    pub fn to_slice(&self) -> Cow<'_, [u8]> {
+        match &self.pieces {
+            Pieces::One(piece) => Cow::Borrowed(piece),
+            Pieces::Many(pieces) => Cow::Owned(pieces.concat()),
+        }
+    }
+
     /// All bytes as one piece; copies only when there are several.
     #[must_use]
     pub fn contiguous(&self) -> Bytes {
@@ -96,15 +132,15 @@ impl From<Bytes> for Payload {
 
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
-        if let ([one], [two]) = (&self.pieces[..], &other.pieces[..]) {
+        if let ([one], [two]) = (self.pieces(), other.pieces()) {
             return one == two;
         }
         if self.len != other.len {
             return false;
         }
-        let (mut ours, mut theirs) = (self.pieces.iter(), other.pieces.iter());
+        let (mut ours, mut theirs) = (self.pieces().iter(), other.pieces().iter());
         let (mut one, mut two): (&[u8], &[u8]) = (&[], &[]);
-        for _ in 0..self.pieces.len() + other.pieces.len() {
+        for _ in 0..self.pieces().len() + other.pieces().len() {
             if one.is_empty() {
                 one = ours.next().map_or(&[], |piece| piece);
             }

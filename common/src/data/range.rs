@@ -10,6 +10,7 @@
 
 use bytes::{Bytes, BytesMut};
 use rkyv::{Archive, Deserialize, Serialize};
+use smallvec::SmallVec;
 use thiserror::Error;
 
 /// What is wrong with a range.
@@ -145,7 +146,8 @@ struct Bounds {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Ranges {
     arena: Bytes,
-    bounds: Vec<Bounds>,
+    /// Encoded like a `Vec`.
+    bounds: SmallVec<[Bounds; 3]>,
 }
 
 impl Ranges {
@@ -164,7 +166,7 @@ impl Ranges {
     ) -> Self {
         assert!(arena.is_empty(), "{} bytes of another list are in the arena", arena.len());
         let ranges = ranges.into_iter();
-        let mut bounds = Vec::with_capacity(ranges.size_hint().0);
+        let mut bounds = SmallVec::with_capacity(ranges.size_hint().0);
         for range in ranges {
             arena.extend_from_slice(range.begin);
             let end_bytes = match range.end {

@@ -134,6 +134,10 @@ pub fn records(bytes: &Bytes) -> impl Iterator<Item = Result<Record, RecordError
 /// # Errors
 /// [`RecordError`] at the first record that does not fit the layout.
 pub fn count_records(bytes: &Bytes) -> Result<u32, RecordError> {
+    count_borrowed(bytes)
+}
+
+pub(crate) fn count_borrowed(bytes: &[u8]) -> Result<u32, RecordError> {
     borrowed_records(bytes).try_fold(0, |count, record| record.map(|_| count + 1))
 }
 
@@ -300,7 +304,34 @@ impl Section {
 /// [`RecordError`] where the body does not fit the layout.
 pub fn sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
     let body = if is_packed(body) { unpack(body)? } else { body.clone() };
-    let (mut rest, mut found) = (body.clone(), Vec::new());
+    let mut found = Vec::new();
+    visit_unpacked(&body, |index, record_count, records| {
+        found.push(Section { index, record_count, records: body.slice_ref(records) });
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+/// Visits each record of a block's body with its transaction's index, without counting references.
+///
+/// # Errors
+/// [`RecordError`] where the body does not fit the layout.
+pub fn visit_records(
+    body: &Bytes,
+    mut visit: impl FnMut(u16, RecordRef<'_>),
+) -> Result<(), RecordError> {
+    let body = if is_packed(body) { &unpack(body)? } else { body };
+    visit_unpacked(body, |index, _, records| {
+        borrowed_records(records).try_for_each(|record| record.map(|record| visit(index, record)))
+    })
+}
+
+/// Visits the index, record count and records of each section.
+fn visit_unpacked(
+    body: &[u8],
+    mut visit: impl FnMut(u16, u32, &[u8]) -> Result<(), RecordError>,
+) -> Result<(), RecordError> {
+    let mut rest = body;
     while !rest.is_empty() {
         let at = body.len() - rest.len();
         if rest.len() < SECTION_HEADER_BYTES {
@@ -311,12 +342,11 @@ pub fn sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
             return Err(RecordError { at, what: "an unknown kind of section" });
         }
         let (record_count, bytes) = (rest.get_u32_le(), rest.get_u32_le() as usize);
-        if rest.len() < bytes {
-            return Err(RecordError { at, what: "a section is truncated" });
-        }
-        found.push(Section { index, record_count, records: rest.split_to(bytes) });
+        let records =
+            rest.split_off(..bytes).ok_or(RecordError { at, what: "a section is truncated" })?;
+        visit(index, record_count, records)?;
     }
-    Ok(found)
+    Ok(())
 }
 
 #[cfg(test)]

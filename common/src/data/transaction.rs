@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use crate::catalog::Entry;
 use crate::message::{CommitKind, CommitRequest};
-use crate::record::{count_records, records};
+use crate::record::{count_borrowed, records};
 use crate::{
     Code, IdempotencyId, KeyRange, Knobs, RangeEnd, RangeError, Ranges, Refusal, StreamId,
 };
@@ -32,7 +32,16 @@ const REFUSED_BYTES_MAX: usize = 4096;
 /// The conflict key of an idempotency id.
 #[must_use]
 pub fn id_key(id: IdempotencyId) -> Vec<u8> {
-    [SYSTEM_KEYS, b"i", &id.0].concat()
+    id_key_array(id).into()
+}
+
+/// Like [`id_key`], without an allocation.
+#[must_use]
+pub fn id_key_array(id: IdempotencyId) -> [u8; 18] {
+    let mut key = [0; 18];
+    key[..2].copy_from_slice(b"\xffi");
+    key[2..].copy_from_slice(&id.0);
+    key
 }
 
 /// The conflict key of a stream's name.
@@ -187,10 +196,11 @@ fn reaches_system_keys(range: KeyRange<'_>) -> bool {
 }
 
 fn validate_sections(request: &CommitRequest) -> Result<(), Refusal> {
-    let (mut start, mut seen) = (0, BTreeSet::new());
+    let (payload, mut start, mut seen) = (request.payload.to_slice(), 0, BTreeSet::new());
+    let is_ascending = request.sections.is_sorted_by(|a, b| a.stream < b.stream);
     for section in &request.sections {
         let stream = section.stream;
-        if !seen.insert(stream) {
+        if !is_ascending && !seen.insert(stream) {
             return Err(Refusal::new(Code::Malformed, format!("{stream} has two sections")));
         }
         if !stream.takes_records() {
@@ -200,14 +210,14 @@ fn validate_sections(request: &CommitRequest) -> Result<(), Refusal> {
             ));
         }
         let bytes = section.bytes as usize;
-        let Some(records) = request.payload.slice(start, bytes) else {
+        let Some(records) = payload[start..].get(..bytes) else {
             return Err(Refusal::new(
                 Code::Malformed,
                 format!("the records of {stream} are truncated"),
             ));
         };
         start += bytes;
-        match count_records(&records) {
+        match count_borrowed(records) {
             Ok(count) if count == section.record_count && count > 0 => {}
             Ok(count) => {
                 let detail =

@@ -16,7 +16,11 @@ use super::quic::link::Shared;
 use super::stats::{Drained, SendError, Stats};
 use super::tcp::link::Link as TcpLink;
 use super::{ConnectionId, FRAME_BYTES_MIN, Lane, Transport};
-use crate::wire::Frame;
+use crate::message::MessageLane;
+use crate::wire::{self, Envelope, Frame};
+
+/// Up to this size, copying a payload costs less than sharing it.
+const COPIED_PAYLOAD_BYTES_MAX: usize = 2048;
 
 /// A handle on a connection with all its lanes open.
 #[derive(Clone, Debug)]
@@ -79,6 +83,25 @@ impl Connection {
                 shown.and_then(|shown| shown.downcast().ok()).map_or_else(Vec::new, |shown| *shown)
             }
             Link::Tcp(link) => link.certificates.clone(),
+        }
+    }
+
+    /// Encodes a message and queues it on its lane; never waits.
+    ///
+    /// # Errors
+    /// As [`Connection::try_send`].
+    pub fn try_send_message(&self, envelope: &Envelope) -> Result<(), SendError> {
+        let lane = match envelope.message.lane() {
+            MessageLane::Control => Lane::Control,
+            MessageLane::Commit => Lane::Commit,
+            MessageLane::Pull => Lane::Pull,
+        };
+        let payload = envelope.message.payload();
+        match &self.link {
+            Link::Tcp(link) if payload.len() <= COPIED_PAYLOAD_BYTES_MAX => {
+                link.try_encode(lane, envelope, &payload)
+            }
+            _ => self.try_send(lane, wire::encode_with(envelope, payload)),
         }
     }
 

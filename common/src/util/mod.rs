@@ -1,6 +1,7 @@
 //! Small data structures and algorithms that several roles use.
 
 pub(crate) mod backoff;
+pub(crate) mod deque_map;
 pub(crate) mod gather;
 pub(crate) mod ordered;
 pub(crate) mod pool;

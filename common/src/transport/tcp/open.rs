@@ -102,6 +102,7 @@ impl Unstarted {
             queue_bytes_max: AtomicUsize::new(options.queue_bytes_max),
             counters: Counters::default(),
             queue: SendQueue::new(options.queue_frames_max),
+            joined_bytes: Default::default(),
             queued: Default::default(),
             drained: watch::Sender::new(None),
         });

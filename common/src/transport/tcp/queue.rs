@@ -21,12 +21,14 @@ use loom::sync::{Mutex, MutexGuard};
 pub(super) struct SendQueue<T, R, const N: usize> {
     inner: Mutex<Inner<T, R, N>>,
     /// The limit of each lane.
-    items_max: usize,
+    pushes_max: usize,
 }
 
 #[derive(Debug)]
 struct Inner<T, R, const N: usize> {
     lanes: [VecDeque<T>; N],
+    /// Pushes since each lane was taken. Several may share an item.
+    pushes: [usize; N],
     state: State<R>,
     waker: Option<Waker>,
 }
@@ -55,20 +57,30 @@ pub(super) struct Rest<R> {
 }
 
 impl<T, R: Clone, const N: usize> SendQueue<T, R, N> {
-    pub(super) fn new(items_max: usize) -> Self {
+    pub(super) fn new(pushes_max: usize) -> Self {
         let lanes = core::array::from_fn(|_| VecDeque::new());
-        Self { inner: Mutex::new(Inner { lanes, state: State::Open, waker: None }), items_max }
+        Self {
+            inner: Mutex::new(Inner { lanes, pushes: [0; N], state: State::Open, waker: None }),
+            pushes_max,
+        }
     }
 
-    pub(super) fn push(&self, lane: usize, item: T) -> Result<(), PushError> {
+    /// Lets `add` append an item to the lane or extend its last one. On an error it must change nothing.
+    pub(super) fn push_with<E: From<PushError>>(
+        &self,
+        lane: usize,
+        add: impl FnOnce(&mut VecDeque<T>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut inner = self.lock();
         if !matches!(inner.state, State::Open) {
-            return Err(PushError::Closed);
+            return Err(PushError::Closed.into());
         }
-        if inner.lanes[lane].len() >= self.items_max {
-            return Err(PushError::Full);
+        let pushes = if inner.lanes[lane].is_empty() { 0 } else { inner.pushes[lane] };
+        if pushes >= self.pushes_max {
+            return Err(PushError::Full.into());
         }
-        inner.lanes[lane].push_back(item);
+        add(&mut inner.lanes[lane])?;
+        inner.pushes[lane] = pushes + 1;
         Self::wake(inner);
         Ok(())
     }
@@ -137,6 +149,15 @@ mod loom_tests {
     use super::*;
 
     type Queue = SendQueue<u8, &'static str, 2>;
+
+    impl Queue {
+        fn push(&self, lane: usize, item: u8) -> Result<(), PushError> {
+            self.push_with(lane, |items| {
+                items.push_back(item);
+                Ok(())
+            })
+        }
+    }
 
     /// Loom reports a deadlock if a sleeper is never woken.
     #[derive(Default)]

@@ -48,6 +48,19 @@ impl TlsSocket {
         cx: &mut Context<'_>,
         decoder: &mut Decoder,
     ) -> Poll<Result<usize, Stop>> {
+        match ready!(self.stream.poll_read_ready(cx)) {
+            Ok(()) => self.read_and_decode(cx, decoder),
+            Err(_) => Poll::Ready(Ok(0)),
+        }
+    }
+
+    /// A function of its own, because entering it touches every page of the buffer.
+    #[inline(never)]
+    fn read_and_decode(
+        &mut self,
+        cx: &mut Context<'_>,
+        decoder: &mut Decoder,
+    ) -> Poll<Result<usize, Stop>> {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
         let mut buffer = ReadBuf::uninit(&mut space);
         if ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer)).is_err() {

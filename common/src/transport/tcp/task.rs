@@ -18,6 +18,7 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -29,11 +30,10 @@ use super::super::context::Context;
 use super::super::frame::turn_bytes;
 use super::super::{CloseCode, CloseReason, Drained, LANES, Lane};
 use super::chunk::{self, Control, Decoder, Stop};
-use super::link::{Ending, Link};
+use super::link::{Ending, Link, Queued};
 use super::queue::State;
 use super::socket::TlsSocket;
 use crate::transport::event::Event;
-use crate::wire::Frame;
 
 /// Bytes read before other tasks get their turn.
 const TURN_READ_BYTES: usize = 256 << 10;
@@ -46,7 +46,7 @@ pub(super) struct Task {
     /// Held while the connection runs on the endpoint's thread and could move.
     local_slot: Option<OwnedSemaphorePermit>,
     /// Frames taken from the queue, and the pieces of those that are being sent.
-    frames: [VecDeque<Frame>; LANES],
+    frames: [VecDeque<Queued>; LANES],
     pieces: [VecDeque<Bytes>; LANES],
     body: Vec<Bytes>,
     /// A write has failed. The reason is found by reading on.
@@ -186,8 +186,7 @@ impl Task {
         for lane in Lane::ALL {
             let (frames, pieces) = (&mut self.frames[lane.index()], &mut self.pieces[lane.index()]);
             if pieces.is_empty() {
-                frame_count += frames.len();
-                pieces.extend(frames.drain(..).flat_map(Frame::into_pieces));
+                frame_count += frames.drain(..).map(|queued| queued.move_to(pieces)).sum::<usize>();
             }
             if !pieces.is_empty() && room > 0 {
                 let first = self.body.len();
@@ -197,12 +196,13 @@ impl Task {
                 (room, total) = (room - bytes, total + bytes);
             }
         }
-        let mut slices = Vec::with_capacity(LANES + self.body.len());
+        let mut slices = SmallVec::<[_; 2 * LANES]>::with_capacity(LANES + self.body.len());
         for (header, first, end) in chunks.iter().flatten() {
             slices.push(IoSlice::new(header));
             slices.extend(self.body[*first..*end].iter().map(|piece| IoSlice::new(piece)));
         }
         self.is_broken |= socket.encrypt(&slices).is_err();
+        drop(slices);
         self.body.clear();
         link.counters.count_sent(frame_count, total);
     }

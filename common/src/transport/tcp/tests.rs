@@ -15,7 +15,9 @@ use super::super::rig::{Certificates, HANG, Side, frame, is_peer_protocol_close}
 use super::super::tls::{self, ClientTls, LoadedClientTls, LoadedServerTls, ServerTls};
 use super::super::*;
 use super::chunk::Control;
-use crate::wire::Frame;
+use crate::message::{CommitKind, CommitRequest};
+use crate::wire::{self, Envelope, Frame};
+use crate::{Epoch, Incarnation, KeyRange, NodeId, Peer, RequestId, Role};
 
 /// Timeouts that an overloaded host does not reach.
 fn patient() -> Options {
@@ -431,4 +433,42 @@ async fn a_client_that_waited_for_the_node_to_start_ends_up_on_tcp() {
     let (connection, _server) =
         tokio::join!(dial(&mut client, Transport::Auto, address.to_string()), start);
     assert_eq!(connection.unwrap().transport(), Transport::Tcp);
+}
+
+fn commit(payload_bytes: usize) -> Envelope {
+    let peer = Peer { node: NodeId(1), incarnation: Incarnation(1) };
+    let request = CommitRequest {
+        reads: (0..payload_bytes % 6).map(|_| KeyRange::point(b"key")).collect(),
+        payload: Bytes::from(vec![7; payload_bytes]).into(),
+        ..CommitRequest::empty(CommitKind::User, RequestId(1))
+    };
+    let (from, to) = (peer.endpoint(Role::Client), peer.endpoint(Role::Proxy(0)));
+    Envelope { from, to, epoch: Epoch(1), message: request.into() }
+}
+
+#[tokio::test]
+async fn a_burst_of_messages_takes_one_write_and_keeps_its_bytes_and_order() {
+    let (_certificates, mut server, mut client) = pair(&patient(), patient());
+    let (near, _far) = connect(&mut client, &mut server).await;
+    let messages = Vec::from_iter((0..150).chain([5000, 1, 2048, 2049, 2]).map(commit));
+    messages.iter().for_each(|message| near.try_send_message(message).unwrap());
+    let expected = Vec::from_iter(messages.iter().map(|message| wire::encode(message).to_bytes()));
+    assert_eq!(server.frames(Lane::Commit, messages.len()).await, expected);
+    assert_eq!((near.stats().frames_sent, near.stats().writes), (155, 1));
+    assert_eq!(near.queued_bytes(Lane::Commit), 0);
+}
+
+#[tokio::test]
+async fn messages_in_one_buffer_meet_each_limit_and_a_refused_one_leaves_nothing() {
+    let limits = Options { frame_bytes_max: 1000, queue_frames_max: 3, ..patient() };
+    let (_certificates, mut server, mut client) = pair(&patient(), limits);
+    let (near, _far) = connect(&mut client, &mut server).await;
+    near.limit_queues(1000);
+    let (too_long, full) = (Err(SendError::TooLong), Err(SendError::Full));
+    for _ in 0..2 {
+        let sent = [1, 1000, 780, 2, 0, 0].map(|bytes| near.try_send_message(&commit(bytes)));
+        assert_eq!(sent, [Ok(()), too_long, full, Ok(()), Ok(()), full]);
+        let expected = [1, 2, 0].map(|bytes| wire::encode(&commit(bytes)).to_bytes());
+        assert_eq!(server.frames(Lane::Commit, 3).await, expected);
+    }
 }
