@@ -45,12 +45,12 @@ use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
 };
 use common::transaction::{request_bytes, validate};
-use common::{Code, Cx, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role};
+use common::{Code, Cx, DequeMap, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role};
 
 use crate::batch::Transaction;
 use crate::catalog::CatalogCheck;
 use crate::full_disk::{makes_room, metered_bytes};
-use crate::outcomes::{Admission, Usage, reserved_bytes, stored_bytes};
+use crate::outcomes::{Admission, Stored, Usage, reserved_bytes};
 use crate::{Proxy, RETRY_AFTER_MS};
 
 /// A recovery usually takes no longer. Clients back off further by themselves.
@@ -88,8 +88,8 @@ struct Client {
     /// Stored outcomes, and the reservations of pending requests.
     outcome_bytes: u64,
     /// Requests without an outcome, and the bytes reserved for each one's outcome.
-    pending: BTreeMap<RequestId, u64>,
-    settled: BTreeMap<RequestId, CommitOutcome>,
+    pending: DequeMap<RequestId, u64>,
+    settled: DequeMap<RequestId, Stored>,
     lanes: BTreeMap<u64, Lane>,
     /// How many of the lanes are broken.
     broken_count: usize,
@@ -120,8 +120,8 @@ impl Client {
     fn hear(&mut self, request: RequestId, answered_below: RequestId) -> u64 {
         self.is_gone = false;
         self.answered_below = self.answered_below.max(answered_below);
-        let acknowledged = self.settled.extract_if(..self.answered_below, |_, _| true);
-        let freed: u64 = acknowledged.map(|(_, outcome)| stored_bytes(&outcome)).sum();
+        let acknowledged = core::iter::from_fn(|| self.settled.pop_below(&self.answered_below));
+        let freed: u64 = acknowledged.map(|outcome| outcome.bytes()).sum();
         self.outcome_bytes -= freed;
         if self.broken_count > 0 {
             self.forget_lanes(request, answered_below);
@@ -129,10 +129,9 @@ impl Client {
         freed
     }
 
-    /// Drops the stored outcomes in favour of `kept`, which is counted already. Returns the freed bytes.
-    fn replace_settled(&mut self, kept: BTreeMap<RequestId, CommitOutcome>) -> u64 {
-        let freed: u64 =
-            core::mem::replace(&mut self.settled, kept).values().map(stored_bytes).sum();
+    /// Drops the stored outcomes, and returns their bytes.
+    fn drop_settled(&mut self) -> u64 {
+        let freed: u64 = core::mem::take(&mut self.settled).values().map(Stored::bytes).sum();
         self.outcome_bytes -= freed;
         freed
     }
@@ -219,8 +218,10 @@ impl AdmissionControl {
             return false;
         }
         if request >= state.answered_below {
-            let replaced = state.settled.insert(request, outcome.clone());
-            let (added, freed) = (stored_bytes(outcome), replaced.as_ref().map_or(0, stored_bytes));
+            let stored = Stored::new(outcome);
+            let added = stored.bytes();
+            let freed =
+                state.settled.insert(request, stored).map_or(0, |replaced| replaced.bytes());
             state.outcome_bytes = state.outcome_bytes + added - freed;
             self.outcome_bytes = self.outcome_bytes + added - freed;
         }
@@ -237,7 +238,7 @@ impl Proxy {
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
-        request: CommitRequest,
+        request: Box<CommitRequest>,
     ) {
         if !matches!(from.role, Role::Client | Role::Leader) {
             return;
@@ -254,22 +255,24 @@ impl Proxy {
             );
         }
         let clients = &mut self.admission.clients;
-        if !clients.contains_key(&from) && clients.len() as u64 >= cx.knobs.proxy_clients_max {
+        if clients.len() as u64 >= cx.knobs.proxy_clients_max && !clients.contains_key(&from) {
             // There is no room to store an outcome, so send `Refused` instead of a `CommitReply`.
             let detail = format!("{} clients", clients.len());
             let refusal = Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS);
             cx.note(common::Note::Refused { code: Code::Overloaded });
             return cx.send(from, self.plan.epoch, Refused { request: request.request, refusal });
         }
-        let client = clients.entry(from).or_default();
+        let mut client = clients.entry(from).or_default();
         self.admission.outcome_bytes -= client.hear(request.request, request.answered_below);
-        self.drop_given_up(cx, from);
-        let client = self.admission.clients.get_mut(&from).expect("it has just been heard");
+        if client.over_below() < client.answered_below {
+            self.drop_given_up(cx, from);
+            client = self.admission.clients.get_mut(&from).expect("it has just been heard");
+        }
         if let Some(outcome) = client.settled.get(&request.request)
             && !cx.has_bug(InjectedBug::ForgetOutcomes)
         {
             cx.mark(Mark::CommitAgain);
-            let reply = CommitReply { request: request.request, outcome: outcome.clone() };
+            let reply = CommitReply { request: request.request, outcome: outcome.to_outcome() };
             return cx.send(from, self.plan.epoch, reply);
         }
         if client.pending.contains_key(&request.request) {
@@ -311,7 +314,7 @@ impl Proxy {
         &mut self,
         cx: &mut Cx<'_>,
         client: Endpoint,
-        request: CommitRequest,
+        request: Box<CommitRequest>,
         refusal: Option<Refusal>,
     ) {
         let bytes = if refusal.is_none() { request_bytes(&request) } else { 0 };
@@ -324,7 +327,7 @@ impl Proxy {
             definitions: Vec::new(),
             changes: Vec::new(),
             failed: None,
-            ordinals: Vec::new(),
+            ordinals: Default::default(),
         };
         if let Some(refusal) = refusal {
             return self.finish(cx, transaction, CommitOutcome::Refused(refusal));
@@ -383,8 +386,8 @@ impl Proxy {
             let detail = format!("log server {} is out of disk space", full.endpoint.node);
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));
         }
-        let state = self.admission.clients.get(&client)?;
         if let Some(order) = request.lane
+            && let Some(state) = self.admission.clients.get(&client)
             && !state.lanes.contains_key(&order.lane)
             && state.lanes.len() as u64 >= knobs.client_requests_max
             && state.quiet_lane().is_none()
@@ -439,9 +442,6 @@ impl Proxy {
     fn drop_given_up(&mut self, cx: &mut Cx<'_>, client: Endpoint) {
         let state = self.admission.clients.get_mut(&client).expect("the caller has just heard it");
         let answered_below = state.answered_below;
-        if state.pending.keys().next().is_none_or(|first| *first >= answered_below) {
-            return;
-        }
         let mut given_up = Vec::new();
         for lane in state.lanes.values_mut() {
             let gone = lane.waiting.extract_if(.., |_, one| one.request.request < answered_below);
@@ -524,7 +524,7 @@ impl Proxy {
         let gone = self.admission.clients.iter_mut().filter(|(client, _)| client.peer() == peer);
         for (_, state) in gone {
             state.is_gone = true;
-            self.admission.outcome_bytes -= state.replace_settled(BTreeMap::new());
+            self.admission.outcome_bytes -= state.drop_settled();
         }
         self.drop_unversioned(cx, |client| client.peer() == peer);
         self.admission.clients.retain(|_, state| !(state.is_gone && state.pending.is_empty()));
@@ -583,7 +583,7 @@ impl Proxy {
             self.admission.clients.values().map(|state| state.outcome_bytes).sum();
         assert_eq!(outcome_bytes, self.admission.outcome_bytes, "bytes of all outcomes");
         for (client, state) in &self.admission.clients {
-            let stored = state.settled.values().map(stored_bytes);
+            let stored = state.settled.values().map(Stored::bytes);
             let bytes: u64 = stored.chain(state.pending.values().copied()).sum();
             assert_eq!(bytes, state.outcome_bytes, "bytes of the outcomes of {client:?}");
             let is_old = |settled: &RequestId| *settled < state.answered_below;

@@ -114,7 +114,7 @@ fn encode(header: Header, transactions: &[Transaction], room: usize, is_altered:
         put_ranges(&mut out, request.reads.len(), request.reads.iter());
         put_ranges(&mut out, request.writes.len(), request.writes.iter());
         let keys = system_keys(transaction);
-        put_ranges(&mut out, keys.len(), keys.iter().map(|key| KeyRange::point(key)));
+        put_ranges(&mut out, keys.ranges().count(), keys.ranges());
         if out.len() > room {
             out.truncate(start);
             break;
@@ -207,14 +207,14 @@ mod tests {
         ];
         let transactions = transactions.map(|(request, failed)| Transaction {
             client: Peer { node: NodeId(9), incarnation: Incarnation(1) }.endpoint(Role::Client),
-            request,
+            request: Box::new(request),
             id_scope: common::IdScope::default(),
             arrived: common::Time::ZERO,
             charge: Charge::default(),
             definitions: Vec::new(),
             changes: Vec::new(),
             failed,
-            ordinals: Vec::new(),
+            ordinals: Default::default(),
         });
         let header = Header {
             is_disk_full: true,

@@ -12,6 +12,7 @@ use common::catalog::Entry;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
 use common::{Cx, Endpoint, IdScope, Mark, ShareMove, Time, Version, WallTime};
+use smallvec::SmallVec;
 
 use crate::admission::{Charge, lane_broken};
 use crate::push::Pushed;
@@ -51,7 +52,7 @@ impl Phase {
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub(crate) client: Endpoint,
-    pub(crate) request: CommitRequest,
+    pub(crate) request: Box<CommitRequest>,
     pub(crate) id_scope: IdScope,
     pub(crate) arrived: Time,
     /// Its part of `proxy_bytes_max`.
@@ -63,7 +64,7 @@ pub(crate) struct Transaction {
     /// Why it does not commit, as soon as that is known.
     pub(crate) failed: Option<CommitOutcome>,
     /// For each section, the number of records that earlier sections of the batch have for the same stream.
-    pub(crate) ordinals: Vec<u32>,
+    pub(crate) ordinals: SmallVec<[u32; 2]>,
 }
 
 /// The sequencer's response: a batch's link in the version chain.
@@ -178,7 +179,8 @@ impl Proxy {
 
     /// Takes the next batch's transactions, and refuses those whose lane has broken in the meantime.
     fn take_gathered(&mut self, cx: &mut Cx<'_>) -> Vec<Transaction> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let count = self.gathering.transactions.len().min(cx.knobs.batch_transactions_max as usize);
+        let (mut taken, mut bytes) = (Vec::with_capacity(count), 0);
         while (taken.len() as u64) < cx.knobs.batch_transactions_max
             && bytes < cx.knobs.batch_bytes_max
             && let Some(transaction) = self.gathering.transactions.pop_front()

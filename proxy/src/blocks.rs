@@ -25,23 +25,24 @@ use bytes::{BufMut, Bytes, BytesMut};
 use common::catalog::Catalog;
 use common::message::{CommitKind, PushBlock};
 use common::packed::{Compression, pack, pack_zstd};
-use common::record::{Record, SECTION_HEADER_BYTES, Section};
-use common::{Cx, Knobs, Mark, StreamId};
+use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
+use common::{Cx, Knobs, Mark, Payload, StreamId};
 
 use crate::batch::Transaction;
 
-/// The typical size of an id's record, together with its separately encoded key and value.
-const ID_BYTES_USUAL: usize = 128;
+/// The size of an id's record, for one section and without an owner.
+const ID_BYTES_USUAL: usize = 56;
 /// Smaller blocks gain too little from zstd.
 const ZSTD_BYTES_MIN: usize = 200;
 
 type Packer = fn(&[u8]) -> Option<Bytes>;
 
-/// A section that is not yet copied into its block.
-struct Piece {
-    index: u16,
+/// The sections of one stream, before they are copied together.
+#[derive(Default)]
+struct Block<'a> {
+    sections: Vec<([u8; SECTION_HEADER_BYTES], &'a [u8])>,
     record_count: u32,
-    records: Bytes,
+    bytes: usize,
 }
 
 /// Lays out the blocks of all transactions that have not failed, ascending by stream, and notes each
@@ -51,40 +52,38 @@ pub(crate) fn assemble(
     catalog: &Catalog,
     transactions: &mut [Transaction],
 ) -> Vec<(PushBlock, Bytes)> {
-    let mut streams: BTreeMap<StreamId, Vec<Piece>> = BTreeMap::new();
-    let mut counts: BTreeMap<StreamId, u32> = BTreeMap::new();
-    // The ids' keys, values and encoded records share one allocation.
+    let payloads = transactions.iter_mut().map(|of| core::mem::take(&mut of.request.payload));
+    let payloads = Vec::from_iter(payloads);
+    let payloads = Vec::from_iter(payloads.iter().map(Payload::to_slice));
+    let mut streams = BTreeMap::<StreamId, Block<'_>>::new();
     let mut ids = BytesMut::with_capacity(transactions.len() * ID_BYTES_USUAL);
-    for (transaction, index) in transactions.iter_mut().zip(0_u16..) {
-        let payload = core::mem::take(&mut transaction.request.payload);
+    let (mut id_ranges, mut value) = (Vec::with_capacity(transactions.len()), Vec::new());
+    for ((transaction, payload), index) in transactions.iter_mut().zip(&payloads).zip(0_u16..) {
         if transaction.failed.is_some() {
             continue;
         }
-        let mut start = 0;
+        let mut rest = &payload[..];
+        value.clear();
         for section in &transaction.request.sections {
-            let bytes = section.bytes as usize;
-            let records =
-                payload.slice(start, bytes).expect("admission control has checked the sections");
-            start += bytes;
-            let count = counts.entry(section.stream).or_default();
-            transaction.ordinals.push(*count);
-            ids.put_u64_le(section.stream.0);
-            ids.put_u32_le(*count);
-            ids.put_u32_le(section.record_count);
-            *count = count.checked_add(section.record_count).expect("fewer than 2^32 records");
-            let piece = Piece { index, record_count: section.record_count, records };
-            streams.entry(section.stream).or_default().push(piece);
+            let records = rest
+                .split_off(..section.bytes as usize)
+                .expect("admission control has checked the sections");
+            let block = streams.entry(section.stream).or_default();
+            transaction.ordinals.push(block.record_count);
+            value.put_u64_le(section.stream.0);
+            value.put_u32_le(block.record_count);
+            value.put_u32_le(section.record_count);
+            block.add(index, section.record_count, records);
         }
-        assert_eq!(start, payload.len(), "the sections of {index} are its payload");
-        let value = ids.split().freeze();
+        assert!(rest.is_empty(), "the sections of {index} are its payload");
         if let (Some(id), CommitKind::User) = (transaction.request.id, transaction.request.kind) {
-            ids.put_slice(&id.0);
-            let key = ids.split().freeze();
-            let headers = transaction.id_scope.to_headers();
-            Record { headers, ..Record::put(key, value) }.encode(&mut ids);
-            let piece = Piece { index, record_count: 1, records: ids.split().freeze() };
-            streams.entry(StreamId::IDS).or_default().push(piece);
+            let (start, headers) = (ids.len(), transaction.id_scope.to_headers());
+            encode_fields(&mut ids, Op::Put, None, (&id.0, &value), &headers);
+            id_ranges.push((index, start..ids.len()));
         }
+    }
+    for (index, range) in id_ranges {
+        streams.entry(StreamId::IDS).or_default().add(index, 1, &ids[range]);
     }
     lay_out(cx, catalog, &streams)
 }
@@ -92,42 +91,45 @@ pub(crate) fn assemble(
 fn lay_out(
     cx: &mut Cx<'_>,
     catalog: &Catalog,
-    streams: &BTreeMap<StreamId, Vec<Piece>>,
+    streams: &BTreeMap<StreamId, Block<'_>>,
 ) -> Vec<(PushBlock, Bytes)> {
-    let bytes_of = |pieces: &Vec<Piece>| -> usize {
-        pieces.iter().map(|piece| SECTION_HEADER_BYTES + piece.records.len()).sum()
-    };
     let knobs = cx.knobs;
-    let packer_of = |stream, pieces| packer(knobs, catalog, stream, bytes_of(pieces));
-    let plain = streams.iter().filter(|(stream, pieces)| packer_of(**stream, pieces).is_none());
-    let mut shared = BytesMut::with_capacity(plain.map(|(_, pieces)| bytes_of(pieces)).sum());
+    let plain = streams
+        .iter()
+        .filter(|(stream, block)| packer(knobs, catalog, **stream, block.bytes).is_none());
+    let mut shared = BytesMut::with_capacity(plain.map(|(_, block)| block.bytes).sum());
     let mut blocks = Vec::with_capacity(streams.len());
-    for (stream, pieces) in streams {
-        let body = match packer_of(*stream, pieces) {
-            None => concatenate(&mut shared, pieces),
+    for (&stream, block) in streams {
+        let body = match packer(knobs, catalog, stream, block.bytes) {
+            None => block.copy_to(&mut shared),
             Some(pack) => {
                 // In the shared buffer, the other blocks would keep these bytes in memory.
-                let raw = concatenate(&mut BytesMut::with_capacity(bytes_of(pieces)), pieces);
+                let raw = block.copy_to(&mut BytesMut::with_capacity(block.bytes));
                 pack(&raw).inspect(|_| cx.mark(Mark::BlockPacked)).unwrap_or(raw)
             }
         };
-        let record_count = pieces
-            .iter()
-            .try_fold(0_u32, |sum, piece| sum.checked_add(piece.record_count))
-            .expect("a block has fewer than 2^32 records");
         let bytes = u32::try_from(body.len()).expect("a block below 4 GiB");
-        let checksum = crc32c::crc32c(&body);
-        blocks.push((PushBlock { stream: *stream, record_count, bytes, checksum }, body));
+        let (record_count, checksum) = (block.record_count, crc32c::crc32c(&body));
+        blocks.push((PushBlock { stream, record_count, bytes, checksum }, body));
     }
     blocks
 }
 
-fn concatenate(buffer: &mut BytesMut, pieces: &[Piece]) -> Bytes {
-    for Piece { index, record_count, records } in pieces {
-        buffer.put_slice(&Section::header(*index, *record_count, records.len()));
-        buffer.put_slice(records);
+impl<'a> Block<'a> {
+    fn add(&mut self, index: u16, record_count: u32, records: &'a [u8]) {
+        self.sections.push((Section::header(index, record_count, records.len()), records));
+        self.record_count =
+            self.record_count.checked_add(record_count).expect("fewer than 2^32 records");
+        self.bytes += SECTION_HEADER_BYTES + records.len();
     }
-    buffer.split().freeze()
+
+    fn copy_to(&self, buffer: &mut BytesMut) -> Bytes {
+        for (header, records) in &self.sections {
+            buffer.extend_from_slice(header);
+            buffer.extend_from_slice(records);
+        }
+        buffer.split().freeze()
+    }
 }
 
 /// System blocks stay uncompressed: they are small, and are read while a log opens.

@@ -18,8 +18,7 @@
 
 use bytes::BytesMut;
 use common::message::ResolveTransaction;
-use common::retention::Change;
-use common::transaction::{id_key, stream_id_key, stream_name_key};
+use common::transaction::{id_key_array, stream_id_key, stream_name_key};
 use common::{
     Cx, InjectedBug, KeyRange, LIFE_VERSIONS_MAX, Mark, Ranges, SHARE_MOVES_MAX, Share, ShareMove,
     Shares, Version,
@@ -136,8 +135,8 @@ fn indexes(share: Share<'_>, ranges: &Ranges) -> Vec<u32> {
 }
 
 /// Whether all of `ranges` and `keys` lie in the key shard.
-fn part_inside(share: Share<'_>, ranges: &Ranges, keys: &[Vec<u8>]) -> Part {
-    let mut all = ranges.iter().chain(keys.iter().map(|key| KeyRange::point(key)));
+fn part_inside(share: Share<'_>, ranges: &Ranges, keys: &SystemKeys) -> Part {
+    let mut all = ranges.iter().chain(keys.ranges());
     if all.all(|range| share.clip(range) == Some(range)) { Part::All } else { Part::Some }
 }
 
@@ -146,13 +145,13 @@ fn clip(
     share: Share<'_>,
     arena: &mut BytesMut,
     ranges: &Ranges,
-    keys: &[Vec<u8>],
+    keys: &SystemKeys,
 ) -> (Ranges, Part) {
     if share.is_all() {
         return (with_keys_in(arena, ranges, keys), Part::All);
     }
     let mut part = Part::All;
-    let keys = keys.iter().map(|key| KeyRange::point(key));
+    let keys = keys.ranges();
     let pieces = ranges.iter().chain(keys).filter_map(|range| {
         let piece = share.clip(range);
         if piece != Some(range) {
@@ -173,31 +172,49 @@ enum Part {
     Some,
 }
 
-pub(crate) fn with_keys(ranges: &Ranges, keys: &[Vec<u8>]) -> Ranges {
+pub(crate) fn with_keys(ranges: &Ranges, keys: &SystemKeys) -> Ranges {
     if keys.is_empty() {
         return ranges.clone();
     }
     with_keys_in(&mut BytesMut::new(), ranges, keys)
 }
 
-fn with_keys_in(arena: &mut BytesMut, ranges: &Ranges, keys: &[Vec<u8>]) -> Ranges {
+fn with_keys_in(arena: &mut BytesMut, ranges: &Ranges, keys: &SystemKeys) -> Ranges {
     if keys.is_empty() {
         return ranges.clone();
     }
-    Ranges::in_arena(arena, ranges.iter().chain(keys.iter().map(|key| KeyRange::point(key))))
+    Ranges::in_arena(arena, ranges.iter().chain(keys.ranges()))
 }
 
 /// The keys that the proxy adds as reads and writes: for the id, then for catalog entries, then for retention
 /// changes.
-pub(crate) fn system_keys(transaction: &Transaction) -> Vec<Vec<u8>> {
-    let mut keys: Vec<Vec<u8>> = transaction.request.id.map(id_key).into_iter().collect();
+pub(crate) struct SystemKeys {
+    id: Option<[u8; 18]>,
+    others: Vec<Vec<u8>>,
+}
+
+impl SystemKeys {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.id.is_none() && self.others.is_empty()
+    }
+
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = KeyRange<'_>> {
+        let id = self.id.iter().map(|key| &key[..]);
+        id.chain(self.others.iter().map(Vec::as_slice)).map(KeyRange::point)
+    }
+}
+
+pub(crate) fn system_keys(transaction: &Transaction) -> SystemKeys {
+    let mut keys = Vec::new();
     for definition in &transaction.definitions {
         keys.push(stream_name_key(&definition.key));
         keys.extend(definition.reused_name().map(stream_name_key));
         keys.push(stream_id_key(definition.stream));
     }
-    keys.extend(transaction.changes.iter().flat_map(Change::conflict_keys));
-    keys
+    for change in &transaction.changes {
+        keys.extend(change.conflict_keys());
+    }
+    SystemKeys { id: transaction.request.id.map(id_key_array), others: keys }
 }
 
 #[cfg(test)]
@@ -218,11 +235,12 @@ mod tests {
             (Share { begin: b"", end: Some(b"g") }, Share { begin: b"g", end: None });
         let (low_indexes, high_indexes) =
             (indexes(low_share, &ranges), indexes(high_share, &ranges));
-        let cut = |share: Share<'_>, ranges: &Ranges, keys: &[Vec<u8>]| {
+        let cut = |share: Share<'_>, ranges: &Ranges, keys: &SystemKeys| {
             clip(share, &mut BytesMut::new(), ranges, keys)
         };
-        let (low, low_part) = cut(low_share, &ranges, &[]);
-        let (high, high_part) = cut(high_share, &ranges, &[]);
+        let none = SystemKeys { id: None, others: Vec::new() };
+        let (low, low_part) = cut(low_share, &ranges, &none);
+        let (high, high_part) = cut(high_share, &ranges, &none);
         assert_eq!((low_part, high_part), (Part::Some, Part::Some));
         assert_eq!(low_indexes, [0, 1, 4]);
         assert_eq!(high_indexes, [1, 2, 3, 5]);
@@ -230,10 +248,10 @@ mod tests {
         assert_eq!(low, [&b"a\0"[..], b"g", b"g"]);
         let high: Vec<_> = high.iter().map(|range| range.begin).collect();
         assert_eq!(high, [&b"g"[..], b"g", b"h", b"z"]);
-        let keys = [b"id".to_vec()];
+        let keys = SystemKeys { id: None, others: vec![b"id".to_vec()] };
         assert_eq!(cut(low_share, &Ranges::default(), &keys), (Ranges::default(), Part::Some));
         let point = Ranges::from_ranges([KeyRange::point(b"h")]);
-        assert_eq!(cut(high_share, &point, &[]), (point.clone(), Part::All));
+        assert_eq!(cut(high_share, &point, &none), (point.clone(), Part::All));
         let both = Ranges::from_ranges([KeyRange::point(b"h"), KeyRange::point(b"id")]);
         assert_eq!(cut(high_share, &point, &keys), (both, Part::All));
     }

@@ -49,7 +49,7 @@
 //! - I20: an epoch with fewer replicas than `min_replicas` commits nothing for clients.
 //! - I16: an idempotency id is a key that its transaction reads and writes.
 //!
-//! After every event, `pump` advances each batch as far as it can, oldest first.
+//! After every event but a request, `pump` advances each batch as far as it can, oldest first.
 #![forbid(unsafe_code)]
 
 mod admission;
@@ -200,6 +200,14 @@ impl Proxy {
 
     /// Handles one event, then advances the pipeline as far as possible.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
+        // A request cannot advance a batch that is already in flight.
+        let is_request = matches!(
+            event,
+            Event::Message {
+                message: Message::CommitRequest(_) | Message::ReadVersionRequest(_),
+                ..
+            }
+        );
         match event {
             Event::Message { from, epoch, message } => {
                 self.handle_message(cx, from, epoch, message)
@@ -210,7 +218,12 @@ impl Proxy {
             Event::PeerDown(peer) => self.handle_peer_down(cx, peer),
             Event::Timer(_) | Event::Disk(_) | Event::Register(_) => {}
         }
-        self.pump(cx);
+        if !is_request {
+            self.pump(cx);
+        }
+        self.close_ready(cx);
+        self.settle_alone(cx);
+        self.begin_round(cx);
     }
 
     /// While a refusal is set, new requests get it at once instead of waiting for unreachable log servers.
@@ -244,7 +257,7 @@ impl Proxy {
             return;
         }
         match message {
-            Message::CommitRequest(request) => self.handle_commit(cx, from, *request),
+            Message::CommitRequest(request) => self.handle_commit(cx, from, request),
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
             _ if is_client => {}
             Message::VersionReply(reply) => self.handle_version_reply(cx, from, reply),
@@ -273,16 +286,13 @@ impl Proxy {
         }
     }
 
-    /// Runs every stage. Each finds its own work, and stops at the first batch that cannot advance.
+    /// Each stage finds its own work, and stops at the first batch that cannot advance.
     fn pump(&mut self, cx: &mut Cx<'_>) {
         self.release_gate(cx);
         self.judge_ready(cx);
         self.resolve_ready(cx);
         self.push_ready(cx);
         self.reply_ready(cx);
-        self.close_ready(cx);
-        self.settle_alone(cx);
-        self.begin_round(cx);
     }
 
     fn log_server_place(&self, server: Endpoint) -> Option<usize> {

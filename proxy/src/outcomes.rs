@@ -11,10 +11,10 @@
 //!
 //! Every client also has a small allowance, so clients that never acknowledge cannot stop all commits.
 
-use common::Knobs;
 use common::message::{CommitOutcome, CommitRequest};
+use common::{Knobs, Offset, Position, WallTime};
 
-/// An outcome's map entry, including the unused part of its tree node.
+/// An outcome's map entry, including its part of the map's unused capacity.
 const ENTRY_BYTES: u64 = 128;
 /// Reserved for the text of a refusal.
 const DETAIL_BYTES: u64 = 128;
@@ -59,17 +59,52 @@ impl Usage {
 pub(crate) fn reserved_bytes(request: &CommitRequest) -> u64 {
     // The idempotency id counts as one more read range.
     let ranges = if request.report_conflicts { request.reads.len() + 1 } else { 0 };
-    let offsets = request.sections.len() * size_of::<common::Offset>();
+    let offsets = request.sections.len() * size_of::<Offset>();
     ENTRY_BYTES + DETAIL_BYTES.max(offsets.max(ranges * size_of::<u32>()) as u64)
 }
 
-/// The memory of a stored outcome.
-pub(crate) fn stored_bytes(outcome: &CommitOutcome) -> u64 {
-    let heap = match outcome {
-        CommitOutcome::Committed { base_offsets, .. } => size_of_val(&base_offsets[..]),
-        CommitOutcome::Conflict { ranges, .. } => size_of_val(&ranges[..]),
-        CommitOutcome::TooOld { .. } => 0,
-        CommitOutcome::Refused(refusal) => refusal.detail.len(),
-    };
-    ENTRY_BYTES + heap as u64
+/// An outcome that is kept for duplicates of its request.
+#[derive(Clone, Debug)]
+pub(crate) enum Stored {
+    /// A commit to one stream, which needs no allocation.
+    Single {
+        position: Position,
+        commit_time: WallTime,
+        offset: Offset,
+    },
+    Other(CommitOutcome),
+}
+
+impl Stored {
+    pub(crate) fn new(outcome: &CommitOutcome) -> Self {
+        if let &CommitOutcome::Committed { position, commit_time, ref base_offsets } = outcome
+            && let [offset] = base_offsets[..]
+        {
+            return Self::Single { position, commit_time, offset };
+        }
+        Self::Other(outcome.clone())
+    }
+
+    pub(crate) fn to_outcome(&self) -> CommitOutcome {
+        match self {
+            &Self::Single { position, commit_time, offset } => {
+                CommitOutcome::Committed { position, commit_time, base_offsets: vec![offset] }
+            }
+            Self::Other(outcome) => outcome.clone(),
+        }
+    }
+
+    /// Its part of the budget.
+    pub(crate) fn bytes(&self) -> u64 {
+        let variable = match self {
+            Self::Single { offset, .. } => size_of_val(offset),
+            Self::Other(CommitOutcome::Committed { base_offsets, .. }) => {
+                size_of_val(&base_offsets[..])
+            }
+            Self::Other(CommitOutcome::Conflict { ranges, .. }) => size_of_val(&ranges[..]),
+            Self::Other(CommitOutcome::TooOld { .. }) => 0,
+            Self::Other(CommitOutcome::Refused(refusal)) => refusal.detail.len(),
+        };
+        ENTRY_BYTES + variable as u64
+    }
 }

@@ -68,9 +68,22 @@ impl Proxy {
         if request.kind == CommitKind::Recovery && is_committed(&outcome) {
             self.recovery_outcome = Some(outcome.clone());
         }
-        if !self.admission.settle(client, request.request, &outcome) {
-            return self.break_lane_of(cx, client, &request, &outcome);
+        let broken = request.lane.filter(|_| !is_committed(&outcome));
+        if self.admission.settle(client, request.request, &outcome) {
+            self.send_outcome(cx, client, &request, outcome);
         }
+        if let Some(order) = broken {
+            self.break_lane(cx, client, order, request.request);
+        }
+    }
+
+    fn send_outcome(
+        &self,
+        cx: &mut Cx<'_>,
+        client: Endpoint,
+        request: &CommitRequest,
+        outcome: CommitOutcome,
+    ) {
         match &outcome {
             CommitOutcome::Committed { position, base_offsets, .. } => {
                 let streams = request.sections.iter().map(|section| section.stream);
@@ -85,20 +98,6 @@ impl Proxy {
             CommitOutcome::Refused(refusal) => cx.note(Note::Refused { code: refusal.code() }),
             CommitOutcome::Conflict { .. } | CommitOutcome::TooOld { .. } => {}
         }
-        let reply = CommitReply { request: request.request, outcome: outcome.clone() };
-        cx.send(client, self.plan.epoch, reply);
-        self.break_lane_of(cx, client, &request, &outcome);
-    }
-
-    fn break_lane_of(
-        &mut self,
-        cx: &mut Cx<'_>,
-        client: Endpoint,
-        request: &CommitRequest,
-        outcome: &CommitOutcome,
-    ) {
-        if let (Some(order), false) = (request.lane, is_committed(outcome)) {
-            self.break_lane(cx, client, order, request.request);
-        }
+        cx.send(client, self.plan.epoch, CommitReply { request: request.request, outcome });
     }
 }

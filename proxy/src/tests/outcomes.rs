@@ -3,7 +3,7 @@
 use common::Code;
 
 use super::*;
-use crate::outcomes::stored_bytes;
+use crate::outcomes::Stored;
 
 const BUDGET: u64 = 32 << 10;
 const CLIENTS: u64 = 12;
@@ -25,7 +25,7 @@ fn outcomes_are_bounded_in_bytes_and_none_changes() {
     }
     let outcomes =
         all().filter_map(|(index, number)| world.outcome(client(index), RequestId(number)));
-    let bytes: u64 = outcomes.map(|outcome| stored_bytes(&outcome)).sum();
+    let bytes: u64 = outcomes.map(|outcome| Stored::new(&outcome).bytes()).sum();
     assert!((BUDGET..2 * BUDGET + 256).contains(&bytes), "{bytes} bytes are stored");
     assert_eq!(world.refusals(client(0))[0], (3, Code::Overloaded), "two reports fill its share");
     let small = world.settle(client(51), 0, &append(1, "y"));

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use common::message::{FindId, FoundId, FoundSection, IdFound};
-use common::record::{Record, records, sections};
+use common::record::{RecordRef, visit_records};
 use common::{
     Code, Cx, Endpoint, IdScope, IdempotencyId, InjectedBug, Note, Peer, Position, StreamId, Time,
     Version,
@@ -112,8 +112,9 @@ impl Ids {
     /// Adds a block's ids to `known`.
     pub(super) fn enter(&mut self, cx: &mut Cx<'_>, version: Version, body: &Bytes) {
         let mut ids = BTreeMap::<IdScope, Vec<_>>::new();
-        let add =
-            |_, id, record: Record| ids.entry(IdScope::from_record(&record)).or_default().push(id);
+        let add = |_, id, record: RecordRef<'_>| {
+            ids.entry(IdScope::from_headers(record.headers())).or_default().push(id)
+        };
         if let Err(what) = parse_block(body, add) {
             self.forget_through(version);
             let detail = format!("the block of ids at {version}: {what}");
@@ -293,7 +294,7 @@ impl LogServer {
         let mut found = None;
         let parsed = parse_block(body, |index, of, record| {
             if of == id {
-                found = Some((index, record.value));
+                found = Some((index, Bytes::copy_from_slice(record.value)));
             }
         });
         parsed.expect("it was parsed when it was entered");
@@ -364,19 +365,18 @@ impl LogServer {
 /// discard the ids visited so far.
 fn parse_block(
     body: &Bytes,
-    mut visit: impl FnMut(u16, IdempotencyId, Record),
+    mut visit: impl FnMut(u16, IdempotencyId, RecordRef<'_>),
 ) -> Result<(), String> {
-    for section in sections(body).map_err(|error| error.to_string())? {
-        for record in records(&section.records) {
-            let record = record.map_err(|error| error.to_string())?;
-            let Record { key, value, .. } = &record;
-            let id = <[u8; 16]>::try_from(&key[..])
-                .map_err(|_| format!("an id of {} bytes", key.len()))?;
-            if !value.len().is_multiple_of(SECTION_BYTES) {
-                return Err(format!("a value of {} bytes", value.len()));
+    let mut checked = Ok(());
+    let parsed = visit_records(body, |index, record| {
+        let RecordRef { key, value, .. } = record;
+        match key.try_into() {
+            Ok(id) if value.len().is_multiple_of(SECTION_BYTES) => {
+                visit(index, IdempotencyId(id), record)
             }
-            visit(section.index, IdempotencyId(id), record);
+            Ok(_) => checked = Err(format!("a value of {} bytes", value.len())),
+            Err(_) => checked = Err(format!("an id of {} bytes", key.len())),
         }
-    }
-    Ok(())
+    });
+    parsed.map_err(|error| error.to_string()).and(checked)
 }
