@@ -51,7 +51,7 @@ pub struct Transaction {
     read_version: Option<Version>,
     reads: KeyList,
     writes: KeyList,
-    sections: BTreeMap<StreamId, Records>,
+    sections: Sections,
     id: IdChoice,
     repeat: Option<Repeat>,
     report_conflicts: bool,
@@ -72,6 +72,23 @@ impl Repeat {
 
     pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Release);
+    }
+}
+
+/// Records by stream. Most transactions write one stream, and so allocate no map.
+#[derive(Clone, Debug, Default)]
+struct Sections {
+    lowest: Option<(StreamId, Records)>,
+    others: BTreeMap<StreamId, Records>,
+}
+
+impl Sections {
+    fn of(&mut self, stream: StreamId) -> &mut Records {
+        self.others.extend(self.lowest.take_if(|(lowest, _)| stream < *lowest));
+        match self.lowest.get_or_insert_with(|| (stream, Records::default())) {
+            (lowest, records) if *lowest == stream => records,
+            _ => self.others.entry(stream).or_default(),
+        }
     }
 }
 
@@ -177,7 +194,7 @@ impl Transaction {
                 "a record is limited to 65,535 headers, and a header name to 65,535 bytes",
             );
         }
-        let records = self.sections.entry(stream).or_default();
+        let records = self.sections.of(stream);
         record.encode(&mut records.tail);
         records.count += 1;
         self
@@ -189,7 +206,7 @@ impl Transaction {
             Ok(count) => count,
             Err(error) => return self.fail(Code::Malformed, &format!("{stream}: {error}")),
         };
-        let records = self.sections.entry(stream).or_default();
+        let records = self.sections.of(stream);
         let before = records.tail.split().freeze();
         records.pieces.extend([before, encoded]);
         records.count += count;
@@ -230,7 +247,7 @@ impl Transaction {
     /// Whether there is nothing to commit. False after an invalid record, whose error the commit reports.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.sections.is_empty() && self.writes.bounds.is_empty() && self.error.is_none()
+        self.sections.lowest.is_none() && self.writes.bounds.is_empty() && self.error.is_none()
     }
 
     fn fail(&mut self, code: Code, detail: &str) -> &mut Self {
@@ -251,7 +268,8 @@ impl Transaction {
         }
         // The proxy adds read ranges to writes of system streams. Those writes were decided at the read
         // version, so the session must not replace it with a later one.
-        let is_of_system = self.sections.keys().any(|stream| stream.is_system());
+        let is_of_system =
+            self.sections.lowest.as_ref().is_some_and(|(stream, _)| stream.is_system());
         let pinned = !self.reads.bounds.is_empty() || is_of_system;
         let mut request = CommitRequest {
             request: RequestId::ZERO,
@@ -268,7 +286,7 @@ impl Transaction {
         };
         // The records were encoded or counted here, so only their size is left to check; ranges first.
         transaction::validate(&request, knobs)?;
-        for (stream, records) in self.sections {
+        for (stream, records) in self.sections.lowest.into_iter().chain(self.sections.others) {
             if !stream.takes_records() {
                 return Err(Error::new(
                     Code::SystemStream,
@@ -320,6 +338,9 @@ impl KeyList {
 
     /// Does not reject inverted ranges; the validation of the whole request does.
     fn seal(&self) -> Ranges {
+        if self.bounds.is_empty() {
+            return Ranges::default();
+        }
         let mut rest: &[u8] = &self.arena;
         Ranges::from_ranges(self.bounds.iter().map(|(begin_bytes, end_bytes)| {
             let (begin, tail) = rest.split_at(*begin_bytes);

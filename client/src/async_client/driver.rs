@@ -39,6 +39,8 @@ struct Driver {
     knobs: Knobs,
     rng: Prng,
     started: Instant,
+    /// One reading serves a burst of jobs, or the frames of one event.
+    clocks: (Time, WallTime),
     out: Vec<Output>,
     alarm: Option<(Timer, Instant)>,
     calls: BTreeMap<CallId, Responder>,
@@ -73,6 +75,7 @@ pub(super) async fn run(
         knobs: options.knobs,
         rng: Prng::new(entropy()),
         started,
+        clocks: (Time::ZERO, WallTime(0)),
         out: Vec::new(),
         alarm: None,
         calls: BTreeMap::new(),
@@ -124,6 +127,7 @@ impl Driver {
                 }
                 _ = inputs.close_request.recv(), if !self.is_closing => self.is_closing = true,
                 Some(job) = inputs.jobs.next() => {
+                    self.read_clocks();
                     let more = core::iter::from_fn(|| inputs.jobs.try_recv().ok());
                     [job].into_iter().chain(more.take(TAKEN_MAX)).for_each(|job| self.handle_job(job));
                     // This queue is not Tokio's, so a steady flow of jobs would never yield to the transport.
@@ -150,10 +154,10 @@ impl Driver {
     }
 
     fn drive<R>(&mut self, act: impl FnOnce(&mut Session, &mut Cx<'_>) -> R) -> R {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let (now, wall) = self.clocks;
         let mut cx = Cx {
-            now: self.now(),
-            wall: WallTime(wall.as_micros() as u64),
+            now,
+            wall,
             knobs: &self.knobs,
             rng: &mut self.rng,
             me: self.session.me_at(NodeId::ZERO),
@@ -164,8 +168,12 @@ impl Driver {
         result
     }
 
-    fn now(&self) -> Time {
-        Time(self.started.elapsed().as_nanos() as u64)
+    fn read_clocks(&mut self) -> Instant {
+        let now = Instant::now();
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.clocks =
+            (Time((now - self.started).as_nanos() as u64), WallTime(wall.as_micros() as u64));
+        now
     }
 
     fn carry_out(&mut self) {
@@ -194,7 +202,7 @@ impl Driver {
 
     fn handle_wake(&mut self) {
         if let Some((timer, at)) = self.alarm
-            && at <= Instant::now()
+            && at <= self.read_clocks()
         {
             self.alarm = None;
             self.drive(|session, cx| session.step(cx, Event::Timer(timer)));
@@ -202,7 +210,7 @@ impl Driver {
     }
 
     fn handle_quic(&mut self, event: QuicEvent) {
-        let now = Instant::now();
+        let now = self.read_clocks();
         match event {
             QuicEvent::Dialed { token, outcome } => {
                 if let Ok(connection) = &outcome {

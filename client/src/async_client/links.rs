@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
-use common::message::{Hello, MessageLane, NodeAddress};
-use common::transport::{CloseCode, Connection, ConnectionId, Lane, QuicEndpoint, Transport};
+use common::message::{Hello, NodeAddress};
+use common::transport::{CloseCode, Connection, ConnectionId, QuicEndpoint, Transport};
 use common::wire::{self, CLIENT_PROTOCOL, Envelope, PROTOCOL_MIN, WireError};
 use common::{Backoff, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Prng, Role};
 
@@ -220,8 +220,8 @@ impl Links {
     pub(super) fn handle_frame(&mut self, id: ConnectionId, frame: &Bytes) -> Heard {
         let Some(place) = self.by_connection.get(&id).copied() else { return Heard::Nothing };
         let (connection, me, peer) = match &self.slots[place].state {
-            State::Greeting(connection, me) => (connection.clone(), *me, None),
-            State::Linked(connection, me, peer) => (connection.clone(), *me, Some(*peer)),
+            State::Greeting(connection, me) => (connection, *me, None),
+            State::Linked(connection, me, peer) => (connection, *me, Some(*peer)),
             State::Idle(_) | State::Dialling | State::Shadow(_) => return Heard::Nothing,
         };
         let nobody = Peer { node: NodeId::ZERO, incarnation: Incarnation::ZERO };
@@ -235,7 +235,7 @@ impl Links {
             }
         };
         match (envelope.message, peer) {
-            (Message::Hello(hello), None) => self.link(place, connection, me, hello),
+            (Message::Hello(hello), None) => self.link(place, connection.clone(), me, hello),
             (_, None) | (Message::Hello(_), Some(_)) => {
                 connection
                     .close(CloseCode::PROTOCOL, "expected exactly one hello, as the first message");
@@ -290,13 +290,8 @@ impl Links {
 }
 
 fn send_on(connection: &Connection, envelope: &Envelope) {
-    let lane = match envelope.message.lane() {
-        MessageLane::Control => Lane::Control,
-        MessageLane::Commit => Lane::Commit,
-        MessageLane::Pull => Lane::Pull,
-    };
     // A full queue drops the message. A closed connection is reported by an event.
-    let _ = connection.try_send(lane, wire::encode(envelope));
+    let _ = connection.try_send_message(envelope);
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 use common::message::ClusterView;
 use common::{
-    Backoff, Class, Code, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role, StreamId,
-    placement,
+    Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
+    StreamId, placement,
 };
 
 use super::ids::Key;
@@ -27,7 +27,7 @@ pub(super) const REQUEST_NUMBERS: u64 = 1 << 62;
 struct Channel {
     last: u64,
     /// Commit requests without a response.
-    outstanding: BTreeMap<RequestId, Key>,
+    outstanding: DequeMap<RequestId, Key>,
 }
 
 #[derive(Clone, Debug)]
@@ -38,8 +38,8 @@ struct Link {
 }
 
 impl Link {
-    fn outstanding(self) -> impl Iterator<Item = Key> {
-        self.channels.into_values().flat_map(|channel| channel.outstanding.into_values())
+    fn outstanding(&self) -> impl Iterator<Item = Key> {
+        self.channels.values().flat_map(|channel| channel.outstanding.values().copied())
     }
 }
 
@@ -230,7 +230,7 @@ impl Cluster {
         assert!(channel.last < REQUEST_NUMBERS, "{} commits on one connection", channel.last);
         let number = RequestId(channel.last);
         channel.outstanding.insert(number, key);
-        (number, channel.outstanding.first_key_value().map_or(number, |(first, _)| *first))
+        (number, channel.outstanding.keys().next().map_or(number, |first| *first))
     }
 
     /// Commit requests without a response.
@@ -249,7 +249,7 @@ impl Cluster {
     pub(super) fn check(&self) {
         for link in self.links.values() {
             for channel in link.channels.values() {
-                let newest = channel.outstanding.last_key_value().map_or(0, |(last, _)| last.0);
+                let newest = channel.outstanding.keys().next_back().map_or(0, |last| last.0);
                 assert!(newest <= channel.last, "{newest} was never given, only {}", channel.last);
             }
         }

@@ -62,8 +62,8 @@ use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, Refused};
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, InjectedBug, NodeId, Peer, RequestId, Role, StreamId, Time,
-    Version, WallTime,
+    Code, Cx, DequeMap, Endpoint, Epoch, Event, InjectedBug, NodeId, Peer, RequestId, Role,
+    StreamId, Time, Version, WallTime,
 };
 
 use self::alarms::{Alarms, TICK};
@@ -105,9 +105,9 @@ impl Session {
             cluster: Cluster::default(),
             window: Window::new(),
             waiting: VecDeque::new(),
-            in_flight: BTreeSet::new(),
+            in_flight: DequeMap::default(),
             bytes: 0,
-            commits: BTreeMap::new(),
+            commits: DequeMap::default(),
             lanes: BTreeMap::new(),
             spare_lanes: Vec::new(),
             operations: BTreeMap::new(),
@@ -308,7 +308,7 @@ impl Session {
     fn refuse_call(&mut self, cx: &mut Cx<'_>, call: CallId, lane: Option<LaneId>, error: Error) {
         match lane {
             Some(lane) => {
-                self.in_flight.insert(call);
+                self.in_flight.insert(call, ());
                 self.refuse_in_lane(cx, lane, Owner::Call(call), error);
             }
             None => self.complete(call, Err(error)),
@@ -445,7 +445,7 @@ impl Session {
         while (self.in_flight.len() as u64) < cx.knobs.client_in_flight_max {
             let Some(waiting) = self.waiting.pop_front() else { break };
             let Waiting { call, began, task } = waiting;
-            self.in_flight.insert(call);
+            self.in_flight.insert(call, ());
             let wait = core::time::Duration::from_millis(cx.knobs.client_timeout_ms);
             self.start(cx, call, (began.at.plus(wait), began), task);
         }

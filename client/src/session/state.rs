@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
-use common::{Endpoint, NodeId, RequestId, Time, Version, WallTime};
+use common::{DequeMap, Endpoint, NodeId, RequestId, Time, Version, WallTime};
 
 use super::alarms::Alarms;
 use super::call_start::CallStart;
@@ -31,11 +31,11 @@ pub struct Session {
     pub(super) window: Window,
     pub(super) waiting: VecDeque<Waiting>,
     /// Calls that have started and not completed, excluding pulls.
-    pub(super) in_flight: BTreeSet<CallId>,
+    pub(super) in_flight: DequeMap<CallId, ()>,
     /// Bytes of all transactions in flight and waiting.
     pub(super) bytes: u64,
     /// Boxed, because the map moves its values about.
-    pub(super) commits: BTreeMap<Key, Box<Commit>>,
+    pub(super) commits: DequeMap<Key, Box<Commit>>,
     pub(super) lanes: BTreeMap<LaneId, Lane>,
     /// Closed, unbroken lanes that can be reused.
     pub(super) spare_lanes: Vec<(LaneId, Lane)>,

@@ -148,6 +148,8 @@ pub struct Host {
     knobs: Knobs,
     rng: Prng,
     started: Instant,
+    /// While the frames of one read are handled, they share this reading of the clocks.
+    read_at: Option<(Time, WallTime)>,
     timers: Timers,
     peers: Peers,
     mesh: Option<Mesh>,
@@ -431,13 +433,9 @@ impl Host {
 
     fn with_node(&mut self, run: impl FnOnce(&mut Node, &mut Surroundings<'_>)) {
         let mut outputs = std::mem::take(&mut self.outputs);
-        let mut s = Surroundings {
-            now: self.now(),
-            wall: wall(),
-            knobs: &self.knobs,
-            rng: &mut self.rng,
-            out: &mut outputs,
-        };
+        let (now, wall) = self.read_at.unwrap_or_else(|| (self.now(), wall()));
+        let mut s =
+            Surroundings { now, wall, knobs: &self.knobs, rng: &mut self.rng, out: &mut outputs };
         run(&mut self.node, &mut s);
         for output in outputs.drain(..) {
             self.carry_out(output);
@@ -488,6 +486,9 @@ impl Host {
     }
 
     fn now(&self) -> Time {
+        if let Some((now, _)) = self.read_at {
+            return now;
+        }
         Time(u64::try_from(self.started.elapsed().as_nanos()).expect("less than 584 years"))
     }
 }

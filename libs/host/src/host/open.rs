@@ -125,6 +125,7 @@ impl Host {
             register,
             outputs: Vec::new(),
             has_sent: false,
+            read_at: None,
             meters: Meters::default(),
             monitor,
             http,

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
-use common::message::{CommitOutcome, CommitReply, Hello, MessageLane, Pulled, Refused};
+use common::message::{CommitOutcome, CommitReply, Hello, Pulled, Refused};
 use common::transport::{
     CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError, Transport,
 };
@@ -316,14 +316,14 @@ impl Peers {
         if known.is_pushed_in_vain(envelope) {
             return;
         }
-        let connection = known.connection.clone();
         if known.protocol < HEARTBEAT_PROTOCOL
             && let Some(message) = with_known_code(&envelope.message)
         {
-            return send_on(&connection, &Envelope { message, ..*envelope });
+            return send_on(&known.connection, &Envelope { message, ..*envelope });
         }
         match &envelope.message {
             Message::Pulled(pulled) if known.is_client => {
+                let connection = known.connection.clone();
                 if let (Some(guard), Some(caller)) = (&self.guard, &known.caller)
                     && let Err(refusal) = guard.check_pulled(caller, pulled)
                 {
@@ -347,7 +347,7 @@ impl Peers {
                     send_on(&connection, &Envelope { message, ..*envelope });
                 }
             }
-            _ => send_on(&connection, envelope),
+            _ => send_on(&known.connection, envelope),
         }
     }
 
@@ -367,7 +367,7 @@ impl Peers {
             return Err(format!("{waiting} bytes of responses are queued for slow connections"));
         }
         trace_sent(envelope);
-        match connection.try_send(Lane::Pull, wire::encode(envelope)) {
+        match connection.try_send_message(envelope) {
             Ok(()) | Err(SendError::Closed) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
@@ -387,8 +387,7 @@ impl Peers {
 /// Queues a frame, or ends the connection of who takes too little.
 pub(super) fn send_on(connection: &Connection, envelope: &Envelope) {
     trace_sent(envelope);
-    let frame = wire::encode(envelope);
-    match connection.try_send(lane(envelope.message.lane()), frame) {
+    match connection.try_send_message(envelope) {
         Ok(()) | Err(SendError::Closed) => {}
         // Whoever lets what it is sent pile up loses the connection, not the others their memory.
         Err(error) => {
@@ -421,14 +420,6 @@ fn trace_sent(envelope: &Envelope) {
     tracing::trace!(?from, ?to, %epoch, message = message.name(), "out");
 }
 
-const fn lane(lane: MessageLane) -> Lane {
-    match lane {
-        MessageLane::Control => Lane::Control,
-        MessageLane::Commit => Lane::Commit,
-        MessageLane::Pull => Lane::Pull,
-    }
-}
-
 impl Host {
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
@@ -437,9 +428,11 @@ impl Host {
             }
             Event::Frames(inbound) => {
                 let id = inbound.connection;
+                self.read_at = Some((self.now(), super::wall()));
                 for frame in inbound.into_frames() {
                     self.handle_frame(id, &frame);
                 }
+                self.read_at = None;
             }
             Event::Closed { connection, reason } => {
                 tracing::debug!(%connection, %reason, "closed");
