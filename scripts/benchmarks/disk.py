@@ -44,7 +44,7 @@ class Disk:
             "cores": os.cpu_count(),
             "load_before": round(os.getloadavg()[0], 2),
             "seconds_each": self.seconds,
-            "1_latency": self.latency(),
+            "1_latency": self.latency("--idle-poll-us", 300),
             "1_latency_without_polling": self.latency("--idle-poll-us", 0),
             "2_saturation": [self.saturation("append", 1024), self.saturation("batch", 64)],
             "2_by_clients": [

@@ -99,9 +99,9 @@ pub(crate) struct ServeArgs {
     /// Space to keep free on the file system, for metadata and other programs.
     #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes, default_value = "64MiB")]
     reserve_free_bytes: u64,
-    /// Microseconds to busy-poll before sleeping while requests keep arriving; 0 disables. Trades CPU for
-    /// about 150 us of commit latency with few clients.
-    #[arg(long, value_name = "MICROSECONDS", default_value_t = 300)]
+    /// Microseconds to busy-poll before sleeping while requests keep arriving; 0 disables. Helps only on a
+    /// dedicated core that is slow to wake.
+    #[arg(long, value_name = "MICROSECONDS", default_value_t = 0)]
     idle_poll_us: u64,
     /// Verifies every checksum before starting; otherwise corruption in sealed segments is found when they
     /// are read.
