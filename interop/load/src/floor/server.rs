@@ -89,7 +89,7 @@ impl Server {
                 used += HEADER_BYTES + body.len();
             }
             input.drain(..used);
-            if has_written {
+            if has_written && !self.state.borrow().log.is_flushed() {
                 self.written.notify_one();
                 self.flushed.notified().await;
             }
