@@ -129,3 +129,14 @@ pub fn copy(from: &Path, to: &Path) {
         }
     }
 }
+
+/// Overwrites the first byte of `text` in a node's log. Returns whether the log has it.
+#[must_use]
+pub fn corrupt(directory: &Path, text: &str) -> bool {
+    let log = directory.join("log");
+    files(&log).iter().any(|(name, bytes)| {
+        let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+        let file = fs::File::options().write(true).open(log.join(name)).unwrap();
+        found.inspect(|at| file.write_all_at(b"#", *at as u64).unwrap()).is_some()
+    })
+}

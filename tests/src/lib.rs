@@ -38,7 +38,7 @@ pub use binary::{binary, examples_binary};
 pub use child::{Ended, millrace, millrace_with_stdin};
 pub use cluster::{Cluster, Roles, Site};
 pub use cutter::{Cutter, Harm};
-pub use disk::{Frame, Place, copy, files, frames, segment_path};
+pub use disk::{Frame, Place, copy, corrupt, files, frames, segment_path};
 pub use network::{HUB, Inside, Network, inside};
 pub use node::{Node, SMALL_FILES, TINY_FILES};
 pub use peer::Peer;

@@ -269,12 +269,12 @@ impl Catalog {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
 
-    /// The first version after each restore, ascending.
+    /// The first version after each restore or salvage, ascending.
     pub fn restores(&self) -> impl Iterator<Item = Version> {
         self.forks.keys().copied()
     }
 
-    /// Whether the cluster was restored from a backup.
+    /// Whether the cluster was restored from a backup, or salvaged.
     #[must_use]
     pub fn is_restored(&self) -> bool {
         !self.forks.is_empty()

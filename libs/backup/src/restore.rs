@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use common::catalog::{self, Catalog, Entry, Fork, Kind};
+use common::catalog::{self, Catalog, Fork};
 use common::message::PulledBlock;
 use common::record::{Record, Section, decode_records, sections};
 use common::{
@@ -17,13 +17,11 @@ use common::{
 use crate::replay::Replay;
 use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
 
-/// A restore creates and deletes a stream with this prefix, so that the catalog shows the fork forever.
-const FORK_PREFIX: &str = "__restored/";
 /// Skipped in addition to the versions for the downtime. It covers a clock error of nine hours.
 const VERSION_MARGIN: u64 = 1 << 40;
-/// Epochs and stream ids that the lost cluster may have used after its last backup.
+/// Epochs that the lost cluster may have used after its last backup.
 const EPOCH_MARGIN: u64 = 1000;
-const STREAM_MARGIN: u64 = 1000;
+
 const NAMED_STREAMS_MAX: usize = 5;
 
 /// What a restore produces.
@@ -107,7 +105,7 @@ impl Restore {
         }
         let (epoch, served_at) = (Epoch(newest.epoch + EPOCH_MARGIN), WallTime(newest.time_us));
         let fork_stream =
-            newest.next_stream.checked_add(STREAM_MARGIN).unwrap_or(newest.next_stream);
+            newest.next_stream.checked_add(Fork::STREAM_MARGIN).unwrap_or(newest.next_stream);
         Ok(Self {
             point: RestorePoint { version, backup: target.number, epoch, served_at, cut },
             trims,
@@ -193,13 +191,9 @@ impl Restore {
     }
 
     fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
-        let stream = if stream > self.catalog.next_id() { stream } else { self.catalog.next_id() };
-        let name = format!("{FORK_PREFIX}{}", version.0);
         let mut fork = Fork::new(self.point.version, version);
         fork.cut.extend(self.point.cut.keys().map(|id| (*id, self.next_offset(*id))));
-        let creation = fork.add_to(self.catalog.creation_of_kind(&name, stream, Kind::Internal));
-        self.catalog.apply(&creation).expect("the key and the id are unused");
-        let deletion = self.catalog.deletion(stream).as_ref().map(Entry::to_record);
+        let records = fork.records(std::mem::take(&mut self.catalog), stream);
         let first = self.next_offset(StreamId::CATALOG);
         let batch = |(index, record): (u64, Record)| {
             let mut body = BytesMut::from(&Section::header(0, 1, record.encoded_bytes())[..]);
@@ -214,7 +208,7 @@ impl Restore {
             let blocks = vec![(entry, body.freeze())];
             Batch { version: version.plus(index), commit_time: self.commit_time, blocks }
         };
-        (0..).zip([creation].into_iter().chain(deletion)).map(batch).collect()
+        (0..).zip(records).map(batch).collect()
     }
 }
 
@@ -225,9 +219,9 @@ impl Trim {
     }
 }
 
-/// How many restores a cluster's history has.
+/// How many restores and salvages a cluster's history has.
 pub(crate) fn restore_count(catalog: &Catalog) -> u64 {
-    catalog.deleted().filter(|(name, _)| name.starts_with(FORK_PREFIX)).count() as u64
+    catalog.deleted().filter(|(name, _)| name.starts_with(Fork::NAME_PREFIX)).count() as u64
 }
 
 /// The backup before the one with `version`, that backup, and the newest readable one.

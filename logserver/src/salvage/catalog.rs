@@ -57,11 +57,15 @@ pub(super) fn define_missing(
     missing
 }
 
-/// A catalog block with one definition.
-pub(super) fn block(name: &str, stream: StreamId) -> Bytes {
-    let mut record = BytesMut::new();
-    StreamDefinition { name: name.to_owned(), stream }.to_record().encode(&mut record);
-    [&Section::header(0, 1, record.len())[..], &record].concat().into()
+/// A block with one record.
+pub(super) fn block(record: &Record) -> Bytes {
+    let mut body = BytesMut::from(&Section::header(0, 1, record.encoded_bytes())[..]);
+    record.encode(&mut body);
+    body.freeze()
+}
+
+pub(super) fn definition(name: &str, stream: StreamId) -> Record {
+    StreamDefinition { name: name.to_owned(), stream }.to_record()
 }
 
 fn records(body: &Bytes) -> Option<Vec<Record>> {
@@ -79,12 +83,10 @@ mod tests {
     #[test]
     fn a_deleted_stream_stays_deleted_and_keeps_its_key() {
         let (mut catalog, deleted, lost) = (Catalog::default(), StreamId(16), StreamId(17));
-        assert!(apply(&mut catalog, &block("recovered-17", deleted)));
-        let mut record = BytesMut::new();
-        catalog.deletion(deleted).unwrap().to_record().encode(&mut record);
-        let deletion = [&Section::header(0, 1, record.len())[..], &record].concat();
-        assert!(apply(&mut catalog, &deletion.into()));
-        assert!(!apply(&mut catalog, &block("other", deleted)));
+        assert!(apply(&mut catalog, &block(&definition("recovered-17", deleted))));
+        let deletion = catalog.deletion(deleted).unwrap().to_record();
+        assert!(apply(&mut catalog, &block(&deletion)));
+        assert!(!apply(&mut catalog, &block(&definition("other", deleted))));
         assert_eq!(define_missing(&mut catalog, [deleted].into_iter(), 1), [lost].into());
         assert_eq!(catalog.iter().collect::<Vec<_>>(), [("recovered-17-2", lost)]);
     }

@@ -12,7 +12,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use common::catalog::Catalog;
+use common::catalog::{Catalog, Fork};
+use common::record::Record;
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, StreamId, Version, WallTime};
 
 use super::merge::Merge;
@@ -188,8 +189,8 @@ impl<'a> Salvage<'a> {
         let served_at = served_at.unwrap_or(time);
         let unknown = if served_at == WallTime(0) { UNKNOWN_HISTORY_VERSIONS } else { 0 };
         let mut last = highest.plus(FENCE_JUMP_VERSIONS + unknown);
-        for (name, id) in self.catalog.iter().filter(|(_, id)| self.renamed.contains(id)) {
-            let block = Block::new(StreamId::CATALOG, Offset::ZERO, 1, catalog::block(name, id));
+        for record in self.new_catalog_records(last) {
+            let block = Block::new(StreamId::CATALOG, Offset::ZERO, 1, catalog::block(&record));
             append(last, time, vec![block])?;
             last = last.plus(1);
         }
@@ -203,6 +204,21 @@ impl<'a> Salvage<'a> {
             writer.finish(trims.collect(), served_at)?;
         }
         Ok(last)
+    }
+
+    /// One for each version from `first` on: the generated names, and a fork, because any stream may have
+    /// lost its tail and will then use offsets again.
+    fn new_catalog_records(&self, first: Version) -> Vec<Record> {
+        let renamed = self.catalog.iter().filter(|(_, id)| self.renamed.contains(id));
+        let mut records = Vec::from_iter(renamed.map(|(name, id)| catalog::definition(name, id)));
+        let version = first.plus(records.len() as u64);
+        // It abandons no position: versions are not used again, so a reader by version skips nothing.
+        let mut fork = Fork::new(version.minus_saturating(1), version);
+        fork.cut.extend(self.catalog.iter().map(|(_, id)| (id, self.streams[&id].kept.end)));
+        let next = self.catalog.next_id();
+        let stream = next.0.checked_add(Fork::STREAM_MARGIN).map_or(next, StreamId);
+        records.extend(fork.records(self.catalog.clone(), stream));
+        records
     }
 
     fn take(&mut self, block: &PageEntry, mut body: Option<Bytes>) {

@@ -1,6 +1,6 @@
-//! Records the point at which a restored log diverges from the history of the cluster that was backed up.
+//! Records the point at which a restored or salvaged log diverges from the cluster's earlier history.
 //!
-//! A restore creates and deletes a stream. The creation has the header `millrace.fork`, big-endian:
+//! Both create and delete a stream. The creation has the header `millrace.fork`, big-endian:
 //!
 //! ```text
 //! format 1 | restored 8 | version 8 | (stream 8 | end offset 8)*
@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::{Catalog, Kind};
 use crate::record::Record;
 use crate::{Code, Offset, Refusal, StreamId, Version};
 
 const HEADER: &str = "millrace.fork";
 const FORMAT: u8 = 1;
 
-/// One restore.
+/// One restore or salvage.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub struct Fork {
@@ -24,21 +25,37 @@ pub struct Fork {
     pub restored: Version,
     /// The version of this record, above all of the abandoned history.
     pub version: Version,
-    /// The end offsets of the streams that were restored to an earlier version than the others.
+    /// The end offsets of the streams that may lack records from before `restored`.
     pub cut: BTreeMap<StreamId, Offset>,
 }
 
 impl Fork {
+    /// Starts the name of a fork's stream.
+    pub const NAME_PREFIX: &str = "__restored/";
+    /// Stream ids to skip, because the abandoned history may have used them.
+    pub const STREAM_MARGIN: u64 = 1000;
+
     /// A fork in which no stream ends early.
     #[must_use]
     pub const fn new(restored: Version, version: Version) -> Self {
         Self { restored, version, cut: BTreeMap::new() }
     }
 
-    /// Whether a record claims to be a fork. Only a restore writes one.
+    /// Whether a record claims to be a fork. Clients must not write one.
     #[must_use]
     pub fn is_in(record: &Record) -> bool {
         record.headers.iter().any(|(name, _)| name == HEADER)
+    }
+
+    /// The catalog records for `version` and the next one. Later streams get ids above `stream`.
+    #[must_use]
+    pub fn records(&self, mut catalog: Catalog, stream: StreamId) -> [Record; 2] {
+        let name = format!("{}{}", Self::NAME_PREFIX, self.version.0);
+        let is_free = !catalog.contains(stream) && !catalog.is_deleted(stream);
+        let stream = if is_free { stream.max(catalog.next_id()) } else { catalog.next_id() };
+        let creation = self.add_to(catalog.creation_of_kind(&name, stream, Kind::Internal));
+        catalog.apply(&creation).expect("the key and the id are unused");
+        [creation, catalog.deletion(stream).expect("it was created").to_record()]
     }
 
     /// Adds this fork to the record that creates its stream.

@@ -4,12 +4,10 @@ mod cluster;
 mod pair;
 mod single;
 
-use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use serde_json::Value;
-use tests::{Ended, files, millrace};
+use tests::{Ended, corrupt, millrace};
 
 fn recover(directories: &[impl AsRef<Path>], options: &[&str]) -> Ended {
     let mut args = vec!["cluster", "recover", "-o", "json"];
@@ -25,16 +23,6 @@ fn assert_fails(ended: Ended, code: i32, name: &str) {
 fn assert_verifies(directory: &Path) {
     let verified = millrace(&["inspect", "verify", directory.to_str().unwrap()]);
     assert_eq!(verified.code, Some(0), "{verified:?}");
-}
-
-/// Overwrites the first byte of `text` in a node's log. Returns whether the log has it.
-fn corrupt(directory: &Path, text: &str) -> bool {
-    let log = directory.join("log");
-    files(&log).iter().any(|(name, bytes)| {
-        let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
-        let file = fs::File::options().write(true).open(log.join(name)).unwrap();
-        found.inspect(|at| file.write_all_at(b"#", *at as u64).unwrap()).is_some()
-    })
 }
 
 /// The output of `pull` as `offset:value`.
