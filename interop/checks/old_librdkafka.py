@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from interop.engines.topics import create
-from interop.harness import Context, Server
+from interop.harness import Argument, Context, Server
 from interop.install import once, slowly
 from interop.millrace import Millrace
 
@@ -28,15 +28,18 @@ def check(context: Context) -> str:
 
 
 def start_client(context: Context, cluster: Millrace, version: str) -> Server:
+    create(cluster, version, PARTITIONS)
+    log = context.directory / f"{version}.log"
+    return Server(context, log, *python_with(version), PROGRAM, cluster.bootstrap, version, PARTITIONS)
+
+
+def python_with(version: str) -> list[Argument]:
     def install(directory: Path) -> None:
         package = f"confluent-kafka=={version}"
         slowly(sys.executable, "-m", "pip", "install", "--quiet", "--target", directory, package)
 
     library = once(f"confluent-kafka-{version}", version, install)
-    create(cluster, version, PARTITIONS)
-    command = ("env", f"PYTHONPATH={library}", sys.executable, "-P", PROGRAM)
-    log = context.directory / f"{version}.log"
-    return Server(context, log, *command, cluster.bootstrap, version, PARTITIONS)
+    return ["env", f"PYTHONPATH={library}", sys.executable, "-P"]
 
 
 def await_rounds(clients: list[Server], situation: str) -> None:

@@ -45,14 +45,17 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
         )));
     };
     let credentials = server.credentials.borrow().clone();
+    let mut software = kafka::Software::default();
     let (socket, certificates, user) =
-        timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&credentials, socket))).await??;
+        timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&credentials, socket, &mut software)))
+            .await??;
     let user = user.as_deref();
     let admitted = server.admission.as_ref().map(|admission| {
         admission.admit(peer, &certificates, user).ok_or(io::ErrorKind::ConnectionRefused)
     });
     let admitted = admitted.transpose()?;
     let mut connection = kafka::Connection::new(server.gateway.clone(), peer.ip().to_string());
+    connection.set_software(software);
     if let Some(policy) = &server.policy {
         connection.restrict(policy.authorizer(peer, &certificates, user));
     }
@@ -94,6 +97,7 @@ async fn serve_requests(
 async fn handshake(
     credentials: &Credentials,
     socket: TcpStream,
+    software: &mut kafka::Software,
 ) -> io::Result<(Box<dyn Socket>, Vec<CertificateDer<'static>>, Option<String>)> {
     let (mut certificates, mut user) = (Vec::new(), None);
     let mut socket: Box<dyn Socket> = match &credentials.tls {
@@ -105,7 +109,7 @@ async fn handshake(
         None => Box::new(socket),
     };
     if let Some(users) = &credentials.users {
-        user = Some(sasl::authenticate(&mut socket, users).await?);
+        user = Some(sasl::authenticate(&mut socket, users, software).await?);
     }
     Ok((socket, certificates, user))
 }

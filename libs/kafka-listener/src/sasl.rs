@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka::message;
 use kafka::protocol::ResponseError;
 use kafka::protocol::messages::{
     ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
 };
 use kafka::wire::Request;
+use kafka::{Software, message};
 
 use crate::connection::Socket;
 use crate::runtime::random_bytes;
@@ -42,8 +42,12 @@ enum Step {
 }
 
 /// Returns the name of the user.
-pub(crate) async fn authenticate(socket: &mut impl Socket, users: &Users) -> io::Result<String> {
-    let (mut step, version) = negotiate(socket).await?;
+pub(crate) async fn authenticate(
+    socket: &mut impl Socket,
+    users: &Users,
+    software: &mut Software,
+) -> io::Result<String> {
+    let (mut step, version) = negotiate(socket, software).await?;
     loop {
         if let Step::Done { user } = step {
             return Ok(user);
@@ -77,11 +81,12 @@ pub(crate) async fn authenticate(socket: &mut impl Socket, users: &Users) -> io:
 }
 
 /// The mechanism's first step, and the version of the handshake.
-async fn negotiate(socket: &mut impl Socket) -> io::Result<(Step, i16)> {
+async fn negotiate(socket: &mut impl Socket, software: &mut Software) -> io::Result<(Step, i16)> {
     loop {
         let (request, mut out) =
             (Request::parse(read(socket).await?).map_err(refuse)?, BytesMut::new());
         if request.key == ApiKey::ApiVersions {
+            *software = Software::of(&request);
             request.respond_api_versions(&mut out).map_err(refuse)?;
             frames::write(socket, &out).await?;
             continue;

@@ -11,11 +11,11 @@ use kafka_protocol::messages::{
 use crate::authorize::{Authorizer, Guard};
 use crate::budget::Reservation;
 use crate::cluster::refusals;
-use crate::delayed::{OffsetCommits, SentAfter};
+use crate::delayed::{OffsetCommits, SentAfter, is_coordinator_request};
 use crate::error::{Close, Kafka};
 use crate::topics::TOPIC_ID_VERSION;
 use crate::wire::{ELEMENTS_MAX, Request};
-use crate::{Gateway, fetch, groups, message, produce};
+use crate::{Gateway, Software, fetch, groups, message, produce};
 
 /// How long ApiVersions waits for a new gateway to learn of the other brokers.
 const FIRST_LOAD_TICKS: u32 = 10;
@@ -26,6 +26,7 @@ pub struct Connection {
     fetcher: fetch::Fetcher,
     fetch_session: Option<fetch::Session>,
     client_host: String,
+    software: Software,
     producer: produce::Progress,
     sent: SentAfter,
     offset_commits: OffsetCommits,
@@ -54,10 +55,16 @@ impl Connection {
             offset_commits: OffsetCommits::new(gateway.sent_after_now()),
             gateway,
             client_host,
+            software: Software::Other,
             producer: produce::Progress::default(),
             last_match: groups::LastMatch::default(),
             guard: Guard::default(),
         }
+    }
+
+    /// Passes on what the client said of itself before it authenticated.
+    pub const fn set_software(&mut self, software: Software) {
+        self.software = software;
     }
 
     /// From now on, refuses what `authorizer` does not allow.
@@ -79,6 +86,11 @@ impl Connection {
         let (first, others) = frames.split_first().expect("the caller has a frame");
         let (request, mut out, mut frame_count) =
             (Request::parse(first.clone())?, BytesMut::new(), 1);
+        if request.key == ApiKey::ApiVersions {
+            self.software = Software::of(&request);
+        }
+        self.offset_commits.is_admin |=
+            self.software == Software::Librdkafka && !is_coordinator_request(request.key);
         if request.key == ApiKey::Produce {
             let mut element_count = request.element_count;
             let mut requests = vec![(request.decode()?, request)];
@@ -180,7 +192,7 @@ impl Connection {
             ApiKey::SaslAuthenticate => {
                 request.respond(out, &message!(SaslAuthenticateResponse { error_code }))
             }
-            ApiKey::Metadata => answer_guarded!(metadata, version),
+            ApiKey::Metadata => answer_guarded!(metadata, version, self.software),
             ApiKey::DescribeTopicPartitions => answer_guarded!(describe_topic_partitions),
             ApiKey::DescribeCluster => answer_guarded!(describe_cluster),
             ApiKey::DescribeLogDirs => answer_guarded!(describe_log_dirs),

@@ -15,11 +15,15 @@
 //! Offset commits are pipelined, so a response does not show when the next one was sent. Their bound moves
 //! only when the client gets its partitions, and a refusal ends the connection with whatever waits on it.
 //! franz-go gets its partitions on another connection, so the group's state gives a second bound.
+//!
+//! librdkafka's admin client never sends a commit again, so it would fail where others retry. Its commits
+//! replace any offset. They are recognized by their connection, which its consumers do not share.
 
 use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use common::{GatewayBug, Position, Version};
+use kafka_protocol::messages::ApiKey;
 
 use crate::Gateway;
 use crate::error::{Kafka, Result};
@@ -37,6 +41,7 @@ pub(crate) struct SentAfter(Version);
 pub(crate) struct OffsetCommits {
     pub(crate) sent: SentAfter,
     pub(crate) has_begun: bool,
+    pub(crate) is_admin: bool,
     pub(crate) is_refused: Cell<bool>,
     positions: RefCell<BTreeMap<OffsetKey, Position>>,
 }
@@ -69,6 +74,9 @@ impl Gateway {
         own: &OffsetCommits,
         assigned: Version,
     ) -> Result<bool> {
+        if own.is_admin {
+            return Ok(true);
+        }
         let is_own = own.positions.borrow().get(&key) == Some(&stored.position);
         match self.check_sent_after(stored.position.version, SentAfter(own.sent.0.max(assigned))) {
             Err(_) if !is_own && stored.row == *row => Ok(false),
@@ -97,7 +105,13 @@ impl SentAfter {
 
 impl OffsetCommits {
     pub(crate) fn new(sent: SentAfter) -> Self {
-        Self { sent, has_begun: false, is_refused: Cell::new(false), positions: RefCell::default() }
+        Self {
+            sent,
+            has_begun: false,
+            is_admin: false,
+            is_refused: Cell::new(false),
+            positions: RefCell::default(),
+        }
     }
 
     pub(crate) fn add(&self, keys: Vec<OffsetKey>, position: Position) {
@@ -107,4 +121,22 @@ impl OffsetCommits {
             positions.pop_first();
         }
     }
+}
+
+/// Whether librdkafka may send this on the connection that a consumer has to its coordinator.
+pub(crate) const fn is_coordinator_request(key: ApiKey) -> bool {
+    matches!(
+        key,
+        ApiKey::ApiVersions
+            | ApiKey::SaslHandshake
+            | ApiKey::SaslAuthenticate
+            | ApiKey::Metadata
+            | ApiKey::JoinGroup
+            | ApiKey::SyncGroup
+            | ApiKey::Heartbeat
+            | ApiKey::LeaveGroup
+            | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::OffsetCommit
+            | ApiKey::OffsetFetch
+    )
 }

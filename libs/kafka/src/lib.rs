@@ -29,6 +29,7 @@ mod produce;
 pub mod records;
 pub mod report;
 mod runtime;
+mod software;
 mod state;
 mod topics;
 mod transactions;
@@ -46,6 +47,7 @@ pub use connection::{Connection, Handled};
 pub use error::{Close, Failure};
 pub use kafka_protocol as protocol;
 pub use runtime::Runtime;
+pub use software::Software;
 pub use state::STREAM_NAME as STATE_STREAM;
 pub use topics::PARTITIONS_MAX;
 

@@ -8,9 +8,10 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest,
+    ApiVersionsRequest, FindCoordinatorRequest, JoinGroupRequest, JoinGroupResponse,
+    LeaveGroupRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
 };
-use tests::SMALL_FILES;
+use tests::{SMALL_FILES, corrupt, millrace};
 
 use crate::start;
 use crate::wire::Wire;
@@ -42,6 +43,68 @@ fn an_old_connection_resets_a_group_whose_members_have_left() {
 
     assert_eq!(Wire::connect(&node).commit_offset("t", 3), 0);
     assert_eq!(admin.commit_offset("t", 2), Kafka::CoordinatorLoadInProgress.code());
+}
+
+#[test]
+fn only_the_admin_client_of_librdkafka_replaces_a_newer_offset() {
+    let (_directory, node, _) = start(SMALL_FILES);
+    let refused = Kafka::CoordinatorLoadInProgress.code();
+    let cases = [("librdkafka", true, 0), ("librdkafka", false, refused), ("kgo", true, refused)];
+    for (name, finds_coordinator, expected) in cases {
+        let mut wire = Wire::connect(&node);
+        wire.call_at(3, &message!(ApiVersionsRequest { client_software_name: string(name) }));
+        if finds_coordinator {
+            wire.call_at(2, &message!(FindCoordinatorRequest { key: string("g") }));
+        }
+        assert_eq!(wire.commit_offset("t", 1), 0);
+        assert_eq!(Wire::connect(&node).commit_offset("t", 5), 0);
+        assert_eq!(wire.commit_offset("t", 2), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_salvage_removes_the_members_of_a_group_and_starts_a_leader_epoch() {
+    let (directory, mut node, mut wire) = start(SMALL_FILES);
+    let member = join(&mut wire);
+    node.cli(&["stream", "create", "other"]);
+    node.cli(&["append", "other", "to be damaged"]);
+    node.cli(&["append", "t", "kept"]);
+    // As if the topic's tail had been lost without a trace.
+    assert_eq!(commit(&mut wire, &member, 3), 0);
+    let epoch = |wire: &mut Wire| {
+        let request = message!(MetadataRequest { topics: None });
+        wire.call_at(13, &request).topics[0].partitions[0].leader_epoch
+    };
+    let before = epoch(&mut wire);
+    node.kill();
+    assert!(corrupt(directory.path(), "to be damaged"));
+    let path = directory.path().to_str().unwrap();
+    let _ = millrace(&["cluster", "recover", "--dir", path, "--accept-loss"]).with_code(0);
+    node.start_again();
+
+    let mut wire = Wire::connect(&node);
+    assert!(epoch(&mut wire) > before);
+    assert_eq!(commit(&mut wire, &member, 4), Kafka::UnknownMemberId.code());
+    assert_eq!(join(&mut wire).members.len(), 1);
+    assert_eq!(stored(&mut wire).0, 1);
+}
+
+#[test]
+fn a_leader_epoch_above_the_current_one_is_not_returned() {
+    let (_directory, _node, mut wire) = start(SMALL_FILES);
+    for (committed_leader_epoch, expected) in [(7, 7), (1_000_000_001, -1)] {
+        let partitions = vec![message!(OffsetCommitRequestPartition { committed_leader_epoch })];
+        let topics = vec![message!(OffsetCommitRequestTopic { name: string("t"), partitions })];
+        wire.call_at(8, &message!(OffsetCommitRequest { group_id: string("g"), topics }));
+        assert_eq!(stored(&mut wire), (0, expected));
+    }
+}
+
+/// The offset and its leader epoch.
+fn stored(wire: &mut Wire) -> (i64, i32) {
+    let request = message!(OffsetFetchRequest { group_id: string("g"), topics: None });
+    let partition = &wire.call_at(7, &request).topics[0].partitions[0];
+    (partition.committed_offset, partition.committed_leader_epoch)
 }
 
 fn join(wire: &mut Wire) -> JoinGroupResponse {

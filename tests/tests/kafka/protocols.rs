@@ -38,11 +38,13 @@ fn the_id_of_a_deleted_topic_does_not_reach_its_successor() {
 }
 
 #[test]
-fn only_the_newest_metadata_has_a_leader_epoch() {
+fn older_metadata_has_a_leader_epoch_only_for_java() {
     let (_directory, _node, mut wire) = start(SMALL_FILES);
     let request = message!(MetadataRequest { topics: None });
     let epoch = |version| wire.call_at(version, &request).topics[0].partitions[0].leader_epoch;
     assert_eq!([12, 13].map(epoch), [-1, 1_000_000_000]);
+    wire.call(&message!(ApiVersionsRequest { client_software_name: string("apache-kafka-java") }));
+    assert_eq!(wire.call_at(12, &request).topics[0].partitions[0].leader_epoch, 1_000_000_000);
 }
 
 #[test]

@@ -7,10 +7,10 @@ use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 
 use crate::brokers::Brokers;
 use crate::fetch::Epochs;
-use crate::{Gateway, message};
+use crate::{Gateway, Software, message};
 
-/// Earlier versions of Metadata get no leader epoch. Ours does not rise when the leader changes, and then
-/// librdkafka 2.4 to 2.6, which use version 12, would stay with the old leader.
+/// With earlier versions of Metadata, only the Java client gets a leader epoch. Ours does not rise when the
+/// leader changes, and then librdkafka 2.4 to 2.6, which use version 12, would stay with the old leader.
 const EPOCH_METADATA_VERSION: i16 = 13;
 
 pub(crate) struct Layout {
@@ -34,8 +34,8 @@ impl Gateway {
 }
 
 impl Layout {
-    pub(crate) const fn for_metadata_version(mut self, version: i16) -> Self {
-        if version < EPOCH_METADATA_VERSION {
+    pub(crate) fn for_metadata(mut self, version: i16, software: Software) -> Self {
+        if version < EPOCH_METADATA_VERSION && software != Software::Java {
             self.leader_epoch = -1;
         }
         self

@@ -1,7 +1,8 @@
 //! Leader epochs, and OffsetForLeaderEpoch.
 //!
 //! Clients use epochs to notice that a log was truncated. A change of leader truncates nothing here; a
-//! restore from a backup does. So a record's epoch is [`FIRST_EPOCH`] plus the number of restores before it.
+//! restore or salvage does, and starts an epoch. Its number follows from its version and so from the time,
+//! because a count would repeat when the same backup is restored again.
 
 use core::cmp::Ordering;
 use std::rc::Rc;
@@ -23,9 +24,12 @@ use crate::{Gateway, message};
 /// with a lower epoch than its committed one, and so would never find a leader.
 const FIRST_EPOCH: i32 = 1_000_000_000;
 
-/// The version at which each epoch ended.
+/// About a second of downtime.
+const VERSIONS_PER_EPOCH: u64 = 1 << 25;
+
+/// The epochs after the first, each with the version that started it.
 #[derive(Clone)]
-pub(crate) struct Epochs(Rc<[Version]>);
+pub(crate) struct Epochs(Rc<[(Version, i32)]>);
 
 impl Gateway {
     pub(crate) async fn offset_for_leader_epoch(
@@ -65,10 +69,10 @@ impl Gateway {
             return Ok(EpochEndOffset::default());
         }
         // Another cluster's epoch says nothing about this log, so it must not look truncated.
-        let index = usize::try_from(leader_epoch - FIRST_EPOCH).ok();
-        let end = match index.and_then(|index| epochs.0.get(index)) {
-            Some(version) => self.first_offset_after(range, *version).await?,
-            None => range.end,
+        let next = epochs.0.iter().find(|(_, next)| (FIRST_EPOCH..*next).contains(&leader_epoch));
+        let (leader_epoch, end) = match next {
+            Some((start, _)) => (epochs.at(*start), self.first_offset_after(range, *start).await?),
+            None => (leader_epoch, range.end),
         };
         Ok(message!(EpochEndOffset { leader_epoch, end_offset: end.0 as i64 }))
     }
@@ -99,11 +103,16 @@ impl Gateway {
 
 impl Epochs {
     pub(crate) fn of(state: &State) -> Self {
-        Self(state.catalog.restores().collect())
+        let mut epoch = FIRST_EPOCH;
+        Self(Rc::from_iter(state.catalog.restores().map(|start| {
+            let elapsed = (start.0 / VERSIONS_PER_EPOCH).min(FIRST_EPOCH as u64) as i32;
+            epoch = (FIRST_EPOCH + elapsed).max(epoch + 1);
+            (start, epoch)
+        })))
     }
 
     pub(crate) fn current(&self) -> i32 {
-        FIRST_EPOCH + self.0.len() as i32
+        self.at(Version::MAX)
     }
 
     pub(super) fn has_restores(&self) -> bool {
@@ -111,7 +120,7 @@ impl Epochs {
     }
 
     pub(super) fn at(&self, version: Version) -> i32 {
-        FIRST_EPOCH + self.0.partition_point(|end| *end < version) as i32
+        self.0.iter().rfind(|(start, _)| *start < version).map_or(FIRST_EPOCH, |(_, epoch)| *epoch)
     }
 
     /// Checks the epoch that a client takes for the current one. Those below the first stand for none.

@@ -16,6 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::membership::Outcome;
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, loading_status};
+use crate::fetch::Epochs;
 use crate::state::State;
 use crate::wire::string;
 use crate::{Gateway, message};
@@ -85,6 +86,7 @@ fn offsets(
         .take_while(|_| requires_stable)
         .filter_map(|(_, row)| row.groups.get(request.group_id.as_str()));
     let unstable = BTreeSet::from_iter(pending.flat_map(BTreeMap::keys));
+    let current_epoch = Epochs::of(state).current();
     // Code 0 stands for no offset.
     let fetch = |topic: &str, index| -> Result<Fetched, i16> {
         let (stream, _) = state.partition(topic, index).or(Err(0_i16))?;
@@ -92,9 +94,11 @@ fn offsets(
             return Err(Kafka::UnstableOffsetCommit.code());
         }
         let stored = offsets.get(&stream).ok_or(0_i16)?;
+        // A consumer would wait forever for a higher epoch, which was copied from another cluster.
+        let epoch = stored.row.leader_epoch;
         Ok(message!(Fetched {
             committed_offset: state.resume_offset(stream, stored),
-            committed_leader_epoch: stored.row.leader_epoch,
+            committed_leader_epoch: if epoch > current_epoch { -1 } else { epoch },
             metadata: StrBytes::from_utf8(stored.row.metadata.clone()).ok()
         }))
     };

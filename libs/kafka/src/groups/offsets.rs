@@ -59,6 +59,7 @@ impl Gateway {
             sender,
             request.generation_id_or_member_epoch,
         );
+
         for some in Vec::from_iter(all).chunks(self.rows_per_commit()) {
             let committed = self.store.commit(None, |state, changes| {
                 self.check_not_removed(state, own.sent)
@@ -157,6 +158,15 @@ impl State {
         end.map_or(stored.row.offset, |end| stored.row.offset.min(end.0 as i64))
     }
 
+    /// Whether the group's members joined before a restore or salvage. Their positions may now belong to
+    /// other records, so they must join again and resume at the stored offsets.
+    pub(super) fn has_abandoned_members(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(|stored| {
+            stored.row.phase != Phase::Empty
+                && self.catalog.restores().any(|start| stored.position.version < start)
+        })
+    }
+
     /// Includes offsets of deleted streams until maintenance has removed them.
     pub(crate) fn offsets_of(
         &self,
@@ -236,6 +246,9 @@ pub(crate) fn authorize_transactional(
     {
         return Ok(());
     }
+    if state.has_abandoned_members(&request.group_id) {
+        return Err(Kafka::UnknownMemberId.into());
+    }
     if state.consumer_group(&request.group_id).is_some() {
         let partitions = request.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|of| (topic.name.as_str(), of.partition_index))
@@ -257,6 +270,9 @@ fn authorize(state: &State, request: &OffsetCommitRequest, version: i16) -> Outc
     }
     if generation < 0 && group.is_none_or(|group| group.phase == Phase::Empty) {
         return Ok(());
+    }
+    if state.has_abandoned_members(&request.group_id) {
+        return Err(Kafka::UnknownMemberId);
     }
     let group = group.ok_or(if version >= 9 {
         Kafka::GroupIdNotFound

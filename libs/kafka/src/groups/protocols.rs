@@ -14,7 +14,7 @@ use kafka_protocol::messages::JoinGroupResponse;
 use super::consumer::{ConsumerGroup, Context, Heartbeat, PROTOCOL_TYPE, Reply};
 use super::membership::{Group, Identity, Join, Outcome};
 use crate::error::{Kafka, Result};
-use crate::state::rows::{ConsumerGroupRow, ConsumerRow, Phase};
+use crate::state::rows::{ConsumerGroupRow, ConsumerRow, GroupRow, Phase};
 use crate::state::{Changes, Priority, State};
 
 pub(super) enum AnyGroup {
@@ -25,6 +25,9 @@ pub(super) enum AnyGroup {
 impl AnyGroup {
     pub(super) fn restore(state: &State, name: &str, now: Time) -> Self {
         let row = state.groups.get(name).map(|stored| stored.row.clone()).unwrap_or_default();
+        if state.has_abandoned_members(name) {
+            return Self::without_members(row, state.consumer_group(name).is_some(), now);
+        }
         let Some(consumer) = state.consumer_group(name) else {
             return Self::Classic(Group::restore(row, now));
         };
@@ -35,6 +38,24 @@ impl AnyGroup {
             members.collect(),
             now,
         ))
+    }
+
+    fn without_members(old: GroupRow, is_consumer: bool, now: Time) -> Self {
+        let generation = old.generation.wrapping_add(1).max(1);
+        if is_consumer {
+            let mut group = ConsumerGroup::restore(
+                generation,
+                ConsumerGroupRow::default(),
+                BTreeMap::new(),
+                now,
+            );
+            group.is_dirty = true;
+            return Self::Consumer(group);
+        }
+        let row = GroupRow { generation, protocol_type: old.protocol_type, ..GroupRow::default() };
+        let mut group = Group::restore(row, now);
+        group.is_dirty = true;
+        Self::Classic(group)
     }
 
     /// Writes the group's row, and the other rows that differ from `state`.

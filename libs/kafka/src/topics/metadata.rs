@@ -10,7 +10,7 @@ use super::check_name;
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, Result};
 use crate::wire::string;
-use crate::{Gateway, message};
+use crate::{Gateway, Software, message};
 
 /// Topics that one request creates. The client asks again for the others.
 const CREATIONS_MAX: usize = 100;
@@ -21,6 +21,7 @@ impl Gateway {
         &self,
         request: MetadataRequest,
         version: i16,
+        software: Software,
         guard: &Guard,
     ) -> Result<MetadataResponse, Close> {
         self.refresh_brokers().await.map_err(Close::outage)?;
@@ -62,7 +63,7 @@ impl Gateway {
             self.create_missing(&names, guard).await;
         }
 
-        let layout = self.layout().await.for_metadata_version(version);
+        let layout = self.layout().await.for_metadata(version, software);
         let (state, brokers) = (self.store.state(), self.brokers());
         let shows_operations = request.include_topic_authorized_operations;
         let describe = |name: TopicName| match check_name(&name).and_then(|()| state.topic(&name)) {

@@ -146,15 +146,16 @@ fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
     // A running consumer learns of the truncation through the leader epoch. Epoch 7 is Kafka's.
     let epochs =
         [0, 1].map(|offset| wire.fetch("topic", offset).records.unwrap().slice(12..).get_i32());
-    assert_eq!(epochs, [1_000_000_000, 1_000_000_001]);
-    let partitions = [epochs[0], epochs[1], 7]
+    assert!(epochs[0] == 1_000_000_000 && epochs[1] > epochs[0] + 1, "{epochs:?}");
+    // An earlier restore of this backup would have had an epoch between the two.
+    let partitions = [epochs[0], epochs[1] - 1, epochs[1], 7]
         .map(|leader_epoch| message!(OffsetForLeaderPartition { leader_epoch }))
         .into();
     let topics =
         vec![message!(OffsetForLeaderTopic { topic: kafka::wire::string("topic"), partitions })];
     let ends =
         wire.call(&message!(OffsetForLeaderEpochRequest { topics })).topics.remove(0).partitions;
-    assert_eq!(Vec::from_iter(ends.iter().map(|end| end.end_offset)), [1, 4, 4]);
+    assert_eq!(Vec::from_iter(ends.iter().map(|end| end.end_offset)), [1, 1, 4, 4]);
 }
 
 #[test]
@@ -169,8 +170,9 @@ fn a_backup_of_format_2_restores_a_compressed_topic_and_a_consumer_group() {
     wait_until(|| committed_offset(&mut wire) == Some(5));
     assert_eq!(wire.fetch("topic", 0).records.unwrap()[22], 1, "the producer used gzip");
     let group_ids = vec![kafka::wire::string("g")];
-    let group = wire.call(&message!(ConsumerGroupDescribeRequest { group_ids })).groups.remove(0);
-    assert_eq!(group.members[0].assignment.topic_partitions[0].partitions, [0]);
+    let request = message!(ConsumerGroupDescribeRequest { group_ids });
+    // A restore removes the members. A classic or unknown group would have no state here.
+    wait_until(|| wire.call(&request).groups[0].group_state.as_str() == "Empty");
 
     for format in [2, 1] {
         fs::remove_dir_all(scratch.path("backups")).unwrap();

@@ -1,0 +1,69 @@
+"""Consumers that keep running while the cluster is restored skip none of the records at reused offsets."""
+
+import os
+import shutil
+import signal
+import sys
+
+from interop.checks.consumer_groups import events
+from interop.checks.old_librdkafka import python_with
+from interop.engines.jvm import compiled
+from interop.engines.topics import create
+from interop.harness import SOURCE, Argument, Context, Server, run
+from interop.install import kafka_jars, maven_jars
+from interop.millrace import Millrace
+
+TOPIC = "numbers"
+KEPT, LOST, NEW = range(5), range(5, 10), range(10, 30)
+
+
+def check(context: Context) -> str:
+    node = Millrace(context)
+    create(node, TOPIC, 1)
+    consumers = start_consumers(context, node)
+    backup, data = context.directory / "backup", node.directory / "node-1"
+    node.cli("append", TOPIC, *KEPT)
+    await_reads(consumers, KEPT)
+    node.cli("backup", backup)
+    node.cli("append", TOPIC, *LOST)
+    await_reads(consumers, LOST)
+
+    # Paused, so that the topic has grown past their positions when they fetch again.
+    for consumer in consumers:
+        os.kill(consumer.process.pid, signal.SIGSTOP)
+    node.kill(1)
+    shutil.rmtree(data)
+    run(node.binary, "restore", backup, "--dir", data)
+    node.restart(1)
+    node.cli("append", TOPIC, *NEW)
+    for consumer in consumers:
+        os.kill(consumer.process.pid, signal.SIGCONT)
+    await_reads(consumers, NEW)
+    return f"{len(consumers)} consumers read all {len(NEW)} new records, {len(LOST)} at reused offsets"
+
+
+def start_consumers(context: Context, node: Millrace) -> list[Server]:
+    script = SOURCE / "engines" / "group_member.py"
+    java = compiled("GroupMember", kafka_jars(), context.subdirectory("java"))
+    old_jars = maven_jars("kafka-clients-3", "org.apache.kafka:kafka-clients:3.9.1")
+    old_java = compiled("WithoutGroup", old_jars, context.subdirectory("java-3"))
+    members: dict[str, tuple[list[Argument], str]] = {
+        "java-classic": (java, "classic"),
+        "java-consumer": (java, "consumer"),
+        "librdkafka-consumer": ([sys.executable, script], "consumer"),
+        "librdkafka-2.6": ([*python_with("2.6.1"), script], "classic"),
+    }
+    return [Server(context, context.directory / "java-3.log", *old_java, node.bootstrap, TOPIC)] + [
+        Server(context, context.directory / f"{name}.log", *program, node.bootstrap, name, protocol, TOPIC)
+        for name, (program, protocol) in members.items()
+    ]
+
+
+def await_reads(consumers: list[Server], numbers: range) -> None:
+    def wait(consumer: Server) -> None:
+        consumer.wait_until(
+            f"the numbers in {numbers}", lambda: set(events("read", consumer)) >= set(numbers)
+        )
+
+    for consumer in consumers:
+        wait(consumer)
