@@ -51,6 +51,7 @@ def start_consumers(context: Context, node: Millrace) -> list[Server]:
         "java-classic": (java, "classic"),
         "java-consumer": (java, "consumer"),
         "librdkafka-consumer": ([sys.executable, script], "consumer"),
+        "aiokafka": ([sys.executable, "-P", script.with_name("aiokafka_member.py")], "classic"),
         "librdkafka-2.6": ([*python_with("2.6.1"), script], "classic"),
     }
     return [Server(context, context.directory / "java-3.log", *old_java, node.bootstrap, TOPIC)] + [

@@ -173,7 +173,9 @@ impl Capture<'_> {
             )));
         }
         if restore_count(&self.source.catalog().await?) != self.manifest.restores {
-            return Err(Error::diverged("the cluster and the last backup differ by a restore"));
+            return Err(Error::diverged(
+                "the cluster and the last backup differ by a restore or salvage",
+            ));
         }
         let known = &self.manifest.streams;
         let streams: Vec<_> = known.keys().map(|id| StreamId(*id)).collect();

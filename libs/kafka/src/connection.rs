@@ -147,7 +147,10 @@ impl Connection {
             | ApiKey::AddOffsetsToTxn
             | ApiKey::TxnOffsetCommit
             | ApiKey::EndTxn => self.sent = now,
-            ApiKey::SyncGroup => commits.sent = now,
+            ApiKey::SyncGroup => {
+                commits.sent = now;
+                commits.removed_from.set(None);
+            }
             ApiKey::OffsetFetch if !commits.has_begun => commits.sent = now,
             ApiKey::OffsetCommit => commits.has_begun = true,
             _ => {}
@@ -244,7 +247,7 @@ impl Connection {
             ApiKey::FindCoordinator => answer_guarded!(find_coordinator, version),
             ApiKey::JoinGroup => answer!(join_group, &request, &self.client_host),
             ApiKey::SyncGroup => answer!(sync_group),
-            ApiKey::Heartbeat => answer!(heartbeat),
+            ApiKey::Heartbeat => answer!(heartbeat, &self.offset_commits),
             ApiKey::LeaveGroup => answer!(leave_group, version),
             ApiKey::OffsetCommit => answer!(offset_commit, version, &self.offset_commits),
             ApiKey::OffsetFetch => answer_guarded!(offset_fetch, version),

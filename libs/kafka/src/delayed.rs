@@ -42,6 +42,8 @@ pub(crate) struct OffsetCommits {
     pub(crate) sent: SentAfter,
     pub(crate) has_begun: bool,
     pub(crate) is_admin: bool,
+    /// The checksum of a group that does not know this client as a member any more, until it joins again.
+    pub(crate) removed_from: Cell<Option<u32>>,
     pub(crate) is_refused: Cell<bool>,
     positions: RefCell<BTreeMap<OffsetKey, Position>>,
 }
@@ -74,9 +76,6 @@ impl Gateway {
         own: &OffsetCommits,
         assigned: Version,
     ) -> Result<bool> {
-        if own.is_admin {
-            return Ok(true);
-        }
         let is_own = own.positions.borrow().get(&key) == Some(&stored.position);
         match self.check_sent_after(stored.position.version, SentAfter(own.sent.0.max(assigned))) {
             Err(_) if !is_own && stored.row == *row => Ok(false),
@@ -109,9 +108,21 @@ impl OffsetCommits {
             sent,
             has_begun: false,
             is_admin: false,
+            removed_from: Cell::new(None),
             is_refused: Cell::new(false),
             positions: RefCell::default(),
         }
+    }
+
+    /// Notes the error code of a member's request.
+    pub(crate) fn note_membership(&self, group: &str, code: i16) {
+        if [Kafka::UnknownMemberId.code(), Kafka::IllegalGeneration.code()].contains(&code) {
+            self.removed_from.set(Some(crc32c::crc32c(group.as_bytes())));
+        }
+    }
+
+    pub(crate) fn is_removed_from(&self, group: &str) -> bool {
+        self.removed_from.get() == Some(crc32c::crc32c(group.as_bytes()))
     }
 
     pub(crate) fn add(&self, keys: Vec<OffsetKey>, position: Position) {

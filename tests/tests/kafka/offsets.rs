@@ -13,8 +13,8 @@ use kafka_protocol::messages::{
 };
 use tests::{SMALL_FILES, corrupt, millrace};
 
-use crate::start;
 use crate::wire::Wire;
+use crate::{start, wait_until};
 
 #[test]
 fn a_commit_replaces_an_offset_of_an_earlier_generation_but_not_a_newer_one() {
@@ -85,6 +85,8 @@ fn a_salvage_removes_the_members_of_a_group_and_starts_a_leader_epoch() {
     let mut wire = Wire::connect(&node);
     assert!(epoch(&mut wire) > before);
     assert_eq!(commit(&mut wire, &member, 4), Kafka::UnknownMemberId.code());
+    wait_until(|| Wire::connect(&node).commit_offset("other", 1) == 0);
+    assert_eq!(wire.commit_offset("t", 4), Kafka::UnknownMemberId.code());
     assert_eq!(join(&mut wire).members.len(), 1);
     assert_eq!(stored(&mut wire).0, 1);
 }
@@ -103,7 +105,8 @@ fn a_leader_epoch_above_the_current_one_is_not_returned() {
 /// The offset and its leader epoch.
 fn stored(wire: &mut Wire) -> (i64, i32) {
     let request = message!(OffsetFetchRequest { group_id: string("g"), topics: None });
-    let partition = &wire.call_at(7, &request).topics[0].partitions[0];
+    let topics = wire.call_at(7, &request).topics;
+    let partition = &topics.iter().find(|of| of.name.as_str() == "t").unwrap().partitions[0];
     (partition.committed_offset, partition.committed_leader_epoch)
 }
 

@@ -1,8 +1,8 @@
 //! Leader epochs, and OffsetForLeaderEpoch.
 //!
 //! Clients use epochs to notice that a log was truncated. A change of leader truncates nothing here; a
-//! restore or salvage does, and starts an epoch. Its number follows from its version and so from the time,
-//! because a count would repeat when the same backup is restored again.
+//! restore or salvage does, and starts an epoch. Its number follows from its version. A count would repeat
+//! when the same backup is restored again, but that version grows with the time.
 
 use core::cmp::Ordering;
 use std::rc::Rc;

@@ -32,6 +32,7 @@ pub(crate) use self::coordinator::Coordinator;
 use self::membership::{Identity, Join, Outcome};
 pub(crate) use self::offsets::{authorize_transactional, keep_group};
 use crate::authorize::{Guard, Permission};
+use crate::delayed::OffsetCommits;
 use crate::error::{Close, Kafka, Result, fail, group_status};
 use crate::state::rows::MemberRow;
 use crate::wire::{Request, string};
@@ -152,12 +153,18 @@ impl Gateway {
         })
     }
 
-    pub(crate) async fn heartbeat(&self, request: HeartbeatRequest) -> HeartbeatResponse {
+    pub(crate) async fn heartbeat(
+        &self,
+        request: HeartbeatRequest,
+        commits: &OffsetCommits,
+    ) -> HeartbeatResponse {
         let identity = identity(&request.member_id, &request.group_instance_id);
         let result = self.with_group(&request.group_id, |group, cx| {
             group.heartbeat(cx, identity, request.generation_id)
         });
-        message!(HeartbeatResponse { error_code: group_status(&result.await) })
+        let error_code = group_status(&result.await);
+        commits.note_membership(&request.group_id, error_code);
+        message!(HeartbeatResponse { error_code })
     }
 
     pub(crate) async fn leave_group(

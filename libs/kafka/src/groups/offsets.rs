@@ -60,11 +60,22 @@ impl Gateway {
             request.generation_id_or_member_epoch,
         );
 
+        let is_member = request.generation_id_or_member_epoch >= 0;
         for some in Vec::from_iter(all).chunks(self.rows_per_commit()) {
             let committed = self.store.commit(None, |state, changes| {
                 self.check_not_removed(state, own.sent)
                     .inspect_err(|_| own.is_refused.set(true))?;
+                // A removed aiokafka consumer commits its old position without a generation.
+                if !is_member
+                    && state.catalog.is_restored()
+                    && own.is_removed_from(&request.group_id)
+                {
+                    return Err(Kafka::UnknownMemberId.into());
+                }
                 let check = |key, stored: &_, row: &_, assigned| {
+                    if own.is_admin && !is_member {
+                        return Ok(true);
+                    }
                     self.may_replace_offset(key, (stored, row), own, assigned)
                 };
                 changes.priority = Priority::Coordination;
@@ -80,6 +91,9 @@ impl Gateway {
                 }
                 Err(failure) => codes.extend(some.iter().map(|_| failure.group_code())),
             }
+        }
+        if is_member {
+            codes.iter().for_each(|code| own.note_membership(&request.group_id, *code));
         }
         let mut codes = codes.into_iter();
         let topics = request.topics.into_iter().map(|topic| {
