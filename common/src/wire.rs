@@ -29,11 +29,13 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 5;
+pub const PROTOCOL: u16 = 6;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 5;
+pub const CLIENT_PROTOCOL: u16 = 6;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
+/// The first version whose proxies take append batches.
+pub const APPEND_BATCH_PROTOCOL: u16 = 6;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -53,6 +55,8 @@ const PROTOCOL_2_FIRST_NUMBER: u16 = 100;
 const PROTOCOL_3_FIRST_NUMBER: u16 = 110;
 /// Message types from this number on belong to protocol 4.
 const PROTOCOL_4_FIRST_NUMBER: u16 = 120;
+/// Message types from this number on belong to protocol 6.
+const PROTOCOL_6_FIRST_NUMBER: u16 = 130;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -82,6 +86,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_6_FIRST_NUMBER.. => 6,
         PROTOCOL_4_FIRST_NUMBER.. => 4,
         PROTOCOL_3_FIRST_NUMBER.. => 3,
         PROTOCOL_2_FIRST_NUMBER.. => 2,
@@ -458,6 +463,23 @@ mod tests {
             bytes[FRAME_HEADER_BYTES..].iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!((envelope.message.number(), &body[..]), (number, expect));
         assert_eq!(decode(&bytes, PEER, NODE).unwrap(), envelope);
+    }
+
+    #[test]
+    fn the_bytes_of_an_append_batch_are_frozen() {
+        let mut request = CommitRequest::empty(CommitKind::User, RequestId(7));
+        request.sections =
+            vec![SectionEntry { stream: StreamId(0x11), record_count: 1, bytes: 2 }; 2];
+        let batch = Message::from(crate::message::AppendBatch::new(request));
+        assert_eq!(batch.protocol(), APPEND_BATCH_PROTOCOL);
+        let frozen = concat!(
+            "1100000000000000010000000200000011000000000000000100000002000000",
+            "0700000000000000070000000000000000000000000000000000000000000000",
+            "00000000000000000000000000000000000000000000000000000000a4ffffff",
+            "000000009cffffff0000000094ffffff000000008cffffff0000000084ffffff",
+            "02000000"
+        );
+        check_frozen(130, batch, frozen);
     }
 
     #[test]

@@ -44,10 +44,10 @@ use std::collections::{BTreeMap, VecDeque};
 use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
 };
-use common::transaction::{request_bytes, validate};
+use common::transaction::{request_bytes, validate, validate_appends};
 use common::{Code, Cx, DequeMap, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role};
 
-use crate::batch::Transaction;
+use crate::batch::{Form, Transaction};
 use crate::catalog::CatalogCheck;
 use crate::full_disk::{makes_room, metered_bytes};
 use crate::outcomes::{Admission, Stored, Usage, reserved_bytes};
@@ -239,6 +239,7 @@ impl Proxy {
         cx: &mut Cx<'_>,
         from: Endpoint,
         request: Box<CommitRequest>,
+        form: Form,
     ) {
         if !matches!(from.role, Role::Client | Role::Leader) {
             return;
@@ -301,13 +302,13 @@ impl Proxy {
         client.pending.insert(request.request, reserved);
         client.outcome_bytes += reserved;
         self.admission.outcome_bytes += reserved;
-        let refusal = self.refuse_admission(cx, from, &request, open).or(over_budget);
+        let refusal = self.refuse_admission(cx, from, &request, form, open).or(over_budget);
         if self.log_servers.iter().all(|server| server.state != LogState::Full) {
             self.admission.reserve_used_bytes = 0;
         } else if refusal.is_none() {
             self.admission.reserve_used_bytes += metered_bytes(&self.catalog.catalog, &request);
         }
-        self.admit(cx, from, request, refusal);
+        self.admit(cx, from, request, form, refusal);
     }
 
     fn admit(
@@ -315,6 +316,7 @@ impl Proxy {
         cx: &mut Cx<'_>,
         client: Endpoint,
         request: Box<CommitRequest>,
+        form: Form,
         refusal: Option<Refusal>,
     ) {
         let bytes = if refusal.is_none() { request_bytes(&request) } else { 0 };
@@ -322,6 +324,7 @@ impl Proxy {
             client,
             id_scope: request.id.map(|id| self.id_scope.of(id)).unwrap_or_default(),
             request,
+            form,
             arrived: cx.now,
             charge: self.admission.take(bytes),
             definitions: Vec::new(),
@@ -346,6 +349,7 @@ impl Proxy {
         cx: &Cx<'_>,
         client: Endpoint,
         request: &CommitRequest,
+        form: Form,
         open: u64,
     ) -> Option<Refusal> {
         let knobs = cx.knobs;
@@ -399,7 +403,10 @@ impl Proxy {
             );
             return Some(Refusal::new(Code::LimitExceeded, detail));
         }
-        validate(request, knobs).err()
+        match form {
+            Form::Single => validate(request, knobs).err(),
+            Form::Appends => validate_appends(request, knobs).err(),
+        }
     }
 
     pub(crate) fn recovering(&self) -> Refusal {

@@ -21,6 +21,8 @@ const FORMAT: u8 = 1;
 const IN_LANE: u8 = 4;
 /// More than a block's entries take in a frame and a segment footer, or in a message.
 const BLOCK_OVERHEAD_BYTES: usize = 256;
+/// The entry of a commit without ranges, which is all zeros.
+const EMPTY_ENTRY_BYTES: usize = 13;
 /// The typical size of a transaction's entry.
 const ENTRY_BYTES_USUAL: usize = 128;
 
@@ -99,7 +101,7 @@ fn encode(header: Header, transactions: &[Transaction], room: usize, is_altered:
     out.put_u8(FORMAT);
     out.put_u8(u8::from(header.is_disk_full));
     out.put_u16_le(u16::try_from(header.resolvers).expect("resolvers have 8-bit indexes"));
-    out.put_u16_le(u16::try_from(transactions.len()).expect("a batch has 16-bit indexes"));
+    out.put_u16_le(transactions.iter().map(Transaction::position_count).sum());
     for word in [header.previous.0, header.recovery_version.0, header.window, header.node] {
         out.put_u64_le(word);
     }
@@ -115,6 +117,8 @@ fn encode(header: Header, transactions: &[Transaction], room: usize, is_altered:
         put_ranges(&mut out, request.writes.len(), request.writes.iter());
         let keys = system_keys(transaction);
         put_ranges(&mut out, keys.ranges().count(), keys.ranges());
+        // The first transaction of an append batch has the keys of all.
+        out.put_bytes(0, usize::from(transaction.position_count() - 1) * EMPTY_ENTRY_BYTES);
         if out.len() > room {
             out.truncate(start);
             break;
@@ -208,6 +212,7 @@ mod tests {
         let transactions = transactions.map(|(request, failed)| Transaction {
             client: Peer { node: NodeId(9), incarnation: Incarnation(1) }.endpoint(Role::Client),
             request: Box::new(request),
+            form: crate::batch::Form::Single,
             id_scope: common::IdScope::default(),
             arrived: common::Time::ZERO,
             charge: Charge::default(),

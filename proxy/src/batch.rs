@@ -53,6 +53,7 @@ impl Phase {
 pub(crate) struct Transaction {
     pub(crate) client: Endpoint,
     pub(crate) request: Box<CommitRequest>,
+    pub(crate) form: Form,
     pub(crate) id_scope: IdScope,
     pub(crate) arrived: Time,
     /// Its part of `proxy_bytes_max`.
@@ -65,6 +66,27 @@ pub(crate) struct Transaction {
     pub(crate) failed: Option<CommitOutcome>,
     /// For each section, the number of records that earlier sections of the batch have for the same stream.
     pub(crate) ordinals: SmallVec<[u32; 2]>,
+}
+
+/// What the sections of a request are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Form {
+    /// The parts of one transaction.
+    Single,
+    /// A transaction each. Admission control and resolvers treat them as one.
+    Appends,
+}
+
+impl Transaction {
+    /// The positions that it takes in its version.
+    pub(crate) fn position_count(&self) -> u16 {
+        match (self.form, &self.failed) {
+            (Form::Appends, None) => {
+                u16::try_from(self.request.sections.len()).expect("within batch_transactions_max")
+            }
+            _ => 1,
+        }
+    }
 }
 
 /// The sequencer's response: a batch's link in the version chain.
@@ -181,8 +203,13 @@ impl Proxy {
     fn take_gathered(&mut self, cx: &mut Cx<'_>) -> Vec<Transaction> {
         let count = self.gathering.transactions.len().min(cx.knobs.batch_transactions_max as usize);
         let (mut taken, mut bytes) = (Vec::with_capacity(count), 0);
-        while (taken.len() as u64) < cx.knobs.batch_transactions_max
-            && bytes < cx.knobs.batch_bytes_max
+        let mut room = cx.knobs.batch_transactions_max;
+        while bytes < cx.knobs.batch_bytes_max
+            && self
+                .gathering
+                .transactions
+                .front()
+                .is_some_and(|next| u64::from(next.position_count()) <= room)
             && let Some(transaction) = self.gathering.transactions.pop_front()
         {
             let charged = transaction.charge.bytes();
@@ -191,6 +218,7 @@ impl Proxy {
                 self.finish(cx, transaction, lane_broken());
                 continue;
             }
+            room -= u64::from(transaction.position_count());
             bytes += charged;
             taken.push(transaction);
         }

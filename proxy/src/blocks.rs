@@ -17,7 +17,8 @@
 //!  12     4  count     records of the section
 //! ```
 //!
-//! A header names the id's [owner](common::IdScope), if it has one.
+//! A header names the id's [owner](common::IdScope), if it has one. An append batch has one such record,
+//! at the index of its first transaction.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ use common::packed::{Compression, pack, pack_zstd};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
 use common::{Cx, Knobs, Mark, Payload, StreamId};
 
-use crate::batch::Transaction;
+use crate::batch::{Form, Transaction};
 
 /// The size of an id's record, for one section and without an owner.
 const ID_BYTES_USUAL: usize = 56;
@@ -58,11 +59,15 @@ pub(crate) fn assemble(
     let mut streams = BTreeMap::<StreamId, Block<'_>>::new();
     let mut ids = BytesMut::with_capacity(transactions.len() * ID_BYTES_USUAL);
     let (mut id_ranges, mut value) = (Vec::with_capacity(transactions.len()), Vec::new());
-    for ((transaction, payload), index) in transactions.iter_mut().zip(&payloads).zip(0_u16..) {
+    let mut next_index = 0;
+    for (transaction, payload) in transactions.iter_mut().zip(&payloads) {
+        let index = next_index;
+        next_index += transaction.position_count();
         if transaction.failed.is_some() {
             continue;
         }
-        let mut rest = &payload[..];
+        let (mut rest, mut section_index) = (&payload[..], index);
+        transaction.ordinals.reserve(transaction.request.sections.len());
         value.clear();
         for section in &transaction.request.sections {
             let records = rest
@@ -73,7 +78,8 @@ pub(crate) fn assemble(
             value.put_u64_le(section.stream.0);
             value.put_u32_le(block.record_count);
             value.put_u32_le(section.record_count);
-            block.add(index, section.record_count, records);
+            block.add(section_index, section.record_count, records);
+            section_index += u16::from(transaction.form == Form::Appends);
         }
         assert!(rest.is_empty(), "the sections of {index} are its payload");
         if let (Some(id), CommitKind::User) = (transaction.request.id, transaction.request.kind) {

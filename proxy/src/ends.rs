@@ -8,7 +8,9 @@ use common::{KeyRange, Ranges};
 
 /// Adds a write of the append key of each stream that gets records.
 pub(crate) fn declare(request: &mut CommitRequest) {
-    let keys = Vec::from_iter(request.sections.iter().map(|section| append_key(section.stream)));
+    let mut keys =
+        Vec::from_iter(request.sections.iter().map(|section| append_key(section.stream)));
+    keys.dedup();
     if !keys.is_empty() {
         let ends = keys.iter().map(|key| KeyRange::point(key));
         request.writes = Ranges::from_ranges(request.writes.iter().chain(ends));

@@ -90,7 +90,7 @@ pub use status::{BatchStatus, LogServerStatus, ProxyStatus};
 pub use timing::{CommitStats, Histogram, LATENCY_BOUNDS_US};
 
 use admission::AdmissionControl;
-use batch::{Batch, Gathering};
+use batch::{Batch, Form, Gathering};
 use catalog::CatalogView;
 use push::LogServer;
 use read_version::ReadVersions;
@@ -204,7 +204,9 @@ impl Proxy {
         let is_request = matches!(
             event,
             Event::Message {
-                message: Message::CommitRequest(_) | Message::ReadVersionRequest(_),
+                message: Message::CommitRequest(_)
+                    | Message::AppendBatch(_)
+                    | Message::ReadVersionRequest(_),
                 ..
             }
         );
@@ -245,6 +247,13 @@ impl Proxy {
         Some(Refusal::later(Code::NotEnoughReplicas, detail, RETRY_AFTER_MS))
     }
 
+    /// The requests that are in a batch or wait for the next, and the bytes of all open requests.
+    #[must_use]
+    pub fn load(&self) -> (usize, u64) {
+        let in_flight: usize = self.batches.iter().map(|batch| batch.transactions.len()).sum();
+        (in_flight + self.gathering.transactions.len(), self.admission.bytes())
+    }
+
     /// Sets the scope of the next request's idempotency id.
     pub const fn set_id_scope(&mut self, scope: IdScope) {
         self.id_scope = scope;
@@ -257,7 +266,10 @@ impl Proxy {
             return;
         }
         match message {
-            Message::CommitRequest(request) => self.handle_commit(cx, from, request),
+            Message::CommitRequest(request) => self.handle_commit(cx, from, request, Form::Single),
+            Message::AppendBatch(batch) => {
+                self.handle_commit(cx, from, Box::new(batch.request), Form::Appends)
+            }
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
             _ if is_client => {}
             Message::VersionReply(reply) => self.handle_version_reply(cx, from, reply),

@@ -40,7 +40,10 @@ impl Proxy {
             self.known_committed
         );
         self.replied = pair.version;
-        for (mut transaction, index) in batch.transactions.into_iter().zip(0_u16..) {
+        let mut next_index = 0;
+        for mut transaction in batch.transactions {
+            let index = next_index;
+            next_index += transaction.position_count();
             let outcome = transaction.failed.take().unwrap_or_else(|| {
                 let sections = transaction.request.sections.iter();
                 CommitOutcome::Committed {

@@ -70,15 +70,17 @@ impl CommitStats {
     pub(crate) fn count(&mut self, batch: &Batch, now: Time) {
         let entered = |phase: Phase| batch.entered[phase as usize];
         let (closed, versioned) = (entered(Phase::Versioning), entered(Phase::Resolving));
-        let (resolved, count) = (entered(Phase::Pushing), batch.transactions.len() as u64);
+        let resolved = entered(Phase::Pushing);
+        let count = batch.transactions.iter().map(|of| u64::from(of.position_count())).sum();
         self.versioning.observe(versioned.since(closed), count);
         self.resolving.observe(resolved.since(versioned), count);
         self.pushing.observe(now.since(resolved), count);
         for transaction in &batch.transactions {
-            self.batching.observe(closed.since(transaction.arrived), 1);
-            self.total.observe(now.since(transaction.arrived), 1);
+            let count = transaction.position_count().into();
+            self.batching.observe(closed.since(transaction.arrived), count);
+            self.total.observe(now.since(transaction.arrived), count);
             if transaction.failed.is_none() {
-                self.transactions += 1;
+                self.transactions += count;
                 for section in &transaction.request.sections {
                     self.records += u64::from(section.record_count);
                     self.bytes += u64::from(section.bytes);

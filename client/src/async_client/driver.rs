@@ -128,8 +128,10 @@ impl Driver {
                 _ = inputs.close_request.recv(), if !self.is_closing => self.is_closing = true,
                 Some(job) = inputs.jobs.next() => {
                     self.read_clocks();
+                    self.session.begin_burst();
                     let more = core::iter::from_fn(|| inputs.jobs.try_recv().ok());
                     [job].into_iter().chain(more.take(TAKEN_MAX)).for_each(|job| self.handle_job(job));
+                    self.drive(Session::end_burst);
                     // This queue is not Tokio's, so a steady flow of jobs would never yield to the transport.
                     consume_budget().await;
                 }
@@ -231,8 +233,9 @@ impl Driver {
                 for frame in inbound.into_frames() {
                     match self.links.handle_frame(id, &frame) {
                         Heard::Nothing => {}
-                        Heard::Linked(peer, me) => {
-                            self.drive(|session, cx| session.connected(cx, peer, me));
+                        Heard::Linked(hello, me) => {
+                            self.drive(|session, cx| session.connected(cx, hello.peer, me));
+                            self.session.set_protocol(hello.peer.node, hello.protocol_max);
                         }
                         Heard::Message(envelope) => self.handle_message(envelope),
                     }

@@ -62,7 +62,7 @@ impl Slot {
 pub(super) enum Heard {
     Nothing,
     /// A node has identified itself. The endpoint is this client's on that connection.
-    Linked(Peer, Endpoint),
+    Linked(Hello, Endpoint),
     Message(Envelope),
 }
 
@@ -272,7 +272,7 @@ impl Links {
             self.by_connection.remove(&connection.id());
             self.slots[old].state = State::Shadow(hello.peer.node);
         }
-        Heard::Linked(hello.peer, me)
+        Heard::Linked(hello, me)
     }
 
     /// Sends to a node. A full queue drops the message, as a network might, and the session retries.

@@ -34,6 +34,7 @@ struct Channel {
 struct Link {
     peer: Peer,
     me: Endpoint,
+    takes_batches: bool,
     channels: BTreeMap<Role, Channel>,
 }
 
@@ -83,9 +84,28 @@ impl Cluster {
     /// Registers a new connection to a node that has none.
     pub(super) fn connect(&mut self, peer: Peer, me: Endpoint) {
         assert_eq!(me.role, Role::Client, "{me:?} is no client");
-        let link = Link { peer, me, channels: BTreeMap::new() };
+        let link = Link { peer, me, takes_batches: false, channels: BTreeMap::new() };
         let old = self.links.insert(peer.node, link);
         assert!(old.is_none(), "{peer:?} is connected already");
+    }
+
+    pub(super) fn set_protocol(&mut self, node: NodeId, protocol: u16) {
+        if let Some(link) = self.links.get_mut(&node) {
+            link.takes_batches = protocol >= common::wire::APPEND_BATCH_PROTOCOL;
+        }
+    }
+
+    pub(super) fn takes_batches(&self, proxy: Endpoint) -> bool {
+        self.links.get(&proxy.node).is_some_and(|link| link.takes_batches)
+    }
+
+    pub(super) fn current_proxy_takes_batches(&self) -> bool {
+        self.proxy.is_some_and(|proxy| self.takes_batches(proxy))
+    }
+
+    /// Lasts as long as the current connections.
+    pub(super) fn stop_append_batches(&mut self) {
+        self.links.values_mut().for_each(|link| link.takes_batches = false);
     }
 
     /// The node's incarnation at the other end of the connection, if there is one.

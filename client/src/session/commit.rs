@@ -40,6 +40,7 @@
 //! the same address, and the older proxy may have accepted the original. The session therefore treats both as
 //! an unknown outcome.
 
+mod append_batch;
 mod find;
 pub(super) mod state;
 
@@ -47,8 +48,8 @@ use core::time::Duration;
 
 use common::message::{CommitOutcome, CommitReply, Message};
 use common::{
-    Backoff, Class, Code, Cx, Endpoint, Epoch, IdempotencyId, InjectedBug, LIFE_VERSIONS_MAX,
-    Refusal, RequestId, Time, Version,
+    Class, Code, Cx, Endpoint, Epoch, IdempotencyId, InjectedBug, LIFE_VERSIONS_MAX, Refusal,
+    RequestId, Time,
 };
 
 use self::state::{Commit, Phase, Sent};
@@ -83,35 +84,14 @@ impl Session {
         sealed: Sealed,
         (deadline, began): (Time, CallStart),
     ) {
-        let Sealed { mut request, id, repeat, pinned, bytes } = sealed;
-        request.id = match id {
-            IdChoice::Session => Some(IdempotencyId::generated(cx.rng.bytes16())),
-            IdChoice::Caller(id) | IdChoice::CallerFresh(id) => Some(id),
-            IdChoice::None => None,
-        };
+        let commit = Commit::new(cx, owner, lane, sealed, (deadline, began));
+        self.insert_commit(cx, commit);
+    }
+
+    fn insert_commit(&mut self, cx: &mut Cx<'_>, commit: Commit) {
+        let Commit { owner, lane, deadline, .. } = commit;
         let key = self.key();
-        let phase = Phase::Send;
-        let backoff = Backoff::default();
-        let commit = Commit {
-            owner,
-            lane,
-            request,
-            id,
-            repeat,
-            pinned,
-            bytes,
-            deadline,
-            phase,
-            backoff,
-            attempts: 0,
-            timeouts: 0,
-            fenced: false,
-            is_in_doubt: false,
-            is_checked: false,
-            asked: None,
-            absent_through: Version::ZERO,
-            began,
-        };
+
         self.commits.insert(key, Box::new(commit));
         if let Some(lane) = lane
             && !self.enter_lane(cx, lane, key, owner)
@@ -219,6 +199,14 @@ impl Session {
     }
 
     fn send_commit(&mut self, cx: &mut Cx<'_>, key: Key, proxy: Endpoint) {
+        let commit = &self.commits[&key];
+        if commit.is_append_batch()
+            && commit.cannot_have_committed()
+            && !self.cluster.takes_batches(proxy)
+        {
+            let error = Error::new(Code::Unsupported, "the proxy takes no append batches");
+            return self.finish_commit(cx, key, Err(error));
+        }
         let (number, answered_below) = self.cluster.number_commit(proxy, key);
         let epoch = self.cluster.epoch();
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
@@ -477,6 +465,9 @@ impl Session {
         self.ready.remove(&Item::Commit(key));
         self.alarms.clear(Item::Commit(key));
         self.bytes = self.bytes.checked_sub(commit.bytes).expect("bytes were counted once");
+        if commit.is_append_batch() {
+            return self.finish_append_batch(cx, &commit, result);
+        }
         let result = result.map(Answer::Committed);
         match commit.lane {
             Some(lane) => self.finish_in_lane(cx, lane, key, commit.owner, result),

@@ -105,6 +105,7 @@ impl Session {
             cluster: Cluster::default(),
             window: Window::new(),
             waiting: VecDeque::new(),
+            is_in_burst: false,
             in_flight: DequeMap::default(),
             bytes: 0,
             commits: DequeMap::default(),
@@ -297,7 +298,9 @@ impl Session {
         }
         self.bytes += bytes;
         self.waiting.push_back(Waiting { call, began: self.call_start(cx), task });
-        self.pump(cx);
+        if !self.waits_for_burst(cx) {
+            self.pump(cx);
+        }
     }
 
     fn call_start(&self, cx: &Cx<'_>) -> CallStart {
@@ -330,6 +333,12 @@ impl Session {
         self.alarms.set(Item::Find, cx.now.plus(wait));
         self.reroute(cx);
         self.pump(cx);
+    }
+
+    /// Sets the highest protocol version of a node, after [`Session::connected`]. Without it, the node gets
+    /// no append batches.
+    pub fn set_protocol(&mut self, node: NodeId, protocol: u16) {
+        self.cluster.set_protocol(node, protocol);
     }
 
     /// Takes one event.
@@ -443,6 +452,9 @@ impl Session {
 
     fn admit(&mut self, cx: &mut Cx<'_>) {
         while (self.in_flight.len() as u64) < cx.knobs.client_in_flight_max {
+            if self.start_append_batch(cx) {
+                continue;
+            }
             let Some(waiting) = self.waiting.pop_front() else { break };
             let Waiting { call, began, task } = waiting;
             self.in_flight.insert(call, ());

@@ -30,6 +30,7 @@ pub struct Session {
     pub(super) cluster: Cluster,
     pub(super) window: Window,
     pub(super) waiting: VecDeque<Waiting>,
+    pub(super) is_in_burst: bool,
     /// Calls that have started and not completed, excluding pulls.
     pub(super) in_flight: DequeMap<CallId, ()>,
     /// Bytes of all transactions in flight and waiting.

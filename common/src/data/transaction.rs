@@ -132,6 +132,49 @@ fn carried_refusal(request: &CommitRequest) -> Option<Refusal> {
 /// # Errors
 /// The refusal to respond with; the request has changed nothing.
 pub fn validate(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
+    validate_content(request, knobs)?;
+    if request.sections.is_sorted_by(|a, b| a.stream < b.stream) {
+        return Ok(());
+    }
+    let mut seen = BTreeSet::new();
+    match request.sections.iter().find(|section| !seen.insert(section.stream)) {
+        Some(again) => {
+            Err(Refusal::new(Code::Malformed, format!("{} has two sections", again.stream)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Like [`validate`], for the request of an [append batch](crate::message::AppendBatch).
+///
+/// # Errors
+/// The refusal to respond with. The transactions may still be valid one by one.
+pub fn validate_appends(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
+    if !is_only_appends(request) {
+        let detail =
+            "an append batch needs records, and must have no ranges, lane or system stream";
+        return Err(Refusal::new(Code::Malformed, detail));
+    }
+    let (count, max) = (request.sections.len() as u64, knobs.batch_transactions_max);
+    if count > max {
+        let detail =
+            format!("the append batch has {count} transactions; batch_transactions_max is {max}");
+        return Err(Refusal::new(Code::LimitExceeded, detail));
+    }
+    validate_content(request, knobs)
+}
+
+/// Whether a request adds records to users' streams and does nothing else.
+#[must_use]
+pub fn is_only_appends(request: &CommitRequest) -> bool {
+    request.reads.is_empty()
+        && request.writes.is_empty()
+        && request.lane.is_none()
+        && !request.sections.is_empty()
+        && request.sections.iter().all(|section| !section.stream.is_system())
+}
+
+fn validate_content(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
     if let Some(refusal) = carried_refusal(request) {
         return Err(refusal);
     }
@@ -196,13 +239,9 @@ fn reaches_system_keys(range: KeyRange<'_>) -> bool {
 }
 
 fn validate_sections(request: &CommitRequest) -> Result<(), Refusal> {
-    let (payload, mut start, mut seen) = (request.payload.to_slice(), 0, BTreeSet::new());
-    let is_ascending = request.sections.is_sorted_by(|a, b| a.stream < b.stream);
+    let (payload, mut start) = (request.payload.to_slice(), 0);
     for section in &request.sections {
         let stream = section.stream;
-        if !is_ascending && !seen.insert(stream) {
-            return Err(Refusal::new(Code::Malformed, format!("{stream} has two sections")));
-        }
         if !stream.takes_records() {
             return Err(Refusal::new(
                 Code::SystemStream,

@@ -287,4 +287,10 @@ marks! {
     TimeoutRaised "node.timeout_raised" Common,
     /// Catch-up kept the part of a response that other sources had not reached.
     CopyRetained "logserver.copy_retained" Common,
+    /// A batch of appends was found by its id after its response was lost.
+    AppendBatchFound "client.append_batch_found" Common,
+    /// The appends of a refused batch were sent one by one.
+    AppendBatchSplit "client.append_batch_split" Uncommon,
+    /// A proxy's job returned after its epoch had ended.
+    ProxyJobOutdated "node.proxy_job_outdated" Uncommon,
 }

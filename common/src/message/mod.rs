@@ -28,6 +28,7 @@
 //! in [`crate::wire`]). Bulk bytes are not part of the rkyv body. They follow it as a [`Payload`], so
 //! forwarding a message never copies them.
 
+mod append_batch;
 mod balance;
 mod client;
 mod configure;
@@ -39,6 +40,7 @@ mod pipeline;
 mod recovery;
 mod repair;
 
+pub use append_batch::AppendBatch;
 pub use balance::{Cut, CutSide, FindCut, FindLoad, Load};
 pub use client::{
     ChangeMember, ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Describe,
@@ -247,6 +249,7 @@ messages! {
     123 PullProbe Pull,
     124 PullProbeReply Pull,
     125 SizedCopy Pull boxed,
+    130 AppendBatch Commit boxed,
 }
 
 impl Message {

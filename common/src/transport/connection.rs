@@ -19,7 +19,7 @@ use super::{ConnectionId, FRAME_BYTES_MIN, Lane, Transport};
 use crate::message::MessageLane;
 use crate::wire::{self, Envelope, Frame};
 
-/// Up to this size, copying a payload costs less than sharing it.
+/// Smaller payloads are copied after their headers, which saves an allocation.
 const COPIED_PAYLOAD_BYTES_MAX: usize = 2048;
 
 /// A handle on a connection with all its lanes open.

@@ -132,6 +132,11 @@ impl QuicEndpoint {
         self.context.tcp.use_threads(threads);
     }
 
+    /// While the endpoint's thread is busy, its active TCP connections move to the network threads for good.
+    pub fn set_busy(&self, is_busy: bool) {
+        self.context.tcp.is_busy.store(is_busy, core::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Accepts further connections with these certificates; open ones stay. A client's endpoint ignores it.
     /// For dialing, see [`tls::SharedClientTls`].
     pub fn replace_tls(&self, tls: LoadedServerTls) {

@@ -15,6 +15,7 @@ use resolver::role::Resolver;
 use sequencer::leader::Leader;
 use sequencer::versions::Sequencer;
 
+use crate::proxy_jobs::HostedProxy;
 use crate::routing::role_cx;
 use crate::{Hosted, Node, NodeOutput, Surroundings};
 
@@ -207,6 +208,7 @@ impl Node {
             self.note(s, role, Note::RoleChanged { role, epoch, began: false });
         }
         let was_serving = self.serving_epoch().is_some();
+        self.earlier_commits = self.commit_count();
         self.hosted = Some(Hosted {
             plan,
             sequencer: None,
@@ -230,7 +232,7 @@ impl Node {
                 hosted.sequencer.insert(Sequencer::new(plan)).start(&mut cx);
             }
             Role::Proxy(index) if !hosted.proxies.contains_key(&index) => {
-                hosted.proxies.entry(index).or_insert(Proxy::new(plan, index)).start(&mut cx);
+                hosted.proxies.insert(index, HostedProxy::start(&mut cx, Proxy::new(plan, index)));
             }
             Role::Resolver(index) if !hosted.resolvers.contains_key(&index) => {
                 hosted.resolvers.entry(index).or_insert(Resolver::new(plan, index)).start(&mut cx);

@@ -23,6 +23,7 @@ mod detector;
 mod disk_latency;
 mod health;
 mod hosting;
+mod proxy_jobs;
 mod readiness;
 mod routing;
 mod stalls;
@@ -47,6 +48,7 @@ use sequencer::leader::{Leader, Topology};
 use sequencer::versions::Sequencer;
 
 pub use proxy::LATENCY_BOUNDS_US;
+pub use proxy_jobs::ProxyJob;
 pub use readiness::{NotReady, Readiness};
 pub use routing::request_of;
 
@@ -131,7 +133,7 @@ const CONTINUE: Timer = Timer(0);
 struct Hosted {
     plan: EpochPlan,
     sequencer: Option<Sequencer>,
-    proxies: BTreeMap<u8, Proxy>,
+    proxies: BTreeMap<u8, proxy_jobs::HostedProxy>,
     resolvers: BTreeMap<u8, Resolver>,
     /// The generation is in the register.
     is_serving: bool,
@@ -144,6 +146,10 @@ pub struct Node {
     log_server: LogServer,
     leader: Option<Leader>,
     hosted: Option<Hosted>,
+    /// See [`Node::with_proxy_jobs`].
+    job_bytes_min: Option<u64>,
+    /// Of the proxies of earlier epochs.
+    earlier_commits: u64,
     local: VecDeque<Envelope>,
     /// The reused buffer for the roles' outputs. It is empty between steps.
     outputs: Vec<Output>,
@@ -179,6 +185,8 @@ impl Node {
             log_server: log_server(peer.node),
             leader: topology.map(Leader::new),
             hosted: None,
+            job_bytes_min: None,
+            earlier_commits: 0,
             local: VecDeque::new(),
             outputs: Vec::new(),
             watchers: BTreeSet::new(),
@@ -290,7 +298,7 @@ impl Node {
         if let Some(hosted) = &self.hosted {
             hosted.plan.check();
             hosted.sequencer.iter().for_each(Sequencer::check);
-            hosted.proxies.values().for_each(Proxy::check);
+            self.present_proxies().for_each(Proxy::check);
             hosted.resolvers.values().for_each(Resolver::check);
         }
     }

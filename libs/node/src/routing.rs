@@ -211,13 +211,11 @@ impl Node {
             }
             Role::Proxy(index) => {
                 if let Some(proxy) = hosted.proxies.get_mut(&index) {
-                    if let Event::Message { from, message: Message::CommitRequest(_), .. } = &event
-                    {
-                        proxy.set_id_scope(
-                            self.id_scopes.get(&from.peer()).copied().unwrap_or_default(),
-                        );
-                    }
-                    proxy.step(&mut cx, event);
+                    let scope = match &event {
+                        Event::Message { from, .. } => self.id_scopes.get(&from.peer()).copied(),
+                        _ => None,
+                    };
+                    proxy.step(&mut cx, event, scope.unwrap_or_default(), self.job_bytes_min);
                 }
             }
             Role::Resolver(index) => {
@@ -272,6 +270,7 @@ const fn is_for_clients(message: &Message) -> bool {
     matches!(
         message,
         Message::CommitRequest(_)
+            | Message::AppendBatch(_)
             | Message::ReadVersionRequest(_)
             | Message::Pull(_)
             | Message::Trim(_)
@@ -292,6 +291,7 @@ const fn is_for_clients(message: &Message) -> bool {
 pub const fn request_of(message: &Message) -> RequestId {
     match message {
         Message::CommitRequest(request) => request.request,
+        Message::AppendBatch(batch) => batch.request.request,
         Message::ReadVersionRequest(request) => request.request,
         Message::Pull(request) => request.request,
         Message::Trim(request) => request.request,

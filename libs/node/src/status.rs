@@ -135,7 +135,7 @@ impl Node {
     }
 
     fn proxies(&self, now: Time) -> Value {
-        let proxies = self.hosted.iter().flat_map(|hosted| hosted.proxies.values());
+        let proxies = self.present_proxies();
         let all: Vec<Value> = proxies
             .map(|proxy| {
                 let status = proxy.status();

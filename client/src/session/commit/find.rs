@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use common::message::{CommitOutcome, FoundId, FoundSection, IdFound, Message};
-use common::{Class, Code, Cx, IdempotencyId, Mark, Offset, Position, Time, Version};
+use common::{Class, Code, Cx, IdempotencyId, Mark, Position, Time, Version};
 
 use super::ATTEMPTS_MAX;
 use super::state::{Phase, Sent};
@@ -137,6 +137,9 @@ impl Session {
         if let Some(repeat) = commit.repeat.as_ref().filter(|_| !commit.is_in_doubt) {
             repeat.set();
         }
+        if commit.is_append_batch() {
+            cx.mark(Mark::AppendBatchFound);
+        }
         self.locate(cx, key, found, 0);
     }
 
@@ -227,7 +230,7 @@ impl Session {
             && entry.stream == found.sections[place].stream
             && let Some(body) = pulled.payload.slice(0, entry.bytes as usize)
         {
-            found.sections[place].base_offset = offset_in(found.position, entry, &body);
+            fill_offsets(&mut found, self.commits[&key].is_append_batch(), entry, &body);
         }
         self.locate(cx, key, found, place + 1);
     }
@@ -245,14 +248,25 @@ impl Session {
     }
 }
 
-/// The first offset of the transaction's section in a block.
-fn offset_in(
-    position: Position,
+/// Takes the offsets of a commit's sections from the block of one stream.
+fn fill_offsets(
+    found: &mut FoundId,
+    is_append_batch: bool,
     entry: &common::message::PulledBlock,
     body: &bytes::Bytes,
-) -> Option<Offset> {
-    let block =
-        Block::check(position.version, <_>::default(), entry, body, &Arc::default()).ok()?;
-    let found = block.sections().find(|(_, section)| section.index == position.index);
-    found.map(|(offset, _)| offset)
+) {
+    let Position { version, index } = found.position;
+    let Ok(block) = Block::check(version, <_>::default(), entry, body, &Arc::default()) else {
+        return;
+    };
+    for (offset, section) in block.sections() {
+        let own = match section.index.checked_sub(index) {
+            Some(after) if is_append_batch => found.sections.get_mut(usize::from(after)),
+            Some(0) => found.sections.iter_mut().find(|own| own.stream == entry.stream),
+            _ => None,
+        };
+        if let Some(own) = own {
+            own.base_offset = Some(offset);
+        }
+    }
 }

@@ -2,18 +2,23 @@
 
 use core::time::Duration;
 
-use common::message::{CommitKind, CommitRequest, FoundId, IdFound};
-use common::{Backoff, Code, Endpoint, Epoch, Payload, Ranges, Refusal, RequestId, Time, Version};
+use common::message::{AppendBatch, CommitKind, CommitRequest, FoundId, IdFound};
+use common::{
+    Backoff, Code, Cx, Endpoint, Epoch, IdempotencyId, Message, Payload, Ranges, Refusal,
+    RequestId, Time, Version,
+};
 
 use crate::Error;
 use crate::session::call_start::CallStart;
-use crate::session::ids::{Key, LaneId, Owner};
-use crate::transaction::{IdChoice, Repeat};
+use crate::session::ids::{CallId, Key, LaneId, Owner};
+use crate::transaction::{IdChoice, Repeat, Sealed};
 
 /// A transaction and the progress of its commit.
 #[derive(Clone, Debug)]
 pub(in crate::session) struct Commit {
     pub(super) owner: Owner,
+    /// In an append batch, the call of each section, and its part of `bytes`. They get the result.
+    pub(super) appends: Vec<(CallId, u64)>,
     pub(in crate::session) lane: Option<LaneId>,
     /// Has the id and the read version of the current attempt, but no request numbers.
     pub(super) request: CommitRequest,
@@ -75,6 +80,47 @@ pub(super) struct Sent {
 }
 
 impl Commit {
+    pub(super) fn new(
+        cx: &mut Cx<'_>,
+        owner: Owner,
+        lane: Option<LaneId>,
+        sealed: Sealed,
+        (deadline, began): (Time, CallStart),
+    ) -> Self {
+        let Sealed { mut request, id, repeat, pinned, bytes } = sealed;
+        request.id = match id {
+            IdChoice::Session => Some(IdempotencyId::generated(cx.rng.bytes16())),
+            IdChoice::Caller(id) | IdChoice::CallerFresh(id) => Some(id),
+            IdChoice::None => None,
+        };
+
+        Self {
+            owner,
+            lane,
+            request,
+            id,
+            repeat,
+            pinned,
+            bytes,
+            deadline,
+            phase: Phase::Send,
+            backoff: Backoff::default(),
+            appends: Vec::new(),
+            attempts: 0,
+            timeouts: 0,
+            fenced: false,
+            is_in_doubt: false,
+            is_checked: false,
+            asked: None,
+            absent_through: Version::ZERO,
+            began,
+        }
+    }
+
+    pub(super) const fn is_append_batch(&self) -> bool {
+        !self.appends.is_empty()
+    }
+
     pub(in crate::session) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -92,13 +138,18 @@ impl Commit {
     }
 
     /// Builds the request to send: the transaction, or its fence.
-    pub(super) fn request(&self, number: RequestId, answered_below: RequestId) -> CommitRequest {
+    pub(super) fn request(&self, number: RequestId, answered_below: RequestId) -> Message {
         let is_fence = matches!(self.phase, Phase::Fence | Phase::FenceSent(_));
         let request = CommitRequest { request: number, answered_below, ..self.request.clone() };
         if !is_fence {
             // The report distinguishes a conflict on the id from a conflict on the caller's reads.
             let report_conflicts = request.report_conflicts || self.has_callers_id() || self.fenced;
-            return CommitRequest { report_conflicts, ..request };
+            let request = CommitRequest { report_conflicts, ..request };
+            return if self.is_append_batch() {
+                AppendBatch::new(request).into()
+            } else {
+                request.into()
+            };
         }
         CommitRequest {
             kind: CommitKind::Fence,
@@ -110,6 +161,7 @@ impl Commit {
             payload: Payload::new(),
             ..request
         }
+        .into()
     }
 
     /// Extends `absent_through` with a lookup that did not find the id. Fails with an unknown outcome if ids

@@ -1,5 +1,6 @@
 //! The TCP connections of one endpoint.
 
+use core::sync::atomic::AtomicBool;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,6 +16,8 @@ pub(in crate::transport) struct Connections {
     /// Set once the endpoint is closed.
     ending: watch::Sender<Option<Ending>>,
     placement: Mutex<Arc<Placement>>,
+    /// Whether the endpoint's thread is busy. Only a hint, which orders nothing.
+    pub(in crate::transport) is_busy: AtomicBool,
 }
 
 impl Connections {
@@ -23,6 +26,7 @@ impl Connections {
         Self {
             links: watch::Sender::default(),
             ending: watch::Sender::new(None),
+            is_busy: AtomicBool::new(false),
             placement: Mutex::new(Arc::new(Placement::new(&NetworkThreads::default()))),
         }
     }

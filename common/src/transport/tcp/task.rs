@@ -60,7 +60,7 @@ pub(super) struct Task {
 }
 
 enum Turn {
-    /// There is more to do at once.
+    /// There is more to do at once, for this connection or for its thread.
     Bulk,
     Drained(Ending),
     Ended(Ending),
@@ -148,7 +148,13 @@ impl Task {
         if self.is_peer_silent(cx, socket, timer) {
             return Poll::Ready(Turn::Ended(Ending::silent(CloseReason::IdleTimeout)));
         }
-        if has_input || (has_output && has_room) { Poll::Ready(Turn::Bulk) } else { Poll::Pending }
+        let should_move = self.local_slot.is_some()
+            && self.registration.context.tcp.is_busy.load(Ordering::Relaxed);
+        if has_input || (has_output && has_room) || should_move {
+            Poll::Ready(Turn::Bulk)
+        } else {
+            Poll::Pending
+        }
     }
 
     fn has_output(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Network threads: they run handshakes, encryption and socket calls beside the endpoint's own thread.
 //!
 //! Each hop between threads adds a wake-up to a request. So the first few connections stay on the endpoint's
-//! thread, unless they carry bulk data.
+//! thread, unless they carry bulk data or that thread is busy.
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io;

@@ -87,6 +87,7 @@ impl<'a> Judge<'a> {
             _ if !grants.is_listed => require(false, || Denied::of("use", "the cluster")),
             Message::ReadVersionRequest(_) => Ok(()),
             Message::CommitRequest(request) => self.commit(request),
+            Message::AppendBatch(batch) => self.commit(&batch.request),
             Message::FindId(_) => {
                 require(grants.commits(), || Denied::of("read", "idempotency ids"))
             }

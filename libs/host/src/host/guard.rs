@@ -216,23 +216,22 @@ impl Host {
                     }
                 }
             };
-        match &envelope.message {
-            Message::CommitRequest(request) => {
+        match (&envelope.message, envelope.message.commit_request()) {
+            (_, Some(request)) => {
                 let message = transaction::refused(request, &refusal).into();
                 self.dispatch(id, Envelope { message, ..envelope });
             }
-            Message::Refused(_) => {}
-            other => self.refuse(envelope.from, node::request_of(other), refusal),
+            (Message::Refused(_), _) => {}
+            (other, _) => self.refuse(envelope.from, node::request_of(other), refusal),
         }
     }
 }
 
 fn held_bytes(message: &Message, missing_count: usize) -> usize {
     let content = match message {
-        Message::CommitRequest(request) => request_bytes(request) as usize,
         Message::Pull(pull) => common::FILTER_BYTES_MAX + size_of_val(&pull.streams[..]),
         Message::Describe(describe) => size_of_val(&describe.streams[..]),
-        _ => 0,
+        other => other.commit_request().map_or(0, request_bytes) as usize,
     };
     MESSAGE_BYTES + content + missing_count * STREAM_BYTES
 }

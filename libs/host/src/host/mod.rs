@@ -5,7 +5,7 @@
 //!   disk thread --notify--> |  the loop: one task of one    | --ask-----> register thread
 //!   register   --answers--> |  current-thread runtime       | --try_send-> connections
 //!   sleep      -----------> |  inputs, then timers, outputs |
-//!                           +-------------------------------+
+//!   proxy threads --jobs--> +-------------------------------+ --jobs----> proxy threads
 //! ```
 //!
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
@@ -31,6 +31,7 @@ mod nodes;
 mod open;
 mod peers;
 mod place;
+mod proxy_threads;
 mod purge;
 mod register;
 mod rejoin;
@@ -73,6 +74,7 @@ use self::monitor::Monitor;
 pub use self::network::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
 use self::peers::Peers;
 pub use self::place::Place;
+use self::proxy_threads::ProxyThreads;
 use self::register::RegisterThread;
 #[doc(hidden)]
 pub use self::rejoin::Rejoin;
@@ -160,6 +162,7 @@ pub struct Host {
     events: mpsc::Receiver<Event>,
     network: NetworkOptions,
     network_threads: NetworkThreads,
+    proxy_threads: ProxyThreads,
     /// Above the disk, so that it has ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     disk: Disk,
@@ -246,6 +249,7 @@ impl Host {
         self.listen_on_tcp();
         self.with_node(|node, s| node.start(s));
         loop {
+            self.take_proxy_jobs();
             self.take_completions();
             self.take_events();
             // Answers leave before consumers are served, which a timer asks for; and what has come meanwhile
@@ -268,6 +272,7 @@ impl Host {
             self.dial_nodes();
             let idle_since = Instant::now();
             self.tick(idle_since);
+            self.start_proxy_jobs();
             let delayed = self.peers.send_delayed(idle_since);
             let has_work = self.poll_for_work(idle_since).await;
             let timer = self.timers.next_at().map(|at| self.started + Duration::from_nanos(at.0));
@@ -290,6 +295,7 @@ impl Host {
                 names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk.completed() => {}
+                () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}
                 () = std::future::ready(()), if has_work => {}
                 () = sleep_until(next) => {}
             }
@@ -347,7 +353,7 @@ impl Host {
     /// takes as long as the flushes. Whether there is any.
     async fn poll_for_work(&mut self, since: Instant) -> bool {
         while !self.has_work() {
-            if !self.idle.looks_on(since) {
+            if self.proxy_threads.is_running() || !self.idle.looks_on(since) {
                 return false;
             }
             // The connections' tasks get their turn; if nothing came of it, whoever else wants the core.
@@ -431,16 +437,17 @@ impl Host {
         self.with_node(|node, s| node.step(s, event));
     }
 
-    fn with_node(&mut self, run: impl FnOnce(&mut Node, &mut Surroundings<'_>)) {
+    fn with_node<T>(&mut self, run: impl FnOnce(&mut Node, &mut Surroundings<'_>) -> T) -> T {
         let mut outputs = std::mem::take(&mut self.outputs);
         let (now, wall) = self.read_at.unwrap_or_else(|| (self.now(), wall()));
         let mut s =
             Surroundings { now, wall, knobs: &self.knobs, rng: &mut self.rng, out: &mut outputs };
-        run(&mut self.node, &mut s);
+        let result = run(&mut self.node, &mut s);
         for output in outputs.drain(..) {
             self.carry_out(output);
         }
         self.outputs = outputs;
+        result
     }
 
     fn carry_out(&mut self, output: NodeOutput) {

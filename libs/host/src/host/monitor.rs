@@ -133,7 +133,8 @@ impl Host {
     }
 
     fn observe(&mut self, now: Instant) {
-        let Some(cluster) = self.monitor.overview(&self.local_report()) else { return };
+        let report = self.local_report();
+        let Some(cluster) = self.monitor.overview(&report) else { return };
         let (monitor, health) = (&mut self.monitor, cluster.health());
         monitor.take_links(&cluster.own);
         monitor.encoded = serde_json::to_string(cluster.own.as_ref()).ok();

@@ -16,9 +16,11 @@ pub const CONNECTIONS_MIN: u32 = 128;
 const RESERVED_CORES: usize = 2;
 /// More threads than this would wait for the loop.
 const DEFAULT_THREADS_MAX: usize = 4;
+/// The others are left to the network threads.
+const CORES_PER_PROXY_THREAD: usize = 4;
 const PORT_ATTEMPTS_MAX: usize = 16;
 
-/// A node's transports and network threads.
+/// A node's transports and threads.
 #[derive(Clone, Copy)]
 pub struct NetworkOptions {
     /// Whether clients can use TCP besides QUIC.
@@ -27,6 +29,8 @@ pub struct NetworkOptions {
     pub node_transport: Transport,
     /// Without it, the number follows from the cores.
     pub threads: Option<usize>,
+    /// Likewise, for busy proxies.
+    pub proxy_threads: Option<usize>,
     /// The limit on connections of clients and nodes.
     pub connections_max: usize,
 }
@@ -37,6 +41,7 @@ impl Default for NetworkOptions {
             listens_on_tcp: true,
             node_transport: Transport::Quic,
             threads: None,
+            proxy_threads: None,
             connections_max: CONNECTIONS_MAX as usize,
         }
     }
@@ -70,9 +75,13 @@ impl NetworkOptions {
         bind()
     }
 
+    pub(super) fn proxy_thread_count(&self) -> usize {
+        self.proxy_threads
+            .unwrap_or_else(|| (spare_cores() / CORES_PER_PROXY_THREAD).min(DEFAULT_THREADS_MAX))
+    }
+
     pub(super) fn start_threads(&self, endpoint: &QuicEndpoint) -> std::io::Result<NetworkThreads> {
-        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let default = cores.saturating_sub(RESERVED_CORES).min(DEFAULT_THREADS_MAX);
+        let default = spare_cores().min(DEFAULT_THREADS_MAX);
         let threads = NetworkThreads::start(self.threads.unwrap_or(default))?;
         endpoint.use_threads(&threads);
         Ok(threads)
@@ -110,6 +119,10 @@ impl Host {
             own.port() == other.port() && (is_any || own.ip() == other.ip())
         })
     }
+}
+
+fn spare_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get).saturating_sub(RESERVED_CORES)
 }
 
 /// Raises the soft limit to the hard one if the system allows it, and returns the limit.

@@ -27,6 +27,7 @@ use super::monitor::Monitor;
 use super::network::NetworkOptions;
 use super::peers::Peers;
 use super::place::Place;
+use super::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use super::register::RegisterThread;
 use super::reload::Reloader;
 use super::report::Meters;
@@ -107,7 +108,8 @@ impl Host {
         let revocation = Revocation::new(Verifier::load(&tls)?);
         let (http, requests) = start_http(options, serve, &tls, &revocation, &monitor)?;
         Ok(Self {
-            node: new_node(peer, place, directory)?,
+            node: new_node(peer, place, directory, network.proxy_thread_count())?,
+            proxy_threads: ProxyThreads::start(network.proxy_thread_count(), &options.knobs)?,
             mesh: place.map(|place| Mesh::new(peer, rng.next(), place.clone())).transpose()?,
             watches: Watches::default(),
             address: place.and_then(|place| Some(place.known(place.node)?.address.clone())),
@@ -214,13 +216,21 @@ fn start_http(
     Ok((Some(http), requests))
 }
 
-fn new_node(peer: Peer, place: Option<&Place>, directory: &Path) -> Result<Node> {
-    let Some(place) = place else {
-        return Ok(Node::new(peer, Some(Topology::single(peer.node)))
-            .of_cluster(String::new(), Vec::new()));
+fn new_node(
+    peer: Peer,
+    place: Option<&Place>,
+    directory: &Path,
+    proxy_threads: usize,
+) -> Result<Node> {
+    let node = match place {
+        Some(place) => Node::new(peer, place.leads.clone())
+            .with_cluster_log(id_in_log(directory, peer.node)?)
+            .with_peers(place.nodes.iter().map(|known| known.id))
+            .of_cluster(place.cluster.clone(), place.addresses()),
+        None => {
+            let proxies = vec![peer.node; proxy_threads.max(1)];
+            Node::new(peer, Some(Topology { proxies, ..Topology::single(peer.node) }))
+        }
     };
-    let node = Node::new(peer, place.leads.clone())
-        .with_cluster_log(id_in_log(directory, peer.node)?)
-        .with_peers(place.nodes.iter().map(|known| known.id));
-    Ok(node.of_cluster(place.cluster.clone(), place.addresses()))
+    Ok(if proxy_threads > 0 { node.with_proxy_jobs(JOB_BYTES_MIN) } else { node })
 }

@@ -558,9 +558,8 @@ impl Host {
             return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
         }
         let id = match &envelope.message {
-            Message::CommitRequest(request) => request.id,
             Message::FindId(find) => Some(find.id),
-            _ => None,
+            other => other.commit_request().and_then(|request| request.id),
         };
         if known.is_client && id.is_some_and(|id| !id.is_generated()) {
             let principal = match &known.caller {

@@ -15,7 +15,6 @@ use super::{Host, process};
 /// Counts of what happened since the process started.
 #[derive(Debug, Default)]
 pub(super) struct Meters {
-    commits: u64,
     conflicts: u64,
     versions: u64,
     refusals: u64,
@@ -26,7 +25,6 @@ pub(super) struct Meters {
 impl Meters {
     pub(super) fn count(&mut self, by: Endpoint, note: &Note) {
         match note {
-            Note::Acknowledged { .. } => self.commits += 1,
             Note::Decided { refused, .. } => self.conflicts += u64::from(*refused),
             Note::Assigned { .. } => self.versions += 1,
             Note::Refused { .. } => self.refusals += 1,
@@ -64,7 +62,7 @@ impl Host {
     }
 
     /// The node's status.
-    pub(super) fn report(&self) -> Value {
+    pub(super) fn report(&mut self) -> Value {
         let mut report = self.local_report();
         report["health"] = json!(self.monitor.overview(&report).map(|cluster| cluster.health()));
         report["process"] = process::report();
@@ -72,7 +70,8 @@ impl Host {
     }
 
     /// The part of it that needs neither other nodes nor `/proc`.
-    pub(super) fn local_report(&self) -> Value {
+    pub(super) fn local_report(&mut self) -> Value {
+        self.await_proxy_jobs();
         let mut report = self.node.status_json(self.now());
         let verdict = self.readiness.verdict(&self.node, self.now(), &self.knobs);
         report["serving"] = json!(verdict.is_ok());
@@ -97,7 +96,7 @@ impl Host {
             },
         });
         report["counters"] = json!({
-            "commits": self.meters.commits,
+            "commits": self.node.commit_count(),
             "conflicts": self.meters.conflicts,
             "versions": self.meters.versions,
             "refusals": self.meters.refusals,
@@ -119,6 +118,8 @@ impl Host {
             "connections_max": self.network.connections_max,
             "threads": self.network_threads.count(),
         });
+        report["proxy_threads"] =
+            json!({"threads": self.proxy_threads.count(), "jobs": self.proxy_threads.job_count});
         report["answers_waiting_bytes"] = json!(self.peers.answer_bytes());
         report
     }

@@ -65,16 +65,18 @@ impl Throttle {
     pub(super) fn handle_request(&mut self, envelope: &mut Envelope, knobs: &Knobs) -> Inbound {
         let is_delayed = |request| self.delayed.contains(&(envelope.to.role, request));
         let admitted = match &mut envelope.message {
-            Message::CommitRequest(commit) if is_delayed(commit.request) => return Inbound::Ignore,
             Message::Pull(pull) if is_delayed(pull.request) => return Inbound::Ignore,
-            // A fence has no records, and the client needs it to learn an outcome.
-            Message::CommitRequest(commit) if commit.kind != CommitKind::Fence => {
-                self.account.pause_within(Write, DELAY_MAX).map(|_| {
-                    self.account.charge(Write, request_bytes(commit));
-                })
-            }
             Message::Pull(pull) => self.admit_pull(pull, knobs),
-            _ => Ok(()),
+            other => match other.commit_request() {
+                Some(commit) if is_delayed(commit.request) => return Inbound::Ignore,
+                // A fence has no records, and the client needs it to learn an outcome.
+                Some(commit) if commit.kind != CommitKind::Fence => {
+                    self.account.pause_within(Write, DELAY_MAX).map(|_| {
+                        self.account.charge(Write, request_bytes(commit));
+                    })
+                }
+                _ => Ok(()),
+            },
         };
         admitted.map_or_else(Inbound::Refuse, |()| Inbound::Dispatch)
     }

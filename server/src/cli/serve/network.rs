@@ -19,6 +19,10 @@ pub(super) struct NetworkArgs {
     /// the cores less two, at most 4).
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(..=256))]
     network_threads: Option<u16>,
+    /// Threads for busy proxies; a standalone node runs a proxy for each. 0 leaves them to the main thread
+    /// (default: one for every four cores beyond two, at most 4).
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u8).range(..=8))]
+    proxy_threads: Option<u8>,
     /// Connections that the node accepts. Clients may use seven eighths of them.
     #[arg(long, value_name = "COUNT", default_value_t = CONNECTIONS_MAX)]
     #[arg(value_parser = value_parser!(u32).range(i64::from(CONNECTIONS_MIN)..=1_000_000))]
@@ -31,6 +35,7 @@ impl NetworkArgs {
             listens_on_tcp: !self.no_tcp,
             node_transport: self.node_transport,
             threads: self.network_threads.map(usize::from),
+            proxy_threads: self.proxy_threads.map(usize::from),
             connections_max: self.connections_max as usize,
         }
     }

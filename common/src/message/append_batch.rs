@@ -1,0 +1,47 @@
+//! Several transactions in one request.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::{Body, CommitRequest, Message};
+use crate::Payload;
+
+/// Client to proxy: each section of the request is a transaction of its own, so a stream may occur again.
+///
+/// They have no ranges and no lane, and share the request's number, id and outcome. If they commit, the
+/// response has the position of the first, and the others follow it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AppendBatch {
+    /// The transactions.
+    pub request: CommitRequest,
+}
+
+impl AppendBatch {
+    /// Makes a transaction of each section.
+    #[must_use]
+    pub const fn new(request: CommitRequest) -> Self {
+        Self { request }
+    }
+}
+
+impl Body for AppendBatch {
+    fn payload(&self) -> Payload {
+        self.request.payload()
+    }
+
+    fn set_payload(&mut self, payload: Payload) {
+        self.request.set_payload(payload);
+    }
+}
+
+impl Message {
+    /// The request of a single commit or of an append batch.
+    #[must_use]
+    pub const fn commit_request(&self) -> Option<&CommitRequest> {
+        match self {
+            Self::CommitRequest(request) => Some(request),
+            Self::AppendBatch(batch) => Some(&batch.request),
+            _ => None,
+        }
+    }
+}
