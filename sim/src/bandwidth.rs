@@ -55,6 +55,9 @@ impl Bandwidth {
         match message {
             Message::Push(push) => add(push.version.0, 0, push.payload.len()),
             Message::CommitRequest(commit) => add(commit.request.0, 0, commit.payload.len()),
+            Message::AppendBatch(batch) => {
+                add(batch.request.request.0, 0, batch.request.payload.len())
+            }
             Message::Pulled(pulled) => add(pulled.request.0, pulled.after.0, pulled.payload.len()),
             Message::Copied(copied) => {
                 let mut blocks = copied.blocks.iter();

@@ -1,12 +1,18 @@
 //! The processes of a run: real nodes and real client state machines, with one common interface.
 
 use common::wire::Envelope;
-use common::{Endpoint, Epoch, Incarnation, Knobs, Message, Peer, Prng, Role, Time, WallTime};
-use node::{Node, NodeEvent, NodeOutput, Surroundings};
+use common::{
+    Endpoint, Epoch, Incarnation, Knobs, Message, Peer, Prng, Role, Time, Timer, WallTime,
+};
+use node::{Node, NodeEvent, NodeOutput, ProxyJob, Surroundings};
 use sequencer::leader::Topology;
 
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
+
+/// Ends one of the running proxy jobs. A node has no timers of a client.
+const JOB_TIMER: TimerKey = TimerKey { role: Role::Client, epoch: Epoch::ZERO, timer: Timer(0) };
+const JOB_US_MAX: u64 = 200;
 
 /// A process of a run.
 #[derive(Debug)]
@@ -23,6 +29,7 @@ pub struct NodeProcess {
     node: Node,
     pub(crate) knobs: Knobs,
     out: Vec<NodeOutput>,
+    jobs: Vec<ProxyJob>,
 }
 
 /// Makes the processes of a run.
@@ -63,6 +70,9 @@ impl Spawn for Cluster {
             true => node,
             false => node.with_cluster_log(me.node).with_peers(self.topology.nodes()),
         };
+        // Proxies run as jobs never, always, or from a few open requests on.
+        let has_jobs = self.shared.borrow().has_batches_and_jobs() && rng.chance(2, 3);
+        let node = if has_jobs { node.with_proxy_jobs(rng.below(16 << 10)) } else { node };
         let mut knobs = self.knobs.clone();
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
@@ -96,7 +106,7 @@ impl Process for Member {
 
 impl NodeProcess {
     pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
-        Self { node, knobs, out: Vec::new() }
+        Self { node, knobs, out: Vec::new(), jobs: Vec::new() }
     }
 
     /// What the log server would answer at once. The node itself is not changed.
@@ -115,7 +125,8 @@ impl NodeProcess {
 
 impl Process for NodeProcess {
     fn step(&mut self, step: &mut Step<'_>, input: Input) {
-        let Self { node, knobs, out } = self;
+        let Self { node, knobs, out, jobs } = self;
+        let mut is_timer_armed = !jobs.is_empty();
         let mut s = Surroundings { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {
             Input::Boot => node.start(&mut s),
@@ -127,6 +138,12 @@ impl Process for NodeProcess {
                 node.step(&mut s, NodeEvent::Message(*envelope));
             }
             Input::PeerDown(peer) => node.step(&mut s, NodeEvent::PeerDown(peer)),
+            Input::Timer(JOB_TIMER) => {
+                let mut job = jobs.swap_remove(s.rng.below(jobs.len() as u64) as usize);
+                job.run(knobs);
+                node.finish_proxy_job(&mut s, job);
+                is_timer_armed = false;
+            }
             Input::Timer(TimerKey { role, epoch, timer }) => {
                 node.step(&mut s, NodeEvent::Timer(node::TimerKey { role, epoch, timer }));
             }
@@ -136,6 +153,11 @@ impl Process for NodeProcess {
                 node.note_dead_peer(&mut s, Peer { node: dead, incarnation: Incarnation::MAX });
             }
             Input::Connected { .. } => panic!("a node dials nobody"),
+        }
+        jobs.extend(core::iter::from_fn(|| node.take_proxy_job(&mut s)));
+        if !jobs.is_empty() && !is_timer_armed {
+            let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, JOB_US_MAX)));
+            step.out.push(Effect::Arm { key: JOB_TIMER, at });
         }
         step.out.extend(self.out.drain(..).filter_map(effect));
     }

@@ -262,6 +262,13 @@ impl Process for Actor {
             Input::Boot => actor.begin(now),
             Input::Connected { node, me } => {
                 actor.session.connected(cx, node, me.endpoint(Role::Client));
+                // Some connections lead to an earlier release, as during an upgrade.
+                if actor.writer.is_some()
+                    && actor.io.shared.borrow().has_batches_and_jobs()
+                    && !me.incarnation.0.is_multiple_of(4)
+                {
+                    actor.session.set_protocol(node.node, common::wire::PROTOCOL);
+                }
             }
             Input::DialFailed(node) => actor.redial(now, node),
             Input::PeerDown(peer) => {

@@ -229,6 +229,9 @@ impl Writer {
             Some(13) => self.read_then(cx, session, io, Next::List),
             Some(14) => self.keep(cx, session, io),
             Some(15) => self.begin_deletion(cx, session, io),
+            _ if io.shared.borrow().has_batches_and_jobs() && io.rng.chance(1, 2) => {
+                self.append_burst(cx, session, io, mix)
+            }
             _ => {
                 let mut plan = events(io, mix);
                 if io.rng.chance(1, 2) {
@@ -237,6 +240,16 @@ impl Writer {
                 self.submit(cx, session, io, plan);
             }
         }
+    }
+
+    /// Appends that the session may send as a batch.
+    fn append_burst(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, mix: &Mix) {
+        session.begin_burst();
+        for _ in 0..io.rng.between(2, 4) {
+            let plan = events(io, mix);
+            self.submit(cx, session, io, plan);
+        }
+        session.end_burst(cx);
     }
 
     /// A few transactions in order, pipelined; sometimes one of them reads at a version that is too old.
