@@ -5,8 +5,8 @@ use std::time::Duration;
 use client::async_client::Client;
 use client::{Error, Transaction};
 use common::message::{
-    Announce, CommitKind, CommitOutcome, CommitRequest, Confirm, Hello, Lock, Message, Pull, Push,
-    Recruited, SectionEntry, Status, VersionRequest,
+    Announce, AppendBatch, CommitKind, CommitOutcome, CommitRequest, Confirm, Hello, Lock, Message,
+    Pull, Push, Recruited, SectionEntry, Status, VersionRequest,
 };
 use common::record::Record;
 use common::transport::{CloseCode, Lane};
@@ -74,6 +74,32 @@ fn a_client_is_told_what_is_wrong_with_its_request() {
         client.close().await;
     });
     node.stop();
+}
+
+#[test]
+fn an_append_batch_may_only_append() {
+    let (node, _directory) = node(SMALL_FILES);
+    run(async {
+        let stream = node.client().await.create_stream("orders").await.unwrap();
+        let mut peer = Peer::greeted(&node, 1 << 63).await;
+        let key = Ranges::from_ranges([KeyRange::point(b"k")]);
+        for request in [
+            CommitRequest::empty(CommitKind::User, RequestId(1)),
+            CommitRequest { reads: key.clone(), ..commit(2, stream) },
+            CommitRequest { writes: key, ..commit(3, stream) },
+            CommitRequest { kind: CommitKind::Fence, ..commit(4, stream) },
+            CommitRequest { payload: Payload::new(), ..commit(5, stream) },
+            commit(6, StreamId::CATALOG),
+        ] {
+            let frame = wire::encode(&peer.envelope(Role::Proxy(0), AppendBatch::new(request)));
+            peer.write(Lane::Commit, &frame.to_bytes()).await;
+            let Message::CommitReply(reply) = peer.receive(Lane::Commit).await else { panic!() };
+            assert!(
+                matches!(&reply.outcome, CommitOutcome::Refused(why) if why.code() == Code::Malformed),
+                "{reply:?}"
+            );
+        }
+    });
 }
 
 /// A blind append, as the client crate would send it.

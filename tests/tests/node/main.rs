@@ -1,6 +1,7 @@
 //! One node in a real process: restarts, kills, damaged files, bad input, retention and HTTP.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod append_batches;
 mod bad_input;
 mod corrupt;
 mod filter;

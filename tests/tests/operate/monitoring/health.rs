@@ -159,7 +159,10 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
 #[test]
 fn every_phase_counts_every_transaction_and_the_phases_add_up() {
     let directory = tempfile::tempdir().unwrap();
-    let node = Node::start(directory.path(), &[&["--http", "127.0.0.1:0"], SMALL_FILES].concat());
+    let node = Node::start(
+        directory.path(),
+        &[&["--http", "127.0.0.1:0", "--proxy-threads", "1"], SMALL_FILES].concat(),
+    );
     run(async {
         let client = node.client().await;
         let stream = client.create_stream("s").await.unwrap();
