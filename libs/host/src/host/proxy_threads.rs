@@ -1,7 +1,7 @@
 //! The threads that run the jobs of busy proxies. Each proxy has at most one job, which bounds the channels.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::{io, thread};
 
 use common::Knobs;
@@ -16,7 +16,8 @@ pub(super) const JOB_BYTES_MIN: u64 = 128 << 10;
 /// The threads end when this is dropped.
 pub(super) struct ProxyThreads {
     jobs: Vec<mpsc::Sender<ProxyJob>>,
-    finished: mpsc::Receiver<thread::Result<ProxyJob>>,
+    /// Never locked. The mutex keeps [`Host`] `Sync`, as it was released.
+    finished: Mutex<mpsc::Receiver<thread::Result<ProxyJob>>>,
     wake: Arc<Notify>,
     running_count: usize,
     pub(super) job_count: u64,
@@ -39,7 +40,7 @@ impl ProxyThreads {
             Ok(sender)
         };
         let jobs = (0..count).map(spawn).collect::<io::Result<_>>()?;
-        Ok(Self { jobs, finished, wake, running_count: 0, job_count: 0 })
+        Ok(Self { jobs, finished: Mutex::new(finished), wake, running_count: 0, job_count: 0 })
     }
 
     pub(super) const fn count(&self) -> usize {
@@ -53,6 +54,10 @@ impl ProxyThreads {
     /// Waits until there may be a finished job.
     pub(super) async fn finished(&self) {
         self.wake.notified().await;
+    }
+
+    fn results(&mut self) -> &mpsc::Receiver<thread::Result<ProxyJob>> {
+        self.finished.get_mut().expect("it is never locked")
     }
 
     fn submit(&mut self, job: ProxyJob) {
@@ -78,7 +83,7 @@ impl Host {
 
     pub(super) fn take_proxy_jobs(&mut self) {
         while self.proxy_threads.is_running()
-            && let Ok(job) = self.proxy_threads.finished.try_recv()
+            && let Ok(job) = self.proxy_threads.results().try_recv()
         {
             self.finish_proxy_job(job);
         }
@@ -87,7 +92,7 @@ impl Host {
     /// Blocks until all proxies are back. A job does no I/O, so this takes no longer than running it here.
     pub(super) fn await_proxy_jobs(&mut self) {
         while self.proxy_threads.is_running() {
-            let job = self.proxy_threads.finished.recv().expect("a thread outlives its channel");
+            let job = self.proxy_threads.results().recv().expect("a thread outlives its channel");
             self.finish_proxy_job(job);
         }
     }
