@@ -6,6 +6,7 @@
 //!  full:    batch_transactions_max, batch_bytes_max: closes at once
 //! ```
 
+use core::borrow::Borrow;
 use std::collections::VecDeque;
 
 use common::catalog::Entry;
@@ -87,6 +88,17 @@ impl Transaction {
             _ => 1,
         }
     }
+}
+
+/// Pairs each transaction of a batch with the index of its first position.
+pub(crate) fn with_indexes<T: Borrow<Transaction>>(
+    transactions: impl IntoIterator<Item = T>,
+) -> impl Iterator<Item = (u16, T)> {
+    transactions.into_iter().scan(0, |next, transaction| {
+        let index = *next;
+        *next += transaction.borrow().position_count();
+        Some((index, transaction))
+    })
 }
 
 /// The sequencer's response: a batch's link in the version chain.

@@ -29,7 +29,7 @@ use common::packed::{Compression, pack, pack_zstd};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
 use common::{Cx, Knobs, Mark, Payload, StreamId};
 
-use crate::batch::{Form, Transaction};
+use crate::batch::{Form, Transaction, with_indexes};
 
 /// The size of an id's record, for one section and without an owner.
 const ID_BYTES_USUAL: usize = 56;
@@ -59,10 +59,7 @@ pub(crate) fn assemble(
     let mut streams = BTreeMap::<StreamId, Block<'_>>::new();
     let mut ids = BytesMut::with_capacity(transactions.len() * ID_BYTES_USUAL);
     let (mut id_ranges, mut value) = (Vec::with_capacity(transactions.len()), Vec::new());
-    let mut next_index = 0;
-    for (transaction, payload) in transactions.iter_mut().zip(&payloads) {
-        let index = next_index;
-        next_index += transaction.position_count();
+    for ((index, transaction), payload) in with_indexes(transactions).zip(&payloads) {
         if transaction.failed.is_some() {
             continue;
         }

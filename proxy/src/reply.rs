@@ -4,7 +4,7 @@ use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest};
 use common::{Cx, Endpoint, InjectedBug, Note, Position};
 
 use crate::Proxy;
-use crate::batch::{Batch, Phase, Transaction};
+use crate::batch::{Batch, Phase, Transaction, with_indexes};
 use crate::push::is_committed;
 
 impl Proxy {
@@ -40,10 +40,7 @@ impl Proxy {
             self.known_committed
         );
         self.replied = pair.version;
-        let mut next_index = 0;
-        for mut transaction in batch.transactions {
-            let index = next_index;
-            next_index += transaction.position_count();
+        for (index, mut transaction) in with_indexes(batch.transactions) {
             let outcome = transaction.failed.take().unwrap_or_else(|| {
                 let sections = transaction.request.sections.iter();
                 CommitOutcome::Committed {
