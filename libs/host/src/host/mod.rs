@@ -249,7 +249,7 @@ impl Host {
         self.listen_on_tcp();
         self.with_node(|node, s| node.start(s));
         loop {
-            self.take_proxy_jobs();
+            self.collect_proxy_jobs();
             self.take_completions();
             self.take_events();
             // Answers leave before consumers are served, which a timer asks for; and what has come meanwhile

@@ -107,9 +107,10 @@ impl Host {
         let monitor = Monitor::new(options, serve, &own_client);
         let revocation = Revocation::new(Verifier::load(&tls)?);
         let (http, requests) = start_http(options, serve, &tls, &revocation, &monitor)?;
+        let proxy_threads = ProxyThreads::start(network.proxy_thread_count(), &options.knobs)?;
         Ok(Self {
-            node: new_node(peer, place, directory, network.proxy_thread_count())?,
-            proxy_threads: ProxyThreads::start(network.proxy_thread_count(), &options.knobs)?,
+            node: new_node(peer, place, directory, proxy_threads.count())?,
+            proxy_threads,
             mesh: place.map(|place| Mesh::new(peer, rng.next(), place.clone())).transpose()?,
             watches: Watches::default(),
             address: place.and_then(|place| Some(place.known(place.node)?.address.clone())),

@@ -81,7 +81,7 @@ impl Host {
         self.endpoint.set_busy(self.proxy_threads.is_running());
     }
 
-    pub(super) fn take_proxy_jobs(&mut self) {
+    pub(super) fn collect_proxy_jobs(&mut self) {
         while self.proxy_threads.is_running()
             && let Ok(job) = self.proxy_threads.results().try_recv()
         {
