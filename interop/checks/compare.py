@@ -30,7 +30,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     option("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="default: all")
     option("--seconds", type=float, default=2, metavar="N", help="measured per run; default: 2")
     option("--warm-up-seconds", type=float, default=0.5, metavar="N", help="per run; default: 0.5")
-    option("--jvm-warm-up-seconds", type=float, default=20, metavar="N", help="default: 20")
+    option("--jvm-warm-up-seconds", type=float, default=60, metavar="N", help="default: 60")
     option("--kafka-partitions", type=positive, default=1, metavar="N", help="default: 1, for one order")
     option("--client-threads", type=positive, default=1, metavar="N", help="of the generator; default: 1")
     option("--results", type=Path, default=TARGET / "compare", metavar="DIR", help="for table, JSON and plot")
