@@ -1,4 +1,4 @@
-"""Consumers that keep running while the cluster is restored skip none of the records at reused offsets."""
+"""After a restore, consumers skip no new record, whether they kept running or resume at their own offset."""
 
 import os
 import shutil
@@ -10,7 +10,7 @@ from interop.checks.old_librdkafka import python_with
 from interop.engines.jvm import compiled
 from interop.engines.topics import create
 from interop.harness import SOURCE, Argument, Context, Server, run
-from interop.install import kafka_jars, maven_jars
+from interop.install import kafka_jars, kcat, maven_jars
 from interop.millrace import Millrace
 
 TOPIC = "numbers"
@@ -20,7 +20,7 @@ KEPT, LOST, NEW = range(5), range(5, 10), range(10, 30)
 def check(context: Context) -> str:
     node = Millrace(context)
     create(node, TOPIC, 1)
-    consumers = start_consumers(context, node)
+    consumers = start_members(context, node) + start_without_group(context, node, 0)
     backup, data = context.directory / "backup", node.directory / "node-1"
     node.cli("append", TOPIC, *KEPT)
     await_reads(consumers, KEPT)
@@ -38,15 +38,14 @@ def check(context: Context) -> str:
     node.cli("append", TOPIC, *NEW)
     for consumer in consumers:
         os.kill(consumer.process.pid, signal.SIGCONT)
+    consumers += start_without_group(context, node, LOST.stop)
     await_reads(consumers, NEW)
-    return f"{len(consumers)} consumers read all {len(NEW)} new records, {len(LOST)} at reused offsets"
+    return f"{len(consumers)} consumers read all {len(NEW)} new records, after {len(LOST)} were lost"
 
 
-def start_consumers(context: Context, node: Millrace) -> list[Server]:
+def start_members(context: Context, node: Millrace) -> list[Server]:
     script = SOURCE / "engines" / "group_member.py"
     java = compiled("GroupMember", kafka_jars(), context.subdirectory("java"))
-    old_jars = maven_jars("kafka-clients-3", "org.apache.kafka:kafka-clients:3.9.1")
-    old_java = compiled("WithoutGroup", old_jars, context.subdirectory("java-3"))
     members: dict[str, tuple[list[Argument], str]] = {
         "java-classic": (java, "classic"),
         "java-consumer": (java, "consumer"),
@@ -54,10 +53,20 @@ def start_consumers(context: Context, node: Millrace) -> list[Server]:
         "aiokafka": ([sys.executable, "-P", script.with_name("aiokafka_member.py")], "classic"),
         "librdkafka-2.6": ([*python_with("2.6.1"), script], "classic"),
     }
-    return [Server(context, context.directory / "java-3.log", *old_java, node.bootstrap, TOPIC)] + [
+    return [
         Server(context, context.directory / f"{name}.log", *program, node.bootstrap, name, protocol, TOPIC)
         for name, (program, protocol) in members.items()
     ]
+
+
+def start_without_group(context: Context, node: Millrace, offset: int) -> list[Server]:
+    directory = context.subdirectory(f"from-{offset}")
+    jars = maven_jars("kafka-clients-3", "org.apache.kafka:kafka-clients:3.9.1")
+    commands: dict[str, list[Argument]] = {
+        "java-3": [*compiled("WithoutGroup", jars, directory), node.bootstrap, TOPIC, offset],
+        "kcat": [*kcat(), "-CEu", "-b", node.bootstrap, "-t", TOPIC, "-o", offset, "-f", r"read %s\n"],
+    }
+    return [Server(context, directory / f"{name}.log", *command) for name, command in commands.items()]
 
 
 def await_reads(consumers: list[Server], numbers: range) -> None:

@@ -269,9 +269,9 @@ impl Catalog {
         self.forks.values().try_for_each(|fork| fork.check_position(position))
     }
 
-    /// The first version after each restore or salvage, ascending.
-    pub fn restores(&self) -> impl Iterator<Item = Version> {
-        self.forks.keys().copied()
+    /// The restores and salvages, oldest first.
+    pub fn forks(&self) -> impl Iterator<Item = &Fork> {
+        self.forks.values()
     }
 
     /// Whether the cluster was restored from a backup, or salvaged.
@@ -283,8 +283,8 @@ impl Catalog {
     /// The lowest end offset to which a restore after `version` has truncated the stream. From there on,
     /// offsets that were known at `version` belong to other records.
     #[must_use]
-    pub fn cut_end(&self, stream: StreamId, version: Version) -> Option<Offset> {
-        self.forks.range(version..).filter_map(|(_, fork)| fork.cut.get(&stream).copied()).min()
+    pub fn end_at_fork(&self, stream: StreamId, version: Version) -> Option<Offset> {
+        self.forks.range(version..).filter_map(|(_, fork)| fork.ends.get(&stream).copied()).min()
     }
 
     /// Adds a stream. The conflict keys guarantee that names and ids are unique.

@@ -114,6 +114,14 @@ impl Record {
     pub fn encode(&self, out: &mut BytesMut) {
         encode_fields(out, self.op, self.event_time_us, (&self.key, &self.value), &self.headers);
     }
+
+    /// The body of a block that has only this record.
+    #[must_use]
+    pub fn to_block(&self) -> Bytes {
+        let mut body = BytesMut::from(&Section::header(0, 1, self.encoded_bytes())[..]);
+        self.encode(&mut body);
+        body.freeze()
+    }
 }
 
 /// Decodes all records. They share the memory of `bytes`.

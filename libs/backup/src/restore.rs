@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use common::catalog::{self, Catalog, Fork};
 use common::message::PulledBlock;
-use common::record::{Record, Section, decode_records, sections};
+use common::record::{Record, decode_records, sections};
 use common::{
     DOWNTIME_US_MAX, Epoch, Offset, StreamId, VERSIONS_PER_DOWNTIME_US, Version, WallTime,
 };
@@ -77,8 +77,9 @@ pub struct Restore {
     next_offsets: BTreeMap<StreamId, Offset>,
     catalog: Catalog,
     commit_time: WallTime,
-    /// The version and stream id that mark the fork, until they are returned.
+    /// The fork's version and the chain's next stream id, until the fork is returned.
     fork: Option<(Version, StreamId)>,
+    shifted_at: Option<WallTime>,
 }
 
 impl Restore {
@@ -104,8 +105,6 @@ impl Restore {
             }
         }
         let (epoch, served_at) = (Epoch(newest.epoch + EPOCH_MARGIN), WallTime(newest.time_us));
-        let fork_stream =
-            newest.next_stream.checked_add(Fork::STREAM_MARGIN).unwrap_or(newest.next_stream);
         Ok(Self {
             point: RestorePoint { version, backup: target.number, epoch, served_at, cut },
             trims,
@@ -116,7 +115,8 @@ impl Restore {
             next_offsets: BTreeMap::new(),
             catalog: Catalog::default(),
             commit_time: WallTime(0),
-            fork: Some((Version(newest.version + VERSION_MARGIN), StreamId(fork_stream))),
+            fork: Some((Version(newest.version + VERSION_MARGIN), StreamId(newest.next_stream))),
+            shifted_at: None,
         })
     }
 
@@ -129,6 +129,11 @@ impl Restore {
             *version = version.plus(VERSIONS_PER_DOWNTIME_US * elapsed_us);
             *served_at = now.max(*served_at);
         }
+    }
+
+    /// Makes Kafka offsets continue above all that the lost cluster may have used by `now`.
+    pub fn shift_kafka_offsets(&mut self, now: WallTime) {
+        self.shifted_at = Some(now.max(self.point.served_at));
     }
 
     /// The next versions, verified. The last ones mark the fork, above every version of the chain.
@@ -192,12 +197,12 @@ impl Restore {
 
     fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
         let mut fork = Fork::new(self.point.version, version);
-        fork.cut.extend(self.point.cut.keys().map(|id| (*id, self.next_offset(*id))));
+        fork.ends.extend(self.catalog.iter().map(|(_, id)| (id, self.next_offset(id))));
+        fork.kafka_shift = Fork::next_kafka_shift(&self.catalog, self.shifted_at);
         let records = fork.records(std::mem::take(&mut self.catalog), stream);
         let first = self.next_offset(StreamId::CATALOG);
         let batch = |(index, record): (u64, Record)| {
-            let mut body = BytesMut::from(&Section::header(0, 1, record.encoded_bytes())[..]);
-            record.encode(&mut body);
+            let body = record.to_block();
             let entry = PulledBlock {
                 stream: StreamId::CATALOG,
                 base_offset: first.plus(index),
@@ -205,7 +210,7 @@ impl Restore {
                 bytes: body.len() as u32,
                 checksum: crc32c::crc32c(&body),
             };
-            let blocks = vec![(entry, body.freeze())];
+            let blocks = vec![(entry, body)];
             Batch { version: version.plus(index), commit_time: self.commit_time, blocks }
         };
         (0..).zip(records).map(batch).collect()

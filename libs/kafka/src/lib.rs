@@ -24,6 +24,7 @@ mod groups;
 mod maintenance;
 #[cfg(test)]
 mod mutation;
+mod offset_map;
 mod pattern;
 mod produce;
 pub mod records;

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::fetch::Ranges;
+use crate::offset_map::OffsetMap;
 use crate::state::{State, Store};
 use crate::{Gateway, Runtime};
 
@@ -56,7 +57,7 @@ impl GroupOffsets {
         Self(Store::new(session, runtime))
     }
 
-    /// The lowest committed offset of each stream that has one.
+    /// The lowest committed offset of each stream that has one, as an offset of the stream.
     ///
     /// # Errors
     /// If the cluster does not respond.
@@ -65,10 +66,10 @@ impl GroupOffsets {
         let mut lowest = BTreeMap::new();
         let state = self.0.state();
         for ((_, stream), stored) in &state.offsets {
-            if let Ok(offset) =
-                u64::try_from(state.resume_offset(StreamId(*stream), stored)).map(Offset)
-            {
-                let known = lowest.entry(StreamId(*stream)).or_insert(offset);
+            let stream = StreamId(*stream);
+            let committed = state.resume_offset(stream, stored);
+            if let Some(offset) = OffsetMap::of(&state.catalog, stream).locate(committed) {
+                let known = lowest.entry(stream).or_insert(offset);
                 *known = offset.min(*known);
             }
         }
@@ -134,9 +135,11 @@ async fn report(
     let groups = state.groups.iter().filter(|(name, _)| is_wanted(name)).map(|(name, group)| {
         let lags = state.offsets_of(name).filter_map(|(stream, stored)| {
             let (topic, partition) = state.partition_of(stream)?;
-            let (offset, end_offset) =
-                (state.resume_offset(stream, stored), round.get(&stream)?.as_ref().ok()?.end.0);
-            let lag = end_offset.saturating_sub(offset.max(0) as u64);
+            let (offset, range) =
+                (state.resume_offset(stream, stored), round.get(&stream)?.as_ref().ok()?);
+            let end_offset = range.offsets.position(range.end) as u64;
+            let lag =
+                range.end.0.saturating_sub(range.offsets.locate(offset).unwrap_or_default().0);
             Some(PartitionLag { topic: topic.to_owned(), partition, offset, end_offset, lag })
         });
         let mut partitions: Vec<_> = lags.collect();

@@ -51,6 +51,8 @@ pub struct Options {
     pub replacements: Vec<(NodeId, NodeId)>,
     /// A reconfiguration had not finished, so logs may hold additional streams.
     pub unfinished_change: bool,
+    /// After a salvage, Kafka offsets continue without a gap.
+    pub reuse_kafka_offsets: bool,
 }
 
 /// Recovers a cluster, or a single node if there is no `definition`.
@@ -185,7 +187,10 @@ fn salvage(
     let targets = targets.collect::<Result<Vec<_>, _>>()?;
     layout.check_no_copy_in_progress(&inputs.logs)?;
     let surveys: Vec<_> = inputs.locals.values().map(|local| &local.survey).collect();
-    let plan = Salvage::plan(&surveys)?;
+    let mut plan = Salvage::plan(&surveys)?;
+    if !options.reuse_kafka_offsets {
+        plan.shift_kafka_offsets(millrace_host::host::wall());
+    }
     report.salvage(&plan, &surveys);
     if options.dry_run {
         return Ok(None);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use common::StreamId;
 use common::catalog::{Catalog, Entry, StreamDefinition};
-use common::record::{Record, Section, decode_records, sections};
+use common::record::{Record, decode_records, sections};
 use common::retention::Change;
 
 /// The most ids that are reserved for lost definitions of streams that left no other trace.
@@ -57,13 +57,6 @@ pub(super) fn define_missing(
     missing
 }
 
-/// A block with one record.
-pub(super) fn block(record: &Record) -> Bytes {
-    let mut body = BytesMut::from(&Section::header(0, 1, record.encoded_bytes())[..]);
-    record.encode(&mut body);
-    body.freeze()
-}
-
 pub(super) fn definition(name: &str, stream: StreamId) -> Record {
     StreamDefinition { name: name.to_owned(), stream }.to_record()
 }
@@ -83,10 +76,10 @@ mod tests {
     #[test]
     fn a_deleted_stream_stays_deleted_and_keeps_its_key() {
         let (mut catalog, deleted, lost) = (Catalog::default(), StreamId(16), StreamId(17));
-        assert!(apply(&mut catalog, &block(&definition("recovered-17", deleted))));
+        assert!(apply(&mut catalog, &definition("recovered-17", deleted).to_block()));
         let deletion = catalog.deletion(deleted).unwrap().to_record();
-        assert!(apply(&mut catalog, &block(&deletion)));
-        assert!(!apply(&mut catalog, &block(&definition("other", deleted))));
+        assert!(apply(&mut catalog, &deletion.to_block()));
+        assert!(!apply(&mut catalog, &definition("other", deleted).to_block()));
         assert_eq!(define_missing(&mut catalog, [deleted].into_iter(), 1), [lost].into());
         assert_eq!(catalog.iter().collect::<Vec<_>>(), [("recovered-17-2", lost)]);
     }

@@ -36,6 +36,7 @@ pub struct Salvage<'a> {
     renamed: BTreeSet<StreamId>,
     /// Catalog blocks that are left out although their checksum is right.
     rejected: BTreeSet<Version>,
+    shifted_at: Option<WallTime>,
 }
 
 /// The known losses of a stream.
@@ -91,6 +92,7 @@ impl<'a> Salvage<'a> {
             catalog: Catalog::default(),
             renamed: BTreeSet::new(),
             rejected: BTreeSet::new(),
+            shifted_at: None,
         };
         for trim in logs.iter().flat_map(|log| &log.trims) {
             let stream = plan.streams.entry(trim.stream).or_default();
@@ -118,6 +120,11 @@ impl<'a> Salvage<'a> {
             plan.streams.entry(id).or_default();
         }
         Ok(plan)
+    }
+
+    /// Makes Kafka offsets continue above all that the old logs may have used by `now`.
+    pub const fn shift_kafka_offsets(&mut self, now: WallTime) {
+        self.shifted_at = Some(now);
     }
 
     /// Every stream but the idempotency ids, ascending.
@@ -190,7 +197,7 @@ impl<'a> Salvage<'a> {
         let unknown = if served_at == WallTime(0) { UNKNOWN_HISTORY_VERSIONS } else { 0 };
         let mut last = highest.plus(FENCE_JUMP_VERSIONS + unknown);
         for record in self.new_catalog_records(last) {
-            let block = Block::new(StreamId::CATALOG, Offset::ZERO, 1, catalog::block(&record));
+            let block = Block::new(StreamId::CATALOG, Offset::ZERO, 1, record.to_block());
             append(last, time, vec![block])?;
             last = last.plus(1);
         }
@@ -214,10 +221,9 @@ impl<'a> Salvage<'a> {
         let version = first.plus(records.len() as u64);
         // It abandons no position: versions are not used again, so a reader by version skips nothing.
         let mut fork = Fork::new(version.minus_saturating(1), version);
-        fork.cut.extend(self.catalog.iter().map(|(_, id)| (id, self.streams[&id].kept.end)));
-        let next = self.catalog.next_id();
-        let stream = next.0.checked_add(Fork::STREAM_MARGIN).map_or(next, StreamId);
-        records.extend(fork.records(self.catalog.clone(), stream));
+        fork.ends.extend(self.catalog.iter().map(|(_, id)| (id, self.streams[&id].kept.end)));
+        fork.kafka_shift = Fork::next_kafka_shift(&self.catalog, self.shifted_at);
+        records.extend(fork.records(self.catalog.clone(), self.catalog.next_id()));
         records
     }
 

@@ -63,7 +63,7 @@ fn only_the_admin_client_of_librdkafka_replaces_a_newer_offset() {
 }
 
 #[test]
-fn a_salvage_removes_the_members_of_a_group_and_starts_a_leader_epoch() {
+fn a_salvage_removes_the_members_of_a_group_and_reuses_no_epoch_or_offset() {
     let (directory, mut node, mut wire) = start(SMALL_FILES);
     let member = join(&mut wire);
     node.cli(&["stream", "create", "other"]);
@@ -89,6 +89,10 @@ fn a_salvage_removes_the_members_of_a_group_and_starts_a_leader_epoch() {
     assert_eq!(wire.commit_offset("t", 4), Kafka::UnknownMemberId.code());
     assert_eq!(join(&mut wire).members.len(), 1);
     assert_eq!(stored(&mut wire).0, 1);
+
+    // A consumer that stores its own offset.
+    node.cli(&["append", "t", "first", "second", "third"]);
+    assert!(wire.fetch("t", 3).records.unwrap().ends_with(b"first\0"));
 }
 
 #[test]

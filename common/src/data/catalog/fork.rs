@@ -3,8 +3,10 @@
 //! Both create and delete a stream. The creation has the header `millrace.fork`, big-endian:
 //!
 //! ```text
-//! format 1 | restored 8 | version 8 | (stream 8 | end offset 8)*
+//! format 1 | restored 8 | version 8 | Kafka shift 8 | (stream 8 | end offset 8)*
 //! ```
+//!
+//! The numbers are bytes. The first format has no shift, and may list only the streams that end early.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +14,21 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::{Catalog, Kind};
 use crate::record::Record;
-use crate::{Code, Offset, Refusal, StreamId, Version};
+use crate::{Code, Offset, Refusal, StreamId, Version, WallTime};
 
 const HEADER: &str = "millrace.fork";
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
+/// Stream ids to skip, because the abandoned history may have used them.
+const STREAM_MARGIN: u64 = 1000;
+
+/// A shift follows the clock, because a count would repeat when the same backup is restored again. From
+/// 2026-01-01 on, it stays exact in JavaScript's numbers for 28 years.
+const SHIFT_ORIGIN: WallTime = WallTime(1_767_225_600_000_000);
+/// More records than one partition can take in a microsecond.
+const SHIFT_PER_US: u64 = 10;
+/// The least shift, and the step if the clock has gone back.
+const SHIFT_MARGIN: u64 = 1 << 40;
+const SHIFT_MAX: u64 = 1 << 62;
 
 /// One restore or salvage.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
@@ -25,20 +38,30 @@ pub struct Fork {
     pub restored: Version,
     /// The version of this record, above all of the abandoned history.
     pub version: Version,
-    /// The end offsets of the streams that may lack records from before `restored`.
-    pub cut: BTreeMap<StreamId, Offset>,
+    /// Added to the offset of each later record for Kafka clients, which then see no offset twice.
+    pub kafka_shift: u64,
+    /// The end offset of each stream.
+    pub ends: BTreeMap<StreamId, Offset>,
 }
 
 impl Fork {
     /// Starts the name of a fork's stream.
     pub const NAME_PREFIX: &str = "__restored/";
-    /// Stream ids to skip, because the abandoned history may have used them.
-    pub const STREAM_MARGIN: u64 = 1000;
 
-    /// A fork in which no stream ends early.
+    /// A fork without streams or a shift.
     #[must_use]
     pub const fn new(restored: Version, version: Version) -> Self {
-        Self { restored, version, cut: BTreeMap::new() }
+        Self { restored, version, kafka_shift: 0, ends: BTreeMap::new() }
+    }
+
+    /// The shift for a fork of `catalog` at the time `now`. Without a time, the current shift stays.
+    #[must_use]
+    pub fn next_kafka_shift(catalog: &Catalog, now: Option<WallTime>) -> u64 {
+        let current = catalog.forks().last().map_or(0, |fork| fork.kafka_shift);
+        let Some(now) = now else { return current };
+        let by_clock = now.0.saturating_sub(SHIFT_ORIGIN.0).saturating_mul(SHIFT_PER_US);
+        let by_clock = by_clock.clamp(SHIFT_MARGIN, SHIFT_MAX / 2);
+        if by_clock > current { by_clock } else { current + SHIFT_MARGIN }
     }
 
     /// Whether a record claims to be a fork. Clients must not write one.
@@ -47,9 +70,10 @@ impl Fork {
         record.headers.iter().any(|(name, _)| name == HEADER)
     }
 
-    /// The catalog records for `version` and the next one. Later streams get ids above `stream`.
+    /// The catalog records for `version` and the next one. Later streams get ids well above `next_id`.
     #[must_use]
-    pub fn records(&self, mut catalog: Catalog, stream: StreamId) -> [Record; 2] {
+    pub fn records(&self, mut catalog: Catalog, next_id: StreamId) -> [Record; 2] {
+        let stream = next_id.0.checked_add(STREAM_MARGIN).map_or(next_id, StreamId);
         let name = format!("{}{}", Self::NAME_PREFIX, self.version.0);
         let is_free = !catalog.contains(stream) && !catalog.is_deleted(stream);
         let stream = if is_free { stream.max(catalog.next_id()) } else { catalog.next_id() };
@@ -63,19 +87,21 @@ impl Fork {
     pub fn add_to(&self, mut creation: Record) -> Record {
         let mut value = BytesMut::new();
         value.put_u8(FORMAT);
-        let cut = self.cut.iter().flat_map(|(stream, end)| [stream.0, end.0]);
-        [self.restored.0, self.version.0].into_iter().chain(cut).for_each(|it| value.put_u64(it));
+        let ends = self.ends.iter().flat_map(|(stream, end)| [stream.0, end.0]);
+        let fields = [self.restored.0, self.version.0, self.kafka_shift];
+        fields.into_iter().chain(ends).for_each(|it| value.put_u64(it));
         creation.headers.push((HEADER.into(), value.freeze()));
         creation
     }
 
     pub(super) fn from_record(record: &Record) -> Option<Self> {
         let mut value = &record.headers.iter().find(|(name, _)| name == HEADER)?.1[..];
-        value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
-        let mut pair = || value.try_get_u64().ok().zip(value.try_get_u64().ok());
-        let (restored, version) = pair()?;
-        let cut = core::iter::from_fn(pair).map(|(stream, end)| (StreamId(stream), Offset(end)));
-        Some(Self { restored: Version(restored), version: Version(version), cut: cut.collect() })
+        let format = value.try_get_u8().ok().filter(|format| (1..=FORMAT).contains(format))?;
+        let mut next = || value.try_get_u64().ok();
+        let (restored, version) = (Version(next()?), Version(next()?));
+        let kafka_shift = if format == 1 { 0 } else { next()?.min(SHIFT_MAX) };
+        let ends = core::iter::from_fn(|| Some((StreamId(next()?), Offset(next()?)))).collect();
+        Some(Self { restored, version, kafka_shift, ends })
     }
 
     pub(super) fn check_position(&self, position: Version) -> Result<(), Refusal> {
@@ -97,22 +123,43 @@ mod tests {
     use super::*;
     use crate::catalog::Catalog;
 
-    /// Restored to v5 and forked at v256; s17 ends early, at offset 3.
-    const STORED: &[u8] =
+    /// Restored to v5 and forked at v256; s17 ends at offset 3.
+    const FORMAT_1: &[u8] =
         b"\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\x11\0\0\0\0\0\0\0\x03";
+    /// The same, with a shift of 9.
+    const FORMAT_2: &[u8] =
+        b"\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x11\0\0\0\0\0\0\0\x03";
 
     #[test]
     fn a_stored_fork_refuses_the_positions_between_the_histories() {
+        for (stored, kafka_shift) in [(FORMAT_1, 0), (FORMAT_2, 9)] {
+            let mut catalog = Catalog::default();
+            let ends = [(StreamId(17), Offset(3))].into();
+            let fork = Fork { kafka_shift, ends, ..Fork::new(Version(5), Version(256)) };
+            let mut record = fork.add_to(catalog.creation("__restored/256", StreamId(1000)));
+            let written = core::mem::replace(
+                &mut record.headers,
+                vec![("millrace.fork".into(), stored.into())],
+            );
+            assert_eq!(written == record.headers, stored == FORMAT_2);
+            catalog.apply(&record).unwrap();
+            assert!(catalog.forks().eq([&fork]));
+            let refused = (0..300).filter(|at| catalog.check_position(Version(*at)).is_err());
+            assert!(refused.eq(6..255));
+            assert_eq!(catalog.end_at_fork(StreamId(17), Version(4)), Some(Offset(3)));
+            assert_eq!(catalog.end_at_fork(StreamId(17), Version(300)), None);
+            assert_eq!(catalog.end_at_fork(StreamId(18), Version(4)), None);
+        }
+    }
+
+    #[test]
+    fn the_shift_grows_even_if_the_clock_has_gone_back() {
         let mut catalog = Catalog::default();
-        let mut fork = Fork::new(Version(5), Version(256));
-        fork.cut.insert(StreamId(17), Offset(3));
-        let record = fork.add_to(catalog.creation("__restored/256", StreamId(1000)));
-        assert_eq!(record.headers, [("millrace.fork".into(), STORED.into())]);
-        catalog.apply(&record).unwrap();
-        let refused = (0..300).filter(|at| catalog.check_position(Version(*at)).is_err());
-        assert!(refused.eq(6..255));
-        assert_eq!(catalog.cut_end(StreamId(17), Version(4)), Some(Offset(3)));
-        assert_eq!(catalog.cut_end(StreamId(17), Version(300)), None);
-        assert_eq!(catalog.cut_end(StreamId(18), Version(4)), None);
+        let at = |us| Some(WallTime(SHIFT_ORIGIN.0 + us));
+        assert_eq!(Fork::next_kafka_shift(&catalog, Some(WallTime(0))), 1 << 40);
+        let fork = Fork { kafka_shift: 10 << 40, ..Fork::new(Version(5), Version(256)) };
+        catalog.apply(&fork.records(catalog.clone(), catalog.next_id())[0]).unwrap();
+        let shifts = [None, at(0), at(2 << 40)].map(|now| Fork::next_kafka_shift(&catalog, now));
+        assert_eq!(shifts, [10 << 40, 11 << 40, 20 << 40]);
     }
 }

@@ -10,6 +10,7 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
 use crate::error::{Kafka, Result};
+use crate::offset_map::OffsetMap;
 use crate::state::Priority;
 use crate::state::rows::StartRow;
 use crate::{Gateway, message};
@@ -38,12 +39,8 @@ impl Gateway {
             let mut partitions = Vec::new();
             for (partition, trimmed) in topic.partitions.iter().zip(&mut trimmed) {
                 let (low_watermark, error_code) = loop {
-                    match async {
-                        self.raise_start(trimmed.clone()?, Priority::Administration).await
-                    }
-                    .await
-                    {
-                        Ok(start) => break (start.0 as i64, 0),
+                    match async { self.raise_low_watermark(trimmed.clone()?).await }.await {
+                        Ok(start) => break (start, 0),
                         Err(full)
                             if full.error == Kafka::KafkaStorageError
                                 && self.runtime.now() < deadline =>
@@ -85,12 +82,14 @@ impl Gateway {
         if !self.store.state().topic(topic)?.settings().deletes() {
             return Err(Kafka::PolicyViolation.into());
         }
-        let offset = if offset == HIGH_WATERMARK { range.end } else { Offset(offset as u64) };
-        if offset > range.end {
-            return Err(Kafka::OffsetOutOfRange.into());
-        }
+        let offset = if offset == HIGH_WATERMARK { range.end } else { range.locate(offset)? };
         self.trim_below(&range, offset).await?;
         Ok((range.state.stream, offset))
+    }
+
+    async fn raise_low_watermark(&self, (stream, offset): (StreamId, Offset)) -> Result<i64> {
+        let start = self.raise_start((stream, offset), Priority::Administration).await?;
+        Ok(OffsetMap::of(&self.store.state().catalog, stream).position(start))
     }
 
     pub(crate) async fn raise_start(

@@ -74,7 +74,7 @@ impl Gateway {
             Some((start, _)) => (epochs.at(*start), self.first_offset_after(range, *start).await?),
             None => (leader_epoch, range.end),
         };
-        Ok(message!(EpochEndOffset { leader_epoch, end_offset: end.0 as i64 }))
+        Ok(message!(EpochEndOffset { leader_epoch, end_offset: range.offsets.position(end) }))
     }
 
     /// The offset of the first record after `version`, or the partition's end.
@@ -104,7 +104,8 @@ impl Gateway {
 impl Epochs {
     pub(crate) fn of(state: &State) -> Self {
         let mut epoch = FIRST_EPOCH;
-        Self(Rc::from_iter(state.catalog.restores().map(|start| {
+        Self(Rc::from_iter(state.catalog.forks().map(|fork| {
+            let start = fork.version;
             let elapsed = (start.0 / VERSIONS_PER_EPOCH).min(FIRST_EPOCH as u64) as i32;
             epoch = (FIRST_EPOCH + elapsed).max(epoch + 1);
             (start, epoch)

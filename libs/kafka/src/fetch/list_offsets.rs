@@ -68,13 +68,13 @@ impl Gateway {
                     .and_then(|range| epochs.check(partition.current_leader_epoch).map(|()| range));
                 let found = match (range, partition.timestamp) {
                     (Err(failure), _) => Err(failure),
-                    (Ok((range, _)), LATEST) => Ok((range.end.0 as i64, -1)),
-                    (Ok((range, _)), EARLIEST) => Ok((range.start.0 as i64, -1)),
+                    (Ok((range, _)), LATEST) => Ok((range.offsets.position(range.end), -1)),
+                    (Ok((range, _)), EARLIEST) => Ok((range.offsets.position(range.start), -1)),
                     (Ok((range, kind)), MAX_TIMESTAMP) if version >= 7 => {
                         self.store.within_timeout(self.find_max_timestamp(&range, kind)).await
                     }
                     (Ok((range, _)), EARLIEST_LOCAL) if version >= 8 => {
-                        Ok((range.start.0 as i64, -1))
+                        Ok((range.offsets.position(range.start), -1))
                     }
                     (Ok(_), LATEST_TIERED) if version >= 9 => Ok((-1, -1)),
                     (Ok(_), ..0) => Err(Kafka::UnsupportedVersion.into()),
@@ -237,7 +237,7 @@ impl Lookup<'_> {
                 let (offset, record) = record?;
                 let timestamp = self.timestamps.ms_of(&record, run.commit_time);
                 if timestamp >= self.ms && (self.range.start..end).contains(&offset) {
-                    return Ok(Searched::Found((offset.0 as i64, timestamp)));
+                    return Ok(Searched::Found((self.range.offsets.record(offset), timestamp)));
                 }
                 max_ms = max_ms.max(timestamp);
             }

@@ -22,7 +22,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use common::{Offset, Time};
+use common::Time;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
@@ -149,8 +149,8 @@ impl Gateway {
             }
             let (range, timestamps) = range?;
             epochs.check(partition.current_leader_epoch)?;
-            let (stream, offset) = (range.state.stream, Offset(partition.fetch_offset as u64));
-            if !(range.start..=range.end).contains(&offset) {
+            let (stream, offset) = (range.state.stream, range.locate(partition.fetch_offset)?);
+            if offset < range.start {
                 return Err(Kafka::OffsetOutOfRange.into());
             }
             if !seen.insert(stream) {

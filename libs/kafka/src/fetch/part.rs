@@ -127,15 +127,20 @@ impl Part {
             return Err(failure);
         }
         self.flush(gateway);
-        let records = match &core::mem::take(&mut self.batches)[..] {
+        let offsets = &self.range.offsets;
+        let mut records = match &core::mem::take(&mut self.batches)[..] {
             [only] => only.clone(),
             batches => batches.concat().into(),
         };
-        let end = self.range.end.max(self.cursor.end()).0 as i64;
+        if !offsets.is_identity() {
+            // No batch spans a gap, because a leader epoch starts there.
+            records = FetchedBatch::map_base_offsets(records, |base| offsets.record(base));
+        }
+        let end = offsets.position(self.range.end.max(self.cursor.end()));
         Ok(message!(PartitionData {
             high_watermark: end,
             last_stable_offset: end,
-            log_start_offset: self.range.start.0 as i64,
+            log_start_offset: offsets.position(self.range.start),
             records: Some(records)
         }))
     }

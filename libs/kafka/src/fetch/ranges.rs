@@ -15,7 +15,8 @@ use common::message::StreamState;
 use common::{Code, GatewayBug, InjectedBugs, Knobs, Offset, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
-use crate::error::Result;
+use crate::error::{Kafka, Result};
+use crate::offset_map::OffsetMap;
 use crate::records::Timestamps;
 use crate::runtime::Rounds;
 use crate::state::Store;
@@ -27,6 +28,7 @@ pub(crate) struct Range {
     /// No record at or after `end` has this version or an earlier one.
     pub(crate) version: Version,
     pub(crate) state: StreamState,
+    pub(crate) offsets: OffsetMap,
     /// Has the records from `start` to the stream's first offset.
     pub(crate) snapshot: Option<Rc<Snapshot>>,
 }
@@ -46,6 +48,19 @@ pub(crate) struct Ranges {
 struct Trimmed {
     first_offset: Offset,
     snapshot: Option<Rc<Snapshot>>,
+}
+
+impl Range {
+    /// The first record at or after a Kafka offset. Fails beyond the high watermark, also within a gap:
+    /// that error makes a client discard what it has derived from lost records.
+    pub(super) fn locate(&self, kafka_offset: i64) -> Result<Offset> {
+        let is_within = kafka_offset <= self.offsets.position(self.end);
+        Ok(self
+            .offsets
+            .locate(kafka_offset)
+            .filter(|_| is_within)
+            .ok_or(Kafka::OffsetOutOfRange)?)
+    }
 }
 
 impl Ranges {
@@ -163,6 +178,7 @@ impl Ranges {
                 end: state.next_offset,
                 version: version.max(state.last_version),
                 state,
+                offsets: OffsetMap::of(&self.store.state().catalog, state.stream),
                 snapshot: trimmed.snapshot,
             });
             round.insert(state.stream, range);

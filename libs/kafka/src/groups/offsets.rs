@@ -24,6 +24,7 @@ use super::membership::Outcome;
 use super::{NAME_BYTES_MAX, check_name, identity};
 use crate::delayed::{OffsetCommits, OffsetKey};
 use crate::error::{Kafka, Result, group_status};
+use crate::offset_map::OffsetMap;
 use crate::state::rows::{GroupRow, OffsetRow, Phase};
 use crate::state::{Changes, Priority, State, Stored};
 use crate::{Gateway, message};
@@ -166,18 +167,19 @@ impl OffsetRow {
 }
 
 impl State {
-    /// A group that was ahead of a stream which a restore has cut would skip the new records.
+    /// The committed offset, but at most the end to which a later fork has truncated the stream.
     pub(crate) fn resume_offset(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> i64 {
-        let end = self.catalog.cut_end(stream, stored.position.version);
-        end.map_or(stored.row.offset, |end| stored.row.offset.min(end.0 as i64))
+        let end = self.catalog.end_at_fork(stream, stored.position.version);
+        let end = end.map(|end| OffsetMap::of(&self.catalog, stream).position(end));
+        stored.row.offset.min(end.unwrap_or(i64::MAX))
     }
 
-    /// Whether the group's members joined before a restore or salvage. Their positions may now belong to
-    /// other records, so they must join again and resume at the stored offsets.
+    /// Whether the group's members joined before a restore or salvage. What they have produced since may be
+    /// lost, so they must join again and resume at the stored offsets.
     pub(super) fn has_abandoned_members(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|stored| {
             stored.row.phase != Phase::Empty
-                && self.catalog.restores().any(|start| stored.position.version < start)
+                && self.catalog.forks().any(|fork| stored.position.version < fork.version)
         })
     }
 

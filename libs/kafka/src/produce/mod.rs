@@ -23,6 +23,7 @@ use uuid::Uuid;
 use self::plan::{Ends, Incoming, Plan, Planned, Producers};
 use crate::authorize::Guard;
 use crate::error::{Close, Failure, Kafka, Result, fail};
+use crate::offset_map::OffsetMap;
 use crate::records::{self, Codec, Sequence, Timestamps};
 use crate::state::READ_TIMEOUT;
 use crate::state::rows::Producer;
@@ -304,9 +305,10 @@ impl Gateway {
         if let Some(base) = base.filter(|_| !is_duplicate && staged_offset.is_none()) {
             self.cache_produced(batch, stream, base);
         }
+        let offsets = OffsetMap::of(&self.store.state().catalog, stream);
         Ok(message!(PartitionProduceResponse {
-            base_offset: base.map_or(-1, |base| base.0 as i64),
-            log_start_offset: self.ranges.last_known_start(stream).0 as i64,
+            base_offset: base.map_or(-1, |base| offsets.record(base)),
+            log_start_offset: offsets.position(self.ranges.last_known_start(stream)),
             log_append_time_ms: match timestamps {
                 Timestamps::LogAppendTime => commit_time.0 as i64 / 1000,
                 Timestamps::CreateTime => -1,

@@ -8,6 +8,7 @@ use super::sequences::Admission;
 use super::{Failed, Progress};
 use crate::Gateway;
 use crate::error::{Failure, Kafka, Result, fail};
+use crate::offset_map::OffsetMap;
 use crate::records::{Batch, Codec, Sequence, Timestamps, Verbatim};
 use crate::state::rows::{BatchRow, Producer, ProducerRow, Status, TransactionRow};
 use crate::state::{Changes, State};
@@ -248,8 +249,10 @@ impl<'a> Plan<'a> {
 
     fn check_offset(&mut self, planned: Planned, expected: u64) -> Result<()> {
         let (end, _) = self.ends.get(&planned.stream).ok_or_else(Failure::unavailable)?;
-        let next = end.0 + u64::from(planned.preceding);
-        if next != expected {
+        let end = end.plus(planned.preceding.into());
+        let offsets = OffsetMap::of(&self.state.catalog, planned.stream);
+        if !offsets.is_end(end, expected) {
+            let next = offsets.record(end);
             return fail(
                 Kafka::InvalidRecord,
                 format!("millrace.expected-offset is {expected}, but the next offset is {next}"),

@@ -2,7 +2,7 @@
 
 use core::ops::Range;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use common::Offset;
 
 use super::decode::CODEC_BITS;
@@ -32,6 +32,17 @@ impl FetchedBatch {
             let length = batches.get(LENGTH_END - 4..)?.get_u32() as usize;
             Some(Self(batches.split_to(LENGTH_END + length)))
         })
+    }
+
+    /// Replaces the base offset of each batch, which its checksum does not cover.
+    pub(crate) fn map_base_offsets(batches: Bytes, map: impl Fn(Offset) -> i64) -> Bytes {
+        let (mut batches, mut start) = (BytesMut::from(batches), 0);
+        while let Some(mut header) = batches.get(start..start + LENGTH_END) {
+            let (base, length) = (Offset(header.get_u64()), header.get_u32() as usize);
+            (&mut batches[start..]).put_i64(map(base));
+            start += LENGTH_END + length;
+        }
+        batches.freeze()
     }
 
     /// `None` if it does not pay.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::StreamId;
+use common::{Offset, StreamId};
 use kafka_protocol::messages::describe_producers_response::{
     PartitionResponse, ProducerState, TopicResponse,
 };
@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::error::{Kafka, Result, group_status, loading_status};
+use crate::offset_map::OffsetMap;
 use crate::state::rows::TransactionRow;
 use crate::state::{State, Stored};
 use crate::wire::string;
@@ -148,6 +149,7 @@ fn producers_of(
     StreamId(stream): StreamId,
     open: &BTreeMap<i64, &TransactionRow>,
 ) -> Vec<ProducerState> {
+    let offsets = OffsetMap::of(&state.catalog, StreamId(stream));
     let producers =
         state.producers.range((stream, 0)..=(stream, i64::MAX)).map(|((_, id), stored)| {
             let transaction = open.get(id).filter(|open| open.begun == stored.row.staged.begun);
@@ -162,7 +164,8 @@ fn producers_of(
                     .map_or(-1, |last| (last.next_sequence() - 1) & i32::MAX),
                 last_timestamp: stored.commit_time.0 as i64 / 1000,
                 coordinator_epoch: -1,
-                current_txn_start_offset: start.map_or(-1, |offset| *offset as i64),
+                current_txn_start_offset: start
+                    .map_or(-1, |offset| offsets.record(Offset(*offset))),
             })
         });
     producers.collect()

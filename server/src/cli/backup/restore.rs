@@ -43,6 +43,9 @@ pub(crate) struct RestoreArgs {
     /// Ends a stream early if records before --to-version were trimmed before they were copied.
     #[arg(long, requires = "to_version")]
     accept_loss: bool,
+    /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.
+    #[arg(long)]
+    reuse_kafka_offsets: bool,
 }
 
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
@@ -80,7 +83,11 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
 async fn restore(args: &RestoreArgs) -> Result<Restore> {
     let mut restore =
         Restore::open(&args.source.open()?, args.to_version, args.accept_loss).await?;
-    restore.abandon_until(crate::host::wall());
+    let now = crate::host::wall();
+    restore.abandon_until(now);
+    if !args.reuse_kafka_offsets {
+        restore.shift_kafka_offsets(now);
+    }
     let target = Target { node: create_identity(&args.dir)?, path: args.dir.join("log") };
     let (node, runtime) = (target.node, Handle::current());
     // On a thread of its own, so that downloads continue while a segment is written.

@@ -33,6 +33,9 @@ pub(crate) struct RecoverArgs {
     /// Continues even if acknowledged records are lost. Replaced logs are kept as log.damaged-N.
     #[arg(long)]
     accept_loss: bool,
+    /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.
+    #[arg(long, requires = "accept_loss")]
+    reuse_kafka_offsets: bool,
     /// States that node NEW has replaced log server OLD, if the register no longer says so. Oldest first.
     #[arg(long = "replaced", value_name = "OLD=NEW", value_parser = replacement, requires = "cluster")]
     replacements: Vec<(NodeId, NodeId)>,
@@ -73,6 +76,7 @@ pub(super) fn recover(args: &RecoverArgs, output: Output) -> Result<Exit> {
     options.dirs.clone_from(&args.dirs);
     options.dry_run = args.dry_run;
     options.accept_loss = args.accept_loss;
+    options.reuse_kafka_offsets = args.reuse_kafka_offsets;
     options.replacements.clone_from(&args.replacements);
     options.unfinished_change = args.unfinished_change;
     let report = millrace_recover::recover(&options, definition.as_ref(), &register)?;

@@ -98,8 +98,11 @@ fn a_destroyed_cluster_is_restored_from_incremental_backups_taken_under_load() {
 
         let mut wire = Wire::connect(&node);
         wait_until(|| committed_offset(&mut wire) == Some(1));
-        assert_eq!(wire.produce("topic", batch(&[Record::append("new")], None)), Ok(2));
-        assert_eq!(wire.read_all("topic")[1], (1, Record::append("unread")));
+        let new = wire.produce("topic", batch(&[Record::append("new")], None)).unwrap();
+        assert_eq!(
+            wire.read_all("topic")[1..],
+            [(1, Record::append("unread")), (new, Record::append("new"))]
+        );
 
         assert!(append(&client, kept[0], "new").await > highest);
         let after = Records::of(&client, kept).await;

@@ -131,7 +131,10 @@ fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
     });
     scratch.back_up(&node);
     let _ = scratch
-        .try_restore("new", &[&format!("--to-version={within}"), "--accept-loss"])
+        .try_restore(
+            "new",
+            &[&format!("--to-version={within}"), "--accept-loss", "--reuse-kafka-offsets"],
+        )
         .with_code(0);
 
     let restored = scratch.start("new", &kafka);

@@ -3,6 +3,7 @@
 mod damage;
 mod disaster;
 mod history;
+mod kafka_offsets;
 mod s3;
 mod trims;
 
