@@ -10,15 +10,11 @@ use bytes::Bytes;
 use common::catalog::{self, Catalog, Fork};
 use common::message::PulledBlock;
 use common::record::{Record, decode_records, sections};
-use common::{
-    DOWNTIME_US_MAX, Epoch, Offset, StreamId, VERSIONS_PER_DOWNTIME_US, Version, WallTime,
-};
+use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use crate::replay::Replay;
 use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
 
-/// Skipped in addition to the versions for the downtime. It covers a clock error of nine hours.
-const VERSION_MARGIN: u64 = 1 << 40;
 /// Epochs that the lost cluster may have used after its last backup.
 const EPOCH_MARGIN: u64 = 1000;
 
@@ -115,7 +111,10 @@ impl Restore {
             next_offsets: BTreeMap::new(),
             catalog: Catalog::default(),
             commit_time: WallTime(0),
-            fork: Some((Version(newest.version + VERSION_MARGIN), StreamId(newest.next_stream))),
+            fork: Some((
+                Version(newest.version + Fork::VERSION_MARGIN),
+                StreamId(newest.next_stream),
+            )),
             shifted_at: None,
         })
     }
@@ -124,9 +123,8 @@ impl Restore {
     /// those are refused too. Call it before [`Restore::next`].
     pub fn abandon_until(&mut self, now: WallTime) {
         let served_at = &mut self.point.served_at;
-        let elapsed_us = now.0.saturating_sub(served_at.0).min(DOWNTIME_US_MAX);
         if let Some((version, _)) = &mut self.fork {
-            *version = version.plus(VERSIONS_PER_DOWNTIME_US * elapsed_us);
+            *version = version.plus(Fork::versions_between(*served_at, now));
             *served_at = now.max(*served_at);
         }
     }
@@ -196,9 +194,8 @@ impl Restore {
     }
 
     fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
-        let mut fork = Fork::new(self.point.version, version);
-        fork.ends.extend(self.catalog.iter().map(|(_, id)| (id, self.next_offset(id))));
-        fork.kafka_shift = Fork::next_kafka_shift(&self.catalog, self.shifted_at);
+        let (fork, end) = (Fork::new(self.point.version, version), |id| self.next_offset(id));
+        let fork = fork.with_offsets(&self.catalog, end, self.shifted_at);
         let records = fork.records(std::mem::take(&mut self.catalog), stream);
         let first = self.next_offset(StreamId::CATALOG);
         let batch = |(index, record): (u64, Record)| {

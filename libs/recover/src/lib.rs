@@ -53,6 +53,8 @@ pub struct Options {
     pub unfinished_change: bool,
     /// After a salvage, Kafka offsets continue without a gap.
     pub reuse_kafka_offsets: bool,
+    /// The directories are earlier copies, such as disk snapshots. They are salvaged even if they are intact.
+    pub rolled_back: bool,
 }
 
 /// Recovers a cluster, or a single node if there is no `definition`.
@@ -112,7 +114,14 @@ fn rebuild(
         &options.replacements,
         options.unfinished_change,
     )?;
-    let verdict = Verdict::of(&layout, &old, is_current, &inputs.logs);
+    let mut verdict = Verdict::of(&layout, &old, is_current, &inputs.logs);
+    if options.rolled_back && verdict.end.is_none() && is_current {
+        // A register that was not rolled back demands commits that the operator has given up.
+        let alone = Verdict::of(&layout, &RegisterState::empty(), false, &inputs.logs);
+        if alone.generation < verdict.generation {
+            verdict = Verdict { epoch: verdict.epoch, committed: verdict.committed, ..alone };
+        }
+    }
     report.incomplete.clone_from(&verdict.incomplete);
     report.risk.clone_from(&verdict.risk);
     if let Some(risk) = verdict.risk.as_ref().filter(|_| !options.accept_loss) {
@@ -125,7 +134,7 @@ fn rebuild(
         let what = format!("recover_loss: {risk}: {}. {remedy}", verdict.incomplete.join("; "));
         return Err(Failure::corrupt(what).into());
     }
-    let state = match verdict.end {
+    let state = match verdict.end.filter(|_| !options.rolled_back) {
         Some(_) if is_current => return set_aside(options, inputs, &verdict.forked, report),
         Some(end) => {
             report.action = Action::RebuildRegister;
@@ -187,9 +196,13 @@ fn salvage(
     let targets = targets.collect::<Result<Vec<_>, _>>()?;
     layout.check_no_copy_in_progress(&inputs.logs)?;
     let surveys: Vec<_> = inputs.locals.values().map(|local| &local.survey).collect();
-    let mut plan = Salvage::plan(&surveys)?;
+    let now = millrace_host::host::wall();
+    let mut plan = match options.rolled_back {
+        true => Salvage::plan_rollback(&surveys, verdict.end, now)?,
+        false => Salvage::plan(&surveys)?,
+    };
     if !options.reuse_kafka_offsets {
-        plan.shift_kafka_offsets(millrace_host::host::wall());
+        plan.shift_kafka_offsets(now);
     }
     report.salvage(&plan, &surveys);
     if options.dry_run {

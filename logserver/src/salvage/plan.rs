@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a user's | trimmed through the hole; records keep their offsets and positions (I12) |
 //! | catalog, retention | all intact records are kept and renumbered: they are state, not history |
-//! | idempotency ids | always trimmed completely, so that an open outcome is reported as unknown |
+//! | idempotency ids | trimmed completely unless the logs are whole, so that an open outcome is unknown |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,6 +37,9 @@ pub struct Salvage<'a> {
     /// Catalog blocks that are left out although their checksum is right.
     rejected: BTreeSet<Version>,
     shifted_at: Option<WallTime>,
+    abandoned_until: Option<WallTime>,
+    /// Every stream has an intact replica through here. Later versions are left out: they may be partial.
+    whole_through: Option<Version>,
 }
 
 /// The known losses of a stream.
@@ -86,6 +89,25 @@ impl<'a> Salvage<'a> {
     /// # Errors
     /// If a file cannot be opened.
     pub fn plan(logs: &[&'a Survey]) -> io::Result<Self> {
+        Self::plan_through(logs, None)
+    }
+
+    /// Like [`Salvage::plan`], for an earlier copy of the logs. Readers of the versions that the originals
+    /// may have reached by `now` are refused. If every stream has an intact replica through a version, pass
+    /// that as `end`: transactions then stay whole, and idempotency ids are kept.
+    ///
+    /// # Errors
+    /// If a file cannot be opened.
+    pub fn plan_rollback(
+        logs: &[&'a Survey],
+        end: Option<Version>,
+        now: WallTime,
+    ) -> io::Result<Self> {
+        Ok(Self { abandoned_until: Some(now), ..Self::plan_through(logs, end)? })
+    }
+
+    fn plan_through(logs: &[&'a Survey], whole_through: Option<Version>) -> io::Result<Self> {
+        let limit = whole_through.unwrap_or(Version::MAX);
         let mut plan = Self {
             logs: logs.to_vec(),
             streams: BTreeMap::from([(StreamId::IDS, Stream::default())]),
@@ -93,6 +115,8 @@ impl<'a> Salvage<'a> {
             renamed: BTreeSet::new(),
             rejected: BTreeSet::new(),
             shifted_at: None,
+            abandoned_until: None,
+            whole_through,
         };
         for trim in logs.iter().flat_map(|log| &log.trims) {
             let stream = plan.streams.entry(trim.stream).or_default();
@@ -103,12 +127,14 @@ impl<'a> Salvage<'a> {
             }
         }
         let mut merge = Merge::new(logs);
-        while let Some((_, blocks)) = merge.next_version()? {
+        while let Some((version, blocks)) = merge.next_version()?
+            && version <= limit
+        {
             blocks.into_values().for_each(|(block, body)| plan.take(&block, body));
         }
         for (id, (version, end)) in logs.iter().flat_map(|log| &log.sealed_ends) {
             let stream = plan.streams.entry(*id).or_default();
-            if *version > stream.last_version {
+            if *version > stream.last_version && *version <= limit {
                 stream.lose(*id, *version, *end);
             }
         }
@@ -193,10 +219,19 @@ impl<'a> Salvage<'a> {
         // of any lost tail.
         let time = logs().map(|log| log.commit_time).max().unwrap_or_default();
         let served_at = logs().map(|log| log.served_at).max().filter(|at| *at != WallTime(0));
-        let served_at = served_at.unwrap_or(time);
+        let mut served_at = served_at.unwrap_or(time);
         let unknown = if served_at == WallTime(0) { UNKNOWN_HISTORY_VERSIONS } else { 0 };
         let mut last = highest.plus(FENCE_JUMP_VERSIONS + unknown);
-        for record in self.new_catalog_records(last) {
+        let mut restored = None;
+        if let Some(now) = self.abandoned_until {
+            let copied = logs().map(|log| log.highest).max().unwrap_or_default();
+            // Counted without `floor`, so that a second rollback to this copy ends above the first.
+            last = last
+                .max(copied.plus(Fork::VERSION_MARGIN + Fork::versions_between(served_at, now)));
+            served_at = served_at.max(now);
+            restored = Some(self.whole_through.unwrap_or(copied));
+        }
+        for record in self.new_catalog_records(last, restored) {
             let block = Block::new(StreamId::CATALOG, Offset::ZERO, 1, record.to_block());
             append(last, time, vec![block])?;
             last = last.plus(1);
@@ -207,6 +242,8 @@ impl<'a> Salvage<'a> {
         }
         for (target, mut writer) in targets.iter().zip(writers) {
             writer.append(last, time, &[])?;
+            // Skipped versions do not age idempotency ids.
+            writer.skipped.extend(self.whole_through.map(|end| end.plus(1)..last));
             let trims = self.trims(last).filter(|trim| holds(target.node, trim.stream));
             writer.finish(trims.collect(), served_at)?;
         }
@@ -215,14 +252,14 @@ impl<'a> Salvage<'a> {
 
     /// One for each version from `first` on: the generated names, and a fork, because any stream may have
     /// lost its tail and will then use offsets again.
-    fn new_catalog_records(&self, first: Version) -> Vec<Record> {
+    fn new_catalog_records(&self, first: Version, restored: Option<Version>) -> Vec<Record> {
         let renamed = self.catalog.iter().filter(|(_, id)| self.renamed.contains(id));
         let mut records = Vec::from_iter(renamed.map(|(name, id)| catalog::definition(name, id)));
         let version = first.plus(records.len() as u64);
-        // It abandons no position: versions are not used again, so a reader by version skips nothing.
-        let mut fork = Fork::new(version.minus_saturating(1), version);
-        fork.ends.extend(self.catalog.iter().map(|(_, id)| (id, self.streams[&id].kept.end)));
-        fork.kafka_shift = Fork::next_kafka_shift(&self.catalog, self.shifted_at);
+        // Only a rollback abandons positions. Versions are not used again, so no reader by version skips any.
+        let fork = Fork::new(restored.unwrap_or(version.minus_saturating(1)), version);
+        let fork =
+            fork.with_offsets(&self.catalog, |id| self.streams[&id].kept.end, self.shifted_at);
         records.extend(fork.records(self.catalog.clone(), self.catalog.next_id()));
         records
     }
@@ -260,11 +297,13 @@ impl<'a> Salvage<'a> {
         mut append: impl FnMut(Version, WallTime, Vec<Block>) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut merge = Merge::new(&self.logs);
-        while let Some((version, blocks)) = merge.next_version()? {
+        while let Some((version, blocks)) = merge.next_version()?
+            && self.whole_through.is_none_or(|end| version <= end)
+        {
             let (mut kept, mut time) = (Vec::new(), WallTime(0));
             for (id, (block, body)) in blocks {
                 let is_kept = match id {
-                    StreamId::IDS => false,
+                    StreamId::IDS if !self.keeps_ids() => false,
                     StreamId::CATALOG => !self.rejected.contains(&version),
                     _ => self.streams.get(&id).is_some_and(|stream| version > stream.through),
                 };
@@ -278,10 +317,14 @@ impl<'a> Salvage<'a> {
         Ok(())
     }
 
+    fn keeps_ids(&self) -> bool {
+        self.whole_through.is_some() && self.streams[&StreamId::IDS].lost.is_empty()
+    }
+
     fn trims(&self, last: Version) -> impl Iterator<Item = StreamTrim> {
         self.streams.iter().filter_map(move |(&stream, of)| {
             let (through, last_gone, first_offset) = match stream {
-                StreamId::IDS => (last, last, of.kept.end),
+                StreamId::IDS if !self.keeps_ids() => (last, last, of.kept.end),
                 _ => (of.through, of.last_gone, of.kept.start),
             };
             let trim = StreamTrim { stream, through, first_offset, last_gone };

@@ -3,7 +3,7 @@
 use std::fs;
 
 use common::disk::File;
-use common::{Epoch, Offset, StreamId, Version};
+use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use super::{Salvage, Survey, Target};
 use crate::format::inspect::verify;
@@ -17,6 +17,10 @@ fn frame(value: &'static str) -> Vec<(u64, Vec<u8>)> {
 
 /// Salvages segments without a meta. Returns the stream's offsets, and the count of new segments.
 fn salvage(images: &[Image]) -> (core::ops::Range<Offset>, usize) {
+    salvage_through(images, None)
+}
+
+fn salvage_through(images: &[Image], end: Option<Version>) -> (core::ops::Range<Offset>, usize) {
     let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     for image in images {
         let name = File::Segment(image.header.segment).name();
@@ -24,7 +28,10 @@ fn salvage(images: &[Image]) -> (core::ops::Range<Offset>, usize) {
     }
     let survey = Survey::read(old.path(), NODE).unwrap();
     let targets = [Target { node: NODE, path: new.path().to_owned() }];
-    let plan = Salvage::plan(&[&survey]).unwrap();
+    let plan = match end {
+        Some(_) => Salvage::plan_rollback(&[&survey], end, WallTime(0)).unwrap(),
+        None => Salvage::plan(&[&survey]).unwrap(),
+    };
     let last = plan.write(&targets, Epoch(9), Version::ZERO, |_| vec![NODE]).unwrap();
     assert!(images.iter().all(|image| image.last_version() < last));
     assert_eq!(verify(new.path()).unwrap(), []);
@@ -41,6 +48,15 @@ fn frames_that_a_later_epoch_dropped_are_left_out() {
     image.begin_epoch(2, image.built[0].header.version, &[(STREAM, 1)]);
     image.group(&[frame("new")]);
     assert_eq!(salvage(&[image]).0, Offset(0)..Offset(2));
+}
+
+#[test]
+fn a_rollback_leaves_out_versions_that_other_logs_lack() {
+    let mut image = Image::new(1, 64 << 10);
+    image.group(&[frame("whole"), frame("partial")]);
+    image.seal();
+    let end = image.built[0].header.version;
+    assert_eq!(salvage_through(&[image], Some(end)).0, Offset(0)..Offset(1));
 }
 
 #[test]

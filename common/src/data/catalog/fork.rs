@@ -14,7 +14,9 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::{Catalog, Kind};
 use crate::record::Record;
-use crate::{Code, Offset, Refusal, StreamId, Version, WallTime};
+use crate::{
+    Code, DOWNTIME_US_MAX, Offset, Refusal, StreamId, VERSIONS_PER_DOWNTIME_US, Version, WallTime,
+};
 
 const HEADER: &str = "millrace.fork";
 const FORMAT: u8 = 2;
@@ -47,11 +49,31 @@ pub struct Fork {
 impl Fork {
     /// Starts the name of a fork's stream.
     pub const NAME_PREFIX: &str = "__restored/";
+    /// Versions to skip in addition to [`Fork::versions_between`]. They cover a clock error of nine hours.
+    pub const VERSION_MARGIN: u64 = 1 << 40;
 
     /// A fork without streams or a shift.
     #[must_use]
     pub const fn new(restored: Version, version: Version) -> Self {
         Self { restored, version, kafka_shift: 0, ends: BTreeMap::new() }
+    }
+
+    /// Adds the ends of the catalog's streams, and the [next shift](Fork::next_kafka_shift).
+    #[must_use]
+    pub fn with_offsets(
+        self,
+        catalog: &Catalog,
+        end: impl Fn(StreamId) -> Offset,
+        now: Option<WallTime>,
+    ) -> Self {
+        let ends = catalog.iter().map(|(_, stream)| (stream, end(stream))).collect();
+        Self { ends, kafka_shift: Self::next_kafka_shift(catalog, now), ..self }
+    }
+
+    /// The most versions that an abandoned history can have used between two times.
+    #[must_use]
+    pub fn versions_between(served_at: WallTime, now: WallTime) -> u64 {
+        VERSIONS_PER_DOWNTIME_US * now.0.saturating_sub(served_at.0).min(DOWNTIME_US_MAX)
     }
 
     /// The shift for a fork of `catalog` at the time `now`. Without a time, the current shift stays.

@@ -33,6 +33,10 @@ pub(crate) struct RecoverArgs {
     /// Continues even if acknowledged records are lost. Replaced logs are kept as log.damaged-N.
     #[arg(long)]
     accept_loss: bool,
+    /// States that the directories are earlier copies, such as disk snapshots. Salvages them even if they
+    /// are intact, so that readers of the lost commits skip nothing.
+    #[arg(long)]
+    rolled_back: bool,
     /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.
     #[arg(long, requires = "accept_loss")]
     reuse_kafka_offsets: bool,
@@ -76,6 +80,7 @@ pub(super) fn recover(args: &RecoverArgs, output: Output) -> Result<Exit> {
     options.dirs.clone_from(&args.dirs);
     options.dry_run = args.dry_run;
     options.accept_loss = args.accept_loss;
+    options.rolled_back = args.rolled_back;
     options.reuse_kafka_offsets = args.reuse_kafka_offsets;
     options.replacements.clone_from(&args.replacements);
     options.unfinished_change = args.unfinished_change;

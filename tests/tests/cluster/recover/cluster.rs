@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use client::Transaction;
+use common::catalog::Kind;
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
-use common::{FENCE_JUMP_VERSIONS, StreamId};
+use common::{FENCE_JUMP_VERSIONS, IdempotencyId, StreamId, Version};
 use millrace::register::FileRegister;
 use serde_json::{Value, json};
-use tests::{Cluster, Ended, Roles, Site, TINY_FILES, run};
+use tests::{Cluster, Ended, Roles, Site, TINY_FILES, copy, run};
 
 use super::{assert_fails, assert_verifies, corrupt, pulled, stream};
 use crate::replacement::{ROUNDS, append, create, expect};
@@ -139,6 +141,48 @@ fn salvage_merges_the_replicas_and_resumes_after_an_interruption() {
     append_round(&cluster, ALL, &streams, 2);
     let _ = cluster.cli(&["append", "orders", "new"]).with_code(0);
     assert_eq!(pulled(cluster.cli(&["pull", "orders"])), ["2:third", "3:fourth", "4:new"]);
+}
+
+#[test]
+fn a_rollback_keeps_ids_and_refuses_the_lost_versions_with_either_register() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut cluster, streams) = filled(root.path());
+    let commit = |cluster: &Cluster, id| {
+        run(async {
+            let client = cluster.client(ALL).await;
+            let mut transaction = Transaction::new();
+            let stream =
+                client.handle().ensure_of_kind("orders".to_owned(), Kind::Plain).await.unwrap();
+            transaction.append(stream, format!("{id}")).idempotency_id(IdempotencyId([id; 16]));
+            client.commit(transaction).await.unwrap().position.version
+        })
+    };
+    let kept = commit(&cluster, 1);
+    let (directories, register) = (kill(&mut cluster, ALL), root.path().join("register"));
+    directories.iter().for_each(|path| copy(path, &path.with_extension("copy")));
+    let older = fs::read(&register).unwrap();
+    start(&mut cluster, ALL);
+    let mut lost = commit(&cluster, 2);
+    kill(&mut cluster, ALL);
+
+    for state in [fs::read(&register).unwrap(), older] {
+        fs::write(&register, state).unwrap();
+        for path in &directories {
+            fs::remove_dir_all(path).unwrap();
+            copy(&path.with_extension("copy"), path);
+        }
+        assert_eq!(recovered(&cluster, &directories, &["--rolled-back"])["action"], "salvage");
+        directories.iter().for_each(|directory| assert_verifies(directory));
+        start(&mut cluster, ALL);
+        let from =
+            |version: Version| cluster.cli(&["pull", "orders", &format!("--from={}", version.0)]);
+        assert_fails(from(lost), 3, "abandoned_version");
+        assert_eq!(commit(&cluster, 1), kept);
+        lost = commit(&cluster, 3);
+        assert_eq!(pulled(from(kept)), ["1:3"]);
+        append_round(&cluster, ALL, &streams, 1);
+        kill(&mut cluster, ALL);
+    }
 }
 
 #[test]

@@ -1,14 +1,19 @@
 //! After a restore, Kafka clients see no offset twice.
 
+use std::time::Duration;
+
 use bytes::Buf;
 use common::record::Record;
 use kafka::message;
 use kafka::wire::string;
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest};
 use kafka_protocol::records::RecordBatchDecoder;
-use tests::{Node, wait_until};
+use tests::{Node, copy, millrace, wait_until};
 
 use super::disaster::committed_offset;
 use super::{Scratch, pull};
@@ -17,6 +22,7 @@ use crate::permissions::wire::{Wire, batch, fetch_request};
 const KAFKA: &[&str] = &["--kafka", "127.0.0.1:0"];
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
+const FIRST_EPOCH: i32 = 1_000_000_000;
 
 #[test]
 fn a_consumer_that_has_read_lost_records_skips_no_new_one() {
@@ -99,6 +105,46 @@ fn conditions_lookups_lag_and_deletions_use_the_same_offsets() {
     assert_eq!(wire.fetch("t", 4).error_code, Kafka::OffsetOutOfRange.code());
 }
 
+#[test]
+fn a_directory_that_was_rolled_back_twice_reuses_no_offset_or_epoch() {
+    let scratch = backup_of_two_records();
+    let (mut position, mut epoch) = (4, FIRST_EPOCH);
+    for name in ["first", "second"] {
+        copy(&scratch.path("old"), &scratch.path(name));
+        let _ = millrace(&["cluster", "recover", "--rolled-back", "--dir", &scratch.text(name)])
+            .with_code(0);
+        let node = scratch.start(name, KAFKA);
+        let mut wire = Wire::connect(&node);
+        let new = [(); 3].map(|()| produce(&mut wire, "t"));
+        assert_eq!(offsets_from(&mut wire, "t", position), new);
+        assert_eq!(epoch_end(&mut wire, epoch), 2);
+        (position, epoch) = (new[1], wire.fetch("t", 2).records.unwrap().slice(12..).get_i32());
+        assert_eq!(epoch_end(&mut wire, epoch), new[2] + 1);
+        // An epoch stands for about a second.
+        std::thread::sleep(Duration::from_millis(1100));
+    }
+}
+
+#[test]
+fn compaction_keeps_the_gap_and_an_epoch_ends_at_the_next_kept_record() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", KAFKA);
+    node.cli(&["stream", "create", "t"]);
+    let put = |wire: &mut Wire, key: &'static str| {
+        wire.produce("t", batch(&[Record::put(key, "v")], None)).unwrap()
+    };
+    let mut wire = Wire::connect(&node);
+    assert_eq!(["a", "b"].map(|key| put(&mut wire, key)), [0, 1]);
+    scratch.back_up(&node);
+
+    let (node, mut wire) = restore(&scratch, "new");
+    let new = ["c", "b", "c"].map(|key| put(&mut wire, key));
+    node.cli(&["stream", "compact", "t"]);
+    wait_until(|| offsets_from(&mut wire, "t", 0) == [0, new[1], new[2]]);
+    assert_eq!(offsets_from(&mut wire, "t", 4), new[1..]);
+    assert_eq!(epoch_end(&mut wire, FIRST_EPOCH), new[1]);
+}
+
 fn backup_of_two_records() -> Scratch {
     let scratch = Scratch::new();
     let node = scratch.start("old", KAFKA);
@@ -133,6 +179,12 @@ fn offsets_from(wire: &mut Wire, topic: &str, mut position: i64) -> Vec<i64> {
             return offsets;
         }
     }
+}
+
+fn epoch_end(wire: &mut Wire, leader_epoch: i32) -> i64 {
+    let partitions = vec![message!(OffsetForLeaderPartition { leader_epoch })];
+    let topics = vec![message!(OffsetForLeaderTopic { topic: string("t"), partitions })];
+    wire.call(&message!(OffsetForLeaderEpochRequest { topics })).topics[0].partitions[0].end_offset
 }
 
 fn fetch_all(topic: &str, offset: i64) -> FetchRequest {
