@@ -18,9 +18,21 @@ KEPT, LOST, NEW = range(5), range(5, 10), range(10, 30)
 
 
 def check(context: Context) -> str:
+    counts = []
+    for has_gap in (True, False):
+        with Context(context.subdirectory(f"gap-{has_gap}"), context.options) as inner:
+            counts.append(restore_under_consumers(inner, has_gap))
+    return (
+        f"{counts[0]} consumers read all {len(NEW)} new records, after {len(LOST)} were lost; "
+        f"{counts[1]} also without a gap in the offsets"
+    )
+
+
+def restore_under_consumers(context: Context, has_gap: bool) -> int:
+    """Without a gap, consumers depend on their removal from the group, or on leader epochs."""
     node = Millrace(context)
     create(node, TOPIC, 1)
-    consumers = start_members(context, node) + start_without_group(context, node, 0)
+    consumers = start_members(context, node) + start_without_group(context, node, 0, has_gap)
     backup, data = context.directory / "backup", node.directory / "node-1"
     node.cli("append", TOPIC, *KEPT)
     await_reads(consumers, KEPT)
@@ -33,14 +45,15 @@ def check(context: Context) -> str:
         os.kill(consumer.process.pid, signal.SIGSTOP)
     node.kill(1)
     shutil.rmtree(data)
-    run(node.binary, "restore", backup, "--dir", data)
+    run(node.binary, "restore", backup, "--dir", data, *([] if has_gap else ["--reuse-kafka-offsets"]))
     node.restart(1)
     node.cli("append", TOPIC, *NEW)
     for consumer in consumers:
         os.kill(consumer.process.pid, signal.SIGCONT)
-    consumers += start_without_group(context, node, LOST.stop)
+    if has_gap:
+        consumers += start_without_group(context, node, LOST.stop, has_gap)
     await_reads(consumers, NEW)
-    return f"{len(consumers)} consumers read all {len(NEW)} new records, after {len(LOST)} were lost"
+    return len(consumers)
 
 
 def start_members(context: Context, node: Millrace) -> list[Server]:
@@ -59,13 +72,15 @@ def start_members(context: Context, node: Millrace) -> list[Server]:
     ]
 
 
-def start_without_group(context: Context, node: Millrace, offset: int) -> list[Server]:
+def start_without_group(context: Context, node: Millrace, offset: int, has_gap: bool) -> list[Server]:
     directory = context.subdirectory(f"from-{offset}")
     jars = maven_jars("kafka-clients-3", "org.apache.kafka:kafka-clients:3.9.1")
     commands: dict[str, list[Argument]] = {
         "java-3": [*compiled("WithoutGroup", jars, directory), node.bootstrap, TOPIC, offset],
         "kcat": [*kcat(), "-CEu", "-b", node.bootstrap, "-t", TOPIC, "-o", offset, "-f", r"read %s\n"],
     }
+    if not has_gap:
+        del commands["kcat"]  # It does not use leader epochs.
     return [Server(context, directory / f"{name}.log", *command) for name, command in commands.items()]
 
 
