@@ -15,12 +15,14 @@
 //! proxy adds conflict keys for the key, the name and the id.
 
 mod fork;
+mod reused_offsets;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 pub use self::fork::Fork;
+pub use self::reused_offsets::ReusedOffsets;
 use crate::packed::Compression;
 use crate::record::{Op, Record};
 use crate::{Code, Offset, Refusal, StreamId, Version};

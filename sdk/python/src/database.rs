@@ -99,6 +99,10 @@ impl Database {
         })
     }
 
+    fn check_offset(&self, stream: Source, offset: u64) -> Result<Call> {
+        self.0.call(move |db| async move { Ok(db.check_offset(&stream.0, Offset(offset)).await?) })
+    }
+
     fn retain(
         &self,
         stream: Source,

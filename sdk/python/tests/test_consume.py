@@ -8,10 +8,25 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 import millrace
-from conftest import BINARY, fails, values
+from conftest import BINARY, Node, fails, values
 from millrace import Record
 
 NOON = datetime(2020, 1, 1, 12, 0, 0, 1, timezone(timedelta(hours=2)))
+
+
+def test_a_reused_offset_warns_and_can_be_refused():
+    with Node() as node:
+        node.kill()
+        subprocess.run([BINARY, "cluster", "recover", "--rolled-back", "--dir", node.dir], check=True)
+        node.start()
+        with node.connect() as db:
+            stream = db.stream("orders")
+            db.append(stream, "new")
+            with pytest.warns(RuntimeWarning, match="continue at 0"):
+                assert not values(db.pull(stream, offset=1))
+            subprocess.run([BINARY, "cluster", "reused-offsets", "refuse", "--dir", node.dir], check=True)
+            with fails("abandoned_version"):
+                db.trim(stream, before=1)
 
 
 def test_a_batch_has_a_whole_transaction(db, stream, table):

@@ -90,6 +90,17 @@ impl Database {
         Ok(state.first_offset..state.next_offset)
     }
 
+    /// Returns a warning if a restore or salvage may have given a stored offset to another record. Fails with
+    /// [`Code::AbandonedVersion`] instead while an operator refuses such offsets. A pull or trim by offset
+    /// makes this check, and logs the warning through `tracing`.
+    pub async fn check_offset(&self, stream: &Stream, offset: Offset) -> Result<Option<String>> {
+        let id = stream.id_in(self)?;
+        let check = || async {
+            Ok(self.0.session.catalog(move |catalog| catalog.check_offset(id, offset)).await??)
+        };
+        self.retrying(check).await
+    }
+
     /// Sets when records are deleted.
     pub async fn retain(&self, stream: &Stream, retention: Retention) -> Result<()> {
         let id = stream.id_in(self)?;
@@ -109,7 +120,7 @@ impl Database {
     /// [`Code::CursorHolds`] if a consumer has not checkpointed them.
     pub async fn trim(&self, stream: &Stream, before: Offset) -> Result<()> {
         let id = stream.id_in(self)?;
-        let through = self.version_before(id, before).await?;
+        let through = self.version_before(stream, before).await?;
         let trim =
             || self.0.session.call(move |session, cx, call| session.trim(cx, call, id, through));
         self.retrying(trim).await.map(drop)
@@ -138,7 +149,13 @@ impl Database {
     }
 
     /// A version whose records, and all earlier ones, come before `offset`.
-    pub(crate) async fn version_before(&self, stream: StreamId, offset: Offset) -> Result<Version> {
+    pub(crate) async fn version_before(&self, stream: &Stream, offset: Offset) -> Result<Version> {
+        // A simulated cluster is never restored.
+        #[cfg(feature = "connect")]
+        if let Some(warning) = self.check_offset(stream, offset).await? {
+            tracing::warn!(stream = stream.name(), offset = offset.0, "{warning}");
+        }
+        let stream = stream.id;
         // Waits until the log server knows of every acknowledged record.
         let end = self.describe(stream, self.latest_version().await?).await?.next_offset;
         // The largest offset means "after everything", and so does any beyond the end without a restore.

@@ -12,6 +12,7 @@ use common::retention::{Cursor, Expiry, Policy};
 use common::{Code, Offset, StreamId, Version, WallTime};
 use serde_json::{Value, json};
 
+use super::cluster::reused_offsets::check_offset;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
@@ -284,6 +285,9 @@ fn policy_text(policy: Policy) -> String {
 pub(crate) async fn locate(args: &LocateArgs, output: Output) -> Result<()> {
     let client = args.connect.open().await?;
     let stream = find_stream(&client, &args.name).await?;
+    if let Some(offset) = args.place.offset {
+        check_offset(&client, stream, Offset(offset)).await?;
+    }
     let (version, offset) = client.locate(stream, args.place.place()?).await?;
     let json = json!({"name": args.name, "from": version.0, "offset": offset.0});
     let name = &args.name;

@@ -52,7 +52,7 @@ impl Database {
             let [stream] = streams else {
                 return Err(Error::new(Code::Malformed, "a pull from an offset reads one stream"));
             };
-            starts.insert(stream.id, self.version_before(stream.id, offset).await?);
+            starts.insert(stream.id, self.version_before(stream, offset).await?);
             // Afterwards, because locating moves a trimmed offset forward.
             let first = self.describe(stream.id, latest).await?.first_offset;
             if offset < first {
@@ -155,6 +155,7 @@ impl PullOptions {
 
     /// Begins at this offset of a single stream, even in the middle of a transaction. In a restored
     /// cluster, an offset beyond the end, other than `u64::MAX`, fails with [`Code::AbandonedVersion`].
+    /// See also [`Database::check_offset`].
     pub fn offset(self, offset: Offset) -> Self {
         Self { start: Start::Newest, offset: Some(offset), ..self }
     }

@@ -72,7 +72,8 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
     output.print(&with_costs(json, began), || {
         let cut = cut.iter().map(|(_, cut)| format!("\n  {} ends at {}", cut.name, cut.through));
         format!(
-            "restored {version} of backup {backup} to {}: {records} records, {bytes} bytes{}",
+            "restored {version} of backup {backup} to {}: {records} records, {bytes} bytes{}\n\
+             if readers store native offsets, see `millrace cluster reused-offsets --help`",
             directory.display(),
             String::from_iter(cut)
         )

@@ -5,6 +5,7 @@ mod init;
 pub(crate) mod local;
 mod members;
 mod recover;
+pub(crate) mod reused_offsets;
 mod risks;
 mod survey;
 
@@ -32,6 +33,8 @@ pub(crate) enum ClusterVerb {
     Adopt(recover::AdoptArgs),
     /// Rebuilds the register from the logs of stopped nodes, or accepts a loss and salvages the rest.
     Recover(recover::RecoverArgs),
+    /// Refuses or allows pulls and trims at native offsets that a restore or salvage has assigned again.
+    ReusedOffsets(reused_offsets::ReusedOffsetsArgs),
 }
 
 /// What `node` does.
@@ -86,6 +89,7 @@ pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
         ClusterVerb::Configure(args) => configure::run(args, output),
         ClusterVerb::Adopt(args) => recover::adopt(args, output),
         ClusterVerb::Recover(args) => recover::recover(args, output),
+        ClusterVerb::ReusedOffsets(args) => reused_offsets::run(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),
     }
 }

@@ -5,6 +5,7 @@ use client::Client;
 use common::message::Place;
 use common::{Code, Offset, Refusal, StreamId, Version};
 
+use crate::cli::cluster::reused_offsets::check_offset;
 use crate::cli::exit::Failure;
 
 #[derive(Clone, Copy)]
@@ -40,6 +41,9 @@ impl Start {
         let state = client.describe_at([stream], latest).await?.remove(0);
         if has_catalog {
             client.handle().check_not_deleted(vec![stream]).await?;
+            if let Self::At(offset) = self {
+                check_offset(client, stream, Offset(offset)).await?;
+            }
         }
         let (first, next) = (state.first_offset.0, state.next_offset.0);
         let offset = match self {

@@ -110,6 +110,47 @@ fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
 }
 
 #[test]
+fn a_reused_native_offset_warns_until_it_is_refused_or_allowed() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", &[]);
+    node.cli(&["stream", "create", "orders"]);
+    node.cli(&["append", "orders", "kept"]);
+    scratch.back_up(&node);
+    assert_refused(node.try_cli(&["cluster", "reused-offsets", "allow"]), 3, &["not_restored"]);
+
+    let node = scratch.restore("new", None);
+    node.cli(&["append", "orders", "first", "second"]);
+    let at = |offset| node.try_cli(&["pull", "orders", "--offset", offset]);
+    assert!(at("2").with_code(0).stderr.contains("continue at 1"));
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let orders = db.stream("orders").await.unwrap();
+        assert!(db.check_offset(&orders, Offset(2)).await.unwrap().is_some());
+        for _ in 0..2 {
+            node.cli(&["cluster", "reused-offsets", "refuse"]);
+            assert_refused(at("2"), 3, &["abandoned_version"]);
+            assert_refused(
+                node.try_cli(&["stream", "locate", "orders", "--offset=2"]),
+                3,
+                &["abandoned_version"],
+            );
+            let refusal =
+                db.pull(&[&orders], PullOptions::new().offset(Offset(2))).await.unwrap_err();
+            assert_eq!(refusal.code(), Code::AbandonedVersion);
+            assert_eq!(
+                db.trim(&orders, Offset(3)).await.unwrap_err().code(),
+                Code::AbandonedVersion
+            );
+            assert_eq!(at("1").with_code(0).json().len(), 2);
+
+            node.cli(&["cluster", "reused-offsets", "allow"]);
+            assert_eq!(db.check_offset(&orders, Offset(2)).await.unwrap(), None);
+            assert_eq!(at("2").with_code(0).one_json()["value"], "second");
+        }
+    });
+}
+
+#[test]
 fn a_kafka_group_resumes_at_the_end_of_a_topic_that_was_restored_short() {
     let scratch = Scratch::new();
     let kafka = ["--kafka", "127.0.0.1:0"];

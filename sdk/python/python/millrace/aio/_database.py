@@ -135,6 +135,8 @@ class Database(Runner, Closing):
             "by_commit": by == "commit",
         }
         sources, position = stream_list(streams), start_position(start, after, offset)
+        if offset is not None and len(sources) == 1:
+            await self._check_offset(sources[0], offset)
         reader, is_trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms))
         if is_trimmed and (since is not None or until is not None):
             _warn("a stream is trimmed, so this time slice may lack records; after=0 makes that an error")
@@ -192,7 +194,12 @@ class Database(Runner, Closing):
 
     async def trim(self, stream: Stream, *, before: int) -> None:
         """Deletes the records before an offset, except those that share its version."""
+        await self._check_offset(stream, before)
         await wait(self._handle.trim(stream, before))
+
+    async def _check_offset(self, stream: Stream | Table, offset: int) -> None:
+        if warning := await wait(self._handle.check_offset(stream, offset)):
+            _warn(warning)
 
     async def delete(self, stream: Stream | Table) -> None:
         """Deletes a stream or a table with its records and cursors, and frees the name."""

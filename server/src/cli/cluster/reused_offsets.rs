@@ -1,0 +1,69 @@
+//! `millrace cluster reused-offsets`, and the check for commands that take an offset.
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+use client::Client;
+use common::catalog::ReusedOffsets;
+use common::{Code, Offset, StreamId};
+use serde_json::json;
+
+use crate::cli::connect::{ConnectArgs, block_on};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{Output, complain};
+
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  millrace cluster reused-offsets refuse --dir ./data\n\n\
+    After a restore or salvage, new records get the native offsets of lost ones. Until you\n\
+    choose, a pull or trim at such an offset only warns.")]
+pub(crate) struct ReusedOffsetsArgs {
+    /// Refuse them before clients start. Allow them once no reader has an offset of a lost record.
+    #[arg(value_enum)]
+    choice: Choice,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum Choice {
+    Refuse,
+    Allow,
+}
+
+pub(super) fn run(args: &ReusedOffsetsArgs, output: Output) -> Result<Exit> {
+    let (chosen, other, state) = match args.choice {
+        Choice::Refuse => (ReusedOffsets::Refuse, ReusedOffsets::Allow, "refused"),
+        Choice::Allow => (ReusedOffsets::Allow, ReusedOffsets::Refuse, "allowed"),
+    };
+    block_on(async {
+        let client = args.connect.open().await?;
+        let session = client.handle();
+        let found = session.catalog(move |catalog| {
+            let fork = catalog.forks().last()?;
+            Some((chosen.stream_name(fork), catalog.find(&other.stream_name(fork))))
+        });
+        let not_restored =
+            || Failure::refused("not_restored: the cluster has no restore or salvage on record");
+        let (name, replaced) = found.await?.ok_or_else(not_restored)?;
+        session.ensure_internal(name).await?;
+        if let Some(replaced) = replaced {
+            session.delete_internal(vec![replaced]).await?;
+        }
+        client.close().await;
+        output
+            .print(&json!({"reused_offsets": state}), || format!("reused offsets are {state}"))?;
+        Ok(Exit::Done)
+    })
+}
+
+pub(crate) async fn check_offset(client: &Client, stream: StreamId, offset: Offset) -> Result<()> {
+    let check = client.handle().catalog(move |catalog| catalog.check_offset(stream, offset));
+    let warning = match check.await {
+        // Below its minimum, a cluster still serves reads by stream id, but no current catalog.
+        Err(error) if error.code() == Code::NotEnoughReplicas => None,
+        checked => checked??,
+    };
+    if let Some(warning) = warning {
+        complain(&format!("millrace: warning: {warning}"));
+    }
+    Ok(())
+}
