@@ -91,7 +91,7 @@ fn rebuild(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stored = read_register(&runtime, register, &home)?;
     if switch::is_interrupted(inputs) {
-        if options.dry_run || !options.accept_loss {
+        if options.dry_run || !(options.accept_loss || options.rolled_back) {
             let what = "recover_interrupted: a salvage has replaced only some of the logs; \
                 repeat it with --accept-loss and without --dry-run";
             return Err(Failure::corrupt(what).into());
@@ -114,20 +114,16 @@ fn rebuild(
         &options.replacements,
         options.unfinished_change,
     )?;
-    let mut verdict = Verdict::of(&layout, &old, is_current, &inputs.logs);
-    if options.rolled_back && verdict.end.is_none() && is_current {
-        // A register that was not rolled back demands commits that the operator has given up.
-        let alone = Verdict::of(&layout, &RegisterState::empty(), false, &inputs.logs);
-        if alone.generation < verdict.generation {
-            verdict = Verdict { epoch: verdict.epoch, committed: verdict.committed, ..alone };
-        }
-    }
+    let verdict = Verdict::of(&layout, &old, is_current, &inputs.logs);
     report.incomplete.clone_from(&verdict.incomplete);
     report.risk.clone_from(&verdict.risk);
     if let Some(risk) = verdict.risk.as_ref().filter(|_| !options.accept_loss) {
         let remedy = match verdict.end {
             Some(_) if is_current => {
                 "The histories cannot be merged; --accept-loss keeps the cluster's"
+            }
+            _ if options.rolled_back => {
+                "Use copies of the logs and the register from one moment, or add --accept-loss"
             }
             _ => "Supply or restore these logs, or preview the loss with --accept-loss --dry-run",
         };

@@ -242,8 +242,9 @@ impl<'a> Salvage<'a> {
         }
         for (target, mut writer) in targets.iter().zip(writers) {
             writer.append(last, time, &[])?;
-            // Skipped versions do not age idempotency ids.
-            writer.skipped.extend(self.whole_through.map(|end| end.plus(1)..last));
+            if self.keeps_ids() {
+                writer.reset_id_ages();
+            }
             let trims = self.trims(last).filter(|trim| holds(target.node, trim.stream));
             writer.finish(trims.collect(), served_at)?;
         }

@@ -50,8 +50,8 @@ impl<'a> RestoredLog<'a> {
         self.writer.append(version, commit_time, &Vec::from_iter(&blocks))
     }
 
-    /// Makes the log durable and returns its last version. The versions after `restored` do not age
-    /// idempotency ids. The first recovery skips versions for the time since `served_at`.
+    /// Makes the log durable and returns its last version, which is after `restored`. Idempotency ids age
+    /// from there. The first recovery skips versions for the time since `served_at`.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -62,7 +62,7 @@ impl<'a> RestoredLog<'a> {
         served_at: WallTime,
     ) -> io::Result<Version> {
         assert!(restored < self.last, "the log ends at {}, not after {restored}", self.last);
-        self.writer.skipped.push(restored.plus(1)..self.last);
+        self.writer.reset_id_ages();
         self.writer.finish(trims, served_at)?;
         Ok(self.last)
     }

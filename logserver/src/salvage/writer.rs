@@ -44,7 +44,7 @@ pub(super) struct Writer<'a> {
     hash: u32,
     version: Version,
     /// Versions that do not age idempotency ids.
-    pub(super) skipped: Vec<Range<Version>>,
+    skipped: Vec<Range<Version>>,
 }
 
 impl Block {
@@ -132,6 +132,12 @@ impl<'a> Writer<'a> {
         (self.sequence, self.hash, self.version) = (header.sequence, header_hash(&head), version);
         self.commit_time = self.commit_time.max(commit_time);
         Ok(())
+    }
+
+    /// Makes the idempotency ids so far age from here. Their age is counted in versions, and it is unknown
+    /// which of the earlier ones a recovery has skipped.
+    pub(super) fn reset_id_ages(&mut self) {
+        self.skipped.push(Version::ZERO..self.version);
     }
 
     /// Seals the last segment, and writes the meta and the witness as a clean shutdown would.

@@ -1,7 +1,7 @@
 //! What happens when a native reader names an offset that a restore or salvage may have assigned again.
 //!
-//! An offset does not show which history it is from, so only an operator knows when readers have none of
-//! the lost one left. The choice is the name of an empty internal stream, `__offsets/FORK/CHOICE`.
+//! An offset does not show which history it is from, so only an operator knows when no reader still stores
+//! a lost one. The choice is the name of an empty internal stream, `__offsets/FORK/CHOICE`.
 
 use super::{Catalog, Fork};
 use crate::{Code, Offset, Refusal, StreamId};
@@ -43,15 +43,17 @@ impl Catalog {
             |fork, choice: ReusedOffsets| self.find_internal(&choice.stream_name(fork)).is_some();
         let open = self.forks.values().rev().take_while(|fork| !has(fork, ReusedOffsets::Allow));
         // A stream that is newer than the fork may replace a lost one.
-        let end =
-            open.clone().map(|fork| fork.ends.get(&stream).copied().unwrap_or_default()).min();
-        let Some(end) = end.filter(|end| *end < offset && offset < Offset(u64::MAX)) else {
+        let end = |fork: &Fork| fork.ends.get(&stream).copied().unwrap_or_default();
+        let Some(fork) = open.clone().find(|fork| end(fork) < offset && offset < Offset(u64::MAX))
+        else {
             return Ok(None);
         };
         let detail = format!(
-            "a restore or salvage ended {stream} at offset {0}. A later offset that was stored before \
-             then skips records: continue at {0}. See `millrace cluster reused-offsets --help`",
-            end.0
+            "offset {} of {stream} skips records if it was stored before the restore or salvage at {}; \
+             in that case, continue at {}. See `millrace cluster reused-offsets --help`",
+            offset.0,
+            fork.version,
+            end(fork).0
         );
         match open.into_iter().any(|fork| has(fork, ReusedOffsets::Refuse)) {
             true => Err(Refusal::new(Code::AbandonedVersion, detail)),

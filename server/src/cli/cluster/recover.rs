@@ -34,7 +34,7 @@ pub(crate) struct RecoverArgs {
     #[arg(long)]
     accept_loss: bool,
     /// States that the directories are earlier copies, such as disk snapshots. Salvages them even if they
-    /// are intact, so that readers of the lost commits skip nothing.
+    /// are intact, so that readers are treated as after `millrace restore`.
     #[arg(long)]
     rolled_back: bool,
     /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.

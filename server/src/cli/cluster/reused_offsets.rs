@@ -16,7 +16,7 @@ use crate::cli::output::{Output, complain};
     After a restore or salvage, new records get the native offsets of lost ones. Until you\n\
     choose, a pull or trim at such an offset only warns.")]
 pub(crate) struct ReusedOffsetsArgs {
-    /// Refuse them before clients start. Allow them once no reader has an offset of a lost record.
+    /// What to do with reused offsets.
     #[arg(value_enum)]
     choice: Choice,
     #[command(flatten)]
@@ -25,7 +25,9 @@ pub(crate) struct ReusedOffsetsArgs {
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum Choice {
+    /// They fail; choose it before clients start.
     Refuse,
+    /// They work; choose it once no reader stores the offset of a lost record.
     Allow,
 }
 

@@ -144,7 +144,7 @@ fn salvage_merges_the_replicas_and_resumes_after_an_interruption() {
 }
 
 #[test]
-fn a_rollback_keeps_ids_and_refuses_the_lost_versions_with_either_register() {
+fn a_rollback_keeps_ids_and_refuses_the_lost_versions() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, streams) = filled(root.path());
     let commit = |cluster: &Cluster, id| {
@@ -165,11 +165,17 @@ fn a_rollback_keeps_ids_and_refuses_the_lost_versions_with_either_register() {
     let mut lost = commit(&cluster, 2);
     kill(&mut cluster, ALL);
 
-    for state in [fs::read(&register).unwrap(), older] {
-        fs::write(&register, state).unwrap();
+    for has_register in [false, true] {
         for path in &directories {
             fs::remove_dir_all(path).unwrap();
             copy(&path.with_extension("copy"), path);
+        }
+        assert_fails(recover(&cluster, &directories, &["--rolled-back"]), 5, "from one moment");
+        fs::remove_file(&register).unwrap();
+        if has_register {
+            fs::write(&register, &older).unwrap();
+            // The versions that a first run skips must not expire the ids.
+            recovered(&cluster, &directories, &["--rolled-back"]);
         }
         assert_eq!(recovered(&cluster, &directories, &["--rolled-back"])["action"], "salvage");
         directories.iter().for_each(|directory| assert_verifies(directory));
