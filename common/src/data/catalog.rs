@@ -219,6 +219,12 @@ pub fn import_name(stream: StreamId) -> String {
     format!("__import/{}", stream.0)
 }
 
+/// The name of the stream that holds the SDKs' priority requests for `table`, and is deleted with it.
+#[must_use]
+pub fn priority_name(table: StreamId) -> String {
+    format!("__priority/{}", table.0)
+}
+
 fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
     let name = std::str::from_utf8(bytes)
         .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
@@ -474,7 +480,7 @@ impl Catalog {
 
     /// The internal streams that belong to `stream`, and are deleted with it.
     pub fn companions(&self, stream: StreamId) -> impl Iterator<Item = StreamId> + Clone {
-        [snapshot_name(stream), import_name(stream)]
+        [snapshot_name(stream), import_name(stream), priority_name(stream)]
             .into_iter()
             .filter_map(|name| self.find_internal(&name))
     }

@@ -18,6 +18,12 @@ pub fn conflict_key(stream: StreamId, key: &[u8]) -> Vec<u8> {
     [&[KEYED][..], &stream.0.to_be_bytes(), key].concat()
 }
 
+/// The stream of a [`conflict_key`].
+#[must_use]
+pub fn stream_of_conflict_key(key: &[u8]) -> Option<StreamId> {
+    Some(StreamId(u64::from_be_bytes(*key.strip_prefix(&[KEYED])?.first_chunk()?)))
+}
+
 /// The end (exclusive) of all conflict keys of a stream's records.
 #[must_use]
 pub fn conflict_key_end(stream: StreamId) -> Vec<u8> {

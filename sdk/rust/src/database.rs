@@ -13,7 +13,7 @@ use common::{Backoff, Code, Knobs, Prng, StreamId, Version};
 use futures_util::future::{BoxFuture, Either, select};
 
 use crate::consume::Subscriptions;
-use crate::retry::Queues;
+use crate::retry::{Queues, Requests};
 use crate::table::{ReadVersions, Table};
 use crate::{Error, Result, lock};
 
@@ -55,7 +55,7 @@ pub(crate) struct Shared {
     pub(crate) read_versions: ReadVersions,
     pub(crate) queues: Queues,
     pub(crate) subscriptions: Subscriptions,
-    pub(crate) priority_stream: Mutex<Option<StreamId>>,
+    pub(crate) requests: Requests,
 }
 
 impl Database {
@@ -78,7 +78,7 @@ impl Database {
             read_versions: ReadVersions::default(),
             queues: Queues::default(),
             subscriptions: Subscriptions::default(),
-            priority_stream: Mutex::default(),
+            requests: Requests::default(),
         })))
     }
 

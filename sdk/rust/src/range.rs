@@ -1,7 +1,10 @@
 //! Ranges of keys: as applications give them, and as resolvers see them.
 
+use core::ops::Bound;
+
 use bytes::Bytes;
-use common::{KeyRange, RangeEnd};
+use common::table::stream_of_conflict_key;
+use common::{KeyRange, RangeEnd, StreamId};
 
 /// Which rows of a table to scan or delete. Keys are ordered as unsigned bytes.
 ///
@@ -74,6 +77,21 @@ pub(crate) struct ConflictRange {
 impl ConflictRange {
     pub(crate) const fn point(begin: Vec<u8>) -> Self {
         Self { begin, end: None }
+    }
+
+    /// `None` for a lock.
+    pub(crate) fn table(&self) -> Option<StreamId> {
+        stream_of_conflict_key(&self.begin)
+    }
+
+    pub(crate) fn bounds(&self) -> (Bound<&Vec<u8>>, Bound<&Vec<u8>>) {
+        let begin = Bound::Included(&self.begin);
+        (begin, self.end.as_ref().map_or(begin, Bound::Excluded))
+    }
+
+    /// Its upper bound and whether that is included, to order ranges by their highest key.
+    pub(crate) fn reach(&self) -> (&[u8], bool) {
+        (self.end.as_ref().unwrap_or(&self.begin), self.end.is_none())
     }
 
     pub(crate) fn borrowed(&self) -> KeyRange<'_> {

@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use client::snapshot::{Compaction, compact};
 use futures_util::future::{join, join_all};
-use millrace_client::{Conflict, Error, Offset, RunOptions, Transaction};
+use millrace_client::{Conflict, Error, Offset, RunOptions, Transaction, Version};
 
 use super::*;
 
@@ -54,6 +55,28 @@ fn a_slow_transaction_commits_beside_a_fast_process() {
         };
         join(fast, slow).await;
         assert_eq!(rows(&db, &table).await, format!("hot={count}"));
+    });
+}
+
+#[test]
+fn a_delete_that_compaction_has_dropped_conflicts_after_a_restart() {
+    with_node(async |node, db| {
+        let (table, client) = (db.table("t").await.unwrap(), node.client().await);
+        put(&db, &table, "hot", "7").await;
+        let mut attempts = db.attempts(RunOptions::new());
+        assert_eq!(increment(attempts.begin().await.unwrap(), &table).await.unwrap(), 8);
+        db.run(async |tx| tx.delete(&table, "hot")).await.unwrap();
+        let mut settings = Compaction::default();
+        settings.tombstones_through = Version::MAX;
+        for record_count in [2, 1] {
+            put(&db, &table, "cold", "").await;
+            let snapshot = compact(client.handle(), table.stream().id(), &settings).await.unwrap();
+            assert_eq!(snapshot.unwrap().record_count, record_count);
+        }
+        node.kill();
+        node.start_again();
+        assert!(attempts.finish(Ok(())).await.unwrap().is_none());
+        assert_eq!(rows(&db, &table).await, "cold=");
     });
 }
 

@@ -13,7 +13,7 @@
 
 use std::ops::RangeInclusive;
 
-use common::table::conflict_key_end;
+use common::table::{conflict_key_end, stream_of_conflict_key};
 use common::{KeyRange, RangeEnd, StreamId};
 
 use super::policy::{Grants, Pattern};
@@ -74,9 +74,7 @@ fn holds(space: &[u8], pattern: &Pattern, range: KeyRange<'_>) -> bool {
 }
 
 fn streams_of(range: KeyRange<'_>) -> Option<RangeInclusive<u64>> {
-    let id = |key: &[u8]| {
-        Some(u64::from_be_bytes(*key.strip_prefix(b"s")?.first_chunk()?)).filter(|id| id >> 56 == 0)
-    };
+    let id = |key: &[u8]| Some(stream_of_conflict_key(key)?.0).filter(|id| id >> 56 == 0);
     let first = id(range.begin)?;
     let RangeEnd::Before(end) = range.end else { return Some(first..=first) };
     let holds_end = |last: &u64| end <= &conflict_key_end(StreamId(*last))[..];

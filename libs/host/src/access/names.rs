@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use client::async_client::{Client, ConnectOptions};
 use common::StreamId;
-use common::catalog::{Catalog, Kind, import_name, snapshot_name};
+use common::catalog::{Catalog, Kind, import_name, priority_name, snapshot_name};
 use tokio::sync::mpsc;
 
 /// What is known of the catalog. It has at most one entry for each stream that was ever created.
@@ -24,6 +24,7 @@ pub(crate) struct Names {
 pub(super) enum Companion {
     Snapshot(StreamId),
     Import(StreamId),
+    Priority(StreamId),
 }
 
 /// The thread that reads the catalog, one lookup at a time. It ends after this is dropped.
@@ -48,7 +49,9 @@ impl Names {
             });
             let Some(name) = name else { continue };
             streams.insert(stream, (name.to_owned(), catalog.kind(stream).unwrap_or_default()));
-            if let Some(Companion::Snapshot(owner) | Companion::Import(owner)) = Companion::of(name)
+            if let Some(
+                Companion::Snapshot(owner) | Companion::Import(owner) | Companion::Priority(owner),
+            ) = Companion::of(name)
                 && !streams.contains_key(&owner)
             {
                 wanted.insert(owner);
@@ -63,6 +66,8 @@ impl Companion {
         let owner = StreamId(name.strip_prefix("__")?.split_once('/')?.1.parse().ok()?);
         if name == snapshot_name(owner) {
             Some(Self::Snapshot(owner))
+        } else if name == priority_name(owner) {
+            Some(Self::Priority(owner))
         } else {
             (name == import_name(owner)).then_some(Self::Import(owner))
         }

@@ -238,14 +238,16 @@ impl<'a> Judge<'a> {
     fn named(&mut self, operation: Operation, name: &str, depth: u32) -> Checked {
         let only_looks = matches!(operation, Describe | Read);
         match Companion::of(name).filter(|_| depth < COMPANIONS_MAX) {
-            Some(Companion::Snapshot(of)) if only_looks => {
+            Some(Companion::Snapshot(of) | Companion::Priority(of)) if only_looks => {
                 self.stream_within(operation, of, depth + 1)
             }
             Some(Companion::Snapshot(of)) => self.stream_within(Admin, of, depth + 1),
             Some(Companion::Import(of)) if only_looks => self
                 .stream_within(Write, of, depth + 1)
                 .or_else(|_| self.stream_within(operation, of, depth + 1)),
-            Some(Companion::Import(of)) => self.stream_within(Write, of, depth + 1),
+            Some(Companion::Import(of) | Companion::Priority(of)) => {
+                self.stream_within(Write, of, depth + 1)
+            }
             None => require(self.grants.allows(operation, name), || {
                 Denied::named(operation.name(), "stream", name)
             }),

@@ -6,6 +6,8 @@
 
 mod priority;
 mod queue;
+mod refresh;
+mod requests;
 
 use core::time::Duration;
 
@@ -14,12 +16,16 @@ use common::{Backoff, IdempotencyId, Refusal};
 use self::priority::Priority;
 pub(crate) use self::queue::Queues;
 use self::queue::Turn;
+use self::refresh::{Refreshed, refresh};
+pub(crate) use self::requests::Requests;
 use crate::range::ConflictRange;
-use crate::transaction::Buffer;
+use crate::transaction::{Buffer, Read};
 use crate::{
-    Code, Conflict, Database, Error, Offset, Result, Service, Stream, StreamId, Transaction,
-    Version,
+    Code, Database, Error, Offset, Result, Service, Stream, StreamId, Transaction, Version,
 };
+
+/// A commit that takes longer has waited for the cluster, which says nothing about the next attempt.
+const COMMIT_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Options of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
@@ -86,8 +92,8 @@ struct Failure {
 impl Database {
     /// Runs `body` as a strictly serializable transaction, and commits it exactly once.
     ///
-    /// After a conflict or a failover, `body` runs again until [`Limits::timeout`](crate::Limits::timeout),
-    /// so it should have no other effects. An attempt that writes must end within 5 s of its first read.
+    /// After a conflict or a failure, `body` may run again until [`Limits::timeout`](crate::Limits::timeout),
+    /// so it should have no other effects. Only an attempt with read or write locks must end within 5 s.
     /// If this future is dropped, a commit that was already sent may still succeed.
     pub async fn run<T, F>(&self, body: impl FnMut(Transaction) -> F) -> Result<T>
     where
@@ -125,6 +131,7 @@ impl Attempts {
                 let _timed_out = db.until(self.deadline, "a retry", self.wait()).await;
             }
             if let Some(failure) = self.failure.as_ref().filter(|_| self.is_overdue()) {
+                self.priority.withdraw(&db);
                 return Err(self.give_up(&failure.error));
             }
             let (transaction, began) = (Transaction::begin(&db, self.deadline), db.0.clock.now());
@@ -170,6 +177,7 @@ impl Attempts {
         };
         if !matches!(outcome, Ok(None)) {
             (self.turn, self.failure) = (None, None);
+            self.priority.withdraw(&self.db);
         }
         outcome
     }
@@ -237,7 +245,9 @@ impl Attempts {
             });
         }
         let is_queued_for = |range| buffer.writes_within(range) && self.db.0.queues.exists(range);
+        // The queue may be pausing for this transaction.
         if self.turn.is_none()
+            && !self.priority.has_long_request()
             && let Some(read) = buffer.reads.iter().find(|(range, _)| is_queued_for(range))
         {
             let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
@@ -245,7 +255,10 @@ impl Attempts {
         }
         let mut request = buffer.take_request(self.db.0.knobs.transaction_ranges_max);
         let repeat = self.id.map(|id| request.idempotency_id(id).watch_repeat());
-        let error = match self.send(request).await {
+        let closure_took = self.db.0.clock.now().saturating_sub(began);
+        self.priority.give_way(&self.db, &buffer, closure_took, self.patience()).await;
+        let sent_at = self.db.0.clock.now();
+        let error = match self.send_refreshing(&buffer, request).await {
             Ok(client::Committed { position, offsets, .. }) => {
                 let is_repeat = repeat.is_some_and(|repeat| repeat.happened());
                 return Ok(Committed {
@@ -264,15 +277,51 @@ impl Attempts {
         let reads = Vec::from_iter(&buffer.reads);
         let lost: Vec<_> =
             conflicts.iter().filter_map(|index| reads.get(*index as usize).copied()).collect();
-        let took = self.db.0.clock.now().saturating_sub(began);
-        self.priority.record(read_version, took, lost.iter().map(|(range, _)| *range));
+        let took =
+            closure_took + self.db.0.clock.now().saturating_sub(sent_at).min(COMMIT_TIME_MAX);
+        self.priority.record(&self.db, read_version, took, lost.iter().map(|(range, _)| *range));
         Err(Failure::conflict(error.into(), &buffer, &lost))
     }
 
+    /// Sends the request again at a fresh read version, for as long as its reads hold.
+    async fn send_refreshing(
+        &self,
+        buffer: &Buffer,
+        mut request: client::Transaction,
+    ) -> Result<client::Committed, client::Error> {
+        // A lock leaves no record.
+        if buffer.reads.is_empty() || buffer.reads_locks() {
+            return self.send(request).await;
+        }
+        let (db, extended) = (&self.db, self.extended_deadline());
+        let (mut version, mut backoff) =
+            (buffer.read_version.unwrap_or_default(), Backoff::default());
+        loop {
+            let error = match self.send(request.clone()).await {
+                Err(error) if error.is_retryable() && error.code() != Code::Conflict => error,
+                outcome => return outcome,
+            };
+            // The closure alone may have taken longer than the timeout.
+            let deadline = if error.code() == Code::TooOld { extended } else { self.deadline };
+            let refreshed = async {
+                db.back_off(&mut backoff, db.0.knobs.client_backoff_ms_max).await;
+                db.retrying(|| refresh(db, buffer, version)).await
+            };
+            match db.until(deadline, "a fresh read version", refreshed).await.flatten() {
+                Ok(Refreshed::At(fresh)) => version = fresh,
+                Ok(Refreshed::Conflict(index)) => {
+                    let refusal =
+                        Refusal::new(Code::Conflict, format!("a row has changed since {version}"));
+                    return Err(client::Error::Retry { refusal, conflicts: vec![index as u32] });
+                }
+                Ok(Refreshed::Impossible) | Err(_) => return Err(error),
+            }
+            request.read_version(version);
+        }
+    }
+
     async fn send(&self, request: client::Transaction) -> Result<client::Committed, client::Error> {
-        // A definite answer is worth waiting past the deadline: long enough for the session's own timeout.
-        let grace = Duration::from_millis(2 * self.db.0.knobs.client_timeout_ms);
-        let deadline = self.deadline.max(self.db.deadline(grace));
+        let deadline = self.extended_deadline();
         let sent = self
             .db
             .until(deadline, "the commit's outcome", self.db.0.session.commit(request))
@@ -300,15 +349,25 @@ impl Attempts {
         }
         if let (None, Some(hot)) = (&self.turn, hot) {
             let is_first = !db.0.queues.exists(hot);
-            // A stuck closure ahead in the queue must not use up the whole timeout.
-            let patience = self.deadline.saturating_sub(self.timeout / 4);
             self.turn =
-                Some(db.until(patience, "a turn", db.0.queues.join(hot.clone())).await.ok());
+                Some(db.until(self.patience(), "a turn", db.0.queues.join(hot.clone())).await.ok());
             if !is_first {
                 return;
             }
         }
-        self.priority.wait(db).await;
+        let patience = self.patience();
+        self.priority.wait(db, patience).await;
+    }
+
+    /// Waiting for other transactions must not use up the whole timeout.
+    fn patience(&self) -> Duration {
+        self.deadline.saturating_sub(self.timeout / 4)
+    }
+
+    /// A definite answer is worth waiting past the deadline: long enough for the session's own timeout.
+    fn extended_deadline(&self) -> Duration {
+        self.deadline
+            .max(self.db.deadline(Duration::from_millis(2 * self.db.0.knobs.client_timeout_ms)))
     }
 
     fn is_overdue(&self) -> bool {
@@ -336,13 +395,14 @@ impl Attempts {
 
 impl Drop for Attempts {
     fn drop(&mut self) {
+        self.priority.withdraw(&self.db);
         self.abandon();
     }
 }
 
 impl Failure {
-    fn conflict(mut error: Error, buffer: &Buffer, lost: &[(&ConflictRange, &Conflict)]) -> Self {
-        error.conflicts = lost.iter().map(|(_, name)| (*name).clone()).collect();
+    fn conflict(mut error: Error, buffer: &Buffer, lost: &[(&ConflictRange, &Read)]) -> Self {
+        error.conflicts = lost.iter().map(|(_, read)| read.name.clone()).collect();
         let hot = lost.iter().map(|(range, _)| *range).find(|range| buffer.writes_within(range));
         Self { error, hot: hot.cloned() }
     }

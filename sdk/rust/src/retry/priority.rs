@@ -1,58 +1,47 @@
 //! Keeps a slow transaction from losing forever to fast ones in other processes, as wound-wait does.
 //!
 //! After several conflicts, a transaction commits a priority request that declares its lost ranges written.
-//! That aborts the competing attempts. After any conflict, a transaction looks for requests of older ones on
-//! its ranges, and pauses for as long as they ask. Writers that read nothing never conflict, so never pause.
+//! That aborts the competing attempts. Before a transaction commits, it looks for requests of older ones on
+//! what it writes, and pauses for as long as they ask. Writers that read nothing never pause.
 //!
-//! Requests are records of the stream `__priority`, format 1, big-endian:
-//!
-//! ```text
-//! value   = u8 format | u64 read version of the first conflict | u64 random | u32 pause in microseconds
-//! headers = (begin, end) of each conflict range; an empty end for a single key
-//! ```
+//! Errors here only cost fairness. The next attempt reports a cluster that is down.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use bytes::Buf;
-use client::{Error, PullFrom};
 use common::Backoff;
-use common::retention::Policy;
+use futures_util::FutureExt;
 
+use super::requests::{self, PAUSE_MAX, RANGES_MAX, Request, Scope};
 use crate::range::ConflictRange;
-use crate::{Database, Record, StreamId, Version, lock};
+use crate::transaction::Buffer;
+use crate::{Database, Version, lock};
 
-const STREAM_NAME: &str = "__priority";
-const RETENTION: Policy = Policy { age_ms: 60_000, bytes: 0 };
-const FORMAT: u8 = 1;
+/// A transaction sends a request after so many conflicts, or once its lost attempts have taken so long.
 const CONFLICTS_BEFORE_REQUEST: u32 = 5;
+const LOST_BEFORE_REQUEST: Duration = Duration::from_secs(1);
 const BACKOFF_MS_MAX: u64 = 10;
-const RANGES_MAX: usize = 32;
-/// No attempt that takes longer than the conflict window can commit.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How often a process reads the requests of a table while its transactions do not conflict, or pause.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// From this pause on, a request is worth two more commits: one to repeat it, and one to withdraw it.
+const LONG_PAUSE: Duration = Duration::from_millis(100);
 
 /// One transaction's conflicts so far.
 #[derive(Debug, Default)]
 pub(super) struct Priority {
     request: Request,
     conflict_count: u32,
-    /// Requests through this version are over, or were obeyed.
-    seen_through: Version,
+    lost: Duration,
+    /// Where it has asked for a long pause.
+    to_withdraw: BTreeSet<Scope>,
     backoff: Backoff,
-}
-
-#[derive(Debug, Default, PartialEq)]
-struct Request {
-    /// Lower is older.
-    age: (Version, u64),
-    pause: Duration,
-    ranges: BTreeSet<ConflictRange>,
 }
 
 impl Priority {
     /// An attempt that `took` so long has failed on the `lost` ranges.
     pub(super) fn record<'a>(
         &mut self,
+        db: &Database,
         read_version: Version,
         took: Duration,
         lost: impl Iterator<Item = &'a ConflictRange>,
@@ -65,131 +54,109 @@ impl Priority {
         self.request
             .ranges
             .extend(earlier.into_iter().take(RANGES_MAX - self.request.ranges.len()));
+        if self.conflict_count == 0 {
+            self.request.age = (read_version, lock(&db.0.rng).next());
+        }
         self.conflict_count += 1;
-        self.seen_through = read_version;
+        self.lost += took;
         // Each request that did not help asks for more.
         let factor = 2 + self.conflict_count.saturating_sub(CONFLICTS_BEFORE_REQUEST);
         self.request.pause = took.saturating_mul(factor).min(PAUSE_MAX);
     }
 
-    /// Waits until the next attempt has a fair chance.
-    pub(super) async fn wait(&mut self, db: &Database) {
+    /// Waits until the next attempt has a fair chance. Others get their way until `patience`.
+    pub(super) async fn wait(&mut self, db: &Database, patience: Duration) {
         if self.conflict_count == 0 {
             return;
         }
-        if self.request.age.0 == Version::ZERO {
-            self.request.age = (self.seen_through, lock(&db.0.rng).next());
-        }
-        let is_starving = self.conflict_count >= CONFLICTS_BEFORE_REQUEST;
+        let is_starving =
+            self.conflict_count >= CONFLICTS_BEFORE_REQUEST || self.lost >= LOST_BEFORE_REQUEST;
         if !is_starving {
             db.back_off(&mut self.backoff, BACKOFF_MS_MAX).await;
         }
-        // Errors only cost fairness, and the next attempt reports a cluster that is down.
-        let Ok(stream) = open_stream(db).await else { return };
-        while let Ok(Some(pause)) = self.requested_pause(db, stream).await {
-            db.0.clock.sleep(pause).await;
+        let ranges = &self.request.ranges;
+        let tables = ranges.iter().filter_map(ConflictRange::table).map(Scope::Table);
+        let scopes = BTreeSet::from_iter(tables.chain([Scope::Cluster]));
+        let overlaps = |other: &ConflictRange| {
+            ranges.iter().any(|own| own.borrowed().overlaps(other.borrowed()))
+        };
+        let Ok(latest) = db.0.session.read_version().await else { return };
+        for scope in &scopes {
+            self.pause(db, *scope, (latest, Duration::ZERO), overlaps, patience).await;
         }
-        if is_starving {
-            let mut transaction = client::Transaction::new();
-            transaction.at_most_once().record(stream, &self.request.encode());
-            self.request.ranges.iter().for_each(|range| range.declare_write(&mut transaction));
-            let _failed = db.0.session.commit(transaction).await;
+        if !is_starving {
+            return;
         }
-    }
-
-    async fn requested_pause(
-        &mut self,
-        db: &Database,
-        stream: StreamId,
-    ) -> Result<Option<Duration>, Error> {
-        let latest = db.0.session.read_version().await?;
-        let from =
-            PullFrom::after(vec![stream], self.seen_through).bytes_max(db.0.knobs.pull_bytes_max);
-        let (mut reader, mut pause) = (db.0.session.reader(from).await?, None);
-        while self.seen_through < latest {
-            let pulled = reader.next(latest).await?;
-            self.seen_through = pulled.through;
-            for batch in pulled.batches {
-                let requests =
-                    batch.records()?.into_iter().filter_map(|found| Request::decode(found.record));
-                pause = pause.max(
-                    requests
-                        .filter(|other| other.precedes(&self.request))
-                        .map(|other| other.pause)
-                        .max(),
-                );
+        if self.request.pause >= LONG_PAUSE {
+            // An attempt without a conflict may notice this request late. The repeated request aborts it.
+            self.to_withdraw.extend(&scopes);
+            for scope in &scopes {
+                if *scope != Scope::Cluster {
+                    self.request.send(db, *scope).await;
+                }
             }
+            db.0.clock.sleep(POLL_INTERVAL).await;
         }
-        Ok(pause)
+        for scope in scopes {
+            self.request.send(db, scope).await;
+        }
     }
-}
 
-impl Request {
-    fn precedes(&self, other: &Self) -> bool {
-        let overlaps = |range: &ConflictRange| {
-            other.ranges.iter().any(|other| other.borrowed().overlaps(range.borrowed()))
+    /// Delays a commit while older transactions have asked for what it writes, at most until `patience`.
+    pub(super) async fn give_way(
+        &self,
+        db: &Database,
+        buffer: &Buffer,
+        took: Duration,
+        patience: Duration,
+    ) {
+        let (mut version, mut tables) =
+            (buffer.read_version.unwrap_or_default(), buffer.read_tables());
+        tables
+            .retain(|table| requests::stream_of(db, *table).is_some() && buffer.writes_to(*table));
+        if took >= LONG_PAUSE && !tables.is_empty() {
+            version = db.0.session.read_version().await.unwrap_or(version);
+        }
+        for table in tables {
+            let writes = |range: &_| buffer.writes_within(range);
+            self.pause(db, Scope::Table(table), (version, POLL_INTERVAL), writes, patience).await;
+        }
+    }
+
+    pub(super) fn has_long_request(&self) -> bool {
+        !self.to_withdraw.is_empty()
+    }
+
+    /// Ends the pause of others. It queues the commits, and does not wait for them.
+    pub(super) fn withdraw(&mut self, db: &Database) {
+        let Self { request: Request { age, .. }, to_withdraw, .. } = core::mem::take(self);
+        for scope in to_withdraw {
+            Request { age, ..Request::default() }.send(db, scope).now_or_never();
+        }
+    }
+
+    /// Heeds the requests through `version`, except perhaps those of its last `staleness`.
+    async fn pause(
+        &self,
+        db: &Database,
+        scope: Scope,
+        (mut version, mut staleness): (Version, Duration),
+        matters: impl Fn(&ConflictRange) -> bool,
+        patience: Duration,
+    ) {
+        let precedes = |other: &Request| {
+            (self.conflict_count == 0 || other.age < self.request.age)
+                && other.ranges.iter().any(&matters)
         };
-        self.age < other.age && self.ranges.iter().any(overlaps)
-    }
-
-    fn encode(&self) -> Record {
-        let ((version, random), pause_us) = (self.age, self.pause.as_micros() as u32);
-        let value = [
-            &[FORMAT][..],
-            &version.0.to_be_bytes(),
-            &random.to_be_bytes(),
-            &pause_us.to_be_bytes(),
-        ];
-        let headers = self
-            .ranges
-            .iter()
-            .cloned()
-            .map(|range| (range.begin.into(), range.end.unwrap_or_default().into()));
-        Record { headers: headers.collect(), ..Record::append(value.concat()) }
-    }
-
-    /// `None` for another format.
-    fn decode(Record { mut value, headers, .. }: Record) -> Option<Self> {
-        value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
-        let age = (Version(value.try_get_u64().ok()?), value.try_get_u64().ok()?);
-        let pause = Duration::from_micros(value.try_get_u32().ok()?.into()).min(PAUSE_MAX);
-        let ranges = headers.into_iter().take(RANGES_MAX).map(|(begin, end)| ConflictRange {
-            begin: begin.into(),
-            end: (!end.is_empty()).then(|| end.into()),
-        });
-        Some(Self { age, pause, ranges: ranges.collect() })
-    }
-}
-
-async fn open_stream(db: &Database) -> Result<StreamId, Error> {
-    if let Some(stream) = *lock(&db.0.priority_stream) {
-        return Ok(stream);
-    }
-    let stream = db.0.session.ensure_internal(STREAM_NAME.to_owned()).await?;
-    db.0.session.set_policy(stream, RETENTION).await?;
-    Ok(*lock(&db.0.priority_stream).insert(stream))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn format_1_is_frozen() {
-        let value = &b"\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x08\0\0\0\x09"[..];
-        let headers = vec![("a".into(), "c".into()), ("k".into(), "".into())];
-        let stored = Record { headers, ..Record::append(value) };
-        let ranges = [
-            ConflictRange { begin: "a".into(), end: Some("c".into()) },
-            ConflictRange::point("k".into()),
-        ];
-        let request = Request {
-            age: (Version(7), 8),
-            pause: Duration::from_micros(9),
-            ranges: ranges.into(),
+        let pause = async {
+            while let Some(left) =
+                requests::pause_left(db, scope, (version, staleness), precedes).await
+            {
+                db.0.clock.sleep(left.min(POLL_INTERVAL)).await;
+                let Ok(latest) = db.0.session.read_version().await else { return };
+                (version, staleness) = (latest, left.min(POLL_INTERVAL) / 2);
+            }
         };
-        assert_eq!(request.encode(), stored);
-        assert_eq!(Request::decode(stored), Some(request));
-        assert_eq!(Request::decode(Record::append(&value[..20])), None);
+        let _timed_out = db.until(patience, "an older transaction", pause).await;
     }
 }

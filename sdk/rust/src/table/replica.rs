@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use client::handle::{Reader, SessionHandle};
 use client::{Batch, Error, PullFrom, Pulled, View, ViewLoader, snapshot};
-use common::catalog::Entry;
+use common::catalog::{Entry, priority_name};
 use common::{Code, StreamId, Version};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
@@ -32,6 +32,7 @@ struct Source {
     read_versions: ReadVersions,
     bytes_max: usize,
     pull_bytes_max: u64,
+    priority_stream: Mutex<Option<StreamId>>,
 }
 
 #[derive(Default)]
@@ -59,6 +60,7 @@ impl Replica {
             read_versions: db.0.read_versions.clone(),
             bytes_max: db.0.limits.table_bytes_max,
             pull_bytes_max: db.0.knobs.pull_bytes_max,
+            priority_stream: Mutex::default(),
         };
         Arc::new(Self { source: source.into(), state: Mutex::default() })
     }
@@ -106,6 +108,11 @@ impl Replica {
         let State { reader, fetch, .. } = state;
         let mut start = || self.source.clone().fetch(Arc::downgrade(self), reader.take(), want);
         fetch.get_or_insert_with(|| start().boxed().shared()).clone()
+    }
+
+    /// The stream of the table's priority requests, if it existed at the view's version.
+    pub(crate) fn priority_stream(&self) -> Option<StreamId> {
+        *lock(&self.source.priority_stream)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -165,8 +172,12 @@ impl Source {
             self.check_size(loader.bytes())
         })
         .await;
-        if self.session.catalog(move |catalog| catalog.is_deleted(table)).await? {
-            return Err(self.deleted());
+        let found = self.session.catalog(move |catalog| {
+            (catalog.is_deleted(table), catalog.find(&priority_name(table)))
+        });
+        match found.await? {
+            (true, _) => return Err(self.deleted()),
+            (false, stream) => *lock(&self.priority_stream) = stream,
         }
         let (loader, through) = loaded?;
         // Without the catalog, a deleted table would stay readable here.
@@ -197,6 +208,9 @@ impl Source {
         for block in batch.blocks.extract_if(.., |block| block.stream == StreamId::CATALOG) {
             for delivered in block.records()? {
                 let entry = Entry::from_record(&delivered.record)?;
+                if entry.name == Some(priority_name(self.table.id)) {
+                    *lock(&self.priority_stream) = Some(entry.stream);
+                }
                 if entry.is_deletion() && entry.stream == self.table.id {
                     return Err(self.deleted());
                 }

@@ -2,7 +2,6 @@
 //!
 //! A lock's conflict key is `'l'` and its name; a row's is [`conflict_key`].
 
-use core::ops::Bound;
 use std::collections::BTreeMap;
 
 use client::{View, conflict_key, conflict_key_end};
@@ -22,13 +21,19 @@ pub(super) enum Isolation {
 pub(crate) struct Buffer {
     pub(crate) read_version: Option<Version>,
     /// In the order in which they are declared, which is how a conflict report counts them.
-    pub(crate) reads: BTreeMap<ConflictRange, Conflict>,
+    pub(crate) reads: BTreeMap<ConflictRange, Read>,
     /// By conflict key: the row's key and new value. Locks have neither.
     writes: BTreeMap<Vec<u8>, (Bytes, Option<Bytes>)>,
     /// The records so far.
     request: client::Transaction,
     /// Their keys and values.
     pub(super) bytes: usize,
+}
+
+pub(crate) struct Read {
+    pub(crate) name: Conflict,
+    /// The stored rows in its range.
+    pub(crate) row_count: usize,
 }
 
 impl Buffer {
@@ -43,7 +48,7 @@ impl Buffer {
             return Ok(value.clone());
         }
         if isolation == Isolation::Serializable {
-            self.read_key(table, owned(key));
+            return self.read_key(view, table, owned(key));
         }
         Ok(view.value(table.id, key, self.version())?)
     }
@@ -73,13 +78,13 @@ impl Buffer {
         let rows = range.take(rows.into_iter(), limit);
         if isolation == Isolation::Serializable && limit > 0 {
             match rows.get(limit - 1) {
-                None => self.read_range(table, begin.clone(), end.clone()),
+                None => self.read_range(view, table, begin.clone(), end.clone())?,
                 Some((last, _)) if range.is_reverse => {
-                    self.read_range(table, last.clone(), end.clone())
+                    self.read_range(view, table, last.clone(), end.clone())?
                 }
                 Some((last, _)) => {
-                    self.read_range(table, begin.clone(), Some(last.clone()));
-                    self.read_key(table, last.clone());
+                    self.read_range(view, table, begin.clone(), Some(last.clone()))?;
+                    self.read_key(view, table, last.clone())?;
                 }
             }
         }
@@ -106,7 +111,10 @@ impl Buffer {
                 "a read or write lock needs a read version: run the transaction on a service";
             return Err(Error::new(Code::Malformed, detail));
         }
-        self.reads.insert(ConflictRange::point(lock_key(&name)), Conflict::Lock(name));
+        self.reads.insert(
+            ConflictRange::point(lock_key(&name)),
+            Read { name: Conflict::Lock(name), row_count: 0 },
+        );
         Ok(())
     }
 
@@ -117,8 +125,17 @@ impl Buffer {
     /// Whether there is nothing to commit or check. Reads of tables are consistent by themselves, but a
     /// service's database changes while the closure reads it.
     pub(crate) fn is_read_only(&self) -> bool {
-        let has_locks = || self.reads.values().any(|read| matches!(read, Conflict::Lock(_)));
-        self.request.is_empty() && self.writes.is_empty() && !has_locks()
+        self.request.is_empty() && self.writes.is_empty() && !self.reads_locks()
+    }
+
+    pub(crate) fn reads_locks(&self) -> bool {
+        self.reads.values().any(|read| matches!(read.name, Conflict::Lock(_)))
+    }
+
+    pub(crate) fn read_tables(&self) -> Vec<StreamId> {
+        let mut tables = Vec::from_iter(self.reads.keys().filter_map(ConflictRange::table));
+        tables.dedup();
+        tables
     }
 
     pub(crate) fn without_writes(self) -> Self {
@@ -127,6 +144,10 @@ impl Buffer {
 
     pub(crate) fn writes_within(&self, range: &ConflictRange) -> bool {
         self.writes_in(range).next().is_some()
+    }
+
+    pub(crate) fn writes_to(&self, table: StreamId) -> bool {
+        self.writes_within(&conflict_range(table, b"", None))
     }
 
     /// Takes out the records, with all ranges declared.
@@ -144,21 +165,31 @@ impl Buffer {
     }
 
     fn writes_in(&self, range: &ConflictRange) -> impl Iterator<Item = &(Bytes, Option<Bytes>)> {
-        let begin = Bound::Included(&range.begin);
-        let end = range.end.as_ref().map_or(begin, Bound::Excluded);
-        self.writes.range::<Vec<u8>, _>((begin, end)).map(|(_, row)| row)
+        self.writes.range::<Vec<u8>, _>(range.bounds()).map(|(_, row)| row)
     }
 
-    fn read_key(&mut self, table: &Stream, key: Bytes) {
+    fn read_key(&mut self, view: &View, table: &Stream, key: Bytes) -> Result<Option<Bytes>> {
+        let value = view.value(table.id, &key, self.version())?;
         let range = ConflictRange::point(conflict_key(table.id, &key));
-        self.reads.insert(range, Conflict::Key { table: table.name.clone(), key });
+        let name = Conflict::Key { table: table.name.clone(), key };
+        self.reads.insert(range, Read { name, row_count: value.is_some().into() });
+        Ok(value)
     }
 
-    fn read_range(&mut self, table: &Stream, begin: Bytes, end: Option<Bytes>) {
+    fn read_range(
+        &mut self,
+        view: &View,
+        table: &Stream,
+        begin: Bytes,
+        end: Option<Bytes>,
+    ) -> Result<()> {
         if end.as_ref() != Some(&begin) {
+            let row_count = view.scan(table.id, &begin, end.as_deref(), self.version())?.count();
             let range = conflict_range(table.id, &begin, end.as_deref());
-            self.reads.insert(range, Conflict::Range { table: table.name.clone(), begin, end });
+            let name = Conflict::Range { table: table.name.clone(), begin, end };
+            self.reads.insert(range, Read { name, row_count });
         }
+        Ok(())
     }
 
     fn version(&self) -> Version {

@@ -12,8 +12,8 @@ use common::catalog::Kind;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
-pub(crate) use self::buffer::Buffer;
 use self::buffer::Isolation;
+pub(crate) use self::buffer::{Buffer, Read};
 use crate::range::owned;
 use crate::table::ReadVersionGuard;
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
