@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
 use common::message::{CommitOutcome, EpochPlan, Pull, Pulled};
 use common::record::{decode_records, sections};
-use common::retention::{CHANGES_MAX, Change, Subject};
+use common::retention::{BULK_CHANGES_MAX, Change, Subject};
 use common::{
     Code, Cx, Endpoint, Filter, InjectedBug, Mark, Note, Refusal, RequestId, StreamId, Time,
     Version,
@@ -82,8 +82,8 @@ pub(crate) struct CatalogView {
 
 /// Streams that one transaction may create.
 const DEFINITIONS_MAX: usize = 4096;
-/// Catalog records per transaction: each deleted stream may have a snapshot stream.
-pub(crate) const RECORDS_MAX: usize = 2 * DELETIONS_MAX;
+/// Catalog records per transaction: each deleted stream may have three companions.
+pub(crate) const RECORDS_MAX: usize = 4 * DELETIONS_MAX;
 
 /// An epoch's pulls are numbered from its own range: room for 2^40 of them, and for 2^24 epochs.
 const PULLS_OF_EPOCH_BITS: u32 = 40;
@@ -413,9 +413,9 @@ fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>
                     found.push(new);
                 }
             }
-            StreamId::RETENTION if section.record_count as usize > CHANGES_MAX => {
+            StreamId::RETENTION if section.record_count as usize > BULK_CHANGES_MAX => {
                 let detail = format!(
-                    "the transaction has {} retention changes; the limit is {CHANGES_MAX}",
+                    "the transaction has {} retention changes; the limit is {BULK_CHANGES_MAX}",
                     section.record_count
                 );
                 return Err(Refusal::new(Code::LimitExceeded, detail));

@@ -3,7 +3,7 @@
 use common::catalog::{Catalog, Entry, KAFKA_STATE, Kind};
 use common::message::CommitRequest;
 use common::record::{Record, records};
-use common::retention::{is_managed, managed_bytes_max};
+use common::retention::{CHANGES_MAX, is_managed, managed_bytes_max};
 use common::{Knobs, StreamId};
 
 use crate::catalog::RECORDS_MAX;
@@ -52,10 +52,11 @@ pub(crate) fn makes_room(
 
 /// Leaves out the Kafka gateways' state: only nodes write it, within a limit of their own.
 pub(crate) fn metered_bytes(catalog: &Catalog, request: &CommitRequest) -> u64 {
-    let metered = request
-        .sections
-        .iter()
-        .filter(|of| !of.stream.is_system() && catalog.name(of.stream) != Some(KAFKA_STATE));
+    let metered = request.sections.iter().filter(|of| match of.stream {
+        // The checkpoints of thousands of streams could use up the reserve.
+        StreamId::RETENTION => of.record_count as usize > CHANGES_MAX,
+        stream => !stream.is_system() && catalog.name(stream) != Some(KAFKA_STATE),
+    });
     metered.map(|of| u64::from(of.bytes) + SECTION_OVERHEAD_BYTES).sum()
 }
 
@@ -91,5 +92,20 @@ mod tests {
         assert!(admits("internal", &small, 0) && admits(KAFKA_STATE, &small, 4 << 20));
         assert!(!admits("internal", &small, 4 << 20) && !admits("plain", &small, 0));
         assert!(!admits(KAFKA_STATE, &large, 0) && !admits(KAFKA_STATE, &Record::append("v"), 0));
+    }
+
+    #[test]
+    fn only_a_bulk_checkpoint_is_metered() {
+        let admitted =
+            [(256, 4 << 20), (257, 0), (257, 4 << 20)].map(|(record_count, used_bytes)| {
+                let mut request = CommitRequest::empty(CommitKind::User, RequestId(1));
+                request.sections.push(SectionEntry {
+                    stream: StreamId::RETENTION,
+                    record_count,
+                    bytes: 1 << 14,
+                });
+                makes_room(&Knobs::default(), &Catalog::default(), used_bytes, &request)
+            });
+        assert_eq!(admitted, [true, true, false]);
     }
 }

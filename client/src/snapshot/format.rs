@@ -28,6 +28,11 @@ pub(super) enum Stored {
 }
 
 impl Stored {
+    pub(super) fn from_run(stream: StreamId, run: &RecordRun) -> Result<Self, Error> {
+        let (_, record) = run.records().next().ok_or_else(|| corrupt(stream))??;
+        Self::decode(stream, run.encoded.slice_ref(record.value))
+    }
+
     pub(super) fn decode(stream: StreamId, mut value: Bytes) -> Result<Self, Error> {
         let stored = match (value.try_get_u8(), value.try_get_u8()) {
             (Ok(FORMAT), Ok(CHUNK)) => decode_chunk(stream, value),

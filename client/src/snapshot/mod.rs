@@ -9,6 +9,7 @@
 //! - Chunks count only once a manifest lists them, and the stream is trimmed only after that.
 //! - If the stream is trimmed beyond V by other means, the snapshot is obsolete: see [`Snapshot::covers`].
 
+mod chunks;
 mod compact;
 mod format;
 mod keys;
@@ -18,6 +19,7 @@ mod tables;
 use common::message::{Place, StreamState};
 use common::{Code, Offset, StreamId, Version};
 
+pub use chunks::Chunks;
 pub use compact::{Compaction, compact, delete_below};
 pub use tables::TableCompactor;
 
@@ -83,7 +85,7 @@ pub async fn check_pull_is_whole(handle: &SessionHandle, state: &StreamState) ->
         return Ok(());
     }
     let detail = format!(
-        "the oldest records of {} are in its snapshot, which only tables, views and Kafka consumers read; \
+        "the oldest records of {} are in its snapshot, which a pull does not read; \
          for the later ones, start after version {}",
         state.stream, state.trimmed_through.0
     );
@@ -256,9 +258,7 @@ async fn read_stored(
     version: Version,
 ) -> Result<Stored, Error> {
     let runs = handle.runs_at(store, version).await?;
-    let run = runs.first().ok_or_else(|| format::corrupt(stream))?;
-    let (_, record) = run.records().next().ok_or_else(|| format::corrupt(stream))??;
-    Stored::decode(stream, run.encoded.slice_ref(record.value))
+    Stored::from_run(stream, runs.first().ok_or_else(|| format::corrupt(stream))?)
 }
 
 async fn restarting<T, F: Future<Output = Result<T, Error>>>(

@@ -63,8 +63,10 @@ pub const CURSORS_OF_STREAM_MAX: usize = 256;
 pub const ENTRIES_MAX: usize = 1 << 20;
 /// The maximum number of versions for which a ledger keeps separate record counts.
 const VERSIONS_COUNTED_MAX: usize = 8192;
-/// The maximum number of changes in one transaction.
+/// The number of changes in one transaction that every release accepts.
 pub const CHANGES_MAX: usize = 256;
+/// The maximum number of changes in one transaction: two cursors for each stream of a subscription.
+pub const BULK_CHANGES_MAX: usize = 20_000;
 
 /// What happens to a cursor whose lease has expired.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use common::message::{LogState, Resolve};
 use common::record::{decode_records, sections};
-use common::retention::{CHANGES_MAX, Change, Cursor, Expiry};
+use common::retention::{BULK_CHANGES_MAX, Change, Cursor, Expiry};
 use common::{Code, Offset, WallTime};
 
 use super::*;
@@ -441,7 +441,9 @@ fn unknown_streams_wait_for_the_catalog_and_are_refused() {
 
 #[test]
 fn changes_of_retention_are_checked_and_meet_those_that_they_must_not_miss() {
-    let mut world = World::serving(plan(2, &["", "g"], 2, 2), Knobs::small(), CALM, 1);
+    let knobs =
+        Knobs { transaction_bytes_max: 1 << 20, proxy_bytes_max: 16 << 20, ..Knobs::small() };
+    let mut world = World::serving(plan(2, &["", "g"], 2, 2), knobs, CALM, 1);
     let read_version = world.read_version(client(0), 0, 100);
     let creation = CommitRequest { read_version, ..create(1, "kept", StreamId(30)) };
     assert!(is_committed(&world.settle(client(0), 0, &creation)));
@@ -477,7 +479,7 @@ fn changes_of_retention_are_checked_and_meet_those_that_they_must_not_miss() {
     let nonsense = world.settle(client(0), 0, &with_records(request(9), &sections));
     assert_eq!(code(&nonsense), Some(Code::Malformed));
     let floor = Change::floor(stream, Version(9)).to_record();
-    let sections = [(StreamId::RETENTION, vec![floor; CHANGES_MAX + 1])];
+    let sections = [(StreamId::RETENTION, vec![floor; BULK_CHANGES_MAX + 1])];
     let many = world.settle(client(0), 0, &with_records(request(10), &sections));
     assert_eq!(code(&many), Some(Code::LimitExceeded));
     let blind = Change::floor(stream, Version(9));

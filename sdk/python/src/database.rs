@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use millrace_client::{self as sdk, Config, Offset, PullOptions, Retention, Version};
+use millrace_client::{
+    self as sdk, Config, Offset, PullOptions, Retention, SubscribeOptions, Version,
+};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 
@@ -84,6 +86,12 @@ impl Database {
         )
     }
 
+    fn streams_with_prefix(&self, prefix: String) -> Result<Call> {
+        self.0.call(|db| async move {
+            Ok(Vec::from_iter(db.streams_with_prefix(&prefix).await?.into_iter().map(Stream)))
+        })
+    }
+
     fn attempts(&self, options: Options) -> Result<Attempts> {
         Attempts::new(&self.0, sdk::Database::attempts, options)
     }
@@ -146,12 +154,32 @@ impl Database {
         })
     }
 
-    fn subscribe(&self, consumer: String, streams: Vec<Source>, start: Start) -> Result<Call> {
+    fn subscribe(
+        &self,
+        consumer: String,
+        streams: Vec<Source>,
+        start: Start,
+        prefix: Option<String>,
+        watermarks: Option<Timeout>,
+    ) -> Result<Call> {
+        let options = prefix
+            .into_iter()
+            .fold(SubscribeOptions::new().start(start.into()), SubscribeOptions::prefix);
+        let options = watermarks
+            .into_iter()
+            .fold(options, |options, Timeout(interval)| options.watermarks(interval));
         let connection = self.0.connection().clone();
         self.0.call(|db| async move {
-            let subscription = db.subscribe(&consumer, &borrowed(&streams), start.into()).await?;
+            let subscription = db.subscribe_with(&consumer, &borrowed(&streams), options).await?;
             let checkpointer = Checkpointer(connection.handle(subscription.checkpointer()));
-            Ok((Reader::subscription(&connection, subscription), checkpointer))
+            let streams = Vec::from_iter(subscription.streams().iter().cloned().map(Stream));
+            let whole_after = subscription.whole_after().0;
+            Ok((
+                Reader::subscription(&connection, subscription),
+                checkpointer,
+                streams,
+                whole_after,
+            ))
         })
     }
 

@@ -29,6 +29,19 @@ def test_a_reused_offset_warns_and_can_be_refused():
                 db.trim(stream, before=1)
 
 
+def test_a_subscription_by_prefix_has_snapshots_new_streams_and_watermarks(db, node):
+    stock = db.table("shop.stock")
+    db.run(lambda tx: tx.put(stock, "bolts", "1"))
+    subprocess.run([BINARY, "stream", "compact", "shop.stock", "--dir", node.dir], check=True)
+    with db.subscribe("engine", prefix="shop.", watermarks=0.01) as engine:
+        db.append(db.stream("shop.orders"), "2")
+        rows, creation, order, watermark = (engine.next_batch() for _ in range(4))
+        assert (values([rows]), rows.version) == ([b"1"], engine.whole_after)
+        assert creation.created == (order.records[0].stream,) == ("shop.orders",)
+        assert (watermark.records, watermark.version > order.version) == ([], True)
+    assert [found.name for found in db.streams_with_prefix("shop.")] == ["shop.orders", "shop.stock"]
+
+
 def test_a_batch_has_a_whole_transaction(db, stream, table):
     def body(tx):
         tx.append(stream, b"\xff", key="k", event_time=NOON, headers=[("h", "1"), ("h", "2")])

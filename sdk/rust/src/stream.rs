@@ -73,9 +73,20 @@ impl Database {
 
     /// All streams, without tables, in the order of their names.
     pub async fn streams(&self) -> Result<Vec<Stream>> {
+        let mut streams = self.streams_with_prefix("").await?;
+        streams.retain(|stream| stream.kind == Kind::Plain);
+        Ok(streams)
+    }
+
+    /// The streams whose names start with `prefix`, those of tables included, in the order of their names.
+    pub async fn streams_with_prefix(&self, prefix: &str) -> Result<Vec<Stream>> {
         let catalog = self.retrying(|| self.0.session.catalog(Catalog::clone)).await?;
-        let plain = catalog.iter().filter(|(_, id)| catalog.kind(*id) == Some(Kind::Plain));
-        Ok(plain.map(|(name, id)| Stream::new(self, id, name, Kind::Plain)).collect())
+        let found =
+            catalog.iter().filter(|(name, _)| name.starts_with(prefix)).filter_map(|(name, id)| {
+                let kind = catalog.kind(id).filter(|kind| *kind != Kind::Internal)?;
+                Some(Stream::new(self, id, name, kind))
+            });
+        Ok(found.collect())
     }
 
     /// Appends one event, exactly once. For several, use [`Transaction::append`](crate::Transaction::append).
@@ -150,8 +161,6 @@ impl Database {
 
     /// A version whose records, and all earlier ones, come before `offset`.
     pub(crate) async fn version_before(&self, stream: &Stream, offset: Offset) -> Result<Version> {
-        // A simulated cluster is never restored.
-        #[cfg(feature = "connect")]
         if let Some(warning) = self.check_offset(stream, offset).await? {
             tracing::warn!(stream = stream.name(), offset = offset.0, "{warning}");
         }

@@ -333,6 +333,14 @@ impl PullCursor {
         stream: StreamId,
         name: &str,
     ) -> Result<(Self, Version)> {
+        let session = client.handle();
+        if let Some(store) = session.catalog(move |catalog| catalog.snapshot_stream(stream)).await?
+            && session.retention(store).await?.cursors.contains_key(name)
+        {
+            let detail =
+                format!("consumer {name:?} is still in the snapshot, which a pull does not read");
+            return Err(client::Error::new(Code::Trimmed, detail).into());
+        }
         let mut attempt_count = 0;
         loop {
             // A lower version than any changes nothing, and is answered with where the cursor is.

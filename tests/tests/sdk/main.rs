@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod consumers;
+mod engines;
 mod examples;
 mod isolation;
 mod retries;

@@ -144,6 +144,10 @@ class Pull(_Closing, Iterator[Batch]):
 class Subscription(Pull):
     __doc__ = aio.Subscription.__doc__
 
+    def __init__(self, inner: aio.Subscription) -> None:
+        super().__init__(inner)
+        self.whole_after = inner.whole_after
+
     checkpoint = _method(aio.Subscription.checkpoint)
 
 
@@ -168,6 +172,7 @@ class Database(_Runner, _Closing):
     table = _method(aio.Database.table)
     stream = _method(aio.Database.stream)
     streams = _method(aio.Database.streams)
+    streams_with_prefix = _method(aio.Database.streams_with_prefix)
     append = _method(aio.Database.append)
     pull = _then(_method(aio.Database.pull), Pull)
     subscribe = _then(_method(aio.Database.subscribe), Subscription)

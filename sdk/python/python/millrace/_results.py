@@ -68,7 +68,9 @@ class Batch:
     commit_time_us: int
     records: list[Record]
     may_be_partial: bool = False
-    """One of the streams starts after this version, so what its transactions wrote there is missing."""
+    """One of the streams starts after this version, so what its transactions wrote there may be missing."""
+    created: tuple[str, ...] = ()
+    """The streams that this version adds to a subscription by prefix."""
 
     @property
     def commit_time(self) -> datetime:
@@ -90,9 +92,10 @@ class Decoder:
         self._names = {stream.id: stream.name for stream in streams}
 
     def __call__(self, fields: _native._Batch) -> Batch:
-        version, commit_time_us, rows, may_be_partial = fields
+        version, commit_time_us, rows, may_be_partial, created = fields
+        self._names.update(created)
         records = [
             Record(self._names[stream], offset, transaction, OPS[op], key, value, time_us, headers)
             for stream, offset, transaction, op, key, value, time_us, headers in rows
         ]
-        return Batch(version, commit_time_us, records, may_be_partial)
+        return Batch(version, commit_time_us, records, may_be_partial, tuple(name for _, name in created))

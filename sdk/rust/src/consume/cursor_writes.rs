@@ -15,7 +15,7 @@ use crate::{StreamId, Version, lock};
 pub(crate) struct Subscriptions(Mutex<Vec<(String, Weak<CursorWrites>)>>);
 
 /// The writes of one subscription.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct CursorWrites {
     cursors: Mutex<BTreeMap<StreamId, Positions>>,
     /// Only a [`Checkpointer`](super::Checkpointer) is left of it.
@@ -32,8 +32,8 @@ struct Positions {
 
 impl Subscriptions {
     pub(super) fn add(&self, name: &str, streams: &[StreamId]) -> Arc<CursorWrites> {
-        let cursors = BTreeMap::from_iter(streams.iter().map(|id| (*id, Positions::default())));
-        let writes = Arc::new(CursorWrites { cursors: cursors.into(), is_dropped: false.into() });
+        let writes = Arc::new(CursorWrites::default());
+        writes.add(streams);
         let mut all = lock(&self.0);
         all.retain(|(_, other)| other.strong_count() > 0);
         all.push((name.to_owned(), Arc::downgrade(&writes)));
@@ -47,6 +47,10 @@ impl Subscriptions {
 }
 
 impl CursorWrites {
+    pub(super) fn add(&self, streams: &[StreamId]) {
+        lock(&self.cursors).extend(streams.iter().map(|id| (*id, Positions::default())));
+    }
+
     pub(super) fn has(&self, stream: StreamId) -> bool {
         lock(&self.cursors).contains_key(&stream)
     }

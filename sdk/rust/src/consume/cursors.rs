@@ -3,26 +3,52 @@
 //! Separate commits could leave them apart after a crash, and the consumer would then replay parts of
 //! transactions. The ledger is read after the read version, and the proxy makes the commit conflict with any
 //! later change of these cursors or floors (I13).
+//!
+//! A consumer that starts from a stream's snapshot has its cursor at the snapshot's end, and a second one
+//! before the snapshot's chunks. That *snapshot cursor* retains them, and tells a restarted consumer to
+//! read them again. The first checkpoint at or after the snapshot's end drops it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use client::{Error, Transaction};
 use common::catalog::check_name;
-use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention};
+use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Retention};
 
 use super::cursor_writes::CursorWrites;
 use super::follower::Starts;
-use crate::{Code, Database, Result, StreamId, Version, WallTime};
+use crate::{Code, Database, Result, StreamId, Version, WallTime, lock};
 
-pub(super) type Ledger = BTreeMap<StreamId, Retention>;
+type Ledger = BTreeMap<StreamId, Retention>;
+/// See [`Snapshot::position`](client::snapshot::Snapshot::position).
+pub(super) type SnapshotCursor = (StreamId, Version);
+
+#[derive(Default)]
+pub(super) struct Positions {
+    pub(super) starts: Starts,
+    pub(super) snapshots: BTreeMap<StreamId, SnapshotCursor>,
+}
+
+/// What the ledger has for one stream.
+#[derive(Clone, Copy)]
+pub(super) struct Stored {
+    pub(super) position: Option<Version>,
+    pub(super) snapshot: Option<SnapshotCursor>,
+}
+
+/// A stream's cursors after a commit, and the change of the one on the stream itself.
+struct Target {
+    through: Version,
+    snapshot: Option<SnapshotCursor>,
+    change: Option<Change>,
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Cursors {
     pub(super) db: Database,
     name: String,
-    streams: Vec<StreamId>,
+    streams: Arc<Mutex<Vec<StreamId>>>,
     /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
     writes: Option<Arc<CursorWrites>>,
 }
@@ -34,52 +60,70 @@ impl Cursors {
         streams: impl Iterator<Item = StreamId>,
     ) -> Result<Self> {
         check_name(name).map_err(Error::from)?;
-        Ok(Self { db: db.clone(), name: name.to_owned(), streams: streams.collect(), writes: None })
+        Ok(Self {
+            db: db.clone(),
+            name: name.to_owned(),
+            streams: Arc::new(Mutex::new(streams.collect())),
+            writes: None,
+        })
     }
 
-    /// Creates or moves each cursor to where `start` says, given the stream, its floor and the cursor's
-    /// position. Returns all positions.
-    pub(super) async fn open(
+    /// Creates or moves all cursors.
+    pub(super) async fn open(&self, through: Version) -> Result<()> {
+        self.open_each(|_, _| (through, None)).await.map(drop)
+    }
+
+    /// Creates or moves each stream's cursors to where `start` says.
+    pub(super) async fn open_each(
         &self,
-        start: impl Fn(StreamId, Version, Option<Version>) -> Version,
-    ) -> Result<Starts> {
-        self.change(|stream, retention| {
-            let (floor, old) = (retention.floor, retention.cursors.get(&self.name).copied());
-            let through = start(stream, floor, old.map(|old| old.through));
-            if let Some(old) = old.filter(|old| old.through == through) {
-                // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
-                let same =
-                    Change::cursor(stream, &self.name, Cursor { renewed: WallTime(0), ..old });
-                return Ok((through, self.writes.is_some().then_some(same)));
-            }
-            if through < floor {
-                let detail =
-                    format!("cannot start after {through}: {stream} is trimmed through {floor}");
-                return Err(Error::new(Code::Trimmed, detail));
-            }
-            if old.is_none() && retention.cursors.len() >= CURSORS_OF_STREAM_MAX {
-                let detail =
-                    format!("{stream} has reached its limit of {CURSORS_OF_STREAM_MAX} cursors");
-                return Err(Error::new(Code::LimitExceeded, detail));
-            }
-            let (lease_ms, expiry) =
-                old.map_or((0, Expiry::Hold), |old| (old.lease_ms, old.expiry));
-            let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
-            Ok((through, Some(Change::begin_cursor(stream, &self.name, cursor))))
+        start: impl Fn(StreamId, Stored) -> (Version, Option<SnapshotCursor>),
+    ) -> Result<Positions> {
+        self.change(|stream, retention, stored| {
+            let (through, snapshot) = start(stream, stored);
+            let change =
+                match retention.cursors.get(&self.name).filter(|old| old.through == through) {
+                    // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
+                    Some(old) => self.writes.is_some().then(|| {
+                        Change::cursor(stream, &self.name, Cursor { renewed: WallTime(0), ..*old })
+                    }),
+                    None => Some(self.begin(stream, retention, through)?),
+                };
+            Ok(Target { through, snapshot, change })
         })
         .await
     }
 
+    /// Creates cursors on further streams of a subscription by prefix.
+    pub(super) async fn add(&self, streams: &[StreamId], through: Version) -> Result<()> {
+        // It also reads the catalog.
+        self.check_count(streams.len() + 1)?;
+        self.writes.iter().for_each(|own| own.add(streams));
+        Self { streams: Arc::new(streams.to_vec().into()), ..self.clone() }.open(through).await?;
+        lock(&self.streams).extend(streams);
+        Ok(())
+    }
+
+    /// Fails if one pull cannot read these streams and `extra` more.
+    pub(super) fn check_count(&self, extra: usize) -> Result<()> {
+        let (count, max) = (lock(&self.streams).len() + extra, self.db.0.knobs.pull_streams_max);
+        if count as u64 > max {
+            let detail =
+                format!("the subscription would read {count} streams; pull_streams_max is {max}");
+            return Err(Error::new(Code::LimitExceeded, detail).into());
+        }
+        Ok(())
+    }
+
     /// For a consumer that must be the only one of its name. Call it before [`Cursors::open`].
     pub(super) fn exclusive(self) -> Self {
-        Self { writes: Some(self.db.0.subscriptions.add(&self.name, &self.streams)), ..self }
+        let writes = self.db.0.subscriptions.add(&self.name, &lock(&self.streams));
+        Self { writes: Some(writes), ..self }
     }
 
     /// Refuses to resume after `version` in a recreated stream that this consumer has never read.
     pub(super) async fn check_not_replaced(&self, version: Version) -> Result<()> {
-        let ledger = ledger(&self.db).await?;
-        let unread =
-            self.streams.iter().copied().filter(|id| self.find(*id, ledger.get(id)).is_err());
+        let stored = self.stored().await?;
+        let unread = stored.keys().copied().filter(|id| stored[id].position.is_none());
         let (unread, session) = (Vec::from_iter(unread), &self.db.0.session);
         self.db.retrying(|| session.check_not_replaced(unread.clone(), version)).await
     }
@@ -91,8 +135,8 @@ impl Cursors {
 
     /// Never moves a cursor back. Renews its lease, if it has one.
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
-        let advanced = self.change(|stream, retention| {
-            let old = self.find(stream, Some(retention))?;
+        let advanced = self.change(|stream, retention, stored| {
+            let old = *retention.cursors.get(&self.name).ok_or_else(|| self.unknown(stream))?;
             if self.own_writes().is_some_and(|own| own.is_foreign(stream, old.through)) {
                 let detail = format!(
                     "another consumer named {:?} has moved the cursor to {} in {stream}",
@@ -101,30 +145,37 @@ impl Cursors {
                 return Err(Error::new(Code::CursorMoved, detail));
             }
             let new = Cursor { through: through.max(old.through), renewed: WallTime(0), ..old };
-            let is_needed = through > old.through || old.lease_ms > 0;
-            Ok((new.through, is_needed.then(|| Change::cursor(stream, &self.name, new))))
+            let snapshot = stored.snapshot.filter(|_| through < old.through);
+            // Dropping a snapshot cursor must conflict with a successor that has opened the snapshot.
+            let is_needed =
+                through > old.through || old.lease_ms > 0 || snapshot != stored.snapshot;
+            let change = is_needed.then(|| Change::cursor(stream, &self.name, new));
+            Ok(Target { through: new.through, snapshot, change })
         });
         advanced.await.map(drop)
     }
 
     pub(super) async fn remove(&self) -> Result<()> {
-        let removed = self.change(|stream, retention| {
-            let exists = retention.cursors.contains_key(&self.name);
-            Ok((Version::ZERO, exists.then(|| Change::drop_cursor(stream, &self.name))))
+        let removed = self.change(|stream, _, stored| {
+            let change = stored.position.map(|_| Change::drop_cursor(stream, &self.name));
+            Ok(Target { through: Version::ZERO, snapshot: None, change })
         });
         removed.await.map(drop)
     }
 
-    pub(super) async fn positions(&self) -> Result<Starts> {
-        let ledger = ledger(&self.db).await?;
-        self.streams.iter().map(|id| Ok((*id, self.find(*id, ledger.get(id))?.through))).collect()
+    pub(super) async fn stored(&self) -> Result<BTreeMap<StreamId, Stored>> {
+        Ok(self.db.retrying(|| self.read()).await?.1)
+    }
+
+    pub(super) fn unknown(&self, stream: StreamId) -> Error {
+        Error::new(Code::UnknownCursor, format!("{stream} has no consumer named {:?}", self.name))
     }
 
     /// `None` also for a dropped subscription that shares a cursor with another on this connection.
     fn own_writes(&self) -> Option<&Arc<CursorWrites>> {
         let own = self.writes.as_ref()?;
         let shares = |other: &Arc<CursorWrites>| {
-            !Arc::ptr_eq(own, other) && self.streams.iter().any(|stream| other.has(*stream))
+            !Arc::ptr_eq(own, other) && lock(&self.streams).iter().any(|stream| other.has(*stream))
         };
         let is_replaced = own.is_dropped.load(Ordering::Relaxed)
             && self.db.0.subscriptions.named(&self.name).iter().any(shares);
@@ -133,30 +184,48 @@ impl Cursors {
 
     async fn change(
         &self,
-        decide: impl Fn(StreamId, &Retention) -> Result<(Version, Option<Change>), Error>,
-    ) -> Result<Starts> {
+        decide: impl Fn(StreamId, &Retention, Stored) -> Result<Target, Error>,
+    ) -> Result<Positions> {
         let session = &self.db.0.session;
         let attempt = || async {
             let latest = session.read_version().await?;
-            let mut ledger = Ledger::from_iter(session.list_retention().await?);
-            let (mut transaction, mut positions) = (Transaction::new(), Starts::new());
+            let (mut ledger, all) = self.read().await?;
+            let (mut transaction, mut positions) = (Transaction::new(), Positions::default());
             transaction.read_version(latest);
-            for stream in &self.streams {
-                let (position, change) = decide(*stream, ledger.entry(*stream).or_default())?;
-                positions.insert(*stream, position);
-                if let Some(change) = change {
+            let mut new_count = 0;
+            for (stream, stored) in all {
+                let Target { through, snapshot, change } =
+                    decide(stream, ledger.entry(stream).or_default(), stored)?;
+                positions.starts.insert(stream, through);
+                new_count += usize::from(stored.position.is_none() && change.is_some());
+                positions.snapshots.extend(snapshot.map(|snapshot| (stream, snapshot)));
+                let of_snapshot = match snapshot {
+                    _ if snapshot == stored.snapshot => None,
+                    Some((store, after)) => {
+                        Some(self.begin(store, ledger.entry(store).or_default(), after)?)
+                    }
+                    None => {
+                        stored.snapshot.map(|(store, _)| Change::drop_cursor(store, &self.name))
+                    }
+                };
+                for change in change.into_iter().chain(of_snapshot) {
                     transaction.record(StreamId::RETENTION, &change.to_record());
                 }
+            }
+            let count: usize = ledger.values().map(|retention| retention.cursors.len()).sum();
+            if new_count > 0 && count + new_count > ENTRIES_MAX {
+                let detail = format!("the cluster has {count} cursors; the limit is {ENTRIES_MAX}");
+                return Err(Error::new(Code::LimitExceeded, detail));
             }
             if !transaction.is_empty() {
                 let writes = match self.own_writes() {
                     Some(own) => vec![Arc::clone(own)],
                     None => self.db.0.subscriptions.named(&self.name),
                 };
-                writes.iter().for_each(|own| own.begin(&positions));
+                writes.iter().for_each(|own| own.begin(&positions.starts));
                 let outcome = session.commit(transaction).await;
                 if !matches!(outcome, Err(Error::Unknown(_))) {
-                    writes.iter().for_each(|own| own.end(&positions, outcome.is_ok()));
+                    writes.iter().for_each(|own| own.end(&positions.starts, outcome.is_ok()));
                 }
                 outcome?;
             }
@@ -165,17 +234,49 @@ impl Cursors {
         self.db.retrying(attempt).await
     }
 
-    fn find(&self, stream: StreamId, retention: Option<&Retention>) -> Result<Cursor, Error> {
-        let cursor = retention.and_then(|retention| retention.cursors.get(&self.name)).copied();
-        cursor.ok_or_else(|| {
-            Error::new(
-                Code::UnknownCursor,
-                format!("{stream} has no consumer named {:?}", self.name),
-            )
-        })
+    async fn read(&self) -> Result<(Ledger, BTreeMap<StreamId, Stored>), Error> {
+        // Before the ledger, which then has the cursor of each stream that was added.
+        let (streams, session) = (lock(&self.streams).clone(), &self.db.0.session);
+        let ledger = Ledger::from_iter(session.list_retention().await?);
+        let position = |id: &StreamId| Some(ledger.get(id)?.cursors.get(&self.name)?.through);
+        let mut all = BTreeMap::from_iter(
+            streams.iter().map(|id| (*id, Stored { position: position(id), snapshot: None })),
+        );
+        // Most checkpoints need no catalog.
+        if ledger.keys().any(|id| position(id).is_some() && !all.contains_key(id)) {
+            let streams = Vec::from_iter(all.keys().copied());
+            let stores = session.catalog(move |catalog| {
+                Vec::from_iter(streams.into_iter().map(|id| catalog.snapshot_stream(id)))
+            });
+            for (store, stored) in stores.await?.into_iter().zip(all.values_mut()) {
+                stored.snapshot = store.and_then(|store| Some((store, position(&store)?)));
+            }
+        }
+        Ok((ledger, all))
     }
-}
 
-pub(super) async fn ledger(db: &Database) -> Result<Ledger> {
-    Ok(Ledger::from_iter(db.retrying(|| db.0.session.list_retention()).await?))
+    fn begin(
+        &self,
+        stream: StreamId,
+        retention: &Retention,
+        through: Version,
+    ) -> Result<Change, Error> {
+        let (floor, old) = (retention.floor, retention.cursors.get(&self.name));
+        if through < floor {
+            let detail =
+                format!("cannot start after {through}: {stream} is trimmed through {floor}");
+            return Err(Error::new(Code::Trimmed, detail));
+        }
+        if old.is_none() && retention.cursors.len() >= CURSORS_OF_STREAM_MAX {
+            let detail =
+                format!("{stream} has reached its limit of {CURSORS_OF_STREAM_MAX} cursors");
+            return Err(Error::new(Code::LimitExceeded, detail));
+        }
+        let (lease_ms, expiry) = old.map_or((0, Expiry::Hold), |old| (old.lease_ms, old.expiry));
+        Ok(Change::begin_cursor(
+            stream,
+            &self.name,
+            Cursor { through, lease_ms, expiry, renewed: WallTime(0) },
+        ))
+    }
 }

@@ -2,12 +2,12 @@
 //!
 //! A pull has one start, so a stream joins it when the others have reached that stream's start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use client::PullFrom;
 use client::handle::Reader;
-use client::{PullFrom, snapshot};
-use common::catalog::{Catalog, Kind};
 
+use super::oldest::{self, Oldest};
 use super::{Batch, Start};
 use crate::{Code, Database, Error, Filter, Result, Stream, StreamId, Version};
 
@@ -45,21 +45,33 @@ impl Follower {
         // After an error, the next call starts again from `through`.
         let pulled = pulled.inspect_err(|_| self.reader = None)?;
         let through = pulled.through.min(next_start.unwrap_or(Version::MAX));
+        let mut users = self.starts.range(StreamId::FIRST_USER..);
+        let may_be_partial = next_start.is_some() && users.any(|(_, start)| *start > self.through);
         let mut batches = Vec::new();
         for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
             let records = batch.records().inspect_err(|_| self.reader = None)?;
             if !records.is_empty() {
                 batches.push(Batch {
-                    version: batch.version,
-                    commit_time: batch.commit_time,
                     records,
-                    may_be_partial: next_start.is_some(),
+                    may_be_partial,
+                    ..Batch::new(batch.version, batch.commit_time)
                 });
             }
         }
         self.through = through;
         self.reader.take_if(|_| next_start == Some(through));
         Ok(batches)
+    }
+
+    pub(super) fn reads(&self, stream: StreamId) -> bool {
+        self.starts.contains_key(&stream)
+    }
+
+    /// Returns the versions after `through` again, now with these streams.
+    pub(super) fn rewind_with(&mut self, streams: &[StreamId], through: Version) {
+        assert!(through <= self.through, "a rewind from {} to {through}", self.through);
+        self.starts.extend(streams.iter().map(|stream| (*stream, through)));
+        (self.through, self.reader) = (through, None);
     }
 
     async fn open(&self) -> Result<Reader> {
@@ -70,10 +82,9 @@ impl Follower {
 }
 
 /// A [`Start`], resolved for each stream.
+#[derive(Default)]
 pub(super) struct Resolved {
     pub(super) starts: Starts,
-    /// Tables, and streams with a snapshot. Their trim is not the [`Start::Oldest`] of their records.
-    pub(super) compacted: BTreeSet<StreamId>,
     pub(super) latest: Version,
 }
 
@@ -81,51 +92,19 @@ pub(super) async fn resolve(db: &Database, streams: &[&Stream], start: Start) ->
     if streams.is_empty() {
         return Err(Error::new(Code::UnknownStream, "at least one stream is needed"));
     }
-    let given = if let Start::After(version) = start { version } else { Version::ZERO };
-    let (latest, mut starts) = (db.latest_at_least(given).await?, Starts::new());
-    let ledger = match start {
-        Start::Oldest => super::cursors::ledger(db).await?,
-        _ => BTreeMap::new(),
-    };
-    let compacted = compacted(db, streams, start).await?;
-    for stream in streams {
-        let after = match start {
-            Start::Oldest if compacted.contains(&stream.id) => Version::ZERO,
-            Start::Oldest => {
-                ledger.get(&stream.id).map_or(Version::ZERO, |retention| retention.floor)
+    let latest = db.latest_at_least(start.given()).await?;
+    let after = if start == Start::Newest { latest } else { start.given() };
+    let mut starts =
+        streams.iter().map(|stream| Ok((stream.id_in(db)?, after))).collect::<Result<Starts>>()?;
+    if start == Start::Oldest {
+        // Compacted streams start at zero, and so fail if they are trimmed.
+        for (id, oldest) in oldest::find(db, starts.keys().copied()).await? {
+            if let Oldest::After(floor) = oldest {
+                starts.insert(id, floor);
             }
-            Start::Newest => latest,
-            Start::After(version) => version,
-        };
-        starts.insert(stream.id_in(db)?, after);
+        }
     }
     // Afterwards: a purged stream would start at its end, and its transactions would come in part.
     db.0.session.check_not_deleted(starts.keys().copied().collect()).await?;
-    Ok(Resolved { starts, compacted, latest })
-}
-
-async fn compacted(db: &Database, streams: &[&Stream], start: Start) -> Result<BTreeSet<StreamId>> {
-    let tables = streams.iter().filter(|stream| stream.kind == Kind::Table);
-    let mut compacted = BTreeSet::from_iter(tables.map(|table| table.id));
-    if start != Start::Oldest {
-        return Ok(compacted);
-    }
-    let plain = streams.iter().map(|stream| stream.id).filter(|id| !compacted.contains(id));
-    let (plain, session) = (Vec::from_iter(plain), &db.0.session);
-    let with_store = || {
-        let mut plain = plain.clone();
-        session.catalog(move |catalog: &Catalog| {
-            plain.retain(|id| catalog.snapshot_stream(*id).is_some());
-            plain
-        })
-    };
-    for id in db.retrying(with_store).await? {
-        let holds_oldest = || async {
-            let state =
-                session.describe_at(vec![id], session.read_version().await?).await?.remove(0);
-            snapshot::holds_oldest(session, &state).await
-        };
-        compacted.extend(db.retrying(holds_oldest).await?.then_some(id));
-    }
-    Ok(compacted)
+    Ok(Resolved { starts, latest })
 }

@@ -2,19 +2,24 @@
 
 mod cursor_writes;
 mod cursors;
+mod delivery;
 mod feed;
 mod follower;
+mod oldest;
 mod pull;
 mod service;
+mod snapshots;
+mod subscribe;
 mod subscription;
 
 pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
 pub use pull::{Pull, PullOptions};
 pub use service::Service;
+pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};
 
-use crate::{Delivered, Version, WallTime};
+use crate::{Delivered, StreamId, Version, WallTime};
 
 /// The records of one version, over all streams that are read. A transaction is never split across batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +32,23 @@ pub struct Batch {
     /// In commit order; those of one transaction by stream.
     pub records: Vec<Delivered>,
     /// One of the streams starts after this version, as when it is trimmed further than the others. The
-    /// batch then lacks what its transactions wrote to that stream.
+    /// batch then lacks what its transactions wrote to that stream, except what a snapshot has kept.
     pub may_be_partial: bool,
+    /// The ids and names of the streams that this version adds to a subscription by
+    /// [prefix](SubscribeOptions::prefix). Such a batch may have no records.
+    pub created: Vec<(StreamId, String)>,
+}
+
+impl Batch {
+    const fn new(version: Version, commit_time: WallTime) -> Self {
+        Self {
+            version,
+            commit_time,
+            records: Vec::new(),
+            may_be_partial: false,
+            created: Vec::new(),
+        }
+    }
 }
 
 /// Where reading begins.
@@ -36,12 +56,19 @@ pub struct Batch {
 #[non_exhaustive]
 pub enum Start {
     /// At each stream's oldest retained record, so the first batches [may be partial](Batch::may_be_partial).
-    /// A stream that compaction has trimmed fails with
-    /// [`Trimmed`](crate::Code::Trimmed): scan a table, and start after that transaction's version.
+    /// If compaction has trimmed a stream, a subscription begins with its snapshot, and a pull fails with
+    /// [`Trimmed`](crate::Code::Trimmed).
     #[default]
     Oldest,
     /// After every commit acknowledged so far.
     Newest,
     /// After this version.
     After(Version),
+}
+
+impl Start {
+    /// The version that the caller has given, or zero.
+    const fn given(self) -> Version {
+        if let Self::After(version) = self { version } else { Version::ZERO }
+    }
 }

@@ -43,7 +43,7 @@ impl Database {
     /// # Ok(()) }
     /// ```
     pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
-        let Resolved { mut starts, latest, .. } = resolve(self, streams, options.start).await?;
+        let Resolved { mut starts, latest } = resolve(self, streams, options.start).await?;
         // With several streams, the version may come from another one.
         if let (Start::After(version), [stream]) = (options.start, streams) {
             self.retrying(|| self.0.session.check_not_replaced(vec![stream.id], version)).await?;
@@ -111,7 +111,7 @@ impl Pull {
         &self.trimmed_streams
     }
 
-    pub(super) fn new(follower: Follower, first: Offset, end: Option<Version>) -> Self {
+    fn new(follower: Follower, first: Offset, end: Option<Version>) -> Self {
         let last = end.unwrap_or(Version::MAX);
         let pulls = stream::try_unfold(follower, move |mut follower| async move {
             if follower.through >= last {
@@ -124,7 +124,13 @@ impl Pull {
             });
             Ok(Some((stream::iter(batches).map(Ok), follower)))
         });
-        Self { batches: pulls.try_flatten().fuse().boxed().into(), trimmed_streams: Vec::new() }
+        Self::of(pulls.try_flatten())
+    }
+
+    pub(super) fn of(
+        batches: impl futures_util::Stream<Item = Result<Batch>> + Send + 'static,
+    ) -> Self {
+        Self { batches: batches.fuse().boxed().into(), trimmed_streams: Vec::new() }
     }
 }
 

@@ -61,7 +61,7 @@ impl Database {
         let starts = resolve(self, streams, Start::After(mark)).await?.starts;
         let cursors = Cursors::new(self, name, starts.keys().copied())?.exclusive();
         cursors.check_not_replaced(mark).await?;
-        cursors.open(|_, _, _| mark).await?;
+        cursors.open(mark).await?;
         let (waiters, arrivals) = mpsc::unbounded();
         let feed = Feed::new(Follower::new(self, starts, Filter::new()), cursors, arrivals);
         Ok((Service { db: self.clone(), waiters }, feed))

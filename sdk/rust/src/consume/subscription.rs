@@ -8,18 +8,19 @@ use client::PullFrom;
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::cursors::Cursors;
-use super::follower::{Follower, Resolved, resolve};
-use super::{Batch, Pull, Start};
-use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
+use super::{Batch, Pull};
+use crate::{Code, Database, Error, Result, Stream, StreamId, Version, lock};
 
 /// A `futures::Stream` of whole versions that resumes after its last checkpoint. It ends only after an error.
 ///
 /// Versions after the checkpoint are delivered again after a restart. To apply each exactly once, store the
-/// version with its effects, and subscribe with [`Start::After`] that version.
+/// version with its effects, and subscribe with [`Start::After`](super::Start::After) that version.
 #[derive(Debug)]
 pub struct Subscription {
     pull: Pull,
     checkpointer: Checkpointer,
+    streams: Vec<Stream>,
+    whole_after: Version,
 }
 
 /// Checkpoints a [`Subscription`] from another task, or after a stream combinator has taken it.
@@ -30,45 +31,6 @@ pub struct Checkpointer {
 }
 
 impl Database {
-    /// Resumes the consumer of this name on up to 256 streams. [`Start::After`] moves its cursors; the other
-    /// starts apply only where it has none. Run one consumer for each name: two subscriptions both get every
-    /// record, until a checkpoint of one fails with [`Code::CursorMoved`].
-    ///
-    /// By default, records are deleted once every consumer has checkpointed them; see [`Database::retain`].
-    ///
-    /// ```no_run
-    /// # use millrace_client::*;
-    /// # async fn example(db: Database, orders: Stream) -> Result<()> {
-    /// let mut billing = db.subscribe("billing", &[&orders], Start::Oldest).await?;
-    /// loop {
-    ///     let batch = billing.next_batch().await?;
-    ///     println!("{} orders", batch.records.len());
-    ///     billing.checkpoint(batch.version).await?;
-    /// }
-    /// # }
-    /// ```
-    pub async fn subscribe(
-        &self,
-        consumer: &str,
-        streams: &[&Stream],
-        start: Start,
-    ) -> Result<Subscription> {
-        let Resolved { starts, compacted, .. } = resolve(self, streams, start).await?;
-        let cursors = Cursors::new(self, consumer, starts.keys().copied())?.exclusive();
-        if let Start::After(version) = start {
-            cursors.check_not_replaced(version).await?;
-        }
-        let positions = cursors.open(|id, floor, position| match (start, position) {
-            (Start::After(version), _) | (_, Some(version)) => version,
-            // The oldest record may have been trimmed since.
-            (Start::Oldest, None) if !compacted.contains(&id) => floor,
-            (_, None) => starts[&id],
-        });
-        let follower = Follower::new(self, positions.await?, Filter::new());
-        let checkpointer = Checkpointer { cursors, delivered: Arc::new(follower.through.into()) };
-        Ok(Subscription { pull: Pull::new(follower, Offset::ZERO, None), checkpointer })
-    }
-
     /// Creates or moves a consumer's cursors without reading. An engine that checkpoints rarely can report
     /// under a second name what it has applied in memory, for [`Database::wait_applied`].
     pub async fn mark_applied(
@@ -78,7 +40,7 @@ impl Database {
         version: Version,
     ) -> Result<()> {
         self.latest_at_least(version).await?;
-        self.cursors(consumer, streams)?.open(|_, _, _| version).await.map(drop)
+        self.cursors(consumer, streams)?.open(version).await
     }
 
     /// Removes a consumer's or a service's cursors, so that they no longer retain records.
@@ -119,7 +81,11 @@ impl Database {
 
     /// A cursor below `version` does not lag if its stream has no record in between.
     async fn lags(&self, cursors: &Cursors, version: Version) -> Result<bool> {
-        for (stream, through) in cursors.positions().await? {
+        for (stream, stored) in cursors.stored().await? {
+            let through = stored.position.ok_or_else(|| cursors.unknown(stream))?;
+            if stored.snapshot.is_some() {
+                return Ok(true);
+            }
             if through < version {
                 let from = PullFrom::after(vec![stream], through).bytes_max(1);
                 let pulled = self.0.session.reader(from).await?.next(version).await?;
@@ -146,7 +112,7 @@ impl Subscription {
 
     /// Records durably that everything through `version` is applied and may be deleted. Fails with
     /// [`Code::FutureVersion`] if that version has not been delivered, and with [`Code::CursorMoved`] if
-    /// another consumer has advanced the cursor.
+    /// another consumer has advanced the cursor. A snapshot is checkpointed only as a whole.
     pub async fn checkpoint(&self, version: Version) -> Result<()> {
         self.checkpointer.checkpoint(version).await
     }
@@ -155,6 +121,29 @@ impl Subscription {
     #[must_use]
     pub fn checkpointer(&self) -> Checkpointer {
         self.checkpointer.clone()
+    }
+
+    /// The streams that it began with. [`Batch::created`] names the later ones.
+    #[must_use]
+    pub fn streams(&self) -> &[Stream] {
+        &self.streams
+    }
+
+    /// Only batches through this version [may be partial](Batch::may_be_partial). Together they give each
+    /// table's rows at this version.
+    #[must_use]
+    pub const fn whole_after(&self) -> Version {
+        self.whole_after
+    }
+
+    pub(super) fn new(
+        cursors: Cursors,
+        streams: Vec<Stream>,
+        (after, whole_after): (Version, Version),
+        batches: impl futures_util::Stream<Item = Result<Batch>> + Send + 'static,
+    ) -> Self {
+        let checkpointer = Checkpointer { cursors, delivered: Arc::new(after.into()) };
+        Self { pull: Pull::of(batches), checkpointer, streams, whole_after }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applications work with only the grants that the manual names, and a refusal is final.
 
 use client::Transaction;
-use common::catalog::{StreamDefinition, snapshot_name};
+use common::catalog::{StreamDefinition, priority_name, snapshot_name};
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
 use common::transport::Lane;
 use common::{Code, KeyRange, Message, Ranges, RequestId, Role, StreamId, wire};
@@ -27,6 +27,43 @@ keys = ["k*"]
 [principals.ingester]
 admin = ["ingest/pg", "ingest/pg/*", "pg.*"]
 "#;
+
+#[test]
+fn priority_requests_and_snapshots_need_only_the_grants_of_their_table() {
+    let rig = Rig::start(Login::Certificate, POLICY, &[]);
+    run(async {
+        let open = async |name| {
+            let db = Database::on_client(rig.client(name).await, Limits::default()).await.unwrap();
+            (db.table("shop.stock").await.unwrap(), db)
+        };
+        let ((owned, owner), (stock, app), (same, rival)) =
+            (open("owner").await, open("app").await, open("app").await);
+        let fast = async {
+            loop {
+                rival
+                    .run(async |tx| tx.get(&same, "k").await.and(tx.put(&same, "k", "fast")))
+                    .await
+                    .unwrap();
+            }
+        };
+        let slow = app.run(async |tx| {
+            tx.get(&stock, "k").await?;
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            tx.put(&stock, "k", "slow")
+        });
+        tokio::select! { () = fast => {}, committed = slow => committed.unwrap() }
+        let requests = priority_name(stock.stream().id());
+        let pull = |name| rig.cli(name, &["pull", &requests], "");
+        assert!(!pull("app").with_code(0).json().is_empty());
+        assert!(pull("importer").stderr.contains("permission_denied"));
+
+        let _done = rig.cli("owner", &["stream", "compact", "shop.stock"], "").with_code(0);
+        let mut billing = app.subscribe("billing", &[stock.stream()], Start::Oldest).await.unwrap();
+        assert!(billing.next_batch().await.unwrap().may_be_partial);
+        owner.delete(owned.stream()).await.unwrap();
+        assert!(pull("app").stderr.contains("unknown_stream"));
+    });
+}
 
 #[test]
 fn tables_subscriptions_imports_and_ingestion_need_only_their_own_grants() {

@@ -55,11 +55,16 @@ class Pull(Closing, AsyncIterator[Batch]):
 
 
 class Subscription(Pull):
-    """An endless pull that resumes after its last checkpoint."""
+    """An endless pull that resumes after its last checkpoint.
 
-    def __init__(self, reader: _native.Reader, checkpointer: _native.Checkpointer, decode: Decoder) -> None:
+    Only batches through the version `whole_after` may be partial. Together they give each table's rows at it.
+    """
+
+    def __init__(
+        self, reader: _native.Reader, checkpointer: _native.Checkpointer, decode: Decoder, whole_after: int
+    ) -> None:
         super().__init__(reader, decode)
-        self._checkpointer = checkpointer
+        self._checkpointer, self.whole_after = checkpointer, whole_after
 
     async def checkpoint(self, version: int) -> None:
         """Records durably that everything through `version` is applied and may be deleted."""

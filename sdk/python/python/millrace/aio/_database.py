@@ -143,12 +143,28 @@ class Database(Runner, Closing):
         return Pull(reader, Decoder(sources))
 
     async def subscribe(
-        self, consumer: str, streams: Streams, *, start: Start | None = None, after: int | None = None
+        self,
+        consumer: str,
+        streams: Streams = (),
+        *,
+        start: Start | None = None,
+        after: int | None = None,
+        prefix: str | None = None,
+        watermarks: float | None = None,
     ) -> Subscription:
-        """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none."""
+        """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none.
+
+        `prefix` adds the streams and tables whose names start with it, also those that are created later.
+        After `watermarks` seconds without records, an empty batch reports the latest version.
+        """
         sources, position = stream_list(streams), start_position(start, after)
-        reader, checkpointer = await wait(self._handle.subscribe(consumer, sources, position))
-        return Subscription(reader, checkpointer, Decoder(sources))
+        opening = self._handle.subscribe(consumer, sources, position, prefix, watermarks)
+        reader, checkpointer, found, whole_after = await wait(opening)
+        return Subscription(reader, checkpointer, Decoder(found), whole_after)
+
+    async def streams_with_prefix(self, prefix: str) -> list[Stream]:
+        """The streams whose names start with `prefix`, those of tables included."""
+        return await wait(self._handle.streams_with_prefix(prefix))
 
     async def unsubscribe(self, consumer: str, streams: Streams) -> None:
         """Removes the cursors of a consumer or a service, so that they retain no records."""

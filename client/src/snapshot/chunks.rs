@@ -1,0 +1,77 @@
+//! Reads a snapshot without its manifest, from a position that a cursor can hold.
+//!
+//! A snapshot's chunks are consecutive in its stream, and its manifest follows them.
+
+use common::{Code, Offset, StreamId, Version};
+
+use super::Snapshot;
+use super::format::{self, Stored};
+use crate::handle::{Reader, SessionHandle};
+use crate::{Error, PullFrom, RecordRun};
+
+/// The records of one snapshot, chunk by chunk.
+#[derive(Debug)]
+pub struct Chunks {
+    stream: StreamId,
+    through: Version,
+    next_offset: Offset,
+    /// `None` after the manifest.
+    reader: Option<Reader>,
+}
+
+impl Snapshot {
+    /// The stream of its chunks, and the version before the first. `None` if records were deleted from it.
+    #[must_use]
+    pub fn position(&self) -> Option<(StreamId, Version)> {
+        let (first, _) = self.chunks.first().filter(|_| self.start_offset == Offset::ZERO)?;
+        Some((self.store, first.minus_saturating(1)))
+    }
+}
+
+impl Chunks {
+    /// Opens the snapshot of `stream` through a version, at its [position](Snapshot::position).
+    ///
+    /// # Errors
+    /// If too many pulls are open.
+    pub async fn open(
+        handle: &SessionHandle,
+        stream: StreamId,
+        through: Version,
+        (store, after): (StreamId, Version),
+    ) -> Result<Self, Error> {
+        let reader = handle.reader(PullFrom::after(vec![store], after).bytes_max(1)).await?;
+        Ok(Self { stream, through, next_offset: Offset::ZERO, reader: Some(reader) })
+    }
+
+    /// The next records; none at the end.
+    ///
+    /// # Errors
+    /// [`Code::CursorMoved`] if the snapshot at this position ends at another version.
+    pub async fn next(&mut self) -> Result<Vec<RecordRun>, Error> {
+        let (stream, mut found) = (self.stream, Vec::new());
+        let Some(reader) = &mut self.reader else { return Ok(found) };
+        for run in reader.next(Version::ZERO).await?.batches.iter().flat_map(|batch| batch.runs()) {
+            match Stored::from_run(stream, &run)? {
+                Stored::Chunk { runs, .. }
+                    if runs.first().is_some_and(|first| first.offset >= self.next_offset) =>
+                {
+                    self.next_offset = runs[runs.len() - 1].end_offset();
+                    found.extend(runs);
+                }
+                Stored::Manifest(Snapshot { through, .. }) if through != self.through => {
+                    let detail = format!(
+                        "the snapshot of {stream} ends at {through}, but its reader continues after {}",
+                        self.through
+                    );
+                    return Err(Error::new(Code::CursorMoved, detail));
+                }
+                Stored::Manifest(snapshot) if snapshot.end_offset == self.next_offset => {
+                    self.reader = None;
+                    break;
+                }
+                _ => return Err(format::corrupt(stream)),
+            }
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,134 @@
+//! Produces a subscription's batches: it merges snapshots into the log, adds new streams, and reports
+//! watermarks. It runs inside a `futures::Stream`, so a cancelled read does not interrupt it.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use common::catalog::{Entry, Kind};
+use futures_util::{Stream, stream};
+
+use super::Batch;
+use super::cursors::{Cursors, Positions};
+use super::follower::Follower;
+use super::snapshots::Snapshots;
+use crate::{Filter, Result, StreamId, Version, WallTime};
+
+pub(super) struct Delivery {
+    cursors: Cursors,
+    follower: Follower,
+    /// Until the snapshots are opened.
+    positions: Option<Positions>,
+    snapshots: Snapshots,
+    /// The rest of one pull.
+    pulled: VecDeque<Batch>,
+    /// The version and commit time of the last batch.
+    last: (Version, WallTime),
+    prefix: Option<String>,
+    watermarks: Option<Duration>,
+}
+
+impl Delivery {
+    /// Delivers the versions after `after`. With a prefix, `positions` includes the catalog.
+    pub(super) fn start(
+        cursors: Cursors,
+        positions: Positions,
+        after: Version,
+        prefix: Option<String>,
+        watermarks: Option<Duration>,
+    ) -> impl Stream<Item = Result<Batch>> {
+        let delivery = Self {
+            follower: Follower::new(&cursors.db, positions.starts.clone(), Filter::new()),
+            cursors,
+            positions: Some(positions),
+            snapshots: Snapshots::default(),
+            pulled: VecDeque::new(),
+            last: (after, WallTime(0)),
+            prefix,
+            watermarks,
+        };
+        stream::try_unfold(Box::new(delivery), |mut delivery| async move {
+            let batch = delivery.next().await?;
+            delivery.last = (batch.version, batch.commit_time);
+            Ok(Some((batch, delivery)))
+        })
+    }
+
+    async fn next(&mut self) -> Result<Batch> {
+        if let Some(positions) = self.positions.take() {
+            self.snapshots = Snapshots::open(&self.cursors.db, &positions, self.last.0).await?;
+        }
+        if let Some(version) = self.snapshots.next_version() {
+            let mut batch = self.next_through(version).await?;
+            self.snapshots.fill(&mut batch).await?;
+            return Ok(batch);
+        }
+        loop {
+            let deadline = self.watermarks.map(|interval| self.cursors.db.deadline(interval));
+            if let Some(batch) = self.next_until(deadline).await? {
+                return Ok(batch);
+            }
+            match self.cursors.db.0.session.read_version().await {
+                Ok(latest) if latest > self.last.0 => return self.next_through(latest).await,
+                Err(error) if !error.is_retryable() => return Err(error.into()),
+                _ => {}
+            }
+        }
+    }
+
+    /// The log's next batch through `version`, or else an empty one at that version.
+    async fn next_through(&mut self, version: Version) -> Result<Batch> {
+        while self.pulled.is_empty() && self.follower.through < version {
+            let batches = self.follower.next(Some(version)).await?;
+            self.accept(batches).await?;
+        }
+        let next = self.pulled.pop_front_if(|batch| batch.version <= version);
+        Ok(next.unwrap_or_else(|| Batch::new(version, self.last.1)))
+    }
+
+    /// The log's next batch, if it arrives before `deadline`.
+    async fn next_until(&mut self, deadline: Option<Duration>) -> Result<Option<Batch>> {
+        while self.pulled.is_empty() {
+            let next = self.follower.next(None);
+            let batches = match deadline {
+                Some(deadline) => self.cursors.db.until(deadline, "records", next).await.ok(),
+                None => Some(next.await),
+            };
+            let Some(batches) = batches else { break };
+            self.accept(batches?).await?;
+        }
+        Ok(self.pulled.pop_front())
+    }
+
+    /// Queues the batches up to the first one that creates a stream that is not read yet. That version is
+    /// pulled again once the stream has a cursor, so no checkpoint passes a stream without one.
+    async fn accept(&mut self, batches: Vec<Batch>) -> Result<()> {
+        let Some(prefix) = &self.prefix else {
+            self.pulled = batches.into();
+            return Ok(());
+        };
+        let mut new = Vec::new();
+        for mut batch in batches {
+            for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
+                let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
+                if entry.is_creation()
+                    && entry.kind != Kind::Internal
+                    && let Some(name) = entry.name.filter(|name| name.starts_with(prefix))
+                {
+                    if !self.follower.reads(entry.stream) {
+                        new.push((entry.stream, batch.version.minus_saturating(1)));
+                    }
+                    batch.created.push((entry.stream, name));
+                }
+            }
+            if new.is_empty() && !(batch.records.is_empty() && batch.created.is_empty()) {
+                self.pulled.push_back(batch);
+            }
+        }
+        if let Some(&(_, before)) = new.first() {
+            let streams = Vec::from_iter(new.into_iter().map(|(stream, _)| stream));
+            self.cursors.add(&streams, before).await?;
+            self.follower.rewind_with(&streams, before);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! Finds where the oldest records of streams are: after a floor, or in a snapshot.
+
+use std::collections::BTreeMap;
+
+use client::snapshot::{self, Snapshot};
+use common::catalog::{Catalog, Kind};
+use futures_util::future::try_join_all;
+
+use super::cursors::SnapshotCursor;
+use crate::{Database, Result, StreamId, Version};
+
+/// Snapshots that are looked up at once.
+const LOOKUPS_MAX: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Oldest {
+    After(Version),
+    /// With the snapshot's last version.
+    Snapshot(Version, SnapshotCursor),
+    /// The floor has passed live rows, and no complete snapshot has them.
+    Unreadable,
+}
+
+pub(super) async fn find(
+    db: &Database,
+    streams: impl Iterator<Item = StreamId>,
+) -> Result<BTreeMap<StreamId, Oldest>> {
+    // Before the catalog and the manifests, because a compaction raises the floor last.
+    let ledger = BTreeMap::from_iter(db.retrying(|| db.0.session.list_retention()).await?);
+    let floor = |id| ledger.get(&id).map_or(Version::ZERO, |retention| retention.floor);
+    let mut found = BTreeMap::from_iter(streams.map(|id| (id, Oldest::After(floor(id)))));
+    let compacted = || {
+        let trimmed = Vec::from_iter(found.keys().copied().filter(|id| floor(*id) > Version::ZERO));
+        db.0.session.catalog(move |catalog: &Catalog| {
+            let kinds = trimmed.into_iter().filter_map(|id| Some((id, catalog.kind(id)?)));
+            Vec::from_iter(kinds.filter(|(id, kind)| {
+                *kind == Kind::Table || catalog.snapshot_stream(*id).is_some()
+            }))
+        })
+    };
+    for some in db.retrying(compacted).await?.chunks(LOOKUPS_MAX) {
+        let mut lookups = Vec::new();
+        for &(id, kind) in some {
+            lookups.push(db.retrying(move || of_compacted(db, id, kind, floor(id))));
+        }
+        let oldest = try_join_all(lookups).await?;
+        found.extend(some.iter().map(|(id, _)| *id).zip(oldest));
+    }
+    Ok(found)
+}
+
+async fn of_compacted(
+    db: &Database,
+    id: StreamId,
+    kind: Kind,
+    floor: Version,
+) -> Result<Oldest, client::Error> {
+    let session = &db.0.session;
+    let latest = Snapshot::latest(session, id).await?.filter(|latest| latest.through >= floor);
+    if let Some(latest) =
+        latest.filter(|latest| latest.record_count > 0 && latest.start_offset < latest.end_offset)
+    {
+        return Ok(latest
+            .position()
+            .map_or(Oldest::Unreadable, |cursor| Oldest::Snapshot(latest.through, cursor)));
+    }
+    let state = session.describe_at(vec![id], session.read_version().await?).await?.remove(0);
+    let is_needed = kind == Kind::Table || snapshot::holds_oldest(session, &state).await?;
+    Ok(if is_needed { Oldest::Unreadable } else { Oldest::After(floor) })
+}

@@ -1,0 +1,171 @@
+//! Opens a subscription: chooses its streams, and where each of them starts.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cursors::{Cursors, Positions, Stored};
+use super::delivery::Delivery;
+use super::follower::{Resolved, resolve};
+use super::oldest::{self, Oldest};
+use super::{Start, Subscription};
+use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
+
+/// Each watermark costs a read version and a pull.
+const WATERMARK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// Options of [`Database::subscribe_with`].
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct SubscribeOptions {
+    start: Start,
+    prefix: Option<String>,
+    watermarks: Option<Duration>,
+}
+
+impl Database {
+    /// Resumes the consumer of this name on up to 10,000 streams. [`Start::After`] moves its cursors; the
+    /// other starts apply only where it has none. Run one consumer for each name: two subscriptions both get
+    /// every record, until a checkpoint of one fails with [`Code::CursorMoved`].
+    ///
+    /// By default, records are deleted once every consumer has checkpointed them; see [`Database::retain`].
+    ///
+    /// ```no_run
+    /// # use millrace_client::*;
+    /// # async fn example(db: Database, orders: Stream) -> Result<()> {
+    /// let mut billing = db.subscribe("billing", &[&orders], Start::Oldest).await?;
+    /// loop {
+    ///     let batch = billing.next_batch().await?;
+    ///     println!("{} orders", batch.records.len());
+    ///     billing.checkpoint(batch.version).await?;
+    /// }
+    /// # }
+    /// ```
+    pub async fn subscribe(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        start: Start,
+    ) -> Result<Subscription> {
+        self.subscribe_with(consumer, streams, SubscribeOptions::new().start(start)).await
+    }
+
+    /// Like [`Database::subscribe`], with options. With a prefix, `streams` may be empty.
+    pub async fn subscribe_with(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        options: SubscribeOptions,
+    ) -> Result<Subscription> {
+        let SubscribeOptions { start, prefix, watermarks } = options;
+        let given = start.given();
+        if prefix.is_some() && start == Start::Newest {
+            let detail = "a prefix cannot start at the newest version, because a restart would skip the \
+                          records of new streams: start after a version instead";
+            return Err(Error::new(Code::Malformed, detail));
+        }
+        // The listing has every stream that was created through this version.
+        let (mut listed_at, mut matching) = (None, Vec::new());
+        if let Some(prefix) = &prefix {
+            listed_at = Some(self.latest_at_least(given).await?);
+            matching = self.streams_with_prefix(prefix).await?;
+        }
+        let all = Vec::from_iter(streams.iter().copied().chain(&matching));
+        let resolved = match listed_at {
+            Some(_) if all.is_empty() => Resolved::default(),
+            _ => resolve(self, &all, Start::After(given)).await?,
+        };
+        let cursors = Cursors::new(self, consumer, resolved.starts.keys().copied())?.exclusive();
+        cursors.check_count(usize::from(prefix.is_some()))?;
+        if let Start::After(version) = start {
+            cursors.check_not_replaced(version).await?;
+        }
+        let mut positions = open_cursors(&cursors, start, resolved.latest, &matching).await?;
+
+        let whole_after = positions.starts.values().copied().max().unwrap_or(given);
+        positions.starts.extend(listed_at.map(|version| (StreamId::CATALOG, version)));
+        let lowest = positions.starts.values().copied().min();
+        let after = lowest.filter(|_| positions.snapshots.is_empty()).unwrap_or(given);
+        let streams =
+            BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
+        let batches = Delivery::start(cursors.clone(), positions, after, prefix, watermarks);
+        Ok(Subscription::new(
+            cursors,
+            streams.into_values().collect(),
+            (after, whole_after),
+            batches,
+        ))
+    }
+}
+
+impl SubscribeOptions {
+    /// From the oldest record, without a prefix or watermarks.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Where to begin.
+    pub fn start(self, start: Start) -> Self {
+        Self { start, ..self }
+    }
+
+    /// Also reads all streams and tables whose names start with `prefix`. Those that are created later are
+    /// read from their first record; see [`Batch::created`](crate::Batch::created). It does not go with
+    /// [`Start::Newest`].
+    pub fn prefix(self, prefix: impl Into<String>) -> Self {
+        Self { prefix: Some(prefix.into()), ..self }
+    }
+
+    /// After this long without records, but at least 10 ms, delivers an empty batch with the latest version.
+    /// It has the previous batch's commit time.
+    pub fn watermarks(self, interval: Duration) -> Self {
+        Self { watermarks: Some(interval.max(WATERMARK_INTERVAL_MIN)), ..self }
+    }
+}
+
+/// Starts over while trims and compactions overtake the oldest records that it has found.
+async fn open_cursors(
+    cursors: &Cursors,
+    start: Start,
+    latest: Version,
+    matching: &[Stream],
+) -> Result<Positions> {
+    let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
+    let (deadline, mut found, mut checkpoint) =
+        (db.deadline(db.0.limits.timeout), BTreeMap::new(), None);
+    loop {
+        let opened =
+            cursors.open_each(|id, Stored { position, snapshot }| match (start, position) {
+                (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
+                    (end, snapshot)
+                }
+                (Start::After(version), _) => (version, None),
+                (_, Some(position)) => (position, snapshot),
+                (Start::Newest, None) => (latest, None),
+                (Start::Oldest, None) => match (found.get(&id), checkpoint) {
+                    // A stream that the prefix has gained must have lost nothing since the checkpoint.
+                    (Some(Oldest::After(floor)), Some(checkpoint)) if matching.contains(&id) => {
+                        (Version::min(*floor, checkpoint), None)
+                    }
+                    (Some(Oldest::After(floor)), _) => (*floor, None),
+                    (Some(Oldest::Snapshot(through, cursor)), _) => (*through, Some(*cursor)),
+                    (Some(Oldest::Unreadable) | None, _) => (Version::ZERO, None),
+                },
+            });
+        let trimmed = match opened.await {
+            Err(error) if error.code() == Code::Trimmed && start == Start::Oldest => error,
+            opened => return opened,
+        };
+        let stored = cursors.stored().await?;
+        checkpoint = stored.values().filter_map(|stored| stored.position).min();
+        let unread =
+            Vec::from_iter(stored.keys().copied().filter(|id| stored[id].position.is_none()));
+        let newer = oldest::find(db, unread.into_iter()).await?;
+        if !found.is_empty() && newer == found {
+            return Err(trimmed);
+        }
+        if !found.is_empty() && db.0.clock.now() >= deadline {
+            return Err(Error::new(Code::TimedOut, trimmed.detail()));
+        }
+        found = newer;
+    }
+}

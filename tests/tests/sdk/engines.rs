@@ -1,0 +1,158 @@
+//! Subscriptions that start from snapshots, follow a prefix, report watermarks or have many streams.
+
+use std::time::Duration;
+
+use common::StreamId;
+use common::catalog::{Catalog, StreamDefinition};
+use millrace_client::{Offset, Retention, Start, SubscribeOptions, Subscription, Version};
+use tokio::time::timeout;
+
+use super::*;
+
+#[test]
+fn snapshots_come_in_commit_order_and_again_until_their_end_is_checkpointed() {
+    with_node(async |node, db| {
+        let (left, right) = (db.table("left").await.unwrap(), db.table("right").await.unwrap());
+        let events = db.stream("events").await.unwrap();
+        db.retain(&events, Retention::Forever).await.unwrap();
+        put(&db, &left, "a", "old").await;
+        put(&db, &right, "b", "1").await;
+        db.append(&events, "2").await.unwrap();
+        // One version that spans chunks.
+        let large = "3".repeat(700_000);
+        db.run(async |tx| {
+            ["a", "c"].iter().try_for_each(|key| tx.put(&left, key, &large))?;
+            tx.put(&right, "d", "3").and(tx.append(&events, "3"))
+        })
+        .await
+        .unwrap();
+        let compact = || ["left", "right"].map(|name| node.cli(&["stream", "compact", name]));
+        compact();
+
+        let streams = [left.stream(), right.stream(), &events];
+        let subscribe = async |start| db.subscribe("c", &streams, start).await.unwrap();
+        let mut first = subscribe(Start::Oldest).await;
+        let (batches, within) = read(&mut first, 2).await;
+        assert_eq!(batches, "(1) (2)");
+        first.checkpoint(within).await.unwrap();
+        let applied = db.wait_applied("c", &streams[..1], first.whole_after());
+        assert!(timeout(Duration::from_millis(300), applied).await.is_err());
+        assert!(
+            node.try_cli(&["pull", "left", "--cursor", "c"]).stderr.contains("in the snapshot")
+        );
+        put(&db, &left, "a", "4").await;
+        compact();
+
+        assert_eq!(read(&mut subscribe(Start::Oldest).await, 3).await.0, "(1) (3333) 4");
+        let mut resumed = subscribe(Start::After(within)).await;
+        assert_eq!(read(&mut resumed, 1).await, ("(3333)".to_owned(), resumed.whole_after()));
+        resumed.checkpoint(resumed.whole_after()).await.unwrap();
+        db.wait_applied("c", &streams, resumed.whole_after()).await.unwrap();
+        assert_eq!(read(&mut subscribe(Start::Oldest).await, 1).await.0, "4");
+        assert_eq!(code(db.subscribe("c", &streams, Start::After(within)).await), Code::Trimmed);
+
+        drop(db.subscribe("other", &streams, Start::Oldest).await.unwrap());
+        assert_eq!(cursors(node).await.len(), 3 + 5);
+        db.unsubscribe("other", &streams).await.unwrap();
+        assert_eq!(cursors(node).await.len(), 3);
+    });
+}
+
+#[test]
+fn a_prefix_adds_new_streams_whole_whether_or_not_the_consumer_runs() {
+    with_node(async |_, db| {
+        let subscribe = async |start| {
+            db.subscribe_with("c", &[], SubscribeOptions::new().prefix("shop.").start(start)).await
+        };
+        assert_eq!(code(subscribe(Start::Newest).await), Code::Malformed);
+        let mut engine = subscribe(Start::Oldest).await.unwrap();
+        let (orders, other) =
+            (db.stream("shop.orders").await.unwrap(), db.stream("shops").await.unwrap());
+        db.append(&orders, "1").await.unwrap();
+        assert_eq!(read(&mut engine, 2).await.0, "+shop.orders 1");
+        let stock = db.table("shop.stock").await.unwrap();
+        db.run(async |tx| {
+            tx.put(&stock, "k", "2").and(tx.append(&orders, "2")).and(tx.append(&other, "x"))
+        })
+        .await
+        .unwrap();
+        let (batches, version) = read(&mut engine, 2).await;
+        assert_eq!(batches, "+shop.stock 22");
+        engine.checkpoint(version).await.unwrap();
+        drop(engine);
+
+        let late = db.stream("shop.late").await.unwrap();
+        db.run(async |tx| tx.append(&late, "3").and(tx.append(&orders, "3"))).await.unwrap();
+        let mut engine = subscribe(Start::Oldest).await.unwrap();
+        assert_eq!((engine.streams().len(), &read(&mut engine, 1).await.0[..]), (3, "33"));
+
+        let short = db.stream("shop.short").await.unwrap();
+        db.append(&short, "lost").await.unwrap();
+        db.trim(&short, Offset(1)).await.unwrap();
+        assert_eq!(code(engine.next_batch().await), Code::Trimmed);
+        assert_eq!(code(subscribe(Start::Oldest).await), Code::Trimmed);
+    });
+}
+
+#[test]
+fn watermarks_advance_an_idle_subscription_and_pass_no_record() {
+    with_node(async |node, db| {
+        let (idle, busy) = (db.stream("idle").await.unwrap(), db.stream("busy").await.unwrap());
+        let options = SubscribeOptions::new().watermarks(Duration::ZERO);
+        let mut engine = db.subscribe_with("c", &[&idle], options).await.unwrap();
+        db.append(&idle, "1").await.unwrap();
+        let later = db.append(&busy, "x").await.unwrap().version;
+        let (batches, version) = read(&mut engine, 2).await;
+        assert!(batches == "1 " && version >= later, "{batches:?} through {version}");
+        engine.checkpoint(version).await.unwrap();
+        assert_eq!(cursors(node).await, [version]);
+    });
+}
+
+#[test]
+fn one_checkpoint_moves_the_cursors_of_10_000_streams() {
+    with_node(async |node, db| {
+        let client = node.client().await;
+        for _ in 0..4 {
+            let (mut creation, first) = (
+                client::Transaction::new(),
+                client.handle().catalog(Catalog::next_id).await.unwrap(),
+            );
+            for stream in (0..2500).map(|index| first.plus(index)) {
+                creation.record(
+                    StreamId::CATALOG,
+                    &StreamDefinition { name: format!("t{}", stream.0), stream }.to_record(),
+                );
+            }
+            creation.read_version(client.read_version().await.unwrap());
+            client.commit(creation).await.unwrap();
+        }
+        let all = db.streams().await.unwrap();
+        let mut engine = db.subscribe("c", &Vec::from_iter(&all), Start::Oldest).await.unwrap();
+        db.run(async |tx| tx.append(&all[0], "1").and(tx.append(&all[9999], "1"))).await.unwrap();
+        let (batches, version) = read(&mut engine, 1).await;
+        assert_eq!(batches, "11");
+        engine.checkpoint(version).await.unwrap();
+        assert!(cursors(node).await == [version; 10_000]);
+        let by_prefix = db.subscribe_with("d", &[], SubscribeOptions::new().prefix("t"));
+        assert_eq!(code(by_prefix.await), Code::LimitExceeded);
+    });
+}
+
+/// Each batch as its new streams and the first bytes of its values, in parentheses if it may be partial.
+async fn read(subscription: &mut Subscription, count: usize) -> (String, Version) {
+    let (mut shown, mut version) = (Vec::new(), Version::ZERO);
+    for _ in 0..count {
+        let batch = subscription.next_batch().await.unwrap();
+        assert!(std::mem::replace(&mut version, batch.version) < batch.version);
+        let mut text = String::from_iter(batch.created.iter().map(|(_, name)| format!("+{name}")));
+        text.extend(batch.records.iter().map(|found| char::from(found.record.value[0])));
+        shown.push(if batch.may_be_partial { format!("({text})") } else { text });
+    }
+    (shown.join(" "), version)
+}
+
+async fn cursors(node: &Node) -> Vec<Version> {
+    let ledger = node.client().await.list_retention().await.unwrap();
+    ledger.iter().flat_map(|(_, of)| of.cursors.values()).map(|cursor| cursor.through).collect()
+}
