@@ -23,7 +23,7 @@
 //! |---|---|
 //! | choose seeds and faults | [`Simulation`], [`Faults`] |
 //! | run code that crashes and restarts | [`Sim::start`], [`Process`], [`Store`] |
-//! | wait, spawn and draw random numbers | [`Sim::sleep`], [`Sim::spawn`], [`Sim::random`] |
+//! | wait, spawn and draw random numbers | [`Sim::sleep`], [`Sim::timeout`], [`Sim::spawn`], [`Sim::random`] |
 //! | force a conflict, a lost reply or a failover | [`Sim::force`], [`Force`] |
 //! | inspect a failure | [`Simulation::check`], [`Failure`] |
 //!

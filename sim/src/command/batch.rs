@@ -24,10 +24,11 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 4] = [
+const TABLE_COUNTS: [&str; 5] = [
     "tables.loads_after_trim",
     "tables.retried_transactions",
     "tables.service_commits",
+    "tables.snapshot_batches",
     "tables.unknown_outcomes",
 ];
 const KAFKA_COUNTS: [&str; 12] = [

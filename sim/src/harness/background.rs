@@ -1,4 +1,5 @@
-//! The process that enforces retention, as a node would, and commits the rivals of forced conflicts.
+//! The process that enforces retention and compacts tables, as a node would, and commits the rivals of forced
+//! conflicts.
 
 use core::cell::RefCell;
 use core::time::Duration;
@@ -6,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use client::Transaction;
+use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use futures_channel::mpsc;
 use futures_util::StreamExt;
@@ -15,6 +17,8 @@ use super::state::Slot;
 use super::{Body, Sim};
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Far below a node's 256 KiB, so that the small tables of tests get snapshots.
+const DIRTY_BYTES_MIN: u64 = 1 << 10;
 const RIVAL_RETRY: Duration = Duration::from_millis(10);
 
 /// A write that must commit before a process's commit requests get through again.
@@ -47,6 +51,8 @@ async fn commit_rivals(sim: &Sim, mut rivals: mpsc::UnboundedReceiver<Rival>) {
 /// Whatever fails is tried again in the next pass.
 async fn enforce_retention(sim: &Sim) {
     let (mut ages, mut served_since) = (Arc::new(VersionAges::default()), sim.now());
+    let mut compactor = TableCompactor::default();
+    compactor.dirty_bytes_min = DIRTY_BYTES_MIN;
     loop {
         sim.sleep(RETENTION_INTERVAL).await;
         let (Ok(ledger), Ok(version)) =
@@ -63,5 +69,6 @@ async fn enforce_retention(sim: &Sim) {
             });
             drop(enforce.await);
         }
+        drop(compactor.pass(&sim.session, &ages).await);
     }
 }

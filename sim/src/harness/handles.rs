@@ -1,7 +1,7 @@
 //! What a test and its processes call.
 
 use core::fmt;
-use core::pin::Pin;
+use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::rc::Rc;
@@ -9,6 +9,7 @@ use std::rc::Rc;
 use client::handle::SessionHandle;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
+use futures_util::future::{Either, select};
 use millrace_client::{Clock, Database};
 
 use super::context::ProcessClock;
@@ -94,6 +95,21 @@ impl Sim {
     /// Waits in virtual time.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + use<> {
         self.clock.sleep(duration)
+    }
+
+    /// The output of `future`, or `None` if it takes longer than `duration` of virtual time and is dropped.
+    pub fn timeout<F: Future>(
+        &self,
+        duration: Duration,
+        future: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        let timer = self.clock.sleep(duration);
+        async move {
+            match select(pin!(future), timer).await {
+                Either::Left((output, _)) => Some(output),
+                Either::Right(_) => None,
+            }
+        }
     }
 
     /// The virtual time since the cluster was started. All processes see the same.

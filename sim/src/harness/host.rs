@@ -8,7 +8,9 @@ use client::Transaction;
 use client::session::Session;
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
 use common::wire::Envelope;
-use common::{Cx, Incarnation, Message, NodeId, Output, Prng, RequestId, Role, StreamId, Time};
+use common::{
+    Cx, Incarnation, Message, NodeId, Output, Prng, Ranges, RequestId, Role, StreamId, Time,
+};
 use millrace_client::{Database, Limits};
 
 use super::background::Rival;
@@ -37,6 +39,9 @@ pub(crate) struct Host {
     open: BTreeSet<(Channel, RequestId)>,
     /// Requests whose replies never arrive.
     lost: BTreeSet<(Channel, RequestId)>,
+    /// The reads of a forced conflict that has not been reported yet. The rival leaves no record, so an
+    /// attempt that is sent again at a fresh read version needs another.
+    forced_reads: Option<Ranges>,
 }
 
 impl Host {
@@ -59,7 +64,17 @@ impl Host {
             state.push(Action::Stop(node));
         }
         let (last_sent, open, lost) = Default::default();
-        Self { state, slot, tasks, started, booted: None, last_sent, open, lost }
+        Self {
+            state,
+            slot,
+            tasks,
+            started,
+            booted: None,
+            last_sent,
+            open,
+            lost,
+            forced_reads: None,
+        }
     }
 
     /// Runs the tasks until they wait, and then looks at what the session has sent in this step.
@@ -72,6 +87,13 @@ impl Host {
         self.slot.is_woken.set(false);
         if node == BACKGROUND {
             self.tasks.run(cx, session, || ());
+            for output in cx.out.iter() {
+                if let Output::Send { message: Message::CommitRequest(request), .. } = output
+                    && request.sections.iter().any(|section| section.stream == StreamId::CATALOG)
+                {
+                    self.state.push(Action::ExpectStream);
+                }
+            }
         } else {
             self.tasks.run(cx, session, || context.count_operation());
             cx.out.retain(|output| {
@@ -102,6 +124,7 @@ impl Host {
             CommitOutcome::Refused(refusal) => format!("refused: {refusal}"),
         };
         self.record(now, Kind::Operation, &text);
+        self.forced_reads.take_if(|_| matches!(reply.outcome, CommitOutcome::Conflict { .. }));
         let action = match force {
             _ if !matches!(reply.outcome, CommitOutcome::Committed { .. }) => return true,
             Some(Force::LostReply) => Action::Disconnect(node),
@@ -141,7 +164,10 @@ impl Host {
         }
     }
 
-    fn force_before_commit(&self, request: &CommitRequest) {
+    fn force_before_commit(&mut self, request: &CommitRequest) {
+        if self.forced_reads.take_if(|reads| *reads == request.reads).is_some() {
+            self.slot.forces.borrow_mut().push_front(Force::Conflict);
+        }
         let force = self.slot.forces.borrow().front().copied();
         let text = match (force, request.reads.iter().find(|range| !range.is_empty())) {
             (Some(Force::Failover), _) => {
@@ -151,6 +177,7 @@ impl Host {
             (Some(Force::Conflict), Some(read)) => {
                 let mut transaction = Transaction::new();
                 transaction.write_point(read.begin);
+                self.forced_reads = Some(request.reads.clone());
                 self.slot.open_rivals.update(|count| count + 1);
                 let rival = Rival { transaction, victim: self.slot.clone() };
                 self.state.rivals.unbounded_send(rival).expect("the background process never ends");

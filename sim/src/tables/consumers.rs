@@ -1,9 +1,10 @@
-//! A subscription that must miss nothing, and services that append 0, 1, 2, ... under one lock.
+//! Subscriptions that must miss nothing, and services that append 0, 1, 2, ... under one lock.
 
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 
 use futures_util::future::{Either, select};
-use millrace_client::{Feed, Result, Service, Start, Version};
+use millrace_client::{Bytes, Feed, Op, Result, Service, Start, SubscribeOptions, Version};
 
 use super::{Application, Connection, number};
 
@@ -15,6 +16,9 @@ pub(super) struct Stored {
     checkpointed: Cell<Version>,
     mark: Cell<Version>,
     next_number: Cell<u64>,
+    /// A copy of the table, and the last version in it.
+    rows: RefCell<BTreeMap<Bytes, Bytes>>,
+    copied: Cell<Version>,
 }
 
 impl Application {
@@ -46,6 +50,44 @@ impl Application {
                 consumed.set(consumed.get().max(record.offset.0 + 1));
             }
         }
+    }
+
+    /// Applies a few batches to the copy. Now and then it starts over, which needs the snapshot.
+    pub(super) async fn copy_table(&self, open: &Connection) -> Result<()> {
+        let (Stored { rows, copied, .. }, name) = (&*self.stored, format!("copy-{}", self.node));
+        let mut options = SubscribeOptions::new().prefix("tab").watermarks(self.ticks(20));
+        if copied.get() == Version::ZERO || self.below(3) == 0 {
+            drop((copied.take(), rows.take()));
+            open.db.unsubscribe(&name, &[open.table.stream()]).await?;
+            self.pause(100).await;
+        } else if self.below(2) == 0 {
+            options = options.start(Start::After(copied.get()));
+        }
+        let mut subscription = open.db.subscribe_with(&name, &[], options).await?;
+        for _ in 0..self.below(30) {
+            let batch = self.or_cancel(subscription.next_batch()).await.transpose()?;
+            let Some(batch) = batch.filter(|batch| batch.version > copied.get()) else { continue };
+            copied.set(batch.version);
+            for found in batch.records {
+                match found.record.op {
+                    Op::Put => rows.borrow_mut().insert(found.record.key, found.record.value),
+                    _ => rows.borrow_mut().remove(&found.record.key),
+                };
+            }
+            if batch.may_be_partial {
+                self.count("tables.snapshot_batches");
+            }
+            if batch.version >= subscription.whole_after() {
+                self.workload
+                    .history
+                    .borrow_mut()
+                    .record_copy(batch.version, Vec::from_iter(rows.borrow().clone()));
+            }
+            if self.below(5) == 0 {
+                subscription.checkpoint(batch.version).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn start_service(&self, open: &Connection) -> Result<(Service, Feed)> {

@@ -114,7 +114,18 @@ impl History {
 
     /// A scan of the whole table, after the last acknowledgement.
     pub(super) fn record_scan(&mut self, version: Version, rows: Vec<(Bytes, Bytes)>) {
-        let (call, all) = (self.begin(), Scan { limit: usize::MAX, ..Scan::default() });
+        let call = self.begin();
+        self.record_rows(call, version, rows);
+    }
+
+    /// The rows that a subscription has delivered through `version`. It may lag.
+    pub(super) fn record_copy(&mut self, version: Version, rows: Vec<(Bytes, Bytes)>) {
+        let call = Call { acknowledged_before: Version::ZERO, ..self.begin() };
+        self.record_rows(call, version, rows);
+    }
+
+    fn record_rows(&mut self, call: Call, version: Version, rows: Vec<(Bytes, Bytes)>) {
+        let all = Scan { limit: usize::MAX, ..Scan::default() };
         self.record(call, vec![Step::Scan(rows, all)], Some(version));
     }
 

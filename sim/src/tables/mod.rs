@@ -20,7 +20,7 @@ use client::handle::SessionHandle;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::{Code, NodeId, Prng};
-use futures_util::future::{join, join_all, join4};
+use futures_util::future::{join, join_all, join5};
 use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
 
 use self::consumers::Stored;
@@ -103,7 +103,8 @@ impl Application {
             self.reach(Phase::Checked);
         };
         let consume = self.retrying(async || self.consume(&open).await);
-        join4(write_and_check, self.apply_feed(feed), consume, self.compact()).await;
+        let copy = self.repeat(async || self.copy_table(&open).await);
+        join5(write_and_check, copy, self.apply_feed(feed), consume, self.compact()).await;
     }
 
     async fn connect(&self) -> Result<Connection> {

@@ -56,7 +56,8 @@ impl Application {
             if writes {
                 tx.append(&open.journal, (attempt as u64).to_be_bytes())?;
             }
-            self.executor.sleep(self.ticks(2)).await;
+            // Some attempts outlast the conflict window, and the trim of their table.
+            self.executor.sleep(self.ticks(if self.below(30) == 0 { 300 } else { 2 })).await;
             Ok(writes.then_some(attempt))
         });
         let committed = committed.await?;

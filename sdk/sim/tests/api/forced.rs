@@ -30,6 +30,8 @@ fn conflicts_apply_in_order_to_scans_and_locks_but_not_to_blind_writes() {
         assert_eq!(db.append(&events, "blind").await?.attempts, 1);
         let scan = db.run_with(RunOptions::new(), async |tx| {
             tx.scan(&table, Range::all()).await?;
+            // Also beyond the conflict window.
+            sim.sleep(Duration::from_secs(6)).await;
             tx.put(&table, "key", "value")
         });
         assert_eq!(scan.await?.attempts, 4);

@@ -3,6 +3,7 @@
 
 mod failures;
 mod forced;
+mod long_transactions;
 mod orders;
 mod processes;
 mod replay;
@@ -11,6 +12,17 @@ use millrace_sim::{Faults, Simulation};
 
 fn without_faults() -> Simulation {
     Simulation::new().seeds(0..2).faults(Faults::NONE)
+}
+
+#[test]
+fn a_timeout_passes_in_virtual_time() {
+    without_faults().run(async |sim| {
+        let (second, began) = (std::time::Duration::from_secs(1), sim.now());
+        assert_eq!(sim.timeout(second, sim.sleep(9 * second)).await, None);
+        assert_eq!(sim.timeout(9 * second, sim.sleep(second)).await, Some(()));
+        assert_eq!((sim.now() - began).as_secs(), 2);
+        Ok(())
+    });
 }
 
 #[test]
