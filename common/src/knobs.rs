@@ -177,7 +177,8 @@ knobs! {
     read_bytes = 2 << 20, 8 << 10 => 64 << 10;
     /// Maximum concurrent reads of a scan.
     scan_reads_max = 4, 1 => 4;
-    /// Maximum pulls waiting or reading; further pulls get `overloaded`.
+    /// Maximum pulls waiting or reading; further pulls get `overloaded`. Twice as many are
+    /// admitted if they need not wait.
     pulls_waiting_max = 16_384, 8 => 64;
     /// Maximum size of a pull response; a larger single version is still sent whole.
     pull_bytes_max = 4 << 20, 1 << 10 => 64 << 10;

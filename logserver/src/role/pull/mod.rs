@@ -356,8 +356,12 @@ impl LogServer {
             return Err((Code::Malformed, format!("{} after {}", pair[1], pair[0])));
         }
         pull.filter.check().map_err(|refusal| (refusal.code(), refusal.detail))?;
-        let waiting = self.pulls.count() + self.repairs.held_count();
-        if waiting as u64 >= cx.knobs.pulls_waiting_max && !is_urgent(from) {
+        let (waiting, max) =
+            ((self.pulls.count() + self.repairs.held_count()) as u64, cx.knobs.pulls_waiting_max);
+        // Idle consumers renew their pulls at once, and would starve the reads of tables and the catalog.
+        let is_ready =
+            || waiting < max.saturating_mul(2) && self.has_news(pull, self.served_limit());
+        if waiting >= max && !is_urgent(from) && !is_ready() {
             let detail = format!("{waiting} pulls wait; the limit is reached");
             return Err((Code::Overloaded, detail));
         }

@@ -203,6 +203,8 @@ fn limits_are_refusals_with_names() {
     let refusal = rig.refusals().remove(0);
     assert_eq!(refusal.code(), Code::Overloaded);
     assert!(refusal.retry_after_ms > 0);
+    rig.pull(&[17], 0, 1000, 100);
+    assert_eq!(rig.refusals(), [], "this pull need not wait");
     rig.event(Event::PeerDown(client().peer()));
     assert_eq!(rig.server.status().pulls_waiting, 0, "nobody waits for these");
 }
