@@ -286,15 +286,20 @@ impl SessionHandle {
     /// Trims through `version`, or through the lowest cursor if that is earlier. This also trims tables
     /// and internal streams: the caller must know that their records are no longer needed.
     pub async fn trim_up_to(&self, stream: StreamId, version: Version) -> Result<(), Error> {
+        const TRIM_ATTEMPTS_MAX: u32 = 4;
         let trim = |through| {
             self.call(move |session, cx, call| session.trim_managed(cx, call, stream, through))
         };
-        match trim(version).await {
-            Err(error) if error.code() == Code::CursorHolds => {
-                trim(self.retention(stream).await?.allowed(Some(version))).await.map(drop)
+        let mut through = version;
+        // A consumer may create a lower cursor between two attempts.
+        for _ in 0..TRIM_ATTEMPTS_MAX {
+            match trim(through).await {
+                Err(error) if error.code() == Code::CursorHolds => {}
+                answer => return answer.map(drop),
             }
-            answer => answer.map(drop),
+            through = self.retention(stream).await?.allowed(Some(through));
         }
+        Err(Error::new(Code::Conflict, format!("the cursors of {stream} keep moving back")))
     }
 
     /// See [`Session::open_puller`].
