@@ -109,17 +109,21 @@ def test_threads_lose_no_update(db, table, threads):
     assert sorted(counts) == list(range(1, 101))
 
 
-def test_a_restart_of_the_node_repeats_the_body_and_commits_once():
+@pytest.mark.parametrize("has_lock", [False, True])
+def test_a_restart_of_the_node_repeats_only_a_body_with_locks_and_commits_once(has_lock):
     with Node() as node, node.connect() as db:
         table, counts = db.table("counter"), []
 
         def body(tx):
             counts.append(increment(tx, table))
+            if has_lock:
+                tx.write_lock("lock")
             if len(counts) == 1:
                 node.kill()
                 node.start()
 
-        assert db.commit(body).attempts >= len(counts) > 1
+        assert db.commit(body).attempts >= len(counts)
+        assert (len(counts) > 1) == has_lock
         assert values(db.pull(table)) == [b"1"]
 
 

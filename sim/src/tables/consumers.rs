@@ -4,7 +4,9 @@ use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use futures_util::future::{Either, select};
-use millrace_client::{Bytes, Feed, Op, Result, Service, Start, SubscribeOptions, Version};
+use millrace_client::{
+    Bytes, Feed, Op, Result, Service, Start, SubscribeOptions, Subscription, Version,
+};
 
 use super::{Application, Connection, number};
 
@@ -22,10 +24,13 @@ pub(super) struct Stored {
 }
 
 impl Application {
+    pub(super) async fn subscribe(&self, open: &Connection) -> Result<Subscription> {
+        open.db.subscribe(&self.name(), &[&open.journal], Start::Oldest).await
+    }
+
     pub(super) async fn consume(&self, open: &Connection) -> Result<()> {
         let Stored { consumed, checkpointed, .. } = &*self.stored;
-        let mut subscription =
-            open.db.subscribe(&self.name(), &[&open.journal], Start::Oldest).await?;
+        let mut subscription = self.subscribe(open).await?;
         let mut read = Version::ZERO;
         loop {
             let Some(batch) = self.or_cancel(subscription.next_batch()).await.transpose()? else {

@@ -88,6 +88,8 @@ impl Application {
     async fn run(self) {
         let open = self.retrying(async || self.connect().await).await;
         let (service, feed) = self.retrying(async || self.start_service(&open).await).await;
+        // The final check waits for this consumer, so its cursor must exist.
+        self.retrying(async || self.subscribe(&open).await).await;
         self.reach(Phase::Opened);
         let write_and_check = async {
             let transactions = join_all(
