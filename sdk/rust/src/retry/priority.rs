@@ -64,7 +64,7 @@ impl Priority {
         self.request.pause = took.saturating_mul(factor).min(PAUSE_MAX);
     }
 
-    /// Waits until the next attempt has a fair chance. Others get their way until `patience`.
+    /// Waits until the next attempt has a fair chance. It pauses for others at most until `patience`.
     pub(super) async fn wait(&mut self, db: &Database, patience: Duration) {
         if self.conflict_count == 0 {
             return;
@@ -135,7 +135,7 @@ impl Priority {
         }
     }
 
-    /// Heeds the requests through `version`, except perhaps those of its last `staleness`.
+    /// Pauses for the requests through `version`, except perhaps those of its last `staleness`.
     async fn pause(
         &self,
         db: &Database,
