@@ -113,7 +113,7 @@ impl Durability {
                 server.recycled.extend(file);
                 Ok(())
             }
-            Note::Opened { durable, .. } => self.opened(from, *durable, facts),
+            Note::Opened { durable, .. } => self.opened(from, *durable, facts, probe),
             Note::Acknowledged { epoch, position, client, .. } if client.role == Role::Client => {
                 self.acknowledged(*epoch, position.version, facts, probe)
             }
@@ -159,7 +159,13 @@ impl Durability {
     }
 
     /// What was announced before must be found again, unless a later epoch began below it.
-    fn opened(&mut self, from: Endpoint, durable: Version, facts: &Facts) -> Judged {
+    fn opened(
+        &mut self,
+        from: Endpoint,
+        durable: Version,
+        facts: &Facts,
+        probe: &impl Probe,
+    ) -> Judged {
         let server = self.servers.entry(from.node).or_default();
         let dropped = facts.lowest_recovery_after(server.announced_epoch);
         let expect = server.announced.min(dropped);
@@ -169,7 +175,8 @@ impl Durability {
             "{from:?} finds {durable}, but had announced {expect}"
         );
         server.unproven.retain(|version, _| *version <= durable);
-        Ok(())
+        // Now, because compaction may move these frames before the next announcement.
+        server.prove(from.node, durable, "I7.durable", probe)
     }
 
     fn acknowledged(

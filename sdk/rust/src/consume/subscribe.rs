@@ -109,8 +109,8 @@ impl SubscribeOptions {
     }
 
     /// Also reads all streams and tables whose names start with `prefix`. Those that are created later are
-    /// read from their first record; see [`Batch::created`](crate::Batch::created). It cannot be combined with
-    /// [`Start::Newest`].
+    /// read from their first record; see [`Batch::created`](crate::Batch::created). It cannot be combined
+    /// with [`Start::Newest`].
     pub fn prefix(self, prefix: impl Into<String>) -> Self {
         Self { prefix: Some(prefix.into()), ..self }
     }
