@@ -1,0 +1,98 @@
+package millrace.client;
+
+import millrace.v1.PullRequest;
+import millrace.v1.PullResponse;
+
+/** Whole versions in commit order, each once, across node failures. Only {@link #close} is thread-safe. */
+public final class Pull implements AutoCloseable {
+    private static final long WATERMARK_MS_DEFAULT = 1000;
+
+    private final Nodes nodes;
+    private final PullRequest.Builder request;
+    private final long versionBytesMax;
+    private final long watermarkMs;
+    private volatile PullCall call;
+    private volatile boolean isClosed;
+    private boolean hasEnded;
+    // Kept until a call gets past its first response, so that one that always fails there times out.
+    private Retries retries;
+
+    Pull(Nodes nodes, PullRequest request, long versionBytesMax) {
+        this.nodes = nodes;
+        this.request = request.toBuilder();
+        this.versionBytesMax = versionBytesMax;
+        watermarkMs = Math.max(WATERMARK_MS_DEFAULT, Integer.toUnsignedLong(request.getWatermarkMs()));
+    }
+
+    /**
+     * Waits for the next version, or returns null at the end of a pull that does not follow. A response
+     * without records is a watermark. The first one on each connection lists all streams as added.
+     * After an exception, another call continues at the same position.
+     */
+    public PullResponse next() {
+        while (!hasEnded) {
+            boolean isFirst = call == null;
+            if (isFirst) {
+                call = new PullCall(nodes.current(), request.build());
+            }
+            try {
+                var version = join();
+                hasEnded = version == null;
+                if (!isFirst) {
+                    retries = null;
+                }
+                return version;
+            } catch (MillraceException error) {
+                failOver(error);
+            }
+        }
+        return null;
+    }
+
+    /** A waiting {@link #next} fails with {@code canceled}. */
+    @Override
+    public void close() {
+        isClosed = true;
+        var open = call;
+        if (open != null) {
+            open.cancel();
+        }
+    }
+
+    private PullResponse join() {
+        if (isClosed) {
+            throw MillraceException.permanent("canceled", "the pull is closed");
+        }
+        long waitMs = watermarkMs + Math.max(0, (retries == null ? nodes.retries() : retries).attemptMs());
+        var joined = PullResponse.newBuilder();
+        long bytes = 0;
+        do {
+            var part = call.next(waitMs);
+            if (part == null) {
+                if (joined.getMore() || request.getFollow()) {
+                    throw MillraceException.retryable("transport", "the node ended the pull early");
+                }
+                return null;
+            }
+            bytes += part.getSerializedSize();
+            if (bytes > versionBytesMax) {
+                throw MillraceException.permanent("limit_exceeded",
+                        "v" + part.getVersion() + " exceeds versionBytesMax (" + versionBytesMax + ")");
+            }
+            joined.mergeFrom(part).setMore(part.getMore()).setPartial(part.getPartial());
+        } while (joined.getMore());
+        request.setResumeToken(joined.getResumeToken());
+        return joined.build();
+    }
+
+    private void failOver(MillraceException error) {
+        var failed = call;
+        failed.cancel();
+        call = null;
+        var ongoing = retries == null ? nodes.retries() : retries;
+        // If this throws, the next call gets a new timeout.
+        retries = null;
+        nodes.failOver(failed.channel, error, ongoing);
+        retries = ongoing;
+    }
+}

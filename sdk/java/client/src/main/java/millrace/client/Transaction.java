@@ -1,0 +1,181 @@
+package millrace.client;
+
+import static com.google.protobuf.ByteString.copyFromUtf8;
+
+import com.google.protobuf.ByteString;
+import java.util.ArrayDeque;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Map;
+import java.util.NavigableMap;
+import java.util.Optional;
+import java.util.TreeMap;
+import java.util.UUID;
+import millrace.v1.CommitRequest;
+import millrace.v1.Event;
+import millrace.v1.MillraceGrpc;
+import millrace.v1.Query;
+import millrace.v1.QueryResult;
+import millrace.v1.ReadRequest;
+import millrace.v1.Row;
+import millrace.v1.TransactRequest;
+import millrace.v1.Write;
+import millrace.v1.WriteResponse;
+
+/** One attempt of {@link Client#run}, for one thread. Reads see one version, and the attempt's writes. */
+public final class Transaction {
+    private static final int PAGE_ROWS = 1000;
+    private static final Comparator<ByteString> ORDER = ByteString.unsignedLexicographicalComparator();
+    private static final ByteString ZERO = ByteString.copyFrom(new byte[1]);
+
+    private final Nodes nodes;
+    private final Retries retries;
+    private final CommitRequest.Builder commit = CommitRequest.newBuilder();
+    private final Map<String, NavigableMap<ByteString, Write>> writes = new TreeMap<>();
+    private boolean hasRead;
+    private boolean hasEnded;
+
+    Transaction(Nodes nodes, Retries retries) {
+        this.nodes = nodes;
+        this.retries = retries;
+    }
+
+    public Optional<ByteString> get(String table, ByteString key) {
+        var own = writesOf(table).get(key);
+        if (own != null) {
+            return own.getDelete() ? Optional.empty() : Optional.of(own.getValue());
+        }
+        var result = read(Query.newBuilder().setTable(table).setKey(key));
+        return result.getRowsList().stream().findFirst().map(Row::getValue);
+    }
+
+    /** Like the other methods that take text, it uses UTF-8. */
+    public Optional<String> get(String table, String key) {
+        return get(table, copyFromUtf8(key)).map(ByteString::toStringUtf8);
+    }
+
+    /** The rows of a table, prefix or range: all, unless it has a limit. Own writes have no position. */
+    public List<Row> scan(Query query) {
+        var page = asRange(query);
+        long limit = query.hasLimit() ? Integer.toUnsignedLong(query.getLimit()) : Long.MAX_VALUE;
+        var own = writesOf(query.getTable()).tailMap(page.getBegin(), true);
+        own = page.hasEnd() ? own.headMap(page.getEnd(), false) : own;
+        var unmerged = new ArrayDeque<>((query.getReverse() ? own.descendingMap() : own).values());
+        var order = query.getReverse() ? ORDER.reversed() : ORDER;
+        var rows = new TreeMap<ByteString, Row>(order);
+        while (rows.size() < limit) {
+            var result = read(page.setLimit((int) Math.min(PAGE_ROWS, limit - rows.size())));
+            result.getRowsList().forEach(row -> rows.put(row.getKey(), row));
+            if (!result.getMore()) {
+                unmerged.forEach(write -> apply(write, rows));
+                break;
+            }
+            var last = rows.lastKey();
+            while (!unmerged.isEmpty() && order.compare(unmerged.peek().getKey(), last) <= 0) {
+                apply(unmerged.remove(), rows);
+            }
+            page = query.getReverse() ? page.setEnd(last) : page.setBegin(last.concat(ZERO));
+        }
+        return rows.values().stream().limit(limit).toList();
+    }
+
+    public void put(String table, ByteString key, ByteString value) {
+        writesOf(table).put(key, Write.newBuilder().setTable(table).setKey(key).setValue(value).build());
+    }
+
+    public void put(String table, String key, String value) {
+        put(table, copyFromUtf8(key), copyFromUtf8(value));
+    }
+
+    public void delete(String table, ByteString key) {
+        writesOf(table).put(key, Write.newBuilder().setTable(table).setKey(key).setDelete(true).build());
+    }
+
+    public void delete(String table, String key) {
+        delete(table, copyFromUtf8(key));
+    }
+
+    public void append(Event event) {
+        checkOpen();
+        commit.addAppends(event);
+    }
+
+    public void append(String stream, String value) {
+        append(Event.newBuilder().setStream(stream).setValue(copyFromUtf8(value)).build());
+    }
+
+    void commit() {
+        writes.values().forEach(table -> commit.addAllWrites(table.values()));
+        if (commit.getWritesCount() + commit.getAppendsCount() == 0) {
+            return;
+        }
+        String id = UUID.randomUUID().toString();
+        WriteResponse response;
+        if (hasRead) {
+            response = nodes.write(MillraceGrpc.getCommitMethod(), commit.setRequestId(id).build(), retries);
+        } else {
+            var blind = TransactRequest.newBuilder().setRequestId(id)
+                    .addAllWrites(commit.getWritesList()).addAllAppends(commit.getAppendsList());
+            response = nodes.write(MillraceGrpc.getTransactMethod(), blind.build(), retries);
+        }
+        if (!response.getCommitted()) {
+            throw MillraceException.retryable("conflict", response.getReason());
+        }
+    }
+
+    void end() {
+        hasEnded = true;
+    }
+
+    private QueryResult read(Query.Builder query) {
+        var request = ReadRequest.newBuilder().addReads(query);
+        if (hasRead) {
+            request.setVersion(commit.getReadVersion());
+        }
+        var response = nodes.read(MillraceGrpc.getReadMethod(), request.build(), retries);
+        hasRead = true;
+        commit.setReadVersion(response.getVersion()).addAllRanges(response.getResults(0).getRangesList());
+        return response.getResults(0);
+    }
+
+    private NavigableMap<ByteString, Write> writesOf(String table) {
+        checkOpen();
+        return writes.computeIfAbsent(table, name -> new TreeMap<>(ORDER));
+    }
+
+    private void checkOpen() {
+        if (hasEnded) {
+            throw new IllegalStateException("the transaction has ended");
+        }
+    }
+
+    private static void apply(Write write, Map<ByteString, Row> rows) {
+        var key = write.getKey();
+        if (write.getDelete()) {
+            rows.remove(key);
+        } else {
+            rows.put(key, Row.newBuilder().setKey(key).setValue(write.getValue()).build());
+        }
+    }
+
+    /** Only a range can be continued on another page. */
+    private static Query.Builder asRange(Query query) {
+        if (query.hasKey() || query.hasPrefix() && (query.hasBegin() || query.hasEnd())) {
+            throw MillraceException.permanent("malformed", "a scan takes either a prefix or a range");
+        }
+        if (query.hasEnd() && ORDER.compare(query.getBegin(), query.getEnd()) > 0) {
+            throw MillraceException.permanent("range_inverted", "the scan begins after its end");
+        }
+        if (!query.hasPrefix()) {
+            return query.toBuilder();
+        }
+        var range = query.toBuilder().clearPrefix().setBegin(query.getPrefix());
+        byte[] end = query.getPrefix().toByteArray();
+        for (int last = end.length - 1; last >= 0; last--) {
+            if (++end[last] != 0) {
+                return range.setEnd(ByteString.copyFrom(end, 0, last + 1));
+            }
+        }
+        return range;
+    }
+}
