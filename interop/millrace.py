@@ -1,4 +1,4 @@
-"""Runs Millrace with its Kafka gateway, as one node or a cluster."""
+"""Runs Millrace with its Kafka gateway or its API, as one node or a cluster."""
 
 import json
 import os
@@ -38,6 +38,7 @@ class Millrace:
         register: str | None = None,
         replication: int = 2,
         gateway: bool = True,
+        api: bool = False,
     ) -> None:
         self.gateway = gateway
         self.binary = binary(profile)
@@ -46,6 +47,7 @@ class Millrace:
         self.ports = {node: free_port() for node in range(1, nodes + 1)}
         self.native = {node: f"{HOST}:{free_port()}" for node in self.ports}
         self.http = {node: f"{HOST}:{free_port()}" for node in self.ports if http}
+        self.api = {node: f"{HOST}:{free_port()}" for node in self.ports if api}
         self.register = register or f"file://{self.directory}/register"
         self.bootstrap = ",".join(f"{HOST}:{port}" for port in self.ports.values())
 
@@ -73,6 +75,7 @@ class Millrace:
                 *("--tls-cert", certificate, "--tls-key", key),
                 *(("--kafka", f"{HOST}:{port}") if gateway else ()),
                 *(("--http", self.http[node]) if http else ()),
+                *(("--api", self.api[node]) if api else ()),
             )
         for node in self.ports:
             self._wait_until_serving(node)
@@ -114,6 +117,8 @@ class Millrace:
         server.wait_until("serving", lambda: "serving" in server.output())
         if self.gateway:
             server.wait_until("gateway", lambda: listens(self.ports[node]))
+        if self.api:
+            server.wait_until("API", lambda: listens(int(self.api[node].rpartition(":")[2])))
 
     def _write_configuration(self, replication: int) -> Path:
         nodes = list(self.native)
