@@ -1,0 +1,221 @@
+package millrace.client;
+
+import static com.google.protobuf.ByteString.copyFromUtf8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Map;
+import java.util.NavigableMap;
+import java.util.Optional;
+import java.util.Random;
+import java.util.TreeMap;
+import java.util.function.Consumer;
+import java.util.stream.IntStream;
+import millrace.v1.AppendRequest;
+import millrace.v1.PullRequest;
+import millrace.v1.Query;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Transactions, pulls and failover. */
+class ClientTest {
+    private static Node node;
+    private static Client client;
+
+    @BeforeAll
+    static void start(@TempDir Path directory) throws IOException {
+        node = new Node(directory);
+        client = Client.builder(node.address()).build();
+    }
+
+    @AfterAll
+    static void stop() {
+        client.close();
+        node.close();
+    }
+
+    @Test
+    void aConflictRunsTheBodyAgain() {
+        client.createTable("counter");
+        client.createStream("counted");
+        var seen = new ArrayList<String>();
+        var ended = client.run(tx -> {
+            String value = tx.get("counter", "n").orElse("none");
+            seen.add(value);
+            if (value.equals("none")) {
+                write(other -> other.put("counter", "n", "other"));
+            }
+            tx.delete("counter", "n");
+            assertEquals(Optional.empty(), tx.get("counter", "n"));
+            tx.append("counted", value);
+            return tx;
+        });
+        assertEquals(List.of("none", "other"), seen);
+        assertEquals(List.of(List.of("other")), versions(client, "counted"));
+        assertThrows(IllegalStateException.class, () -> ended.put("counter", "n", "late"));
+    }
+
+    @Test
+    void scansEqualAModelAcrossPagesAndOwnWrites() {
+        client.createTable("scanned");
+        var model = new TreeMap<String, String>();
+        IntStream.range(0, 2500).forEach(n -> model.put("" + 2 * n, "stored"));
+        write(tx -> model.forEach((key, value) -> tx.put("scanned", key, value)));
+        write(tx -> {
+            new Random(1).ints(1500, 0, 5000).forEach(n -> {
+                if (n % 3 == 0) {
+                    tx.put("scanned", "" + n, "own");
+                    model.put("" + n, "own");
+                } else {
+                    tx.delete("scanned", "" + n);
+                    model.remove("" + n);
+                }
+            });
+            checkScans(tx, Query.newBuilder(), model);
+            var prefix = Query.newBuilder().setPrefix(copyFromUtf8("2"));
+            checkScans(tx, prefix, model.subMap("2", true, "3", false));
+            var range = Query.newBuilder().setBegin(copyFromUtf8("12")).setEnd(copyFromUtf8("48"));
+            checkScans(tx, range, model.subMap("12", true, "48", false));
+        });
+    }
+
+    @Test
+    void aLostResponseWritesOnce() throws IOException {
+        client.createStream("once");
+        try (var proxy = new FaultyProxy(node.address());
+                var both = Client.builder(proxy.address(), node.address()).build()) {
+            assertTrue(both.append(events("once", "a")).getIsRepeat());
+        }
+        assertEquals(List.of(List.of("a")), versions(client, "once"));
+    }
+
+    @Test
+    void aRefusalIsFinalUnlessAnEarlierAttemptIsUnknown() throws IOException {
+        var refused = assertThrows(MillraceException.class, () -> client.append(events("absent", "a")));
+        assertEquals("unknown_stream", refused.code());
+        assertFalse(refused.isRetryable() || refused.isOutcomeUnknown());
+        try (var silent = silentNode(); var both = startingAt(silent)) {
+            var error = assertThrows(MillraceException.class, () -> both.append(events("absent", "a")));
+            assertEquals("unknown_stream", error.code());
+            assertTrue(error.isOutcomeUnknown());
+        }
+    }
+
+    @Test
+    void aPullJoinsPartsAndLeavesBrokenOrSilentNodes() throws IOException {
+        client.createStream("large");
+        var expected = List.of(List.of("a"), Collections.nCopies(8, "x".repeat(400_000)), List.of("b"));
+        expected.forEach(values -> client.append(events("large", values.toArray(String[]::new))));
+        try (var proxy = new FaultyProxy(node.address());
+                var both = Client.builder(proxy.address(), node.address()).build()) {
+            assertTrue(expected.equals(versions(both, "large")));
+            assertEquals(1, proxy.faults.get());
+        }
+        try (var silent = silentNode(); var both = startingAt(silent)) {
+            assertTrue(expected.equals(versions(both, "large")));
+        }
+        try (var small = Client.builder(node.address()).versionBytesMax(2 << 20).build()) {
+            var error = assertThrows(MillraceException.class, () -> versions(small, "large"));
+            assertEquals("limit_exceeded", error.code());
+        }
+    }
+
+    @Test
+    void aPullContinuesAfterARestart() throws IOException {
+        client.createStream("followed");
+        var pull = client.pull(PullRequest.newBuilder().addStreams("followed").setFollow(true).build());
+        client.append(events("followed", "a"));
+        assertEquals(List.of("a"), nextValues(pull));
+        node.restart();
+        client.append(events("followed", "b"));
+        assertEquals(List.of("b"), nextValues(pull));
+        pull.close();
+        assertEquals("canceled", assertThrows(MillraceException.class, pull::next).code());
+    }
+
+    @Test
+    void aCursorIsWhereTheNextPullStarts() {
+        client.createStream("consumed");
+        long first = client.append(events("consumed", "a")).getVersion();
+        client.append(events("consumed", "b"));
+        var request = PullRequest.newBuilder().addStreams("consumed").setConsumer("reader").build();
+        for (String expected : List.of("a", "b")) {
+            try (var pull = client.pull(request)) {
+                assertEquals(List.of(expected), nextValues(pull));
+            }
+            client.advanceCursor("reader", List.of("consumed"), first);
+        }
+        client.deleteCursor("reader", List.of("consumed"));
+        assertEquals(0, client.describeStream("consumed").getCursorsCount());
+        assertEquals(1, client.listStreams("consum").size());
+        client.deleteStream("consumed");
+        assertEquals(List.of(), client.listStreams("consum"));
+    }
+
+    private static void checkScans(Transaction tx, Query.Builder query, NavigableMap<String, String> model) {
+        for (boolean reverse : List.of(false, true)) {
+            for (int limit : List.of(1, 7, 1200, 9000)) {
+                var rows = tx.scan(query.setTable("scanned").setReverse(reverse).setLimit(limit).build());
+                var expected = (reverse ? model.descendingMap() : model).entrySet().stream().limit(limit);
+                var actual = rows.stream()
+                        .map(row -> Map.entry(row.getKey().toStringUtf8(), row.getValue().toStringUtf8()));
+                assertEquals(expected.toList(), actual.toList());
+            }
+        }
+    }
+
+    private static ServerSocket silentNode() throws IOException {
+        return new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"));
+    }
+
+    private static Client startingAt(ServerSocket silent) {
+        return Client.builder("127.0.0.1:" + silent.getLocalPort(), node.address())
+                .attemptTimeout(Duration.ofMillis(200)).build();
+    }
+
+    private static void write(Consumer<Transaction> body) {
+        client.run(tx -> {
+            body.accept(tx);
+            return null;
+        });
+    }
+
+    private static AppendRequest events(String stream, String... values) {
+        var request = AppendRequest.newBuilder();
+        for (String value : values) {
+            request.addAppendsBuilder().setStream(stream).setValue(copyFromUtf8(value));
+        }
+        return request.build();
+    }
+
+    private static List<List<String>> versions(Client from, String stream) {
+        var versions = new ArrayList<List<String>>();
+        try (var pull = from.pull(PullRequest.newBuilder().addStreams(stream).build())) {
+            for (var values = nextValues(pull); values != null; values = nextValues(pull)) {
+                versions.add(values);
+            }
+        }
+        return versions;
+    }
+
+    private static List<String> nextValues(Pull pull) {
+        for (var version = pull.next(); version != null; version = pull.next()) {
+            if (version.getRecordsCount() > 0) {
+                return version.getRecordsList().stream().map(one -> one.getValue().toStringUtf8()).toList();
+            }
+        }
+        return null;
+    }
+}

@@ -1,0 +1,80 @@
+package millrace.client;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Collections;
+import java.util.List;
+import java.util.Objects;
+import java.util.regex.Pattern;
+
+/** A real node on loopback, from MILLRACE_BINARY. Its address survives a restart. */
+public final class Node implements AutoCloseable {
+    private static final Pattern API = Pattern.compile("\"api\": ?\"([^\"]+)\"");
+
+    private final Path directory;
+    private final List<String> options;
+    private String address = "127.0.0.1:0";
+    private Process process;
+
+    public Node(Path directory, String... options) throws IOException {
+        this.directory = directory;
+        this.options = List.of(options);
+        start();
+    }
+
+    public String address() {
+        return address;
+    }
+
+    /** Kills the node and starts it again. */
+    public void restart() throws IOException {
+        close();
+        start();
+    }
+
+    /** Runs a client command against the node. */
+    public void cli(String... arguments) throws Exception {
+        run(command(arguments), "");
+    }
+
+    @Override
+    public void close() {
+        process.destroyForcibly().onExit().join();
+    }
+
+    static String binary() {
+        return Objects.requireNonNull(System.getenv("MILLRACE_BINARY"), "set MILLRACE_BINARY");
+    }
+
+    static void run(ProcessBuilder command, String input) throws Exception {
+        var process = command.redirectErrorStream(true).start();
+        try (var writer = process.outputWriter()) {
+            writer.write(input);
+        }
+        String output = new String(process.getInputStream().readAllBytes(), UTF_8);
+        assertEquals(0, process.waitFor(), output);
+    }
+
+    private void start() throws IOException {
+        var serve = command("serve", "--json", "--listen", "127.0.0.1:0", "--api", address);
+        serve.command().addAll(options);
+        var log = directory.resolve("node.log");
+        process = serve.redirectError(log.toFile()).start();
+        Runtime.getRuntime().addShutdownHook(new Thread(process::destroyForcibly));
+        var found = API.matcher(String.valueOf(process.inputReader().readLine()));
+        assertTrue(found.find(), Files.readString(log));
+        address = found.group(1);
+    }
+
+    private ProcessBuilder command(String... arguments) {
+        var command = new ProcessBuilder(binary());
+        Collections.addAll(command.command(), arguments);
+        Collections.addAll(command.command(), "--dir", directory.resolve("data").toString());
+        return command;
+    }
+}
