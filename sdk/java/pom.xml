@@ -7,6 +7,7 @@
   <packaging>pom</packaging>
   <modules>
     <module>client</module>
+    <module>flink</module>
   </modules>
   <properties>
     <maven.compiler.release>17</maven.compiler.release>

@@ -1,0 +1,39 @@
+package millrace.flink;
+
+import static org.apache.flink.util.Preconditions.checkState;
+
+import org.apache.flink.configuration.CheckpointingOptions;
+import org.apache.flink.configuration.ConfigOption;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.execution.CheckpointingMode;
+
+/** Refuses settings of Flink that would silently break the connector's guarantees. */
+final class CheckpointSettings {
+    private CheckpointSettings() {}
+
+    static void requireAligned(Configuration job) {
+        if (CheckpointingOptions.isCheckpointingEnabled(job)) {
+            String reason = "or operators would take a checkpoint in the middle of a version";
+            require(job, CheckpointingOptions.ENABLE_UNALIGNED, false, reason);
+            requireExactlyOnce(job, reason);
+        }
+    }
+
+    static void requireForSink(Configuration job) {
+        checkState(CheckpointingOptions.isCheckpointingEnabled(job),
+                "the Millrace sink needs streaming mode and execution.checkpointing.interval");
+        requireExactlyOnce(job, "or the sink would repeat rows");
+        require(job, CheckpointingOptions.ENABLE_CHECKPOINTS_AFTER_TASKS_FINISH, true,
+                "or the sink would lose its last rows");
+    }
+
+    private static void requireExactlyOnce(Configuration job, String reason) {
+        require(job, CheckpointingOptions.CHECKPOINTING_CONSISTENCY_MODE, CheckpointingMode.EXACTLY_ONCE,
+                reason);
+    }
+
+    private static <T> void require(Configuration job, ConfigOption<T> option, T needed, String reason) {
+        T value = job.get(option);
+        checkState(needed.equals(value), "%s (%s) must be %s, %s", option.key(), value, needed, reason);
+    }
+}

@@ -1,0 +1,112 @@
+package millrace.flink;
+
+import static org.apache.flink.util.Preconditions.checkState;
+
+import java.util.HashSet;
+import java.util.List;
+import java.util.NavigableMap;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
+import millrace.client.Client;
+import millrace.client.MillraceException;
+import millrace.v1.PullRequest;
+import millrace.v1.Stream;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Moves a consumer's cursors to each completed checkpoint, in the background. The first one creates them,
+ * so a job that finds cursors and has no state is not their owner.
+ */
+final class Cursors {
+    private static final Logger LOG = LoggerFactory.getLogger(Cursors.class);
+    private static final int CHECKPOINTS_MAX = 32;
+    private static final long CLOSE_WAIT_MS = 10_000;
+
+    private final Client client;
+    private final String consumer;
+    private final NavigableMap<Long, Position> taken = new TreeMap<>();
+    private final AtomicReference<Position> completed = new AtomicReference<>();
+    private final ExecutorService background = Executors.newSingleThreadExecutor();
+    // Only the background thread uses these two.
+    private final Set<String> withCursor = new HashSet<>();
+    private final Set<String> deleted = new HashSet<>();
+
+    Cursors(Client client, String consumer) {
+        this.client = client;
+        this.consumer = consumer;
+    }
+
+    /** The records before an earlier job's cursor may be trimmed, and a new job would silently lack them. */
+    void checkUnused(List<Stream> streams) {
+        for (var stream : streams) {
+            for (var cursor : client.describeStream(stream.getName()).getCursorsList()) {
+                checkState(!cursor.getConsumer().equals(consumer),
+                        "scan.consumer (%s) already has a cursor in %s: restore its job, set scan.start to "
+                        + "cursor, or drop the cursor", consumer, stream.getName());
+            }
+        }
+    }
+
+    void checkpointTaken(long checkpoint, Position position) {
+        taken.put(checkpoint, position);
+        if (taken.size() > CHECKPOINTS_MAX) {
+            taken.pollFirstEntry();
+        }
+    }
+
+    void checkpointCompleted(long checkpoint) {
+        var position = taken.get(checkpoint);
+        taken.headMap(checkpoint, true).clear();
+        if (position != null && completed.getAndSet(position) == null) {
+            background.execute(this::advanceOrWarn);
+        }
+    }
+
+    /** Waits for the advance of a job's last checkpoint. */
+    void close() {
+        background.shutdown();
+        try {
+            background.awaitTermination(CLOSE_WAIT_MS, TimeUnit.MILLISECONDS);
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+        }
+        background.shutdownNow();
+    }
+
+    private void advanceOrWarn() {
+        var position = completed.getAndSet(null);
+        try {
+            advance(position);
+        } catch (MillraceException error) {
+            // The next checkpoint tries again, and creates any cursor that was dropped.
+            withCursor.clear();
+            LOG.warn("cannot advance the cursors of {} to v{}", consumer, position.version(), error);
+        }
+    }
+
+    private void advance(Position position) {
+        var streams = new HashSet<>(position.streams().keySet());
+        if (withCursor.isEmpty() && position.request().hasPrefix()) {
+            deleted.addAll(streams);
+            position.request().getStreamsList().forEach(deleted::remove);
+            client.listStreams(position.request().getPrefix()).forEach(one -> deleted.remove(one.getName()));
+        }
+        streams.removeAll(deleted);
+        var added = streams.stream().filter(withCursor::add).toList();
+        if (!added.isEmpty()) {
+            // Only a pull creates cursors.
+            var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(added);
+            try (var pull = client.pull(request.setAfter(position.version()).build())) {
+                pull.next();
+            }
+        }
+        if (!streams.isEmpty()) {
+            client.advanceCursor(consumer, streams, position.version());
+        }
+    }
+}

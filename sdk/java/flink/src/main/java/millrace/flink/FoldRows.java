@@ -1,0 +1,152 @@
+package millrace.flink;
+
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+
+import java.io.IOException;
+import java.util.Arrays;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Objects;
+import org.apache.flink.api.common.functions.OpenContext;
+import org.apache.flink.api.common.functions.RichFlatMapFunction;
+import org.apache.flink.api.common.state.MapState;
+import org.apache.flink.api.common.state.MapStateDescriptor;
+import org.apache.flink.api.common.state.ValueState;
+import org.apache.flink.api.common.state.ValueStateDescriptor;
+import org.apache.flink.types.RowKind;
+import org.apache.flink.util.Collector;
+
+/**
+ * Turns the records of docs/src/ingest.md into a changelog. It is keyed by stream and not by row, because
+ * truncates and key changes involve several rows.
+ */
+final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
+    static final String ALL_STREAMS = "*";
+    private static final long serialVersionUID = 1;
+
+    private final HashSet<String> insertOnly;
+    private final boolean acceptsPartial;
+    // By "k" KEY, by "o" OFFSET for plain events, or by "c" DIGEST COPY for captured rows without a key.
+    private transient MapState<String, LogRecord> rows;
+    private transient MapState<String, Long> copiesByDigest;
+    private transient ValueState<LogRecord> lastDeleted;
+    private transient ValueState<Boolean> wasInsertOnly;
+
+    FoldRows(List<String> insertOnly, boolean acceptsPartial) {
+        this.insertOnly = new HashSet<>(insertOnly);
+        this.acceptsPartial = acceptsPartial;
+    }
+
+    @Override
+    public void open(OpenContext context) {
+        var state = getRuntimeContext();
+        rows = state.getMapState(new MapStateDescriptor<>("rows", String.class, LogRecord.class));
+        copiesByDigest = state.getMapState(new MapStateDescriptor<>("copies", String.class, Long.class));
+        lastDeleted = state.getState(new ValueStateDescriptor<>("last-deleted", LogRecord.class));
+        wasInsertOnly = state.getState(new ValueStateDescriptor<>("insert-only", Boolean.class));
+    }
+
+    @Override
+    public void flatMap(LogRecord record, Collector<Change> out) throws Exception {
+        if (isInsertOnly(record)) {
+            record.checkIsInsert();
+            emit(null, record.asRow(record.value()), out);
+        } else if (record.op() == LogRecord.Op.APPEND) {
+            append(record, out);
+        } else {
+            putOrDelete(record, out);
+        }
+    }
+
+    /** The choice is final, because rows that were not kept cannot be retracted. */
+    private boolean isInsertOnly(LogRecord record) throws IOException {
+        boolean now = insertOnly.contains(ALL_STREAMS) || insertOnly.contains(record.stream());
+        Boolean before = wasInsertOnly.value();
+        if (before == null) {
+            wasInsertOnly.update(now);
+        }
+        record.check(before == null || before == now, "scan.insert-only cannot change in a restored job");
+        return now;
+    }
+
+    private void putOrDelete(LogRecord record, Collector<Change> out) throws Exception {
+        String key = "k" + new String(record.key(), ISO_8859_1);
+        var before = rows.get(key);
+        if (record.op() == LogRecord.Op.DELETE) {
+            rows.remove(key);
+            lastDeleted.update(before);
+            emit(before, null, out);
+            return;
+        }
+        var base = before;
+        if (record.headers().containsKey("old_key")) {
+            var moved = lastDeleted.value();
+            boolean matches = moved != null && Arrays.equals(moved.key(), record.headers().get("old_key"));
+            base = matches ? moved : null;
+        }
+        emit(before, store(key, wholeRow(record, base)), out);
+    }
+
+    private void append(LogRecord record, Collector<Change> out) throws Exception {
+        switch (record.action()) {
+            case "I" -> emit(null, addCopy(wholeRow(record, null)), out);
+            case "U" -> {
+                var before = removeCopy(record, record.headers().get("old"));
+                emit(before, addCopy(wholeRow(record, before)), out);
+            }
+            case "D" -> emit(removeCopy(record, record.value()), null, out);
+            case "T" -> {
+                rows.values().forEach(row -> emit(row, null, out));
+                rows.clear();
+                copiesByDigest.clear();
+                lastDeleted.clear();
+            }
+            default -> emit(null, store("o" + record.offset(), wholeRow(record, null)), out);
+        }
+    }
+
+    private LogRecord addCopy(LogRecord row) throws Exception {
+        String digest = JsonRows.digest(row, row.value());
+        long copy = Objects.requireNonNullElse(copiesByDigest.get(digest), 0L) + 1;
+        copiesByDigest.put(digest, copy);
+        return store("c" + digest + copy, row);
+    }
+
+    private LogRecord removeCopy(LogRecord record, byte[] identity) throws Exception {
+        String digest = identity == null ? "" : JsonRows.digest(record, identity);
+        Long copy = copiesByDigest.get(digest);
+        record.check(copy != null, "no earlier row equals its old row. A table without a primary key needs "
+                + "REPLICA IDENTITY FULL, and must be read from its first row");
+        if (copy == 1) {
+            copiesByDigest.remove(digest);
+        } else {
+            copiesByDigest.put(digest, copy - 1);
+        }
+        var row = rows.get("c" + digest + copy);
+        rows.remove("c" + digest + copy);
+        return row;
+    }
+
+    private LogRecord store(String key, LogRecord row) throws Exception {
+        rows.put(key, row);
+        return row;
+    }
+
+    private LogRecord wholeRow(LogRecord record, LogRecord base) {
+        if (!record.isPartial() || base == null && acceptsPartial) {
+            return record.asRow(record.value());
+        }
+        record.check(base != null, "it is a partial update of a row that this job has not read. With "
+                + "scan.accept-partial-rows, its missing columns are NULL");
+        return record.asRow(JsonRows.merge(base, record));
+    }
+
+    private static void emit(LogRecord before, LogRecord after, Collector<Change> out) {
+        if (before != null) {
+            out.collect(new Change(after == null ? RowKind.DELETE : RowKind.UPDATE_BEFORE, before));
+        }
+        if (after != null) {
+            out.collect(new Change(before == null ? RowKind.INSERT : RowKind.UPDATE_AFTER, after));
+        }
+    }
+}

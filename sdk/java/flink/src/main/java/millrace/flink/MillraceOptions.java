@@ -1,0 +1,93 @@
+package millrace.flink;
+
+import static org.apache.flink.util.Preconditions.checkArgument;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Set;
+import millrace.client.Client;
+import org.apache.flink.configuration.ConfigOption;
+import org.apache.flink.configuration.ConfigOptions;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.MemorySize;
+
+/** The options of SQL tables and of the DataStream API. docs/src/flink.md explains them. */
+public final class MillraceOptions {
+    public static final ConfigOption<List<String>> ADDRESSES = list("addresses");
+    public static final ConfigOption<List<String>> STREAMS = list("streams");
+    public static final ConfigOption<Duration> TIMEOUT =
+            ConfigOptions.key("timeout").durationType().defaultValue(Duration.ofMinutes(2));
+    public static final ConfigOption<Boolean> TLS = flag("tls.enabled");
+    public static final ConfigOption<String> TLS_CA = text("tls.ca");
+    public static final ConfigOption<String> TLS_CERT = text("tls.cert");
+    public static final ConfigOption<String> TLS_KEY = text("tls.key");
+    public static final ConfigOption<String> TLS_NAME = text("tls.name");
+    public static final ConfigOption<String> USER = text("user");
+    public static final ConfigOption<String> PASSWORD = text("password");
+
+    public static final ConfigOption<String> PREFIX = text("scan.prefix");
+    public static final ConfigOption<String> CONSUMER = text("scan.consumer");
+    public static final ConfigOption<Start> START =
+            ConfigOptions.key("scan.start").enumType(Start.class).defaultValue(Start.OLDEST);
+    public static final ConfigOption<Boolean> BOUNDED = flag("scan.bounded");
+    public static final ConfigOption<List<String>> INSERT_ONLY = list("scan.insert-only");
+    public static final ConfigOption<Boolean> ACCEPT_PARTIAL = flag("scan.accept-partial-rows");
+    public static final ConfigOption<Duration> IDLE_LAG =
+            ConfigOptions.key("scan.idle-watermark-lag").durationType().noDefaultValue();
+    public static final ConfigOption<MemorySize> VERSION_BYTES_MAX = size("scan.version-bytes-max", 128);
+
+    public static final ConfigOption<String> SINK_NAME = text("sink.name");
+    public static final ConfigOption<String> PROGRESS_TABLE =
+            ConfigOptions.key("sink.progress-table").stringType().defaultValue("flink/sinks");
+    public static final ConfigOption<MemorySize> BUFFER_BYTES_MAX = size("sink.buffer-bytes-max", 128);
+    public static final ConfigOption<MemorySize> COMMIT_BYTES_MAX = size("sink.commit-bytes-max", 16);
+
+    static final Set<ConfigOption<?>> OPTIONAL = Set.of(
+            STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
+            PREFIX, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, IDLE_LAG, VERSION_BYTES_MAX,
+            SINK_NAME, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
+
+    /** Where a source without restored state starts. */
+    public enum Start { OLDEST, NEWEST, CURSOR }
+
+    private MillraceOptions() {}
+
+    /** Runs while the job is built, where the TLS files need not exist. */
+    static void checkConnection(Configuration options) {
+        Client.builder(options.get(ADDRESSES).toArray(String[]::new)).timeout(options.get(TIMEOUT));
+        checkArgument(options.contains(TLS_CERT) == options.contains(TLS_KEY), "set tls.cert with tls.key");
+        checkArgument(options.contains(USER) == options.contains(PASSWORD), "set user with password");
+    }
+
+    static Client connect(Configuration options) {
+        var client = Client.builder(options.get(ADDRESSES).toArray(String[]::new))
+                .timeout(options.get(TIMEOUT))
+                .versionBytesMax(options.get(VERSION_BYTES_MAX).getBytes());
+        if (options.get(TLS)) {
+            client.tls();
+        }
+        options.getOptional(TLS_CA).map(Path::of).ifPresent(client::tlsCa);
+        options.getOptional(TLS_NAME).ifPresent(client::tlsName);
+        options.getOptional(TLS_CERT)
+                .ifPresent(file -> client.tlsCertificate(Path.of(file), Path.of(options.get(TLS_KEY))));
+        options.getOptional(USER).ifPresent(user -> client.password(user, options.get(PASSWORD)));
+        return client.build();
+    }
+
+    private static ConfigOption<String> text(String key) {
+        return ConfigOptions.key(key).stringType().noDefaultValue();
+    }
+
+    private static ConfigOption<List<String>> list(String key) {
+        return ConfigOptions.key(key).stringType().asList().defaultValues();
+    }
+
+    private static ConfigOption<Boolean> flag(String key) {
+        return ConfigOptions.key(key).booleanType().defaultValue(false);
+    }
+
+    private static ConfigOption<MemorySize> size(String key, long mebibytes) {
+        return ConfigOptions.key(key).memoryType().defaultValue(MemorySize.ofMebiBytes(mebibytes));
+    }
+}

@@ -1,0 +1,34 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.COMMIT_BYTES_MAX;
+import static millrace.flink.MillraceOptions.SINK_NAME;
+import static org.apache.flink.util.Preconditions.checkArgument;
+
+import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.MemorySize;
+import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.datastream.DataStreamSink;
+import org.apache.flink.streaming.api.functions.sink.v2.DiscardingSink;
+
+/** Writes exactly once. One task writes, so that a checkpoint's output can be one transaction. */
+public final class MillraceSink {
+    // Leaves room below the 48 MiB of a transaction for the overhead of its records.
+    private static final MemorySize COMMIT_BYTES_LIMIT = MemorySize.ofMebiBytes(20);
+
+    private MillraceSink() {}
+
+    /** Creates missing streams and tables. All mutations of one key must come from one subtask. */
+    public static DataStreamSink<Void> write(DataStream<Mutation> mutations, Configuration options) {
+        MillraceOptions.checkConnection(options);
+        String name = options.getOptional(SINK_NAME).orElse("");
+        checkArgument(!name.isEmpty(), "a sink needs a sink.name that no other sink has");
+        var commitBytes = options.get(COMMIT_BYTES_MAX);
+        checkArgument(commitBytes.compareTo(COMMIT_BYTES_LIMIT) <= 0,
+                "sink.commit-bytes-max (%s) must be at most %s", commitBytes, COMMIT_BYTES_LIMIT);
+        // The id ties the state to the name, and makes Flink refuse two sinks of one name.
+        return mutations.transform("Millrace " + name, Types.VOID, new SinkOperator(options.clone()))
+                .forceNonParallel().uid("millrace-sink-" + name)
+                .sinkTo(new DiscardingSink<>()).setParallelism(1);
+    }
+}

@@ -1,0 +1,66 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.ACCEPT_PARTIAL;
+import static millrace.flink.MillraceOptions.CONSUMER;
+import static millrace.flink.MillraceOptions.INSERT_ONLY;
+import static millrace.flink.MillraceOptions.PREFIX;
+import static millrace.flink.MillraceOptions.START;
+import static millrace.flink.MillraceOptions.STREAMS;
+import static org.apache.flink.util.Preconditions.checkArgument;
+
+import org.apache.flink.api.common.eventtime.WatermarkStrategy;
+import org.apache.flink.api.common.functions.OpenContext;
+import org.apache.flink.api.common.functions.RichMapFunction;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.datastream.SingleOutputStreamOperator;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+import org.apache.flink.streaming.api.operators.StreamingRuntimeContext;
+
+/** Reads many streams with one pull in one task, so that a checkpoint has all of them at one version. */
+public final class MillraceSource {
+    private MillraceSource() {}
+
+    /** The records as they are stored, in commit order. */
+    public static DataStream<LogRecord> records(StreamExecutionEnvironment flink, Configuration options) {
+        MillraceOptions.checkConnection(options);
+        checkArgument(!options.get(STREAMS).isEmpty() || options.contains(PREFIX),
+                "a source needs streams or scan.prefix");
+        checkArgument(options.get(START) != MillraceOptions.Start.CURSOR || options.contains(CONSUMER),
+                "scan.start (cursor) needs scan.consumer");
+        var source = new PullSource(options.clone());
+        var records = flink.fromSource(source, WatermarkStrategy.noWatermarks(), "Millrace");
+        return identify(records.forceNonParallel(), "source", options)
+                .map(new RequireAlignment()).name("Require aligned checkpoints").forceNonParallel();
+    }
+
+    /** Inserts and retractions of whole rows, in order for each stream. It keeps the rows in keyed state. */
+    public static DataStream<Change> changelog(StreamExecutionEnvironment flink, Configuration options) {
+        var fold = new FoldRows(options.get(INSERT_ONLY), options.get(ACCEPT_PARTIAL));
+        var changes = records(flink, options).keyBy(LogRecord::stream).flatMap(fold).name("Millrace rows");
+        return identify(changes, "rows", options);
+    }
+
+    /** Flink refuses equal ids, and thus a plan that scans one consumer's table at two versions. */
+    private static <T> DataStream<T> identify(
+            SingleOutputStreamOperator<T> operator, String role, Configuration options) {
+        options.getOptional(CONSUMER).ifPresent(name -> operator.uid("millrace-" + role + "-" + name));
+        return operator;
+    }
+
+    /** Only a running operator sees the job's final configuration. */
+    private static final class RequireAlignment extends RichMapFunction<LogRecord, LogRecord> {
+        private static final long serialVersionUID = 1;
+
+        @Override
+        public void open(OpenContext context) {
+            var job = ((StreamingRuntimeContext) getRuntimeContext()).getJobConfiguration();
+            CheckpointSettings.requireAligned(job);
+        }
+
+        @Override
+        public LogRecord map(LogRecord record) {
+            return record;
+        }
+    }
+}

@@ -1,0 +1,167 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.BOUNDED;
+import static millrace.flink.MillraceOptions.CONSUMER;
+import static millrace.flink.MillraceOptions.IDLE_LAG;
+import static millrace.flink.MillraceOptions.PREFIX;
+import static millrace.flink.MillraceOptions.START;
+import static millrace.flink.MillraceOptions.STREAMS;
+import static org.apache.flink.util.Preconditions.checkState;
+
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.TreeSet;
+import java.util.concurrent.CompletableFuture;
+import millrace.client.Client;
+import millrace.v1.PullRequest;
+import millrace.v1.PullResponse;
+import org.apache.flink.api.common.eventtime.Watermark;
+import org.apache.flink.api.connector.source.ReaderOutput;
+import org.apache.flink.api.connector.source.SourceReader;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.io.InputStatus;
+
+/** Emits whole versions. Flink takes checkpoints only between two calls of {@link #pollNext}. */
+final class PullReader implements SourceReader<LogRecord, Position> {
+    private final Configuration options;
+    private final Client client;
+    private final Cursors cursors;
+    private final PullRequest.Builder request;
+    private final Map<String, Long> streams = new HashMap<>();
+    private Fetcher fetcher;
+    private long version;
+    private long watermarkMs = -1;
+
+    PullReader(Configuration options) {
+        this.options = options;
+        client = MillraceOptions.connect(options);
+        cursors = options.contains(CONSUMER) ? new Cursors(client, options.get(CONSUMER)) : null;
+        request = PullRequest.newBuilder()
+                .addAllStreams(new TreeSet<>(options.get(STREAMS)))
+                .setNewest(options.get(START) == MillraceOptions.Start.NEWEST)
+                .setFollow(!options.get(BOUNDED));
+        options.getOptional(PREFIX).ifPresent(request::setPrefix);
+        if (options.get(START) == MillraceOptions.Start.CURSOR) {
+            request.setConsumer(options.get(CONSUMER));
+        }
+    }
+
+    /** Flink passes the restored state here, before {@link #start}. */
+    @Override
+    public void addSplits(List<Position> splits) {
+        checkState(fetcher == null && splits.size() == 1, "unexpected splits: %s", splits);
+        var restored = splits.get(0);
+        String before = selection(restored.request());
+        String now = selection(request.build());
+        // An added stream would lack its earlier rows, and a removed one would keep them.
+        checkState(before.equals(now), "the restored source read %s, and cannot change to %s", before, now);
+        request.setResumeToken(restored.request().getResumeToken());
+        version = restored.version();
+        watermarkMs = restored.watermarkMs();
+        streams.putAll(restored.streams());
+    }
+
+    @Override
+    public void start() {
+        fetcher = new Fetcher(client.pull(request.build()));
+    }
+
+    @Override
+    public InputStatus pollNext(ReaderOutput<LogRecord> output) throws InterruptedException {
+        if (!fetcher.available().isDone()) {
+            return InputStatus.NOTHING_AVAILABLE;
+        }
+        var response = fetcher.take();
+        if (response == null) {
+            return InputStatus.END_OF_INPUT;
+        }
+        if (!hasPosition() && cursors != null && request.getConsumer().isEmpty()) {
+            cursors.checkUnused(response.getAddedList());
+        }
+        emit(response, output);
+        // The tables never had the rows of a partial version, so checkpoints must wait.
+        while (response.getPartial()) {
+            response = Objects.requireNonNull(fetcher.take(), "the pull ended inside a snapshot");
+            emit(response, output);
+        }
+        request.setResumeToken(response.getResumeToken());
+        version = response.getVersion();
+        advanceWatermark(response, output);
+        return InputStatus.MORE_AVAILABLE;
+    }
+
+    @Override
+    public CompletableFuture<Void> isAvailable() {
+        return fetcher.available();
+    }
+
+    @Override
+    public List<Position> snapshotState(long checkpoint) {
+        if (!hasPosition()) {
+            return List.of();
+        }
+        var position = new Position(request.build(), version, watermarkMs, Map.copyOf(streams));
+        if (cursors != null) {
+            cursors.checkpointTaken(checkpoint, position);
+        }
+        return List.of(position);
+    }
+
+    @Override
+    public void notifyCheckpointComplete(long checkpoint) {
+        if (cursors != null) {
+            cursors.checkpointCompleted(checkpoint);
+        }
+    }
+
+    @Override
+    public void notifyNoMoreSplits() {}
+
+    @Override
+    public void close() {
+        if (fetcher != null) {
+            fetcher.close();
+        }
+        if (cursors != null) {
+            cursors.close();
+        }
+        client.close();
+    }
+
+    private void emit(PullResponse response, ReaderOutput<LogRecord> output) {
+        for (var stream : response.getAddedList()) {
+            Long id = streams.put(stream.getName(), stream.getId());
+            checkState(id == null || id == stream.getId(),
+                    "%s was deleted and created again: start the job without its state", stream.getName());
+        }
+        long timeMs = Math.max(response.getCommitTimeUs() / 1000, watermarkMs + 1);
+        for (var record : response.getRecordsList()) {
+            output.collect(LogRecord.of(record, response.getVersion(), timeMs), timeMs);
+        }
+    }
+
+    private void advanceWatermark(PullResponse response, ReaderOutput<LogRecord> output) {
+        // The next version may commit in the same millisecond.
+        long nextMs = response.getCommitTimeUs() / 1000 - 1;
+        boolean isIdle = response.getRecordsCount() == 0 && response.getAddedCount() == 0;
+        if (isIdle && options.contains(IDLE_LAG) && !fetcher.available().isDone()) {
+            nextMs = Math.max(nextMs, System.currentTimeMillis() - options.get(IDLE_LAG).toMillis());
+        }
+        if (nextMs > watermarkMs) {
+            watermarkMs = nextMs;
+            output.emitWatermark(new Watermark(nextMs));
+        } else if (isIdle && !options.contains(IDLE_LAG)) {
+            output.markIdle();
+        }
+    }
+
+    private boolean hasPosition() {
+        return !request.getResumeToken().isEmpty();
+    }
+
+    private static String selection(PullRequest request) {
+        return request.getStreamsList() + (request.hasPrefix() ? " and " + request.getPrefix() + "*" : "");
+    }
+}

@@ -1,0 +1,96 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.STREAMS;
+
+import org.apache.flink.api.common.functions.OpenContext;
+import org.apache.flink.api.common.functions.RichMapFunction;
+import org.apache.flink.api.common.serialization.RuntimeContextInitializationContextAdapters;
+import org.apache.flink.api.common.serialization.SerializationSchema;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.datastream.DataStreamSink;
+import org.apache.flink.table.connector.ChangelogMode;
+import org.apache.flink.table.connector.Projection;
+import org.apache.flink.table.connector.ProviderContext;
+import org.apache.flink.table.connector.format.EncodingFormat;
+import org.apache.flink.table.connector.sink.DataStreamSinkProvider;
+import org.apache.flink.table.connector.sink.DynamicTableSink;
+import org.apache.flink.table.data.RowData;
+import org.apache.flink.table.data.utils.ProjectedRowData;
+import org.apache.flink.table.types.DataType;
+
+/** A sink table: upserts into a table, or appends to a stream if it has no key and no key format. */
+record SqlSink(
+        Configuration options, EncodingFormat<SerializationSchema<RowData>> format,
+        EncodingFormat<SerializationSchema<RowData>> keyFormat, DataType type, int[] key)
+        implements DynamicTableSink {
+    @Override
+    public ChangelogMode getChangelogMode(ChangelogMode requested) {
+        return keyFormat == null ? format.getChangelogMode() : ChangelogMode.upsert();
+    }
+
+    @Override
+    public SinkRuntimeProvider getSinkRuntimeProvider(Context context) {
+        var values = format.createRuntimeEncoder(context, type);
+        var keyType = Projection.of(key).project(type);
+        var keys = keyFormat == null ? null : keyFormat.createRuntimeEncoder(context, keyType);
+        var encode = new Encode(options.get(STREAMS).get(0), values, keys, key);
+        return new DataStreamSinkProvider() {
+            @Override
+            public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
+                // One task keeps each key's changes in order. It is never chained to the query, because the
+                // query's operator ids would then change with its parallelism.
+                var mutations = rows.map(encode).name("Encode").forceNonParallel().startNewChain();
+                return MillraceSink.write(mutations, options);
+            }
+        };
+    }
+
+    @Override
+    public DynamicTableSink copy() {
+        return this;
+    }
+
+    @Override
+    public String asSummaryString() {
+        return "Millrace";
+    }
+
+    private static final class Encode extends RichMapFunction<RowData, Mutation> {
+        private static final long serialVersionUID = 1;
+
+        private final String stream;
+        private final SerializationSchema<RowData> values;
+        private final SerializationSchema<RowData> keys;
+        private final int[] key;
+
+        Encode(String stream, SerializationSchema<RowData> values, SerializationSchema<RowData> keys,
+                int[] key) {
+            this.stream = stream;
+            this.values = values;
+            this.keys = keys;
+            this.key = key;
+        }
+
+        @Override
+        public void open(OpenContext context) throws Exception {
+            var setup = RuntimeContextInitializationContextAdapters.serializationAdapter(getRuntimeContext());
+            values.open(setup);
+            if (keys != null) {
+                keys.open(setup);
+            }
+        }
+
+        @Override
+        public Mutation map(RowData row) {
+            if (keys == null) {
+                return Mutation.append(stream, values.serialize(row));
+            }
+            byte[] encoded = keys.serialize(ProjectedRowData.from(key).replaceRow(row));
+            return switch (row.getRowKind()) {
+                case INSERT, UPDATE_AFTER -> Mutation.put(stream, encoded, values.serialize(row));
+                case UPDATE_BEFORE, DELETE -> Mutation.delete(stream, encoded);
+            };
+        }
+    }
+}

@@ -1,0 +1,160 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.BOUNDED;
+import static millrace.flink.MillraceOptions.INSERT_ONLY;
+
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import org.apache.flink.api.common.functions.OpenContext;
+import org.apache.flink.api.common.functions.RichFlatMapFunction;
+import org.apache.flink.api.common.functions.util.ListCollector;
+import org.apache.flink.api.common.serialization.DeserializationSchema;
+import org.apache.flink.api.common.serialization.RuntimeContextInitializationContextAdapters;
+import org.apache.flink.api.common.typeinfo.TypeInformation;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+import org.apache.flink.table.connector.ChangelogMode;
+import org.apache.flink.table.connector.ProviderContext;
+import org.apache.flink.table.connector.format.DecodingFormat;
+import org.apache.flink.table.connector.source.DataStreamScanProvider;
+import org.apache.flink.table.connector.source.DynamicTableSource;
+import org.apache.flink.table.connector.source.ScanTableSource;
+import org.apache.flink.table.connector.source.abilities.SupportsReadingMetadata;
+import org.apache.flink.table.connector.source.abilities.SupportsSourceWatermark;
+import org.apache.flink.table.data.GenericRowData;
+import org.apache.flink.table.data.RowData;
+import org.apache.flink.table.data.utils.JoinedRowData;
+import org.apache.flink.table.types.DataType;
+import org.apache.flink.types.RowKind;
+import org.apache.flink.util.Collector;
+
+/** A source table. It accepts no projections or filters, so that the planner shares one scan among views. */
+final class SqlSource implements ScanTableSource, SupportsReadingMetadata, SupportsSourceWatermark {
+    private final Configuration options;
+    private final DecodingFormat<DeserializationSchema<RowData>> format;
+    private final DataType physicalType;
+    private DataType producedType;
+    private MetadataColumn[] metadata = {};
+
+    SqlSource(Configuration options, DecodingFormat<DeserializationSchema<RowData>> format, DataType type) {
+        this.options = options;
+        this.format = format;
+        physicalType = type;
+        producedType = type;
+    }
+
+    @Override
+    public ChangelogMode getChangelogMode() {
+        boolean isInsertOnly = options.get(INSERT_ONLY).contains(FoldRows.ALL_STREAMS);
+        return isInsertOnly || formatHasChanges() ? format.getChangelogMode() : ChangelogMode.all();
+    }
+
+    @Override
+    public ScanRuntimeProvider getScanRuntimeProvider(ScanContext context) {
+        var decode = new Decode(format.createRuntimeDecoder(context, physicalType), metadata);
+        TypeInformation<RowData> type = context.createTypeInformation(producedType);
+        return new DataStreamScanProvider() {
+            @Override
+            public DataStream<RowData> produceDataStream(
+                    ProviderContext provider, StreamExecutionEnvironment flink) {
+                var rows = formatHasChanges() ? envelopes(flink) : MillraceSource.changelog(flink, options);
+                return rows.flatMap(decode, type);
+            }
+
+            @Override
+            public boolean isBounded() {
+                return options.get(BOUNDED);
+            }
+        };
+    }
+
+    @Override
+    public Map<String, DataType> listReadableMetadata() {
+        var types = new LinkedHashMap<String, DataType>();
+        for (var column : MetadataColumn.values()) {
+            types.put(column.name().toLowerCase(Locale.ROOT), column.type);
+        }
+        return types;
+    }
+
+    @Override
+    public void applyReadableMetadata(List<String> names, DataType type) {
+        metadata = names.stream().map(name -> MetadataColumn.valueOf(name.toUpperCase(Locale.ROOT)))
+                .toArray(MetadataColumn[]::new);
+        producedType = type;
+    }
+
+    @Override
+    public boolean supportsMetadataProjection() {
+        return false;
+    }
+
+    /** The reader always emits watermarks. */
+    @Override
+    public void applySourceWatermark() {}
+
+    @Override
+    public DynamicTableSource copy() {
+        var copy = new SqlSource(options, format, physicalType);
+        copy.metadata = metadata;
+        copy.producedType = producedType;
+        return copy;
+    }
+
+    @Override
+    public String asSummaryString() {
+        return "Millrace";
+    }
+
+    private boolean formatHasChanges() {
+        return !format.getChangelogMode().containsOnly(RowKind.INSERT);
+    }
+
+    /** A format such as debezium-json has the old rows itself, and its tombstones add nothing. */
+    private DataStream<Change> envelopes(StreamExecutionEnvironment flink) {
+        return MillraceSource.records(flink, options)
+                .filter(record -> record.op() != LogRecord.Op.DELETE).forceNonParallel()
+                .keyBy(LogRecord::stream).flatMap(new FoldRows(List.of(FoldRows.ALL_STREAMS), false));
+    }
+
+    private static final class Decode extends RichFlatMapFunction<Change, RowData> {
+        private static final long serialVersionUID = 1;
+
+        private final DeserializationSchema<RowData> decoder;
+        private final MetadataColumn[] metadata;
+
+        Decode(DeserializationSchema<RowData> decoder, MetadataColumn[] metadata) {
+            this.decoder = decoder;
+            this.metadata = metadata;
+        }
+
+        @Override
+        public void open(OpenContext context) throws Exception {
+            var runtime = getRuntimeContext();
+            decoder.open(RuntimeContextInitializationContextAdapters.deserializationAdapter(runtime));
+        }
+
+        @Override
+        public void flatMap(Change change, Collector<RowData> out) {
+            var rows = new ArrayList<RowData>();
+            try {
+                decoder.deserialize(change.row().value(), new ListCollector<>(rows));
+            } catch (IOException error) {
+                throw change.row().failure("the format cannot decode it", error);
+            }
+            var columns = new GenericRowData(metadata.length);
+            for (int i = 0; i < metadata.length; i++) {
+                columns.setField(i, metadata[i].read(change.row()));
+            }
+            for (var row : rows) {
+                var kind = change.kind() == RowKind.INSERT ? row.getRowKind() : change.kind();
+                out.collect(new JoinedRowData(kind, row, columns));
+            }
+        }
+    }
+}

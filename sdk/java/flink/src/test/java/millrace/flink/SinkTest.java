@@ -1,0 +1,75 @@
+package millrace.flink;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.io.IOException;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+
+/** The commit protocol, with crashes at chosen points. Request ids play no part in it. */
+class SinkTest extends ConnectorTestBase {
+    @Test
+    void aRestoredJobAndItsZombieCommitEachRowOnce() throws IOException {
+        for (int crash = 0; crash <= 2; crash++) {
+            String name = "crash-" + crash;
+            var zombie = restore(name, List.of());
+            checkpoint(zombie, 1, name, "a", "b", "c");
+            var state = checkpoint(zombie, 2, name, "d");
+            checkpoint(zombie, 3, name, "x");
+            zombie.commitUpTo(crash);
+            assertEquals(List.of(0, 3, 4).get(crash), values(name).size());
+            var restored = restore(name, state);
+            zombie.commitUpTo(2);
+            checkpoint(restored, 3, name, "e");
+            restored.commitUpTo(3);
+            assertFails("another job", () -> zombie.commitUpTo(3));
+            assertEquals(List.of("a", "b", "c", "d", "e"), values(name));
+            assertEquals(0, restored.pendingBytes());
+        }
+    }
+
+    @Test
+    void theSecondOfTwoNewJobsFails() throws IOException {
+        var first = restore("shared", List.of());
+        var second = restore("shared", List.of());
+        checkpoint(first, 1, "shared", "a");
+        checkpoint(second, 1, "shared", "b");
+        first.commitUpTo(1);
+        assertFails("another job", () -> second.commitUpTo(1));
+        assertEquals(List.of("a"), values("shared"));
+    }
+
+    @Test
+    void theLargestTransactionsFitTheNodesLimits() throws IOException {
+        var buffer = new SinkBuffer(20 << 20);
+        client.createTable("t");
+        for (int n = 0; n < 100_000; n++) {
+            buffer.add(Mutation.put("t", "%0190d".formatted(n).getBytes(UTF_8), new byte[10]));
+        }
+        buffer.add(Mutation.put("t", new byte[10_231], new byte[0]));
+        buffer.add(Mutation.put("t", new byte[0], new byte[0]));
+        var committer = restore("largest", List.of());
+        buffer.drain().forEach(request -> committer.add(1, request));
+        committer.commitUpTo(1);
+        assertEquals(100_002, client.describeStream("t").getNextOffset());
+        assertFails("10231 bytes", () -> buffer.add(Mutation.delete("t", new byte[10_232])));
+        assertFails("sink.commit-bytes-max", () -> buffer.add(Mutation.append("s", new byte[20 << 20])));
+    }
+
+    private static Committer restore(String name, List<byte[]> state) throws IOException {
+        client.createTable("progress");
+        client.createStream(name);
+        var committer = new Committer(client, "progress", name);
+        committer.recover(state);
+        return committer;
+    }
+
+    private static List<byte[]> checkpoint(Committer committer, long id, String stream, String... values) {
+        // Two events fit a transaction.
+        var buffer = new SinkBuffer(25);
+        List.of(values).forEach(value -> buffer.add(Mutation.append(stream, value.getBytes(UTF_8))));
+        buffer.drain().forEach(request -> committer.add(id, request));
+        return committer.snapshot();
+    }
+}

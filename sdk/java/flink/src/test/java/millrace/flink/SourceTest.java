@@ -1,0 +1,151 @@
+package millrace.flink;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static millrace.flink.MillraceOptions.ADDRESSES;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.function.BooleanSupplier;
+import org.apache.flink.api.common.eventtime.Watermark;
+import org.apache.flink.api.connector.source.ReaderOutput;
+import org.apache.flink.api.connector.source.SourceOutput;
+import org.junit.jupiter.api.Test;
+
+/** The reader at each point where Flink could take a checkpoint. */
+class SourceTest extends ConnectorTestBase {
+    @Test
+    void noCheckpointFallsInsideASnapshotOrAVersion() throws Exception {
+        for (String key : List.of("1", "2", "3", "1")) {
+            commit(event("compacted", key, "v"), event("plain", null, "v"));
+        }
+        node.cli("stream", "compact", "compacted");
+        String large = "x".repeat(1_500_000);
+        commit(event("compacted", "4", large), event("plain", null, large), event("plain", null, large));
+        try (var reader = reader(List.of(), "streams=compacted;plain")) {
+            assertEquals(7, nextRecords(reader).size());
+            assertEquals(3, nextRecords(reader).size());
+        }
+    }
+
+    @Test
+    void cursorsFollowCompletedCheckpointsAndNewStreams() throws Exception {
+        String[] options = {"scan.prefix=db.", "scan.consumer=job"};
+        commit(event("db.a", null, "1"));
+        List<Position> state;
+        long version;
+        try (var reader = reader(List.of(), options)) {
+            nextRecords(reader);
+            reader.snapshotState(1);
+            reader.notifyCheckpointComplete(1);
+            version = commit(event("db.b", null, "2"));
+            assertEquals(List.of("2"), nextRecords(reader));
+            state = reader.snapshotState(2);
+            commit(event("db.a", null, "3"));
+            nextRecords(reader);
+            reader.snapshotState(3);
+            reader.notifyCheckpointComplete(2);
+        }
+        for (String stream : List.of("db.a", "db.b")) {
+            assertEquals(version, client.describeStream(stream).getCursors(0).getVersion());
+        }
+        assertEquals(List.of("3"), first(state, options));
+        assertEquals(List.of("3"), first(List.of(), options[0], options[1], "scan.start=cursor"));
+        assertFails("already has a cursor", () -> first(List.of(), options));
+    }
+
+    @Test
+    void aRestoreRefusesOtherStreams() throws Exception {
+        commit(event("replaced", null, "old"));
+        List<Position> state;
+        try (var reader = reader(List.of(), "streams=replaced")) {
+            nextRecords(reader);
+            state = reader.snapshotState(1);
+        }
+        assertFails("cannot change to [other, replaced]", () -> first(state, "streams=replaced;other"));
+        client.deleteStream("replaced");
+        commit(event("replaced", null, "new"));
+        assertFails("deleted", () -> first(state, "streams=replaced"));
+    }
+
+    @Test
+    void anIdleSourceDoesNotHoldBackWatermarks() throws Exception {
+        commit(event("quiet", null, "skipped"));
+        var output = new Output();
+        try (var reader = reader(List.of(), "streams=quiet", "scan.start=newest")) {
+            pollUntil(reader, output, () -> output.isIdle || output.watermarkMs > 0);
+            commit(event("quiet", null, "new"));
+            pollUntil(reader, output, () -> !output.values.isEmpty());
+        }
+        assertEquals(List.of("new"), output.values);
+    }
+
+    private static PullReader reader(List<Position> state, String... options) {
+        var reader = new PullReader(settings(options).set(ADDRESSES, List.of(node.address())));
+        if (!state.isEmpty()) {
+            reader.addSplits(state);
+        }
+        reader.start();
+        return reader;
+    }
+
+    private static List<String> first(List<Position> state, String... options) throws Exception {
+        try (var reader = reader(state, options)) {
+            return nextRecords(reader);
+        }
+    }
+
+    private static List<String> nextRecords(PullReader reader) throws Exception {
+        var output = new Output();
+        pollUntil(reader, output, () -> !output.values.isEmpty());
+        return output.values;
+    }
+
+    private static void pollUntil(PullReader reader, Output output, BooleanSupplier isDone) throws Exception {
+        while (!isDone.getAsBoolean()) {
+            reader.isAvailable().get();
+            reader.pollNext(output);
+        }
+    }
+
+    private static final class Output implements ReaderOutput<LogRecord> {
+        private final List<String> values = new ArrayList<>();
+        private long watermarkMs = Long.MIN_VALUE;
+        private boolean isIdle;
+
+        @Override
+        public void collect(LogRecord record) {
+            values.add(new String(record.value(), UTF_8));
+        }
+
+        @Override
+        public void collect(LogRecord record, long timeMs) {
+            assertTrue(timeMs > watermarkMs);
+            collect(record);
+        }
+
+        @Override
+        public void emitWatermark(Watermark watermark) {
+            watermarkMs = watermark.getTimestamp();
+        }
+
+        @Override
+        public void markIdle() {
+            isIdle = true;
+        }
+
+        @Override
+        public void markActive() {
+            isIdle = false;
+        }
+
+        @Override
+        public SourceOutput<LogRecord> createOutputForSplit(String split) {
+            return this;
+        }
+
+        @Override
+        public void releaseOutputForSplit(String split) {}
+    }
+}

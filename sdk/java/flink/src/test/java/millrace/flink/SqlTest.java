@@ -1,0 +1,190 @@
+package millrace.flink;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import org.apache.flink.core.execution.SavepointFormatType;
+import org.apache.flink.runtime.minicluster.MiniCluster;
+import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
+import org.apache.flink.table.api.TableEnvironment;
+import org.apache.flink.table.api.TableResult;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Whole jobs in Flink SQL. */
+class SqlTest extends ConnectorTestBase {
+    private static final String TO_END = "scan.bounded=true";
+    private static final String PARTIAL = "partial=columns";
+    private static MiniCluster cluster;
+
+    @BeforeAll
+    static void startFlink() throws Exception {
+        var loopback = settings("rest.address=127.0.0.1", "rest.bind-address=127.0.0.1", "rest.bind-port=0",
+                "jobmanager.bind-host=127.0.0.1", "taskmanager.bind-host=127.0.0.1");
+        var options = new MiniClusterConfiguration.Builder().setConfiguration(loopback);
+        cluster = new MiniCluster(options.setNumSlotsPerTaskManager(4).build());
+        cluster.start();
+    }
+
+    @AfterAll
+    static void stopFlink() throws Exception {
+        cluster.close();
+    }
+
+    @Test
+    void capturedChangesBecomeWholeRows() {
+        commit(event("keyed", "[1]", "{'id':1,'n':1234567890123456789.5}"),
+                event("keyed", "[1]", "{'id':1,'s':'a'}", PARTIAL),
+                event("keyed", "[1]", null),
+                event("keyed", "[9]", "{'id':9,'s':null}", PARTIAL, "old_key=[1]"),
+                event("keyed", "[5]", null),
+                event("keyed", null, "{}", "action=T"),
+                event("keyed", "[9]", "{'id':9}"));
+        var flink = flink();
+        table(flink, "keyed", "id INT, n DECIMAL(20, 1), s STRING", TO_END);
+        assertEquals("+I[1, N, null] -U[1, N, null] +U[1, N, a] -D[1, N, a] +I[9, N, null] -D[9, N, null] "
+                + "+I[9, null, null]", select(flink, "keyed").replace("1234567890123456789.5", "N"));
+    }
+
+    @Test
+    void rowsWithoutAKeyAreRetractedOneCopyAtATime() {
+        var insert = event("keyless", null, "{'a':1,'b':2,'c':null}", "action=I");
+        var delete = event("keyless", null, "{'a':1,'b':2}", "action=D");
+        commit(insert, insert, event("keyless", null, "{'a':3}", "action=U", "old={'b':2,'a':1}", PARTIAL));
+        commit(delete);
+        var flink = flink();
+        table(flink, "keyless", "`offset` BIGINT METADATA, a INT, b INT", TO_END);
+        assertEquals("+I[0, 1, 2] +I[1, 1, 2] -U[1, 1, 2] +U[2, 3, 2] -D[0, 1, 2]", select(flink, "keyless"));
+        commit(delete);
+        assertFails("record 4 of keyless: no earlier row", () -> select(flink, "keyless"));
+    }
+
+    @Test
+    void aPartialRowNeedsConsent() {
+        commit(event("part", "[1]", "{'a':1}", PARTIAL));
+        var flink = flink();
+        table(flink, "part", "a INT, b INT", TO_END);
+        assertFails("a row that this job has not read", () -> select(flink, "part"));
+        assertFails("as insert-only", () -> select(flink, "part /*+ OPTIONS('scan.insert-only'='*') */"));
+        assertEquals("+I[1, null]", select(flink, "part /*+ OPTIONS('scan.accept-partial-rows'='true') */"));
+    }
+
+    @Test
+    void debeziumEnvelopesCarryTheirOwnChanges() {
+        commit(event("envelopes", "1", "{'op':'c','after':{'a':1}}"),
+                event("envelopes", "1", "{'op':'u','before':{'a':1},'after':{'a':2}}"),
+                event("envelopes", "1", "{'op':'d','before':{'a':2}}"),
+                event("envelopes", "1", null));
+        var flink = flink();
+        table(flink, "envelopes", "a INT", TO_END, "format=debezium-json");
+        assertEquals("+I[1] -U[1] +U[2] -D[2]", select(flink, "envelopes"));
+    }
+
+    @Test
+    void aJoinSharesOneScanAndTwoScansAreRefused() {
+        commit(event("left", "1", "{'a':1}"), event("right", "1", "{'b':2}"));
+        var flink = flink();
+        table(flink, "db", "`stream` STRING METADATA, `key` BYTES METADATA, a INT, b INT",
+                TO_END, "streams=left;right", "scan.consumer=join");
+        String join = "(SELECT l.a, r.b FROM db l JOIN db r ON l.`key` = r.`key` "
+                + "WHERE l.`stream` = 'left' AND r.`stream` = 'right')";
+        assertEquals("+I[1, 2]", select(flink, join));
+        flink.getConfig().set("table.optimizer.reuse-source-enabled", "false");
+        assertFails("millrace-source-join", () -> select(flink, join));
+    }
+
+    @Test
+    void aWindowClosesOnAnIdleStream() throws Exception {
+        commit(event("idle", null, "{'a':1}"), event("idle", null, "{'a':2}"));
+        var flink = flink();
+        table(flink, "idle",
+                "a INT, t TIMESTAMP_LTZ(3) METADATA FROM 'commit_time', "
+                + "WATERMARK FOR t AS SOURCE_WATERMARK()",
+                "scan.insert-only=*", "scan.idle-watermark-lag=100ms");
+        var rows = flink.executeSql("SELECT SUM(a) FROM TUMBLE(TABLE idle, DESCRIPTOR(t), "
+                + "INTERVAL '1' SECOND) GROUP BY window_start, window_end").collect();
+        assertEquals("+I[3]", rows.next().toString());
+        rows.close();
+    }
+
+    @Test
+    void settingsThatBreakTheGuaranteesAreRefused() {
+        commit(event("refused", null, "{'a':1}"));
+        for (String setting : List.of("unaligned.enabled=true", "mode=AT_LEAST_ONCE")) {
+            var flink = flink("execution.checkpointing." + setting);
+            table(flink, "refused", "a INT", TO_END);
+            assertFails("in the middle of a version", () -> select(flink, "refused"));
+        }
+        assertFails("needs streaming mode", () -> insert(flink("execution.runtime-mode=batch"), "refused"));
+        assertFails("sink.buffer-bytes-max (9)", () -> insert(flink(), "refused", "sink.buffer-bytes-max=9"));
+        assertEquals(1, values("refused").size());
+    }
+
+    @Test
+    void aBoundedJobWritesAllAndItsNameCannotBeReused() throws Exception {
+        insert(flink(), "named");
+        assertFails("sink.name (named) has the progress", () -> insert(flink(), "named"));
+        assertEquals(List.of("{'a':1}", "{'a':2}"), values("named"));
+    }
+
+    @Test
+    void aSavepointContinuesOnceAtAnotherParallelism(@TempDir Path directory) throws Exception {
+        client.createTable("totals");
+        commit(event("amounts", "1", "{'k':'x','n':1}"), event("amounts", "2", "{'k':'y','n':2}"));
+        var job = sum(flink()).getJobClient().orElseThrow();
+        while (values("totals").isEmpty()) {
+            assertFalse(job.getJobStatus().get().isTerminalState());
+            Thread.sleep(50);
+        }
+        String restore = "execution.state-recovery.path="
+                + job.stopWithSavepoint(false, directory.toString(), SavepointFormatType.CANONICAL).get();
+        commit(event("amounts", "2", "{'k':'x','n':5}"));
+        assertFails("cannot change", () -> sum(flink(restore), TO_END, "scan.insert-only=amounts").await());
+        sum(flink(restore, "parallelism.default=1"), TO_END).await();
+        assertEquals(List.of("", "{'k':'x','n':1}", "{'k':'x','n':6}", "{'k':'y','n':2}"),
+                values("totals").stream().sorted().toList());
+        assertEquals(Optional.empty(), client.run(tx -> tx.get("totals", "y")));
+        assertFails("sink.name (totals) has the progress", () -> sum(flink(restore), TO_END).await());
+    }
+
+    private static TableEnvironment flink(String... settings) {
+        var all = settings("parallelism.default=2", "execution.checkpointing.interval=100ms",
+                "restart-strategy.type=none", "pipeline.generic-types=false", "execution.target=remote",
+                "rest.address=127.0.0.1", "rest.port=" + cluster.getRestAddress().join().getPort());
+        all.addAll(settings(settings));
+        return TableEnvironment.create(all);
+    }
+
+    /** By default, a table has the stream of its name, in JSON. */
+    private static void table(TableEnvironment flink, String name, String columns, String... options) {
+        var all = settings("connector=millrace", "addresses=" + node.address(), "format=json",
+                "streams=" + name, "sink.name=" + name);
+        all.addAll(settings(options));
+        var pairs = new ArrayList<String>();
+        all.toMap().forEach((key, value) -> pairs.add("'" + key + "' = '" + value + "'"));
+        flink.executeSql("CREATE TABLE %s (%s) WITH (%s)".formatted(name, columns, String.join(", ", pairs)));
+    }
+
+    private static TableResult sum(TableEnvironment flink, String... options) {
+        table(flink, "amounts", "k STRING, n INT", options);
+        table(flink, "totals", "k STRING PRIMARY KEY NOT ENFORCED, n INT", "key.format=raw");
+        return flink.executeSql("INSERT INTO totals SELECT k, SUM(n) FROM amounts GROUP BY k");
+    }
+
+    private static void insert(TableEnvironment flink, String name, String... options) throws Exception {
+        table(flink, name, "a INT", options);
+        flink.executeSql("INSERT INTO " + name + " VALUES (1), (2)").await();
+    }
+
+    private static String select(TableEnvironment flink, String from) {
+        var rows = new ArrayList<String>();
+        flink.executeSql("SELECT * FROM " + from).collect().forEachRemaining(row -> rows.add(row.toString()));
+        return String.join(" ", rows);
+    }
+}
