@@ -1,5 +1,6 @@
 """Runs a Flink SQL script on the streams of an ingester, in a one-process Flink cluster."""
 
+import shutil
 from pathlib import Path
 
 from interop.engines.job import Job
@@ -27,16 +28,19 @@ JOB_LOG = "-Dorg.slf4j.simpleLogger.log.org.apache.flink.runtime.executiongraph=
 class FlinkJob(Job):
     ingester: Server
 
-    def submit(self, context: Context, script: str) -> None:
+    def submit(self, context: Context, script: str, *jars: Path) -> None:
         directory = context.subdirectory("flink")
-        self.checkpoints, file = directory / "checkpoints", directory / "job.sql"
-        file.write_text(script.replace(BOOTSTRAP, self.cluster.bootstrap))
+        (directory / "lib").mkdir()
+        for jar in jars:
+            shutil.copy(jar, directory / "lib")
+        self.checkpoints, self.script = directory / "checkpoints", directory / "job.sql"
+        self.script.write_text(script.replace(BOOTSTRAP, self.cluster.bootstrap))
         modules = (f"org.apache.flink:flink-{module}:{VERSION}" for module in MODULES)
         self.engine = Server(
             context,
             directory / "flink.log",
             *compiled("FlinkSql", maven_jars("flink", *modules, CONNECTOR, LOGGER), directory, JOB_LOG),
-            file,
+            self.script,
             f"execution.checkpointing.dir=file://{self.checkpoints}",
             # With one, a listing could miss both the old checkpoint and the new.
             "execution.checkpointing.num-retained=5",

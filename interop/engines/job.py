@@ -24,8 +24,8 @@ WAIT_SECONDS = 600
 class Job(ABC):
     engine: Server
 
-    def __init__(self, context: Context) -> None:
-        self.cluster = Millrace(context, 3)
+    def __init__(self, context: Context, api: bool = False) -> None:
+        self.cluster = Millrace(context, 3, api=api)
         self.chunks = self.engine_kills = self.node_kills = 0
 
     @abstractmethod

@@ -9,7 +9,10 @@ LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 
 
 def compiled(name: str, jars: Path, directory: Path, *jvm: str) -> list[Argument]:
-    """The command line of NAME.java. Its classes and temporary files go into `directory`."""
+    """The command line of NAME.java. Its classes and temporary files go into `directory`.
+
+    Any jars in `directory`/lib are on its class path too.
+    """
     source = SOURCE / "engines" / f"{name}.java"
     run(
         "javac",
@@ -21,4 +24,5 @@ def compiled(name: str, jars: Path, directory: Path, *jvm: str) -> list[Argument
         directory,
         source,
     )
-    return java(name, [*SMALL_JVM, "-Xmx1g", f"-Djava.io.tmpdir={directory}", *jvm], f"{directory}:{jars}/*")
+    class_path = f"{directory}:{directory}/lib/*:{jars}/*"
+    return java(name, [*SMALL_JVM, "-Xmx1g", f"-Djava.io.tmpdir={directory}", *jvm], class_path)
