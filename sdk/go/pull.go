@@ -1,0 +1,145 @@
+package millrace
+
+import (
+	"context"
+	"io"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	pb "millrace/millracev1"
+)
+
+const defaultWatermark = time.Second
+
+// Pull yields whole versions in commit order, each record once, and continues on another node after a
+// failure. The first response and watermarks have no records. An error ends the sequence.
+func (c *Client) Pull(ctx context.Context, request *pb.PullRequest) iter.Seq2[*pb.PullResponse, error] {
+	return func(yield func(*pb.PullResponse, error) bool) {
+		p := pull{client: c, request: proto.CloneOf(request), announced: map[uint64]string{}, yield: yield}
+		for p.retry = c.newRetries(); ; {
+			index, node := c.node()
+			failure := p.attempt(ctx, node)
+			if failure == nil {
+				return
+			}
+			failure.OutcomeUnknown = false
+			c.failOver(ctx, index, failure)
+			if !p.retry.pause(ctx, failure) {
+				yield(nil, failure)
+				return
+			}
+		}
+	}
+}
+
+type pull struct {
+	client *Client
+	// It has the token of the last response that was yielded.
+	request *pb.PullRequest
+	// The names of the streams so far, by id.
+	announced map[uint64]string
+	started   bool
+	retry     retries
+	yield     func(*pb.PullResponse, error) bool
+}
+
+type responses = grpc.ServerStreamingClient[pb.PullResponse]
+
+// attempt returns nil at the end of the pull, and when the caller leaves its loop.
+func (p *pull) attempt(ctx context.Context, node stub) (failure *Error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	silent := &Error{Code: "timed_out", Detail: "the node has stopped responding", Retryable: true}
+	timer := time.AfterFunc(p.retry.attemptTimeout(), func() { cancel(silent) })
+	defer func() {
+		if failure != nil && failure.Code == "transport" && context.Cause(ctx) == silent {
+			failure = silent
+		}
+		timer.Stop()
+		cancel(nil)
+	}()
+	stream, err := node.Pull(ctx, p.request)
+	if err != nil {
+		return classify(err, nil, p.request)
+	}
+	for isRepeat := p.started; ; isRepeat = false {
+		whole, failure := p.receiveVersion(stream, timer)
+		// The caller may take any time.
+		timer.Stop()
+		if whole == nil {
+			return failure
+		}
+		if isRepeat {
+			if failure := p.checkStreams(whole.Added); failure != nil {
+				return failure
+			}
+		}
+		p.started, p.request.ResumeToken = true, whole.ResumeToken
+		p.dropAnnounced(whole)
+		// A resumed call begins with its start and its streams again, which is no progress.
+		if !isRepeat || len(whole.Added)+len(whole.Records) > 0 {
+			if !p.yield(whole, nil) {
+				return nil
+			}
+			p.retry = p.client.newRetries()
+			p.retry.deadline = p.retry.deadline.Add(p.idleTime())
+		}
+		timer.Reset(p.retry.attempt + p.idleTime())
+	}
+}
+
+// receiveVersion joins the parts of one version. It returns neither result at the end of the pull.
+func (p *pull) receiveVersion(stream responses, timer *time.Timer) (*pb.PullResponse, *Error) {
+	var records []*pb.Record
+	var added []*pb.Stream
+	for size, limit := 0, p.client.options.VersionBytesMax; ; {
+		part, err := stream.Recv()
+		if err == io.EOF && size == 0 && !p.request.Follow {
+			return nil, nil
+		} else if err != nil {
+			return nil, fromStatus(err, stream.Trailer())
+		}
+		if size += proto.Size(part); size > limit {
+			return nil, newError("limit_exceeded", "v%d exceeds VersionBytesMax (%d)", part.Version, limit)
+		}
+		records, added = append(records, part.Records...), append(added, part.Added...)
+		if !part.More {
+			part.Records, part.Added = records, added
+			return part, nil
+		}
+		timer.Reset(p.retry.attempt)
+	}
+}
+
+// checkStreams fails if a stream was deleted between two calls, because its unread records are gone.
+func (p *pull) checkStreams(resumed []*pb.Stream) *Error {
+	missing := maps.Clone(p.announced)
+	for _, stream := range resumed {
+		delete(missing, stream.Id)
+	}
+	for _, name := range missing {
+		return newError("unknown_stream", "the stream %q was deleted during the pull", name)
+	}
+	return nil
+}
+
+func (p *pull) dropAnnounced(response *pb.PullResponse) {
+	response.Added = slices.DeleteFunc(response.Added, func(s *pb.Stream) bool {
+		return p.announced[s.Id] != ""
+	})
+	for _, stream := range response.Added {
+		p.announced[stream.Id] = stream.Name
+	}
+}
+
+// idleTime is how long a healthy node may send nothing.
+func (p *pull) idleTime() time.Duration {
+	if p.request.WatermarkMs == nil {
+		return defaultWatermark
+	}
+	return time.Duration(*p.request.WatermarkMs) * time.Millisecond
+}

@@ -1,0 +1,142 @@
+package millrace_test
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"millrace"
+	pb "millrace/millracev1"
+)
+
+func TestPullDeliversAnInterruptedVersionWholeAndOnce(t *testing.T) {
+	n, client := setUp(t)
+	// One record exceeds gRPC's default limit for a message.
+	large := append(slices.Repeat([]string{strings.Repeat("x", 600<<10)}, 5), strings.Repeat("x", 5<<20))
+	for _, values := range [][]string{{"before"}, large, {"after"}} {
+		must(client.Append(t.Context(), appendOf(values...)))
+	}
+	for name, fault := range map[string]func(context.Context) error{
+		"reset": func(context.Context) error { return errReset },
+		"end":   func(context.Context) error { return io.EOF },
+		"hang":  func(ctx context.Context) error { <-ctx.Done(); return status.FromContextError(ctx.Err()).Err() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			stream := &faultyStream{fault: fault}
+			faulty := n.connect(millrace.Options{
+				AttemptTimeout: 500 * time.Millisecond,
+				DialOptions:    []grpc.DialOption{grpc.WithStreamInterceptor(stream.open)},
+			})
+			var counts []int
+			for version, err := range faulty.Pull(t.Context(), &pb.PullRequest{Streams: []string{events}}) {
+				succeeds(t, err)
+				if len(version.Records)+len(version.Added) > 0 {
+					counts = append(counts, len(version.Records))
+				}
+			}
+			equal(t, counts, []int{0, 1, len(large), 1})
+			equal(t, stream.fault == nil, true)
+		})
+	}
+}
+
+func TestPullFollowsNewStreamsOverRestarts(t *testing.T) {
+	n, client := setUp(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must(client.Append(ctx, appendOf("before the start")))
+	var added, written []string
+	request := &pb.PullRequest{Prefix: new(events), Newest: true, Follow: true}
+	for version, err := range client.Pull(ctx, request) {
+		succeeds(t, err)
+		isFirst := added == nil
+		for _, stream := range version.Added {
+			added = append(added, stream.Name)
+		}
+		for _, record := range version.Records {
+			written = append(written, record.Stream)
+		}
+		if len(written) >= 2 {
+			break
+		}
+		if isFirst || len(version.Records) > 0 {
+			n.kill()
+			n.start()
+			name := must(client.CreateStream(ctx, events+strconv.Itoa(len(written)))).Name
+			must(client.Append(ctx, &pb.AppendRequest{Appends: []*pb.Event{{Stream: name}}}))
+		}
+	}
+	equal(t, added, []string{"events", "events0", "events1"})
+	equal(t, written, added[1:])
+}
+
+func TestPullEndsWithItsError(t *testing.T) {
+	n, client := setUp(t)
+	must(client.Append(t.Context(), appendOf(strings.Repeat("x", 2000))))
+	follow := func(client *millrace.Client, stream string, each func()) (err error) {
+		for _, err = range client.Pull(t.Context(), &pb.PullRequest{Streams: []string{stream}, Follow: true}) {
+			each()
+		}
+		return err
+	}
+	fails(t, follow(client, "missing", func() {}), "unknown_stream")
+	fails(t, follow(n.connect(millrace.Options{VersionBytesMax: 1000}), events, func() {}), "limit_exceeded")
+	fails(t, follow(client, events, client.Close), "canceled")
+	code := millrace.Code(follow(n.connect(millrace.Options{Timeout: 200 * time.Millisecond}), events, n.kill))
+	equal(t, code == "transport" || code == "timed_out", true)
+}
+
+func TestPullDoesNotResumeInANewStreamOfTheSameName(t *testing.T) {
+	n, client := setUp(t)
+	replace := sync.OnceFunc(func() {
+		n.kill()
+		n.start()
+		must(client.Append(t.Context(), appendOf("unread")))
+		succeeds(t, client.DeleteStream(t.Context(), events))
+		must(client.CreateStream(t.Context(), events))
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var err error
+	for _, err = range client.Pull(ctx, &pb.PullRequest{Streams: []string{events}, Follow: true}) {
+		replace()
+	}
+	fails(t, err, "unknown_stream")
+}
+
+// faultyStream fails once, between two parts of a version.
+type faultyStream struct {
+	grpc.ClientStream
+	fault     func(context.Context) error
+	inVersion bool
+}
+
+func (s *faultyStream) open(
+	ctx context.Context, description *grpc.StreamDesc, connection *grpc.ClientConn,
+	method string, open grpc.Streamer, options ...grpc.CallOption,
+) (_ grpc.ClientStream, err error) {
+	s.ClientStream, err = open(ctx, description, connection, method, options...)
+	return s, err
+}
+
+func (s *faultyStream) RecvMsg(message any) error {
+	if fault := s.fault; fault != nil && s.inVersion {
+		s.fault = nil
+		return fault(s.Context())
+	}
+	err := s.ClientStream.RecvMsg(message)
+	s.inVersion = message.(*pb.PullResponse).More
+	return err
+}
+
+// Trailer has nothing after a failure of the transport.
+func (*faultyStream) Trailer() metadata.MD { return nil }

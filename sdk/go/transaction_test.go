@@ -1,0 +1,169 @@
+package millrace_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"millrace"
+	pb "millrace/millracev1"
+)
+
+// increment counts in the length of a value, and appends the old count.
+func increment(tx *millrace.Tx) error {
+	value, _, err := tx.Get(table, []byte("count"))
+	tx.Put(table, []byte("count"), append(value, 'x'))
+	tx.Append(event(strconv.Itoa(len(value))))
+	return err
+}
+
+func TestConcurrentIncrementsAreSerialized(t *testing.T) {
+	_, client := setUp(t)
+	var group sync.WaitGroup
+	var want []string
+	results := make([]error, 20)
+	for index := range results {
+		want = append(want, strconv.Itoa(index))
+		group.Go(func() { results[index] = client.Run(t.Context(), increment) })
+	}
+	group.Wait()
+	succeeds(t, errors.Join(results...))
+	equal(t, storedEvents(t, client), want)
+}
+
+func TestAnInsertIntoAScannedRangeRunsTheBodyAgain(t *testing.T) {
+	_, client := setUp(t)
+	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+		rows := must(tx.Scan(&pb.Query{Table: table}))
+		if len(rows) == 0 {
+			succeeds(t, client.Run(t.Context(), increment))
+			equal(t, len(must(tx.Scan(&pb.Query{Table: table}))), 0)
+		}
+		tx.Append(event(fmt.Sprint("rows: ", len(rows))))
+		return nil
+	}))
+	equal(t, storedEvents(t, client), []string{"0", "rows: 1"})
+}
+
+func TestALostCommitResponseCommitsOnce(t *testing.T) {
+	n, client := setUp(t)
+	succeeds(t, n.loseResponse("Commit", func() { n.kill(); n.start() }).Run(t.Context(), increment))
+	equal(t, storedEvents(t, client), []string{"0"})
+}
+
+func TestATooOldReadRunsTheBodyAgain(t *testing.T) {
+	n, client := setUp(t)
+	succeeds(t, client.Run(t.Context(), increment))
+	stale := n.intercept("Read", func(count int, request any, send func() error) error {
+		if count == 1 {
+			request.(*pb.ReadRequest).Version = new(uint64(1))
+		}
+		return send()
+	})
+	var codes []string
+	succeeds(t, stale.Run(t.Context(), func(tx *millrace.Tx) error {
+		err := increment(tx)
+		codes = append(codes, millrace.Code(err))
+		return err
+	}))
+	equal(t, codes, []string{"too_old", ""})
+	equal(t, storedEvents(t, client), []string{"0", "1"})
+}
+
+func TestAFailedAttemptWritesNothing(t *testing.T) {
+	_, client := setUp(t)
+	own := errors.New("the body's own error")
+	equal(t, client.Run(t.Context(), func(tx *millrace.Tx) error { tx.Append(event("a")); return own }), own)
+	var escaped *millrace.Tx
+	fails(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+		_, _, _ = tx.Get("missing", []byte("a"))
+		tx.Append(event("b"))
+		escaped = tx
+		return nil
+	}), "unknown_stream")
+	equal(t, storedEvents(t, client), nil)
+
+	defer func() { equal(t, recover(), "millrace: the transaction has ended") }()
+	escaped.Append(event("c"))
+}
+
+func TestReadsAgreeWithAModel(t *testing.T) {
+	_, client := setUp(t)
+	random, model := rand.New(rand.NewPCG(1, 2)), map[string]string{}
+	// Keys are prefixes of each other, and fill more than two pages.
+	key := func() []byte { return strconv.AppendInt(nil, random.Int64N(4000), 4) }
+	for _, writes := range []int{10_000, 1000, 0} {
+		succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+			for index := range writes {
+				if key := key(); random.IntN(4) == 0 {
+					tx.Delete(table, key)
+					delete(model, string(key))
+				} else {
+					model[string(key)] = strconv.Itoa(index)
+					tx.Put(table, key, []byte(model[string(key)]))
+				}
+			}
+			for _, query := range []*pb.Query{
+				{}, {Limit: new(uint32(1500))}, {Prefix: []byte("2")}, {Begin: []byte("11"), End: []byte("33")},
+				{Prefix: []byte("12"), Limit: new(uint32(40))}, {End: []byte{}},
+			} {
+				for _, reverse := range []bool{false, true} {
+					query.Table, query.Reverse = table, reverse
+					var got []string
+					for _, row := range must(tx.Scan(query)) {
+						got = append(got, fmt.Sprintf("%s=%s", row.Key, row.Value))
+					}
+					equal(t, got, scanModel(model, query))
+				}
+			}
+			for range 50 {
+				key := key()
+				value, found, err := tx.Get(table, key)
+				want, exists := model[string(key)]
+				equal(t, []any{string(value), found, err}, []any{want, exists, nil})
+			}
+			return nil
+		}))
+	}
+}
+
+func TestNilIsTheEmptyKeyAndValue(t *testing.T) {
+	_, client := setUp(t)
+	succeeds(t, client.Run(t.Context(), increment))
+	for _, want := range []bool{false, true} {
+		succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+			_, found, err := tx.Get(table, nil)
+			equal(t, found, want)
+			tx.Put(table, nil, nil)
+			return err
+		}))
+	}
+}
+
+func TestATransactionNeedsNoReads(t *testing.T) {
+	_, client := setUp(t)
+	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error { tx.Append(event("a")); return nil }))
+	equal(t, storedEvents(t, client), []string{"a"})
+}
+
+func scanModel(model map[string]string, query *pb.Query) (rows []string) {
+	for _, key := range slices.Sorted(maps.Keys(model)) {
+		inRange := key >= string(query.Begin) && (query.End == nil || key < string(query.End))
+		if inRange && strings.HasPrefix(key, string(query.Prefix)) {
+			rows = append(rows, key+"="+model[key])
+		}
+	}
+	if query.Reverse {
+		slices.Reverse(rows)
+	}
+	if query.Limit != nil {
+		rows = rows[:min(len(rows), int(*query.Limit))]
+	}
+	return rows
+}
