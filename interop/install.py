@@ -87,6 +87,20 @@ def prometheus_program(name: str) -> str | Path:
 
 
 @cache
+def grpcurl() -> str | Path:
+    """The host's grpcurl, or else conda-forge's."""
+    if found := shutil.which("grpcurl"):
+        return found
+    if not shutil.which("micromamba"):
+        raise Failure("grpcurl is not on PATH: install it, or micromamba")
+
+    def download(directory: Path) -> None:
+        slowly("micromamba", "create", "-qy", "-p", directory / "env", "-c", "conda-forge", "grpcurl")
+
+    return once("grpcurl", "conda-forge", download) / "env/bin/grpcurl"
+
+
+@cache
 def chromedriver() -> str:
     if found := shutil.which("chromedriver"):
         return found
@@ -125,7 +139,7 @@ def once(name: str, version: str, install: Callable[[Path], None]) -> Path:
     stamp = directory / f".installed-{version}"
     if not stamp.exists():
         shutil.rmtree(directory, ignore_errors=True)
-        directory.mkdir()
+        directory.mkdir(parents=True)
         install(directory)
         stamp.touch()
     return directory
