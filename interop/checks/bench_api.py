@@ -1,0 +1,47 @@
+"""Measures conditional transactions over gRPC beside etcd's Txn."""
+
+import json
+import shutil
+
+from interop.api.programs import go_program
+from interop.checks.bench import cpu_seconds
+from interop.harness import HOST, Context, Server, expect, free_port, report_figures, run
+from interop.millrace import Millrace
+
+SUITES: set[str] = set()
+CALLERS = (1, 64, 256)
+
+
+def check(context: Context) -> str:
+    program = go_program("interop/api/go/bench")
+    node = Millrace(context, profile="release", gateway=False, api=True)
+    ours = node.servers[1], node.api[1]
+    systems = [("millrace", *ours), ("millrace-id", *ours), ("etcd", *start_etcd(context))]
+    version = run("etcd", "--version").split()[2]
+    rounds, duration = (1, "200ms") if context.short else (3, "2s")
+    for number in range(rounds):
+        for callers in CALLERS:
+            # Each system goes first once.
+            for system, server, address in systems[number:] + systems[:number]:
+                before = cpu_seconds(server)
+                options = ("-system", system, "-address", address, "-callers", callers, "-duration", duration)
+                figures = json.loads(run(*program, *options))
+                cpu_us = (cpu_seconds(server) - before) * 1e6 / figures["calls"]
+                report_figures(system=system, callers=callers, cpu_us=cpu_us, etcd=version, **figures)
+                print(f"     {system}, {callers} callers: {figures['rate']:,.0f} a second", flush=True)
+    return f"beside etcd {version}"
+
+
+def start_etcd(context: Context) -> tuple[Server, str]:
+    expect(shutil.which("etcd"), "etcd is not on PATH: run scripts/setup --install")
+    directory = context.subdirectory("etcd")
+    address, peer = f"{HOST}:{free_port()}", f"http://{HOST}:{free_port()}"
+    server = Server(
+        context,
+        directory / "etcd.log",
+        *("etcd", "--data-dir", directory / "data", "--initial-cluster", f"default={peer}"),
+        *("--listen-client-urls", f"http://{address}", "--advertise-client-urls", f"http://{address}"),
+        *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+    )
+    server.wait_until("serving", lambda: "ready to serve client requests" in server.output())
+    return server, address
