@@ -1,4 +1,4 @@
-//! Writes a snapshot: one pass to find each key's last record, one to copy, then the manifest and the trims.
+//! Writes a snapshot: passes to find each key's last record, one to copy, then the manifest and the trims.
 //!
 //! Every commit to a snapshot stream requires that the stream is as this writer left it. So of two concurrent
 //! compactions at most one commits a manifest, and a crash at any step leaves the previous snapshot in force.
@@ -31,7 +31,7 @@ pub struct Compaction {
     pub trim_through: Version,
     /// Records through this version are dropped even if they are their key's last. Default: none.
     pub expired_through: Version,
-    /// Memory for keys; further keys keep all their records. Default: 128 MiB.
+    /// Memory for keys; further keys take further passes. Default: 128 MiB.
     pub key_bytes_max: usize,
     /// The size of a chunk, unless one record is larger. Default: 1 MiB.
     pub chunk_bytes: usize,
@@ -197,8 +197,8 @@ impl<'a> Writer<'a> {
 
     /// `first_offset` is where the stream starts: records below it have been in a snapshot.
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
-        let (keys, last_offset) = self.index_keys(previous).await?;
-        self.new.is_partial = keys.is_full();
+        let (mut keys, last_offset) = self.index_keys(previous).await?;
+
         let (marked, since) = previous.compacted_since;
         let is_mark_over = since.0 <= self.settings.tombstones_through;
         let tombstones_from = if is_mark_over { marked.min(first_offset) } else { Offset::ZERO };
@@ -207,7 +207,7 @@ impl<'a> Writer<'a> {
             for run in &runs {
                 for record in run.records() {
                     let (offset, record) = record?;
-                    let is_live = match keys.status(offset, &record) {
+                    let is_live = match keys.next_status(offset, &record) {
                         Status::Superseded => false,
                         Status::Needed => run.position.version > self.settings.expired_through,
                         Status::Tombstone => offset >= tombstones_from,
@@ -236,17 +236,21 @@ impl<'a> Writer<'a> {
 
     async fn index_keys(&self, previous: &Snapshot) -> Result<(KeyMap, Offset), Error> {
         let (mut keys, mut last_offset) = (KeyMap::new(self.settings.key_bytes_max), Offset::ZERO);
-        let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
-        while let Some(runs) = scan.next().await? {
-            for run in &runs {
-                for record in run.records() {
-                    let (offset, record) = record?;
-                    keys.insert(offset, &record);
-                    last_offset = offset;
+        loop {
+            let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
+            while let Some(runs) = scan.next().await? {
+                for run in &runs {
+                    for record in run.records() {
+                        let (offset, record) = record?;
+                        keys.observe(offset, &record);
+                        last_offset = offset;
+                    }
                 }
             }
+            if keys.end_pass() {
+                return Ok((keys, last_offset));
+            }
         }
-        Ok((keys, last_offset))
     }
 
     async fn push(&mut self, run: &RecordRun, offset: Offset, record: &[u8]) -> Result<(), Error> {

@@ -10,13 +10,25 @@ use crate::row;
 /// Memory that a key takes in the map, beside its own bytes.
 const ENTRY_BYTES: usize = 80;
 
-/// For each key, the offset from which its records are needed.
-#[derive(Debug)]
+/// Finds each record's status. It takes the keys in ranges that fit its memory, with one or two passes over
+/// the records for each range.
+#[derive(Debug, Default)]
 pub(super) struct KeyMap {
-    /// `None`: all records, because a partial put moved the row to another key.
+    /// For each key of the range, the offset from which its records are needed. `None`: all records, because
+    /// a partial put moved the row to another key.
     needed_from: BTreeMap<Box<[u8]>, Option<Offset>>,
-    /// `None` once a key did not fit. Keys outside the map keep all their records.
-    room_bytes: Option<usize>,
+    begin: Box<[u8]>,
+    /// Exclusive. It moves down whenever the map is full.
+    end: Option<Box<[u8]>>,
+    bytes: usize,
+    bytes_max: usize,
+    /// Whether a record of the range may have another status than [`Status::Needed`].
+    has_obsolete: bool,
+    /// Whether this pass stores the statuses of the range in `earlier`.
+    is_storing: bool,
+    /// The statuses of earlier ranges, by the record's index in a pass, with two bits for each.
+    earlier: Vec<u8>,
+    index: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,16 +40,48 @@ pub(super) enum Status {
 }
 
 impl KeyMap {
-    pub(super) const fn new(bytes_max: usize) -> Self {
-        Self { needed_from: BTreeMap::new(), room_bytes: Some(bytes_max) }
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
     }
 
-    pub(super) const fn is_full(&self) -> bool {
-        self.room_bytes.is_none()
+    /// Takes the next record of a pass. Each pass has the same records, in offset order.
+    pub(super) fn observe(&mut self, offset: Offset, record: &RecordRef<'_>) {
+        if !self.is_storing {
+            return self.insert(offset, record);
+        }
+        let (byte, shift) = self.next_bits();
+        self.earlier.resize(self.earlier.len().max(byte + 1), 0);
+        self.earlier[byte] |= (self.status_in_range(offset, record) as u8) << shift;
     }
 
-    /// First pass, in offset order.
-    pub(super) fn insert(&mut self, offset: Offset, record: &RecordRef<'_>) {
+    /// Returns whether all statuses are known.
+    pub(super) fn end_pass(&mut self) -> bool {
+        let Some(end) = self.end.clone() else { return true };
+        if self.has_obsolete && !self.is_storing {
+            self.is_storing = true;
+        } else {
+            let earlier = core::mem::take(&mut self.earlier);
+            *self = Self { begin: end, earlier, ..Self::new(self.bytes_max) };
+        }
+        false
+    }
+
+    /// Takes the next record of the last pass.
+    pub(super) fn next_status(&mut self, offset: Offset, record: &RecordRef<'_>) -> Status {
+        let (byte, shift) = self.next_bits();
+        let stored = self.earlier.get(byte).map_or(0, |bits| (bits >> shift) & 3);
+        let found =
+            [Status::Tombstone, Status::Superseded].into_iter().find(|of| *of as u8 == stored);
+        found.unwrap_or_else(|| self.status_in_range(offset, record))
+    }
+
+    const fn next_bits(&mut self) -> (usize, usize) {
+        let index = self.index;
+        self.index += 1;
+        (index / 4, index % 4 * 2)
+    }
+
+    fn insert(&mut self, offset: Offset, record: &RecordRef<'_>) {
         let header =
             |name: &str| Some(record.headers().find(|found| found.0 == name.as_bytes())?.1);
         match record.op {
@@ -49,12 +93,22 @@ impl KeyMap {
                     *old = None;
                 }
             }
-            Op::Put | Op::Delete => self.supersede(record.key, offset),
+            Op::Put | Op::Delete if self.covers(record.key) => {
+                self.has_obsolete |= record.op == Op::Delete;
+                self.supersede(record.key, offset);
+            }
+            Op::Put | Op::Delete => {}
         }
     }
 
-    /// Second pass.
-    pub(super) fn status(&self, offset: Offset, record: &RecordRef<'_>) -> Status {
+    fn covers(&self, key: &[u8]) -> bool {
+        *key >= *self.begin && self.end.as_deref().is_none_or(|end| key < end)
+    }
+
+    fn status_in_range(&self, offset: Offset, record: &RecordRef<'_>) -> Status {
+        if !self.has_obsolete || !self.covers(record.key) {
+            return Status::Needed;
+        }
         match (record.op, self.needed_from.get(record.key).copied().flatten()) {
             (Op::Put | Op::Delete, Some(needed)) if offset < needed => Status::Superseded,
             (Op::Delete, Some(_)) => Status::Tombstone,
@@ -64,13 +118,15 @@ impl KeyMap {
 
     fn supersede(&mut self, key: &[u8], offset: Offset) {
         if let Some(needed) = self.needed_from.get_mut(key) {
-            *needed = needed.and(Some(offset));
+            (*needed, self.has_obsolete) = (needed.and(Some(offset)), true);
             return;
         }
-        self.room_bytes =
-            self.room_bytes.and_then(|room| room.checked_sub(key.len() + ENTRY_BYTES));
-        if !self.is_full() {
-            self.needed_from.insert(key.into(), Some(offset));
+        self.needed_from.insert(key.into(), Some(offset));
+        self.bytes += key.len() + ENTRY_BYTES;
+        while self.bytes > self.bytes_max && self.needed_from.len() > 1 {
+            let (last, _) = self.needed_from.pop_last().expect("it has several keys");
+            self.bytes -= last.len() + ENTRY_BYTES;
+            self.end = Some(last);
         }
     }
 }
@@ -87,9 +143,14 @@ mod tests {
     fn compacted(encoded: &[u8], bytes_max: usize) -> Vec<u8> {
         let records = || (0..).map(Offset).zip(borrowed_records(encoded).map(Result::unwrap));
         let mut keys = KeyMap::new(bytes_max);
-        records().for_each(|(offset, record)| keys.insert(offset, &record));
-        let kept =
-            records().filter(|(offset, record)| keys.status(*offset, record) == Status::Needed);
+        loop {
+            records().for_each(|(offset, record)| keys.observe(offset, &record));
+            if keys.end_pass() {
+                break;
+            }
+        }
+        let kept = records()
+            .filter(|(offset, record)| keys.next_status(*offset, record) == Status::Needed);
         kept.flat_map(|(_, record)| record.encoded).copied().collect()
     }
 
@@ -124,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_is_unchanged_by_compaction_even_with_a_full_key_map() {
+    fn a_view_is_unchanged_by_compaction_and_little_memory_keeps_the_same_records() {
         for seed in 0..500 {
             let (mut prng, mut encoded) = (Prng::new(seed), BytesMut::new());
             for step in 0..30 {
@@ -145,7 +206,9 @@ mod tests {
                 }
                 put.encode(&mut encoded);
             }
-            let twice = compacted(&compacted(&encoded, prng.below(700) as usize), 1000);
+            let once = compacted(&encoded, prng.below(700) as usize);
+            assert_eq!(once, compacted(&encoded, usize::MAX), "seed {seed}");
+            let twice = compacted(&once, 1000);
             assert_eq!(rows(&twice), rows(&encoded), "seed {seed}");
         }
     }

@@ -17,7 +17,7 @@ pub struct Snapshot {
     pub record_count: u64,
     /// The stored size of all chunks.
     pub bytes: u64,
-    /// Whether there were too many keys, so that some kept all their records.
+    /// Whether an earlier release had too many keys, so that some kept all their records.
     pub is_partial: bool,
     /// Deletes below this offset have been in a snapshot since that commit.
     pub(super) compacted_since: (Offset, (Version, WallTime)),

@@ -80,8 +80,6 @@ impl TableCompactor {
         let settings = Compaction {
             trim_through: ages.older_than(self.trim_delay),
             tombstones_through: ages.older_than(self.tombstone_retention),
-            // A table must fit its readers' memory, so its keys get as much as their default limit.
-            key_bytes_max: 1 << 30,
             ..Compaction::within(&knobs)
         };
         let mut failed = Vec::new();

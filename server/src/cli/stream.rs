@@ -168,9 +168,6 @@ async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     let snapshot =
         client.compact_stream(find_changeable(client, name).await?).await?.unwrap_or_default();
     let (records, bytes, through) = (snapshot.record_count, snapshot.bytes, snapshot.through);
-    if snapshot.is_partial {
-        output.say("too_many_keys: some keys kept all their records");
-    }
     let json = json!({"name": name, "through": through.0, "records": records, "bytes": bytes});
     output.print(&json, || {
         format!("{name} is compacted through {through}: {records} records, {}", units::bytes(bytes))

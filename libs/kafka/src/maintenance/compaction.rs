@@ -128,9 +128,6 @@ impl Gateway {
         if let Some(snapshot) = compacted? {
             progress.sweeps.1 += u32::from(rule.compaction.rewrites);
             progress.snapshot = (snapshot.end_offset, snapshot.bytes, snapshot.through);
-            if snapshot.is_partial {
-                tracing::warn!(code = "too_many_keys", %stream, "compaction kept all records of some keys");
-            }
         }
         Ok(())
     }
