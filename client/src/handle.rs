@@ -11,13 +11,13 @@
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
-use common::message::{Place, StreamState};
+use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
 use common::retention::{Policy, Retention};
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
-use crate::session::{Answer, CallId, PullerId, Session};
+use crate::session::{Answer, CallId, PullerId, RowsSlot, Session};
 use crate::{Committed, Error, PullFrom, Pulled, RecordRun, Transaction};
 
 macro_rules! expect_answer {
@@ -132,6 +132,15 @@ impl SessionHandle {
             Answer::Located { through, next_offset } => Ok((through, next_offset)),
             other => Err(unexpected_answer(&other)),
         }
+    }
+
+    /// Reads rows from a node that serves the table. Fails with [`Code::TooOld`] if it no longer has that
+    /// version, and with [`Code::TimedOut`] while it loads the table.
+    pub async fn read_rows(&self, read: ReadRows) -> Result<Rows, Error> {
+        let rows = RowsSlot::default();
+        let slot = rows.clone();
+        self.call(|session, cx, call| session.read_rows(cx, call, read, slot)).await?;
+        Ok(core::mem::take(&mut *rows.lock().expect("nothing panics with the lock")))
     }
 
     /// See [`Session::resolve_stream`].

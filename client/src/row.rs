@@ -39,6 +39,22 @@ pub fn is_partial(record: &Record) -> bool {
     header(record, PARTIAL.0).is_some_and(|value| value == PARTIAL.1)
 }
 
+/// The value that a partial put leaves. `deleted` is the key and value that the preceding record deleted,
+/// and `current` the value of the record's own key.
+#[must_use]
+pub fn apply_partial(
+    record: &Record,
+    deleted: Option<(Bytes, Bytes)>,
+    current: Option<Bytes>,
+) -> Bytes {
+    let previous = match header(record, OLD_KEY) {
+        Some(old) => deleted.filter(|(key, _)| key == old).map(|(_, value)| value),
+        None => current,
+    };
+    let merged = previous.and_then(|previous| merge(&previous, &record.value));
+    merged.unwrap_or_else(|| Bytes::copy_from_slice(&record.value))
+}
+
 /// The value of the first header with this name.
 #[must_use]
 pub fn header<'a>(record: &'a Record, name: &str) -> Option<&'a Bytes> {

@@ -15,8 +15,9 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use common::message::{Row, RowQuery, Rows};
 use common::record::{Op, Record};
-use common::{Code, StreamId, Version};
+use common::{Code, Position, StreamId, Version};
 
 use crate::view_key::Key;
 use crate::{Batch, Delivered, Error, RecordRun, row};
@@ -29,7 +30,7 @@ const VALUE_OVERHEAD_BYTES: usize = 96;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// Each key's values, by version ascending; `None` is a delete.
-    values: BTreeMap<Key, Vec<(Version, Option<Bytes>)>>,
+    values: BTreeMap<Key, Vec<(Position, Option<Bytes>)>>,
     /// The version and key of each change, in order. Pruning visits only these.
     changes: VecDeque<(Version, Key)>,
     through: Version,
@@ -52,8 +53,8 @@ impl ViewLoader {
     pub fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
         run.records().try_for_each(|record| {
             let record = record?.1.share(&run.encoded);
-            self.view.apply_record(Version::ZERO, run.stream, &record, &mut self.deleted);
-            self.view.prune(Version::ZERO);
+            self.view.apply_record(run.position, run.stream, &record, &mut self.deleted);
+            self.view.drop_superseded(Version::MAX);
             Ok(())
         })
     }
@@ -67,6 +68,10 @@ impl ViewLoader {
     /// The view, readable from `through` on.
     #[must_use]
     pub fn finish(mut self, through: Version) -> View {
+        // All rows must be readable, also if the caller has applied later records.
+        for (position, _) in self.view.values.values_mut().flatten() {
+            position.version = position.version.min(through);
+        }
         self.view.advance(through);
         self.view.prune(through);
         self.view
@@ -104,6 +109,14 @@ impl View {
         self.bytes
     }
 
+    /// What [`View::bytes`] would be for so many rows, whose keys and values take `bytes`.
+    #[must_use]
+    pub const fn estimate_bytes(row_count: u64, bytes: u64) -> u64 {
+        row_count
+            .saturating_mul((KEY_OVERHEAD_BYTES + VALUE_OVERHEAD_BYTES) as u64)
+            .saturating_add(bytes)
+    }
+
     /// Applies the result of a pull: its batches, then its watermark.
     ///
     /// # Errors
@@ -123,8 +136,8 @@ impl View {
             return Ok(());
         }
         let mut deleted = None;
-        for Delivered { stream, record, .. } in batch.records()? {
-            self.apply_record(batch.version, stream, &record, &mut deleted);
+        for Delivered { stream, position, record, .. } in batch.records()? {
+            self.apply_record(position, stream, &record, &mut deleted);
         }
         self.advance(batch.version);
         Ok(())
@@ -133,7 +146,7 @@ impl View {
     /// `deleted` is the row that the previous record deleted: the base of a partial put that changes its key.
     fn apply_record(
         &mut self,
-        version: Version,
+        position: Position,
         stream: StreamId,
         record: &Record,
         deleted: &mut Option<(Key, Bytes)>,
@@ -143,22 +156,18 @@ impl View {
         let value = || Bytes::copy_from_slice(&record.value);
         let moved = deleted.take();
         match record.op {
-            Op::Append if row::is_truncate(record) => self.truncate(version, stream),
+            Op::Append if row::is_truncate(record) => self.truncate(position, stream),
             Op::Append => {}
             Op::Put if row::is_partial(record) => {
-                let previous = match row::header(record, row::OLD_KEY) {
-                    Some(old) => moved
-                        .filter(|(from, _)| *from == Key::new(stream, old))
-                        .map(|(_, value)| value),
-                    None => self.latest(&key),
-                };
-                let merged = previous.and_then(|previous| row::merge(&previous, &record.value));
-                self.change(version, key, Some(merged.unwrap_or_else(value)));
+                let moved = moved.filter(|(from, _)| from.stream == stream);
+                let moved = moved.map(|(from, value)| (from.to_bytes(), value));
+                let merged = row::apply_partial(record, moved, self.latest(&key));
+                self.change(position, key, Some(merged));
             }
-            Op::Put => self.change(version, key, Some(value())),
+            Op::Put => self.change(position, key, Some(value())),
             Op::Delete => {
                 *deleted = self.latest(&key).map(|value| (key.clone(), value));
-                self.change(version, key, None);
+                self.change(position, key, None);
             }
         }
     }
@@ -168,7 +177,7 @@ impl View {
     }
 
     /// Deletes each key of the stream, so that earlier versions stay readable.
-    fn truncate(&mut self, version: Version, stream: StreamId) {
+    fn truncate(&mut self, position: Position, stream: StreamId) {
         let live: Vec<Key> = self
             .values
             .range(Key::new(stream, &[])..)
@@ -177,11 +186,12 @@ impl View {
             .map(|(key, _)| key.clone())
             .collect();
         for key in live {
-            self.change(version, key, None);
+            self.change(position, key, None);
         }
     }
 
-    fn change(&mut self, version: Version, key: Key, value: Option<Bytes>) {
+    fn change(&mut self, position: Position, key: Key, value: Option<Bytes>) {
+        let version = position.version;
         self.bytes += value_bytes(&key, value.as_ref());
         let history = self.values.entry(key.clone()).or_insert_with(|| {
             self.bytes += KEY_OVERHEAD_BYTES;
@@ -190,19 +200,16 @@ impl View {
         });
         match history.last_mut() {
             // A later record of the same version: only the last one of a version can be read.
-            Some((last, slot)) if *last == version => {
+            Some((last, slot)) if last.version >= version => {
+                *last = position;
                 self.bytes -= value_bytes(&key, core::mem::replace(slot, value).as_ref());
-                // A loader has pruned the version already.
-                if slot.is_none() && version <= self.pruned_below {
+                // A loader has pruned the earlier change already.
+                if slot.is_none() {
                     self.changes.push_back((version, key));
                 }
             }
-            last => {
-                assert!(
-                    last.is_none_or(|(last, _)| *last < version),
-                    "a change at {version} came late"
-                );
-                history.push((version, value));
+            _ => {
+                history.push((position, value));
                 self.changes.push_back((version, key));
             }
         }
@@ -221,7 +228,7 @@ impl View {
     pub fn value(&self, stream: StreamId, key: &[u8], at: Version) -> Result<Option<Bytes>, Error> {
         self.check_version(at)?;
         let key = Key::new(stream, key);
-        Ok(self.values.get(&key).and_then(|history| value_at(history, at)))
+        Ok(self.values.get(&key).and_then(|history| Some(value_at(history, at)?.1)))
     }
 
     /// The keys in `begin..end` that have a value at a version, in order. Without an end: to the last key.
@@ -235,6 +242,25 @@ impl View {
         end: Option<&[u8]>,
         at: Version,
     ) -> Result<impl DoubleEndedIterator<Item = (Bytes, Bytes)> + '_, Error> {
+        Ok(self.range(stream, begin, end, at)?.map(|row| (row.key, row.value)))
+    }
+
+    /// The first rows of a query at a version, with their positions.
+    ///
+    /// # Errors
+    /// As for [`View::value`].
+    pub fn rows(&self, stream: StreamId, query: &RowQuery, at: Version) -> Result<Rows, Error> {
+        let rows = self.range(stream, &query.begin, query.end.as_deref(), at)?.map(Ok);
+        if query.is_reverse { query.take(rows.rev()) } else { query.take(rows) }
+    }
+
+    fn range(
+        &self,
+        stream: StreamId,
+        begin: &[u8],
+        end: Option<&[u8]>,
+        at: Version,
+    ) -> Result<impl DoubleEndedIterator<Item = Row> + use<'_>, Error> {
         self.check_version(at)?;
         let first = Bound::Included(Key::new(stream, begin));
         let end = match (end, stream.0.checked_add(1)) {
@@ -243,7 +269,7 @@ impl View {
             (None, None) => Bound::Unbounded,
         };
         Ok(self.values.range((first, end)).filter_map(move |(key, history)| {
-            value_at(history, at).map(|value| (key.to_bytes(), value))
+            value_at(history, at).map(|(position, value)| Row::new(key.to_bytes(), value, position))
         }))
     }
 
@@ -263,16 +289,20 @@ impl View {
     pub fn prune(&mut self, below: Version) {
         let below = below.min(self.through);
         self.pruned_below = self.pruned_below.max(below);
+        self.drop_superseded(below);
+    }
+
+    fn drop_superseded(&mut self, below: Version) {
         while let Some((_, key)) = self.changes.pop_front_if(|(version, _)| *version <= below) {
             let Some(history) = self.values.get_mut(&key) else { continue };
-            let superseded = history.partition_point(|(version, _)| *version <= below);
+            let superseded = history.partition_point(|(of, _)| of.version <= below);
             for (_, value) in history.drain(..superseded.saturating_sub(1)) {
                 self.bytes -= value_bytes(&key, value.as_ref());
             }
             if history.capacity() > 2 * history.len() {
                 history.shrink_to(2);
             }
-            if matches!(history[..], [(version, None)] if version <= below) {
+            if matches!(history[..], [(of, None)] if of.version <= below) {
                 self.values.remove(&key);
                 self.bytes -= KEY_OVERHEAD_BYTES + value_bytes(&key, None);
             }
@@ -285,9 +315,10 @@ fn value_bytes(key: &Key, value: Option<&Bytes>) -> usize {
     VALUE_OVERHEAD_BYTES + key.len() + value.map_or(0, Bytes::len)
 }
 
-fn value_at(history: &[(Version, Option<Bytes>)], at: Version) -> Option<Bytes> {
-    let count = history.partition_point(|(version, _)| *version <= at);
-    history[..count].last().and_then(|(_, value)| value.clone())
+fn value_at(history: &[(Position, Option<Bytes>)], at: Version) -> Option<(Position, Bytes)> {
+    let (position, value) =
+        history[..history.partition_point(|(of, _)| of.version <= at)].last()?;
+    Some((*position, value.clone()?))
 }
 
 #[cfg(test)]

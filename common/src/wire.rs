@@ -29,13 +29,15 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 6;
+pub const PROTOCOL: u16 = 7;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 6;
+pub const CLIENT_PROTOCOL: u16 = 7;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
 pub const APPEND_BATCH_PROTOCOL: u16 = 6;
+/// The first version whose nodes serve the rows of tables.
+pub const ROWS_PROTOCOL: u16 = 7;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -57,6 +59,8 @@ const PROTOCOL_3_FIRST_NUMBER: u16 = 110;
 const PROTOCOL_4_FIRST_NUMBER: u16 = 120;
 /// Message types from this number on belong to protocol 6.
 const PROTOCOL_6_FIRST_NUMBER: u16 = 130;
+/// Message types from this number on belong to protocol 7.
+const PROTOCOL_7_FIRST_NUMBER: u16 = 140;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -86,6 +90,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_7_FIRST_NUMBER.. => 7,
         PROTOCOL_6_FIRST_NUMBER.. => 6,
         PROTOCOL_4_FIRST_NUMBER.. => 4,
         PROTOCOL_3_FIRST_NUMBER.. => 3,
@@ -375,10 +380,13 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 9), (7, 9), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 9), (8, 9), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(6), None, None, None]);
-        assert_eq!([1, 99, 100, 101, 110, 120, 130].map(protocol_of), [1, 1, 2, 2, 3, 4, 6]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(7), None, None, None]);
+        assert_eq!(
+            [1, 99, 100, 101, 110, 120, 130, 140].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7]
+        );
     }
 
     #[test]
@@ -480,6 +488,35 @@ mod tests {
             "02000000"
         );
         check_frozen(130, batch, frozen);
+    }
+
+    #[test]
+    fn the_bytes_of_reading_rows_are_frozen() {
+        use crate::message::{ReadRows, Row, RowQuery, Rows};
+        let query = RowQuery { rows_max: 2, bytes_max: 3, is_reverse: true, ..RowQuery::key(b"k") };
+        let frozen = concat!(
+            "6b6b00",
+            "000000000000000011000000000000000a00000000000000",
+            "e5ffffff0100000001ddffffff02000000",
+            "0200000000000000030000000000000001"
+        );
+        check_frozen(140, ReadRows::new(StreamId(17), Version(10), query).into(), frozen);
+        let rows = vec![Row::new(
+            "k".into(),
+            "v".into(),
+            crate::Position { version: Version(10), index: 1 },
+        )];
+        let rows = Rows {
+            request: RequestId(7),
+            rows,
+            has_more: true,
+            priority_stream: Some(StreamId(18)),
+        };
+        let frozen = concat!(
+            "6b76feffffff01000000f7ffffff010000000a000000000000000100",
+            "0700000000000000deffffff0100000001011200000000000000"
+        );
+        check_frozen(141, rows.into(), frozen);
     }
 
     #[test]

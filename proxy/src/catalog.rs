@@ -82,8 +82,8 @@ pub(crate) struct CatalogView {
 
 /// Streams that one transaction may create.
 const DEFINITIONS_MAX: usize = 4096;
-/// Catalog records per transaction: each deleted stream may have three companions.
-pub(crate) const RECORDS_MAX: usize = 4 * DELETIONS_MAX;
+/// Catalog records per transaction: each deleted stream may have four companions.
+pub(crate) const RECORDS_MAX: usize = 5 * DELETIONS_MAX;
 
 /// An epoch's pulls are numbered from its own range: room for 2^40 of them, and for 2^24 epochs.
 const PULLS_OF_EPOCH_BITS: u32 = 40;

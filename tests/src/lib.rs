@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a harness of tests: whatever goes wrong fails the test")]
 
+pub mod api;
 mod binary;
 mod child;
 mod cluster;

@@ -42,6 +42,7 @@ pub struct Node {
     address: String,
     http: Option<String>,
     kafka: Option<String>,
+    api: Option<String>,
     child: Child,
 }
 
@@ -82,7 +83,16 @@ impl Node {
                 let address = ready["serving"].as_str().unwrap().to_owned();
                 let http = ready["http"].as_str().map(str::to_owned);
                 let kafka = ready["kafka"].as_str().map(str::to_owned);
-                Ok(Self { directory: directory.to_owned(), options, address, http, kafka, child })
+                let api = ready["api"].as_str().map(str::to_owned);
+                Ok(Self {
+                    directory: directory.to_owned(),
+                    options,
+                    address,
+                    http,
+                    kafka,
+                    api,
+                    child,
+                })
             }
             None => {
                 let code = child.wait().unwrap().code();
@@ -120,6 +130,15 @@ impl Node {
     #[must_use]
     pub fn kafka(&self) -> &str {
         self.kafka.as_deref().expect("the node was started with --kafka")
+    }
+
+    /// The address of its API.
+    ///
+    /// # Panics
+    /// If it was started without `--api`.
+    #[must_use]
+    pub fn api(&self) -> &str {
+        self.api.as_deref().expect("the node was started with --api")
     }
 
     /// What it has said on stderr in this life.

@@ -60,7 +60,8 @@ impl Session {
     }
 
     /// The catalog as of the last call that read it.
-    pub(crate) const fn known_catalog(&self) -> &Catalog {
+    #[doc(hidden)]
+    pub const fn known_catalog(&self) -> &Catalog {
         &self.catalog.catalog
     }
 

@@ -35,6 +35,7 @@ struct Link {
     peer: Peer,
     me: Endpoint,
     takes_batches: bool,
+    serves_rows: bool,
     channels: BTreeMap<Role, Channel>,
 }
 
@@ -84,7 +85,8 @@ impl Cluster {
     /// Registers a new connection to a node that has none.
     pub(super) fn connect(&mut self, peer: Peer, me: Endpoint) {
         assert_eq!(me.role, Role::Client, "{me:?} is no client");
-        let link = Link { peer, me, takes_batches: false, channels: BTreeMap::new() };
+        let link =
+            Link { peer, me, takes_batches: false, serves_rows: false, channels: BTreeMap::new() };
         let old = self.links.insert(peer.node, link);
         assert!(old.is_none(), "{peer:?} is connected already");
     }
@@ -92,6 +94,7 @@ impl Cluster {
     pub(super) fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         if let Some(link) = self.links.get_mut(&node) {
             link.takes_batches = protocol >= common::wire::APPEND_BATCH_PROTOCOL;
+            link.serves_rows = protocol >= common::wire::ROWS_PROTOCOL;
         }
     }
 
@@ -213,6 +216,12 @@ impl Cluster {
     /// The connected log servers that hold a stream, best first.
     pub(super) fn holders(&self, stream: StreamId) -> Vec<Endpoint> {
         self.all_holders(stream).filter(|server| self.reaches(*server)).collect()
+    }
+
+    /// The connected nodes that serve a table's rows.
+    pub(super) fn table_servers(&self, table: StreamId) -> Vec<Endpoint> {
+        let able = self.holders(table).into_iter().filter(|at| self.links[&at.node].serves_rows);
+        able.take(common::table::TABLE_SERVERS).map(|at| at.with_role(Role::Node)).collect()
     }
 
     fn all_holders(&self, stream: StreamId) -> impl Iterator<Item = Endpoint> {

@@ -19,6 +19,7 @@
 //! | `CommitRequest`, `ReadVersionRequest` | the proxy in use | `CommitReply`, `ReadVersionReply` |
 //! | `Pull`, `Trim`, `Describe` | log servers that hold the stream | `Pulled`, `Trimmed`, `Described` |
 //! | `Locate`, `FindId` | one of them | `Located`, `IdFound` |
+//! | `ReadRows` | the node of one of the first two | `Rows` |
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
 //! | `ChangeMember`, `Configure`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
 //!
@@ -60,7 +61,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
-use common::message::{ClusterView, FindCluster, Message, Place, Refused};
+use common::message::{ClusterView, FindCluster, Message, Place, ReadRows, Refused};
 use common::{
     Code, Cx, DequeMap, Endpoint, Epoch, Event, InjectedBug, NodeId, Peer, RequestId, Role,
     StreamId, Time, Version, WallTime,
@@ -75,6 +76,7 @@ use self::ids::{Item, Key, Owner};
 use self::operation::state::{Operation, Work};
 pub use self::pull::state::PullFrom;
 use self::request::state::Ask;
+pub(crate) use self::request::state::RowsSlot;
 pub use self::results::{Answer, Committed, Completion, Enforced, Pulled, TrimState};
 use self::retention::state::RetentionFollower;
 pub use self::retention::state::{CursorStart, NewCursor};
@@ -125,6 +127,7 @@ impl Session {
             shared_reads: SharedReads::default(),
             ready: BTreeSet::new(),
             alarms: Alarms::default(),
+            table_rotation: 0,
             last_key: 0,
             last_request: REQUEST_NUMBERS,
             done: Vec::new(),
@@ -232,6 +235,22 @@ impl Session {
         version: Version,
     ) {
         self.submit(cx, call, Task::Operation(Operation::describe(call, streams, version)));
+    }
+
+    pub(crate) fn read_rows(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        read: ReadRows,
+        slot: RowsSlot,
+    ) {
+        self.submit(cx, call, Task::Rows(Box::new(read), slot));
+    }
+
+    /// Whether this session would ask `node` for the rows of `table`.
+    #[must_use]
+    pub fn is_table_server(&self, node: NodeId, table: StreamId) -> bool {
+        self.cluster.table_servers(table).iter().any(|server| server.node == node)
     }
 
     /// Requests a view of the cluster: its epoch, proxies and log servers.
@@ -493,6 +512,9 @@ impl Session {
             }
             Task::Join(card) => {
                 self.ask(cx, owner, Ask::Join(card), Some(deadline));
+            }
+            Task::Rows(read, slot) => {
+                self.ask(cx, owner, Ask::Rows(read, slot), Some(deadline));
             }
             Task::Operation(operation) => self.start_operation(cx, operation, deadline),
         }

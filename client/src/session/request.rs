@@ -42,6 +42,7 @@ impl Session {
         deadline: Option<Time>,
     ) -> Key {
         let (key, number) = (self.key(), self.number_request());
+        let rotation = if matches!(ask, Ask::Rows(..)) { self.table_rotation } else { 0 };
         self.asked.insert(number, key);
         self.requests.insert(
             key,
@@ -53,7 +54,7 @@ impl Session {
                 first_sent: cx.now,
                 wait: Duration::ZERO,
                 backoff: Backoff::default(),
-                rotation: 0,
+                rotation,
                 damage_count: 0,
                 timeouts: 0,
                 is_announced: false,
@@ -133,6 +134,16 @@ impl Session {
                 let holders = self.cluster.holders(StreamId::IDS);
                 let place = request.rotation % holders.len().max(1);
                 holders.get(place).copied()
+            }
+            Ask::Rows(read, _) => {
+                let servers = self.cluster.table_servers(read.table);
+                if servers.is_empty() && !self.cluster.holders(read.table).is_empty() {
+                    let refusal =
+                        Refusal::new(Code::Unsupported, "the nodes' release serves no tables");
+                    self.deliver(cx, key, Reply::Refused(refusal));
+                    return true;
+                }
+                servers.get(request.rotation % servers.len().max(1)).copied()
             }
             fixed => fixed.fixed_target().filter(|at| self.cluster.reaches(*at)),
         };
@@ -276,7 +287,19 @@ impl Session {
 
     /// Ends a request, and passes its outcome to its owner.
     fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
-        let Request { owner, .. } = self.forget_request(key).expect("a request is answered once");
+        let Request { owner, ask, rotation, .. } =
+            self.forget_request(key).expect("a request is answered once");
+        if let (Ask::Rows(read, slot), Owner::Call(call)) = (ask, owner) {
+            let result = match reply {
+                Reply::Message(Message::Rows(rows)) => {
+                    *slot.lock().expect("nothing panics with the lock") = rows;
+                    Ok(Answer::ReadVersion(read.version))
+                }
+                other => Err(unexpected(other)),
+            };
+            self.table_rotation = rotation.wrapping_add(result.is_err().into());
+            return self.complete(call, result);
+        }
         if let Reply::Message(Message::ReadVersionReply(reply)) = &reply {
             self.cluster.replica_shortage = None;
             self.saw(reply.version, cx.now);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
+use common::message::ReadRows;
 use common::{DequeMap, Endpoint, NodeId, RequestId, Time, Version, WallTime};
 
 use super::alarms::Alarms;
@@ -16,7 +17,7 @@ use super::ids::{CallId, Item, Key, LaneId, PullerId};
 use super::lane::state::Lane;
 use super::operation::state::Operation;
 use super::pull::state::Puller;
-use super::request::state::Request;
+use super::request::state::{Request, RowsSlot};
 use super::results::Completion;
 use super::retention::state::RetentionFollower;
 use super::shared_read::state::SharedReads;
@@ -59,6 +60,8 @@ pub struct Session {
     pub(super) shared_reads: SharedReads,
     pub(super) ready: BTreeSet<Item>,
     pub(super) alarms: Alarms<Item>,
+    /// Which of a table's servers gets the next read. A failure moves it on.
+    pub(super) table_rotation: usize,
     pub(super) last_key: u64,
     pub(super) last_request: u64,
     pub(super) done: Vec<Completion>,
@@ -82,4 +85,5 @@ pub(super) enum Task {
     Configure(Box<Reconfiguration>),
     Join(Box<NodeCard>),
     Operation(Operation),
+    Rows(Box<ReadRows>, RowsSlot),
 }

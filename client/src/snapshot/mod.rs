@@ -26,7 +26,7 @@ pub use tables::TableCompactor;
 use self::format::Stored;
 pub use self::manifest::Snapshot;
 use crate::handle::{Reader, SessionHandle};
-use crate::{Error, PullFrom, RecordRun};
+use crate::{Error, PullFrom, RecordRun, View};
 
 /// How often a read starts over because a newer snapshot replaced the one being read.
 const RESTARTS_MAX: u32 = 4;
@@ -90,6 +90,17 @@ pub async fn check_pull_is_whole(handle: &SessionHandle, state: &StreamState) ->
         state.stream, state.trimmed_through.0
     );
     Err(Error::new(Code::Trimmed, detail))
+}
+
+/// Estimates the memory of a [`View`] of the stream, as if each record that it loads were a row.
+///
+/// # Errors
+/// As [`Snapshot::latest`].
+pub async fn view_bytes(handle: &SessionHandle, state: &StreamState) -> Result<u64, Error> {
+    let snapshot = Snapshot::latest(handle, state.stream).await?.unwrap_or_default();
+    let newer_count = state.next_offset.0.saturating_sub(snapshot.end_offset.0);
+    let newer_bytes = bytes_from(state, snapshot.end_offset);
+    Ok(View::estimate_bytes(snapshot.record_count + newer_count, snapshot.bytes + newer_bytes))
 }
 
 /// Estimates the size of a stream's records from `offset` on, by their mean size.

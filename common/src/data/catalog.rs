@@ -33,6 +33,8 @@ pub const NAME_BYTES_MAX: usize = 200;
 pub const DELETIONS_MAX: usize = 4096;
 /// The stream of the Kafka gateways' state. The first gateway to start creates it.
 pub const KAFKA_STATE: &str = "__kafka/state";
+/// The table in which the API stores the outcomes of requests.
+pub const API_OUTCOMES: &str = "__api/outcomes";
 /// The name of [`StreamId::AUDIT`], which has no catalog entry.
 pub const AUDIT: &str = "__audit";
 
@@ -223,6 +225,12 @@ pub fn import_name(stream: StreamId) -> String {
 #[must_use]
 pub fn priority_name(table: StreamId) -> String {
     format!("__priority/{}", table.0)
+}
+
+/// The name of the stream that says when the rows of `table` expire, and is deleted with it.
+#[must_use]
+pub fn expiry_name(table: StreamId) -> String {
+    format!("__expiry/{}", table.0)
 }
 
 fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
@@ -480,12 +488,13 @@ impl Catalog {
 
     /// The internal streams that belong to `stream`, and are deleted with it.
     pub fn companions(&self, stream: StreamId) -> impl Iterator<Item = StreamId> + Clone {
-        [snapshot_name(stream), import_name(stream), priority_name(stream)]
+        [snapshot_name(stream), import_name(stream), priority_name(stream), expiry_name(stream)]
             .into_iter()
             .filter_map(|name| self.find_internal(&name))
     }
 
-    fn find_internal(&self, name: &str) -> Option<StreamId> {
+    /// The internal stream with this name.
+    pub fn find_internal(&self, name: &str) -> Option<StreamId> {
         self.find(name).filter(|stream| self.kind(*stream) == Some(Kind::Internal))
     }
 

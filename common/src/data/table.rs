@@ -7,6 +7,11 @@
 use crate::record::{Op, RecordRef};
 use crate::{Code, Knobs, Refusal, StreamId};
 
+/// So many of the log servers that hold a table also serve its rows.
+pub const TABLE_SERVERS: usize = 2;
+/// Nodes serve only tables whose keys are shorter than this, and take no longer bound of a range.
+pub const BOUND_BYTES_MAX: usize = 60_000;
+
 const KEYED: u8 = b's';
 const PREFIX_BYTES: usize = 1 + size_of::<u64>();
 /// A row must still fit a transaction when compaction copies it into a snapshot.

@@ -17,6 +17,7 @@
 //! leader  --Lock--> log, --Recruit, Serve--> node --Locked, Recruited--> leader
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
+//! client  --ReadRows--> node                  --Rows--> client
 //! new node --Join--> leader                   --Joined--> new node
 //! leader  --Members--> node
 //! node    --NodeHeartbeat--> node
@@ -39,6 +40,7 @@ mod link;
 mod pipeline;
 mod recovery;
 mod repair;
+mod rows;
 
 pub use append_batch::AppendBatch;
 pub use balance::{Cut, CutSide, FindCut, FindLoad, Load};
@@ -62,6 +64,7 @@ pub use recovery::{
     ResolverShare, Serve, Serving, Stalled,
 };
 pub use repair::{FetchBlock, FetchedBlock};
+pub use rows::{ReadRows, Row, RowQuery, Rows};
 
 use bytes::Bytes;
 use rkyv::rancor::Error;
@@ -250,6 +253,8 @@ messages! {
     124 PullProbeReply Pull,
     125 SizedCopy Pull boxed,
     130 AppendBatch Commit boxed,
+    140 ReadRows Pull boxed,
+    141 Rows Pull,
 }
 
 impl Message {
@@ -268,6 +273,7 @@ impl Message {
             Self::StatusReply(reply) => reply.request,
             Self::MemberChanged(reply) => reply.request,
             Self::Joined(reply) => reply.request,
+            Self::Rows(reply) => reply.request,
             Self::Refused(reply) => reply.request,
             _ => return None,
         })

@@ -7,6 +7,7 @@
 
 #[doc(hidden)]
 pub mod access;
+mod api;
 pub mod definition;
 mod health;
 pub mod host;
@@ -19,3 +20,5 @@ pub mod register;
 pub mod small_file;
 #[doc(hidden)]
 pub mod stderr;
+mod table_store;
+mod worker;

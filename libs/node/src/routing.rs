@@ -35,6 +35,11 @@ impl Node {
             return;
         }
         let Envelope { from, epoch, message, .. } = envelope;
+        // A shell that serves tables takes these itself.
+        if matches!(message, Message::ReadRows(_)) {
+            let why = (epoch, Code::Unsupported);
+            return self.refuse(s, to.role, from, &message, why, "this node serves no tables");
+        }
         // Roles trust each other's messages, so a faulty client could otherwise lock a log or end an epoch.
         if from.role == Role::Client && !is_for_clients(&message) {
             let why = (epoch, Code::Malformed);
@@ -303,6 +308,7 @@ pub const fn request_of(message: &Message) -> RequestId {
         Message::ChangeMember(request) => request.request,
         Message::Configure(request) => request.request,
         Message::Join(request) => request.request,
+        Message::ReadRows(request) => request.request,
         _ => RequestId::ZERO,
     }
 }

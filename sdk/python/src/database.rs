@@ -39,6 +39,7 @@ pub(crate) struct Settings {
     identity: Option<(PathBuf, PathBuf)>,
     tls_name: Option<String>,
     table_bytes_max: usize,
+    table_load_bytes_max: usize,
 }
 
 #[derive(FromPyObject)]
@@ -125,6 +126,11 @@ impl Database {
             _ => Retention::UntilConsumed,
         };
         self.0.call(|db| async move { Ok(db.retain(&stream.0, retention).await?) })
+    }
+
+    fn expire_rows(&self, table: Source, age_ms: Option<u64>) -> Result<Call> {
+        let age = age_ms.map(Duration::from_millis);
+        self.0.call(|db| async move { Ok(db.expire_rows(&db.table_of(table.0)?, age).await?) })
     }
 
     fn trim(&self, stream: Source, before: u64) -> Result<Call> {
@@ -261,6 +267,7 @@ impl Settings {
         config.connect_timeout = connect_timeout.0;
         config.limits.timeout = timeout.0;
         config.limits.table_bytes_max = self.table_bytes_max;
+        config.limits.table_load_bytes_max = self.table_load_bytes_max;
         if let Some((certificate, key)) = self.identity {
             config = config.identity(certificate, key);
         }

@@ -2,8 +2,10 @@
 
 import math
 import pickle
+import time
 import uuid
 from contextlib import suppress
+from datetime import timedelta
 
 import pytest
 
@@ -190,8 +192,18 @@ def test_errors_carry_their_codes(node, db, table, stream):
     with node.connect(table_bytes_max=1000) as small:
         with fails("unknown_stream"):
             small.run(lambda tx: tx.get(table, "k"))
-        with fails("table_too_large"):
-            small.run(lambda tx: tx.get(small.table(table.name, create=False), "k"))
+        served = small.table(table.name, create=False)
+        assert small.run(lambda tx: tx.get(served, "k")) == bytes(2000)
+
+
+def test_rows_expire(db, table):
+    db.run(lambda tx: tx.put(table, "k", "v"))
+    db.expire_rows(table, timedelta(milliseconds=1))
+    for _ in range(600):
+        if db.run(lambda tx: tx.get(table, "k")) is None:
+            return
+        time.sleep(0.1)
+    pytest.fail("the row has not expired")
 
 
 def test_bad_arguments(db, table):

@@ -13,6 +13,7 @@ use common::{Backoff, Code, Knobs, Prng, StreamId, Version};
 use futures_util::future::{BoxFuture, Either, select};
 
 use crate::consume::Subscriptions;
+use crate::gateway::RowSource;
 use crate::retry::{Queues, Requests};
 use crate::table::{ReadVersions, Table};
 use crate::{Error, Result, lock};
@@ -32,9 +33,15 @@ pub struct Database(pub(crate) Arc<Shared>);
 pub struct Limits {
     /// How long a call retries. Default: 30 s.
     pub timeout: Duration,
-    /// Memory for each table's rows; beyond it, reads fail with [`Code::TableTooLarge`]. A row counts as its
-    /// key, its value and 272 bytes. Default: 1 GiB.
+    /// Memory for each table's rows, and for the result of a scan. A row counts as its key, its value and 272
+    /// bytes. A table that outgrows it is read from the cluster. Default: 1 GiB.
     pub table_bytes_max: usize,
+    /// A table that is estimated to need more memory than this is not loaded, but read from the cluster.
+    /// Default: 16 MiB.
+    pub table_load_bytes_max: usize,
+    /// So many versions stay readable without an open transaction, memory permitting.
+    #[doc(hidden)]
+    pub history_versions: u64,
 }
 
 /// Monotonic time, real or simulated.
@@ -56,6 +63,7 @@ pub(crate) struct Shared {
     pub(crate) queues: Queues,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) requests: Requests,
+    pub(crate) row_source: Mutex<Option<RowSource>>,
 }
 
 impl Database {
@@ -79,6 +87,7 @@ impl Database {
             queues: Queues::default(),
             subscriptions: Subscriptions::default(),
             requests: Requests::default(),
+            row_source: Mutex::default(),
         })))
     }
 
@@ -88,7 +97,8 @@ impl Database {
     }
 
     /// The latest version. Fails if that is below `version`: a reader would skip everything up to it.
-    pub(crate) async fn latest_at_least(&self, version: Version) -> Result<Version> {
+    #[doc(hidden)]
+    pub async fn latest_at_least(&self, version: Version) -> Result<Version> {
         let (deadline, mut backoff) = (self.deadline(VERSION_LAG_MAX), Backoff::default());
         loop {
             let is_last = self.0.clock.now() >= deadline;
@@ -116,7 +126,8 @@ impl Database {
     }
 
     /// Repeats an idempotent call while its error may pass, for up to [`Limits::timeout`].
-    pub(crate) async fn retrying<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    #[doc(hidden)]
+    pub async fn retrying<T, F>(&self, call: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T, client::Error>>,
     {
@@ -166,7 +177,12 @@ impl Database {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(30), table_bytes_max: 1 << 30 }
+        Self {
+            timeout: Duration::from_secs(30),
+            table_bytes_max: 1 << 30,
+            table_load_bytes_max: 16 << 20,
+            history_versions: 0,
+        }
     }
 }
 

@@ -94,11 +94,13 @@ impl Error {
         self.application.as_ref()?.downcast_ref()
     }
 
-    pub(crate) fn new(code: Code, detail: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn new(code: Code, detail: impl Into<String>) -> Self {
         client::Error::new(code, detail).into()
     }
 
-    pub(crate) fn detail(&self) -> &str {
+    #[doc(hidden)]
+    pub fn detail(&self) -> &str {
         &self.cause.refusal().detail
     }
 }

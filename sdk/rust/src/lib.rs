@@ -31,6 +31,8 @@ mod connect;
 mod consume;
 mod database;
 mod error;
+#[doc(hidden)]
+pub mod gateway;
 mod range;
 mod retry;
 mod stream;

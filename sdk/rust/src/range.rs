@@ -3,8 +3,11 @@
 use core::ops::Bound;
 
 use bytes::Bytes;
+use common::message::RowQuery;
 use common::table::stream_of_conflict_key;
 use common::{KeyRange, RangeEnd, StreamId};
+
+use crate::{Code, Error, Result};
 
 /// Which rows of a table to scan or delete. Keys are ordered as unsigned bytes.
 ///
@@ -60,9 +63,16 @@ impl Range {
         Self { is_reverse: true, ..self }
     }
 
-    /// Takes up to `count` of the ascending `rows`, in this range's direction.
-    pub(crate) fn take<T>(&self, rows: impl DoubleEndedIterator<Item = T>, count: usize) -> Vec<T> {
-        if self.is_reverse { rows.rev().take(count).collect() } else { rows.take(count).collect() }
+    /// As a node or a view takes it.
+    #[doc(hidden)]
+    pub fn query(&self) -> Result<RowQuery> {
+        if self.end.as_ref().is_some_and(|end| *end < self.begin) {
+            return Err(Error::new(Code::RangeInverted, "the range begins after its end"));
+        }
+        let mut query = RowQuery::range(self.begin.clone(), self.end.clone());
+        query.rows_max = self.limit.map_or(u64::MAX, |limit| limit as u64);
+        query.is_reverse = self.is_reverse;
+        Ok(query)
     }
 }
 

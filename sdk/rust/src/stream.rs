@@ -4,7 +4,7 @@ use core::ops::Range;
 use core::time::Duration;
 use std::sync::{Arc, Weak};
 
-use common::catalog::{Catalog, Kind};
+use common::catalog::{API_OUTCOMES, Catalog, Kind};
 use common::message::{Place, StreamState};
 use common::retention::Policy;
 
@@ -49,6 +49,12 @@ impl Stream {
         &self.name
     }
 
+    /// Whether it is the stream of a table.
+    #[must_use]
+    pub fn is_table(&self) -> bool {
+        self.kind == Kind::Table
+    }
+
     pub(crate) fn new(db: &Database, id: StreamId, name: &str, kind: Kind) -> Self {
         Self { id, name: name.into(), kind, database: Arc::downgrade(&db.0) }
     }
@@ -83,7 +89,9 @@ impl Database {
         let catalog = self.retrying(|| self.0.session.catalog(Catalog::clone)).await?;
         let found =
             catalog.iter().filter(|(name, _)| name.starts_with(prefix)).filter_map(|(name, id)| {
-                let kind = catalog.kind(id).filter(|kind| *kind != Kind::Internal)?;
+                let kind = catalog
+                    .kind(id)
+                    .filter(|kind| *kind != Kind::Internal && name != API_OUTCOMES)?;
                 Some(Stream::new(self, id, name, kind))
             });
         Ok(found.collect())

@@ -52,7 +52,7 @@ pub(crate) struct ClientArgs {
     millrace certificate node log4:7070=rack-d --dir ./blue --data-dir /var/lib/millrace\n  \
     millrace certificate node log1:7070 --dir ./blue --renew\n\n\
     A node whose address is not in DIR/cluster.toml is configured to join the running cluster.")]
-#[command(mut_arg("renew", |renew| renew.conflicts_with_all(["data_dir", "kafka_port"])))]
+#[command(mut_arg("renew", |renew| renew.conflicts_with_all(["data_dir", "kafka_port", "api_port"])))]
 pub(crate) struct NodeCertificateArgs {
     /// The node's `HOST:PORT`, or `HOST:PORT=LABEL` with its failure domain.
     #[arg(value_name = "NODE")]

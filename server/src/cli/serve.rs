@@ -1,5 +1,6 @@
 //! `millrace serve`: one node, alone or of a cluster, until it is told to stop.
 
+mod api;
 pub(super) mod config;
 pub(super) mod ignored;
 mod network;
@@ -131,6 +132,8 @@ pub(crate) struct ServeArgs {
     network: NetworkArgs,
     #[command(flatten)]
     kafka: KafkaArgs,
+    #[command(flatten)]
+    api: api::ApiArgs,
     #[command(flatten)]
     register: RegisterArgs,
     #[command(flatten)]
@@ -289,6 +292,9 @@ fn report_changes(path: &Path) -> Option<Loader<()>> {
 /// When the node can't be opened.
 pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) -> Result<Exit> {
     let gateway = args.kafka.options()?;
+    if gateway.is_none() && args.kafka.users_file().is_some() && args.policy.is_none() {
+        return Err(Failure::usage("kafka_users: --kafka-users needs --kafka or --policy").into());
+    }
     let access = Access::open(args.policy.as_deref(), args.kafka.users_file())?;
     let mut reload = args.reload_options(hangups);
     if let Some(access) = access.clone() {
@@ -314,7 +320,12 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     let options = runtime()?.block_on(args.options(output))?;
     if serve_options.access.is_none() {
-        warn_if_open(options.listen, gateway.as_ref().map(|gateway| gateway.listen), options.http);
+        warn_if_open(
+            options.listen,
+            gateway.as_ref().map(|gateway| gateway.listen),
+            args.api.options().map(|api| api.listen),
+            options.http,
+        );
     }
     let is_stopping = Cell::new(false);
     let mut stop = std::pin::pin!(async {
@@ -327,7 +338,8 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
             let mut host = Host::open_with(&options, &serve_options)?;
             let kafka =
                 gateway.clone().map(|gateway| host.bind_gateway(gateway, &options)).transpose()?;
-            let halt = serve(&mut host, &options, kafka, stop.as_mut(), output).await?;
+            let api = args.api.options().map(|api| host.start_api(api)).transpose()?;
+            let halt = serve(&mut host, &options, kafka, api, stop.as_mut(), output).await?;
             let restarts = halt.reason == "identity_clash"
                 && rejoins < REJOINS_MAX
                 && !is_stopping.get()
@@ -353,6 +365,7 @@ async fn serve(
     host: &mut Host,
     options: &HostOptions,
     kafka: Option<String>,
+    api: Option<SocketAddr>,
     stop: impl Future<Output = ()>,
     output: Output,
 ) -> Result<Halt> {
@@ -375,7 +388,7 @@ async fn serve(
         {
             complain(&format!("millrace: {error:#}"));
         }
-        announce(address.to_owned(), http, kafka, output);
+        announce(address.to_owned(), http, kafka, api, output);
     };
     let halt = host.run_until_halt(Box::pin(stop), Box::new(serving)).await;
     // Kept under another name, so that the next start needs no space for it.
@@ -396,10 +409,20 @@ fn publish_address(directory: &Path, address: &str) -> Result<()> {
 }
 
 /// Prints that the node serves. On a thread, because stdout may be as blocked as stderr.
-fn announce(address: String, http: Option<SocketAddr>, kafka: Option<String>, output: Output) {
+fn announce(
+    address: String,
+    http: Option<SocketAddr>,
+    kafka: Option<String>,
+    api: Option<SocketAddr>,
+    output: Output,
+) {
     let mut json = json!({"serving": address, "pid": std::process::id()});
     if let Some(http) = http {
         json["http"] = json!(http.to_string());
+    }
+    if let Some(api) = api {
+        output.say(&format!("API clients: {api}"));
+        json["api"] = json!(api);
     }
     if let Some(kafka) = kafka {
         output.say(&format!("Kafka clients: {kafka}"));

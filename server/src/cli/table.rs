@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -11,7 +12,7 @@ use millrace_client::{Bytes, Database, Limits, Range, Record, RunOptions, Table}
 use serde_json::{Value, json};
 
 use super::connect::{ConnectArgs, block_on};
-use super::exit::Exit;
+use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::record_json::add_base64;
 
@@ -45,6 +46,9 @@ pub(crate) enum TableVerb {
         #[arg(allow_negative_numbers = true)]
         value: OsString,
     },
+    /// Shows or sets how long after its last write a row is deleted.
+    #[command(after_help = "Example:\n  millrace table expire requests --after 24h --dir ./data")]
+    Expire(ExpireArgs),
     /// Deletes a key.
     #[command(after_help = "Example:\n  millrace table delete seats 12A --dir ./data")]
     Delete {
@@ -67,7 +71,7 @@ pub(crate) struct Target {
 pub(crate) struct Source {
     #[command(flatten)]
     target: Target,
-    /// Memory for the table's rows, which are all loaded.
+    /// Memory for the rows of a scan, and for a table that no node serves.
     #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes)]
     #[arg(default_value_t = Limits::default().table_bytes_max as u64)]
     table_bytes_max: u64,
@@ -94,12 +98,25 @@ pub(crate) struct ScanArgs {
     reverse: bool,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct ExpireArgs {
+    #[command(flatten)]
+    target: Target,
+    /// The age, such as 10m or 24h. It applies to existing rows too.
+    #[arg(long, value_name = "DURATION", value_parser = units::parse_duration_ms)]
+    after: Option<u64>,
+    /// Keeps rows until they are deleted.
+    #[arg(long, conflicts_with = "after")]
+    never: bool,
+}
+
 pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
     block_on(async {
         match verb {
             TableVerb::Create(target) => create(target, output).await?,
             TableVerb::List(connect) => list(connect, output).await?,
             TableVerb::Get { source, key } => return get(source, key.as_bytes(), output).await,
+            TableVerb::Expire(args) => expire(args, output).await?,
             TableVerb::Scan(args) => scan(args, output).await?,
             TableVerb::Put { target, key, value } => {
                 write(target, key.as_bytes(), Some(value.as_bytes()), output).await?
@@ -153,6 +170,23 @@ async fn write(target: &Target, key: &[u8], value: Option<&[u8]>, output: Output
     });
     let version = committed.await?.version;
     output.print(&json!({"version": version.0}), || format!("committed at {version}"))
+}
+
+async fn expire(args: &ExpireArgs, output: Output) -> Result<()> {
+    if args.after == Some(0) {
+        return Err(Failure::usage("--after 0 would delete every row; --never keeps them").into());
+    }
+    let (db, table) = args.target.open(Limits::default()).await?;
+    if args.never || args.after.is_some() {
+        db.expire_rows(&table, args.after.map(Duration::from_millis)).await?;
+    }
+    let (name, age) = (table.name(), db.row_expiry(&table).await?);
+    output.print(&json!({"name": name, "age_ms": age.map(|age| age.as_millis() as u64)}), || {
+        match age {
+            Some(age) => format!("rows of {name} expire after {}", units::duration(age)),
+            None => format!("rows of {name} do not expire"),
+        }
+    })
 }
 
 impl Target {

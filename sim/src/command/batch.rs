@@ -24,9 +24,16 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 5] = [
+const TABLE_COUNTS: [&str; 12] = [
+    "api.commits",
+    "api.partial_responses",
+    "api.refusals",
+    "tables.engine_errors",
+    "tables.engines_resumed",
+    "tables.expired_rows",
     "tables.loads_after_trim",
     "tables.retried_transactions",
+    "tables.served_scans",
     "tables.service_commits",
     "tables.snapshot_batches",
     "tables.unknown_outcomes",

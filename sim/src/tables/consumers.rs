@@ -21,6 +21,7 @@ pub(super) struct Stored {
     /// A copy of the table, and the last version in it.
     rows: RefCell<BTreeMap<Bytes, Bytes>>,
     copied: Cell<Version>,
+    pub(super) files: super::served::Files,
 }
 
 impl Application {
@@ -132,7 +133,7 @@ impl Application {
     }
 
     /// Drops `future` after a random time.
-    async fn or_cancel<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn or_cancel<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         match select(core::pin::pin!(future), self.executor.sleep(self.ticks(50))).await {
             Either::Left((output, _)) => Some(output),
             Either::Right(_) => None,

@@ -2,13 +2,16 @@
 //!
 //! ```text
 //! transactions, blind writers --> table + journal <-- subscription      compactors --> snapshots
+//! API callers --> gateway -------^   `--> table server --> reads
 //! services --> sequence --> their feeds
 //! ```
 //!
 //! Each commit appends its attempt's number to the journal, which gives the order that `history` replays.
 
 mod consumers;
+mod gateway;
 mod history;
+mod served;
 mod writers;
 
 use core::cell::{Cell, RefCell};
@@ -16,11 +19,13 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use api::Gateway;
 use client::handle::SessionHandle;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::{Code, NodeId, Prng};
-use futures_util::future::{join, join_all, join5};
+use futures_util::future::{join, join_all, join3, join5};
+use millrace_client::gateway::RowSource;
 use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
 
 use self::consumers::Stored;
@@ -63,6 +68,8 @@ struct Connection {
     table: Table,
     journal: Stream,
     sequence: Stream,
+    gateway: Gateway,
+    source: RowSource,
 }
 
 impl Workload {
@@ -82,11 +89,16 @@ impl Workload {
     pub(crate) fn have_all_reached(&self, phase: Phase) -> bool {
         self.reached.borrow().get(&phase).is_some_and(|nodes| nodes.len() == self.process_count)
     }
+
+    fn count(&self, what: &'static str) {
+        *self.counts.borrow_mut().entry(what).or_default() += 1;
+    }
 }
 
 impl Application {
     async fn run(self) {
-        let open = self.retrying(async || self.connect().await).await;
+        let source = self.start_table_server(self.retrying(async || self.database().await).await);
+        let open = self.retrying(async || self.connect(source.clone()).await).await;
         let (service, feed) = self.retrying(async || self.start_service(&open).await).await;
         // The final check waits for this consumer, so its cursor must exist.
         self.retrying(async || self.subscribe(&open).await).await;
@@ -106,20 +118,31 @@ impl Application {
         };
         let consume = self.retrying(async || self.consume(&open).await);
         let copy = self.repeat(async || self.copy_table(&open).await);
-        join5(write_and_check, copy, self.apply_feed(feed), consume, self.compact()).await;
+        let pull = self.repeat(async || self.pull_table(&open.gateway).await);
+        let others = join3(copy, pull, self.repeat(async || self.renew_row(&open.db).await));
+        join5(write_and_check, others, self.apply_feed(feed), consume, self.compact(&open.db))
+            .await;
     }
 
-    async fn connect(&self) -> Result<Connection> {
+    async fn connect(&self, source: RowSource) -> Result<Connection> {
+        let (db, of_gateway) = (self.database().await?, self.database().await?);
+        db.set_row_source(source.clone());
+        of_gateway.set_row_source(source.clone());
+        let (journal, sequence) = (db.stream("journal").await?, db.stream("sequence").await?);
+        let gateway = Gateway::new(of_gateway);
+        Ok(Connection { table: db.table("table").await?, db, journal, sequence, gateway, source })
+    }
+
+    async fn database(&self) -> Result<Database> {
         let mut limits = Limits::default();
         limits.timeout = self.workload.tick * 100;
-        let db =
-            Database::on_session(self.session.clone(), self.executor.clock.clone(), limits).await?;
-        let (journal, sequence) = (db.stream("journal").await?, db.stream("sequence").await?);
-        Ok(Connection { table: db.table("table").await?, db, journal, sequence })
+        limits.table_load_bytes_max *= self.below(2) as usize;
+        limits.history_versions = self.below(2) << self.below(24);
+        Database::on_session(self.session.clone(), self.executor.clock.clone(), limits).await
     }
 
-    /// Every process compacts, so compactions race.
-    async fn compact(&self) {
+    /// Every process compacts and expires rows, so these race.
+    async fn compact(&self, db: &Database) {
         let (mut compactor, mut ages) = (TableCompactor::default(), VersionAges::default());
         compactor.dirty_bytes_min = 0;
         (compactor.trim_delay, compactor.tombstone_retention) = (self.ticks(20), self.ticks(50));
@@ -127,6 +150,10 @@ impl Application {
             self.pause(30).await;
             let Ok(version) = self.session.read_version().await else { continue };
             ages.observe(self.executor.now(), version);
+            self.expire(db, &ages).await;
+            if self.below(8) == 0 {
+                db.unload_tables(0);
+            }
             for (_, error) in compactor.pass(&self.session, &ages).await.unwrap_or_default() {
                 // Another compactor may have trimmed this one's input.
                 if error.code() != Code::Trimmed {
@@ -138,7 +165,7 @@ impl Application {
 
     /// Checks the history, with scans by this process's view and by one that is loaded anew.
     async fn check(&self, open: &Connection) -> Result<()> {
-        for Connection { db, table, .. } in [open, &self.connect().await?] {
+        for Connection { db, table, .. } in [open, &self.connect(open.source.clone()).await?] {
             db.run(async |tx| {
                 let rows = tx.scan(table, Range::all()).await?;
                 let version = tx.read_version().await?;
@@ -147,7 +174,7 @@ impl Application {
             })
             .await?;
         }
-        let Connection { db, table, journal, sequence } = open;
+        let Connection { db, table, journal, sequence, .. } = open;
         let latest = db.latest_version().await?;
         db.wait_applied(&self.name(), &[journal, sequence], latest).await?;
         let (mut pull, mut commits) = (db.pull(&[journal], PullOptions::new()).await?, Vec::new());
@@ -206,7 +233,7 @@ impl Application {
     }
 
     fn count(&self, what: &'static str) {
-        *self.workload.counts.borrow_mut().entry(what).or_default() += 1;
+        self.workload.count(what);
     }
 
     fn name(&self) -> String {

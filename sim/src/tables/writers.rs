@@ -11,8 +11,9 @@ const KEYS: u64 = 12;
 impl Application {
     pub(super) async fn transact(&self, open: &Connection) -> Result<()> {
         let call = self.workload.history.borrow_mut().begin();
-        let result = match self.below(5) {
+        let result = match self.below(7) {
             0 => self.write_blindly(open, call).await,
+            1 | 2 => Box::pin(self.call_gateway(&open.gateway, call)).await,
             _ => self.run_transaction(open, call).await,
         };
         let outcome = match &result {
@@ -89,20 +90,20 @@ impl Application {
         })
     }
 
-    fn scan(&self) -> Scan {
+    pub(super) fn scan(&self) -> Scan {
         let (begin, end) = (self.key(), self.key());
         let end = (end >= begin).then_some(end);
         Scan { begin, end, limit: self.below(KEYS / 2) as usize, is_reverse: self.below(2) == 0 }
     }
 
     /// Includes direct successors, where range ends go wrong.
-    fn key(&self) -> Bytes {
+    pub(super) fn key(&self) -> Bytes {
         let number = self.below(KEYS) as usize;
         Bytes::copy_from_slice(&[b'a' + number as u8 / 2, 0][..=number % 2])
     }
 
     /// Some values are large enough to split a snapshot into chunks.
-    fn value(&self) -> Option<Bytes> {
+    pub(super) fn value(&self) -> Option<Bytes> {
         let copies = if self.below(4) == 0 { 60 } else { 1 };
         (self.below(5) > 0).then(|| self.below(1 << 32).to_string().repeat(copies).into())
     }

@@ -1,11 +1,13 @@
 //! `millrace-client` against real nodes.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod api;
 mod consumers;
 mod engines;
 mod examples;
 mod isolation;
 mod retries;
+mod served;
 mod services;
 mod tables;
 
@@ -14,7 +16,8 @@ use tests::{HANG, Node, run};
 
 fn with_node(test: impl AsyncFnOnce(&mut Node, Database)) {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::start(directory.path(), &["--retention-seconds", "1"]);
+    let mut node =
+        Node::start(directory.path(), &["--retention-seconds", "1", "--api", "127.0.0.1:0"]);
     run(async {
         let db = connect(&node).await;
         test(&mut node, db).await;

@@ -86,8 +86,10 @@ fn a_bulk_write_commits_and_a_reader_names_its_limit() {
         db.run(async |tx| (0..count).try_for_each(|key| tx.put(&table, key.to_string(), "v")))
             .await
             .unwrap();
+        let served = node.cli(&["table", "get", "t", "7", "--table-bytes-max", "100000"]);
+        assert_eq!(served.one_json()["value"], "v");
         let refused =
-            node.try_cli(&["table", "get", "t", "7", "--table-bytes-max", "100000"]).with_code(3);
+            node.try_cli(&["table", "scan", "t", "--table-bytes-max", "100000"]).with_code(3);
         assert!(refused.stderr.contains("225 table_too_large"), "{}", refused.stderr);
         let value = vec![0; 1 << 20];
         let endless = db.run(async |tx| (0..).try_for_each(|_| tx.put(&table, "k", &value))).await;

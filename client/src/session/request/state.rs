@@ -1,14 +1,14 @@
 //! The state of one request.
 
 use core::time::Duration;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
     ChangeMember, Configure, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
-    ReadVersionRequest, Status, Trim,
+    ReadRows, ReadVersionRequest, Rows, Status, Trim,
 };
 use common::{
     Backoff, Cx, Endpoint, Filter, IdempotencyId, NodeId, Refusal, RequestId, StreamId, Time,
@@ -17,6 +17,12 @@ use common::{
 
 use crate::session::ids::Owner;
 use crate::session::timeout::{PATIENCE_DOUBLINGS_MAX, patience_ms};
+
+/// Longer than a node holds a read of rows, so that a large response is rarely requested twice.
+const ROWS_WAIT_MS: u64 = 2000;
+
+/// Receives the rows of a read, because `Answer` cannot gain a variant.
+pub(crate) type RowsSlot = Arc<Mutex<Rows>>;
 
 /// The content of a request.
 #[derive(Clone, Debug)]
@@ -33,6 +39,8 @@ pub(in crate::session) enum Ask {
     },
     /// Sent to the leader.
     Configure(Box<Reconfiguration>),
+    /// Sent to a node that serves the table.
+    Rows(Box<ReadRows>, RowsSlot),
     /// Sent to any replica of the id stream.
     FindId {
         id: IdempotencyId,
@@ -78,6 +86,7 @@ impl Ask {
     const fn wait_ms(&self) -> u64 {
         match self {
             Self::Pull { wait_ms, .. } => *wait_ms,
+            Self::Rows(..) => ROWS_WAIT_MS,
             _ => 0,
         }
     }
@@ -88,6 +97,11 @@ impl Ask {
             Self::ReadVersion => ReadVersionRequest { request }.into(),
             Self::Cluster => FindCluster { request }.into(),
             Self::Status => Status { request }.into(),
+            Self::Rows(read, _) => {
+                let mut read = read.clone();
+                read.request = request;
+                Message::ReadRows(read)
+            }
             Self::Join(card) => Join { request, card: (**card).clone() }.into(),
             Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),
             Self::ChangeMember { node, change } => {

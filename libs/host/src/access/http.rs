@@ -20,7 +20,7 @@ use crate::http::connection::Peer;
 /// Probes have no credentials.
 const OPEN_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 /// Slows down password guessing.
-const FAILURE_DELAY: Duration = Duration::from_millis(100);
+pub(super) const FAILURE_DELAY: Duration = Duration::from_millis(100);
 const CHALLENGE: &str = r#"Basic realm="Millrace", charset="UTF-8""#;
 
 #[derive(Deserialize)]
@@ -36,9 +36,13 @@ impl Access {
     }
 
     /// The user of an `Authorization` header, or why it has none.
-    fn log_in(&self, peer: &Peer, authorization: &HeaderValue) -> Result<String, Denied> {
+    pub(super) fn log_in(
+        &self,
+        peer: &Peer,
+        authorization: &HeaderValue,
+    ) -> Result<String, Denied> {
         if !peer.has_tls {
-            return Err(Denied::of("log in", "with a password without --http-tls"));
+            return Err(Denied::of("log in", "with a password without --http-tls or --api-tls"));
         }
         let credentials = basic_credentials(authorization).unwrap_or_default();
         let (user, password) = credentials.split_once(':').unwrap_or_default();
@@ -104,7 +108,7 @@ async fn run_within_limits(
     // Released first, or the connection would count against itself.
     slot.take();
     *slot = Some(account.connect()?);
-    if request.uri().path() != "/api/records" {
+    if !["/api/records", "/api/rows", "/api/commit"].contains(&request.uri().path()) {
         return Ok(next.run(request).await);
     }
     account.pause_within(Direction::Read, Duration::ZERO)?;
@@ -116,11 +120,10 @@ async fn run_within_limits(
 fn check_route(grants: &Grants, uri: &Uri) -> Result<(), Denied> {
     let is_allowed = match uri.path() {
         // The files hold no data, and the lists are filtered.
-        "/" | "/page.css" | "/page.js" | "/page.svg" | "/api/streams" | "/api/consumers" => {
-            grants.is_listed
-        }
+        "/" | "/page.css" | "/page.js" | "/page.svg" | "/api/commit" | "/api/streams"
+        | "/api/consumers" => grants.is_listed,
         "/status" | "/metrics" | "/api/overview" => grants.monitors(),
-        "/api/records" => match Query::try_from_uri(uri) {
+        "/api/records" | "/api/rows" => match Query::try_from_uri(uri) {
             Ok(Query(RecordsQuery { stream })) if grants.allows(Operation::Read, &stream) => true,
             Ok(Query(RecordsQuery { stream })) => {
                 return Err(Denied::named("read", "stream", &stream));

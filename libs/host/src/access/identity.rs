@@ -59,6 +59,7 @@ pub(crate) enum Protocol {
     Native,
     Kafka,
     Http,
+    Api,
 }
 
 /// A connection's principal, and where it comes from.
@@ -148,6 +149,7 @@ impl Protocol {
             Self::Native => "native",
             Self::Kafka => "kafka",
             Self::Http => "http",
+            Self::Api => "api",
         }
     }
 }

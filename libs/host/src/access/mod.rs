@@ -8,6 +8,7 @@
 //! A connection is identified once. Its grants are looked up for every request, so a reload applies to open
 //! connections.
 
+mod api;
 mod denials;
 mod http;
 mod identity;
@@ -34,6 +35,7 @@ use kafka_listener::Users;
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 
+pub(crate) use self::api::Login;
 use self::denials::Denials;
 pub(crate) use self::denials::Denied;
 use self::identity::Trust;
@@ -191,10 +193,16 @@ impl Access {
 }
 
 /// For a node without a policy: warns of each listener that other hosts can reach.
-pub fn warn_if_open(native: SocketAddr, kafka: Option<SocketAddr>, http: Option<SocketAddr>) {
+pub fn warn_if_open(
+    native: SocketAddr,
+    kafka: Option<SocketAddr>,
+    api: Option<SocketAddr>,
+    http: Option<SocketAddr>,
+) {
     let listeners = [
         (Some(native), "--listen", "read, write, trim and delete every stream, and remove nodes"),
         (kafka, "--kafka", "read, write and delete every topic"),
+        (api, "--api", "read, write and delete every stream"),
         (http, "--http", "see everything that HTTP serves"),
     ];
     for (address, option, power) in listeners {

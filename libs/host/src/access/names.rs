@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use client::async_client::{Client, ConnectOptions};
 use common::StreamId;
-use common::catalog::{Catalog, Kind, import_name, priority_name, snapshot_name};
+use common::catalog::{Catalog, Kind, expiry_name, import_name, priority_name, snapshot_name};
 use tokio::sync::mpsc;
 
 /// What is known of the catalog. It has at most one entry for each stream that was ever created.
@@ -25,6 +25,7 @@ pub(super) enum Companion {
     Snapshot(StreamId),
     Import(StreamId),
     Priority(StreamId),
+    Expiry(StreamId),
 }
 
 /// The thread that reads the catalog, one lookup at a time. It ends after this is dropped.
@@ -50,7 +51,10 @@ impl Names {
             let Some(name) = name else { continue };
             streams.insert(stream, (name.to_owned(), catalog.kind(stream).unwrap_or_default()));
             if let Some(
-                Companion::Snapshot(owner) | Companion::Import(owner) | Companion::Priority(owner),
+                Companion::Snapshot(owner)
+                | Companion::Import(owner)
+                | Companion::Priority(owner)
+                | Companion::Expiry(owner),
             ) = Companion::of(name)
                 && !streams.contains_key(&owner)
             {
@@ -66,6 +70,8 @@ impl Companion {
         let owner = StreamId(name.strip_prefix("__")?.split_once('/')?.1.parse().ok()?);
         if name == snapshot_name(owner) {
             Some(Self::Snapshot(owner))
+        } else if name == expiry_name(owner) {
+            Some(Self::Expiry(owner))
         } else if name == priority_name(owner) {
             Some(Self::Priority(owner))
         } else {

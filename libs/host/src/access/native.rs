@@ -99,6 +99,7 @@ impl<'a> Judge<'a> {
             Message::Describe(describe) => {
                 describe.streams.iter().try_for_each(|id| self.stream(Describe, *id))
             }
+            Message::ReadRows(read) => self.stream(Read, read.table),
             Message::Locate(locate) => self.stream(Describe, locate.stream),
             Message::Trim(trim) => self.stream(Admin, trim.stream),
             Message::Status(_) => {
@@ -238,10 +239,14 @@ impl<'a> Judge<'a> {
     fn named(&mut self, operation: Operation, name: &str, depth: u32) -> Checked {
         let only_looks = matches!(operation, Describe | Read);
         match Companion::of(name).filter(|_| depth < COMPANIONS_MAX) {
-            Some(Companion::Snapshot(of) | Companion::Priority(of)) if only_looks => {
+            Some(Companion::Snapshot(of) | Companion::Priority(of) | Companion::Expiry(of))
+                if only_looks =>
+            {
                 self.stream_within(operation, of, depth + 1)
             }
-            Some(Companion::Snapshot(of)) => self.stream_within(Admin, of, depth + 1),
+            Some(Companion::Snapshot(of) | Companion::Expiry(of)) => {
+                self.stream_within(Admin, of, depth + 1)
+            }
             Some(Companion::Import(of)) if only_looks => self
                 .stream_within(Write, of, depth + 1)
                 .or_else(|_| self.stream_within(operation, of, depth + 1)),

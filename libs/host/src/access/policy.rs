@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cli_support::toml_file;
-use common::catalog::check_name;
+use common::catalog::{API_OUTCOMES, check_name};
 use kafka::{Acl, AclGrant, Quota};
 use serde::Deserialize;
 
@@ -168,6 +168,17 @@ impl Grants {
         }
     }
 
+    pub(crate) fn reads(&self, stream: &str) -> bool {
+        self.allows(Operation::Read, stream)
+    }
+
+    /// Whether it may read every stream, present or future, whose name starts with `prefix`.
+    pub(super) fn reads_prefix(&self, prefix: &str) -> bool {
+        let covers =
+            |pattern: &Pattern| matches!(pattern, Pattern::Prefix(of) if prefix.starts_with(of));
+        self.cluster_admin || self.read.iter().chain(&self.admin).any(covers)
+    }
+
     /// Whether it may see the status, the metrics, and the sizes of all streams and groups.
     pub(super) const fn monitors(&self) -> bool {
         self.monitor || self.cluster_admin
@@ -296,7 +307,7 @@ fn any_matches(patterns: &[Pattern], name: &str) -> bool {
 }
 
 pub(super) fn is_reserved(stream: &str) -> bool {
-    stream == AUDIT_STREAM || has_reserved_prefix(stream)
+    stream == AUDIT_STREAM || stream == API_OUTCOMES || has_reserved_prefix(stream)
 }
 
 fn has_reserved_prefix(name: &str) -> bool {

@@ -22,6 +22,7 @@ pub(crate) struct Sample {
     /// This node's uptime.
     up_ms: u64,
     pub(super) commits_per_second: f64,
+    conflicts_per_second: f64,
     records_per_second: f64,
     bytes_per_second: f64,
     /// Null without commits, like the next two.
@@ -53,6 +54,7 @@ impl History {
         self.samples.push_back(Sample {
             up_ms: cluster.own.up_ms,
             commits_per_second: rates.commits,
+            conflicts_per_second: rates.conflicts,
             records_per_second: rates.records,
             bytes_per_second: rates.bytes,
             p50_us: quantile_us(&rates.buckets, 0.5),
@@ -90,6 +92,7 @@ impl Meter {
             if before.epoch == node.epoch {
                 difference.add(&before.counts, -1.0);
             }
+            difference.conflicts = counts.conflicts - before.counts.conflicts;
             rates.add(&difference, 1000.0 / interval_ms as f64);
         }
         Self { incarnation: node.incarnation, epoch: node.epoch, up_ms: node.up_ms, counts, rates }
@@ -99,6 +102,7 @@ impl Meter {
 #[derive(Clone, Debug, Default)]
 struct Counts {
     commits: f64,
+    conflicts: f64,
     records: f64,
     bytes: f64,
     phase_us: [f64; PHASES.len()],
@@ -107,7 +111,7 @@ struct Counts {
 
 impl Counts {
     fn of(node: &Summary) -> Self {
-        let mut counts = Self::default();
+        let mut counts = Self { conflicts: node.counters.conflicts as f64, ..Self::default() };
         for proxy in &node.proxies {
             counts.commits += proxy.committed.transactions as f64;
             counts.records += proxy.committed.records as f64;
@@ -123,6 +127,7 @@ impl Counts {
 
     fn add(&mut self, other: &Self, factor: f64) {
         self.commits += other.commits * factor;
+        self.conflicts += other.conflicts * factor;
         self.records += other.records * factor;
         self.bytes += other.bytes * factor;
         let sums = self.phase_us.iter_mut().chain(&mut self.buckets);

@@ -24,6 +24,7 @@ pub(crate) struct Summary {
     /// Present on leader candidates.
     pub(crate) recovery: Option<Leadership>,
     pub(crate) proxies: Vec<Proxy>,
+    pub(crate) counters: Counters,
     pub(crate) log: Log,
     pub(crate) register: Option<Register>,
     pub(crate) cluster: Option<Cluster>,
@@ -146,6 +147,12 @@ pub(crate) struct Proxy {
     pub(crate) committed: Committed,
     /// By phase, and `total`.
     pub(crate) latency: BTreeMap<String, Histogram>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Counters {
+    pub(crate) conflicts: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -31,13 +31,14 @@ use common::retention::{Expiry, Retention};
 use common::transport::tls::ClientTls;
 use common::{NodeId, StreamId, Version};
 use serde_json::{Value, json};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
 use super::groups::Groups;
 use super::purge::Purge;
 use super::tables;
+use crate::worker::Worker;
 
 /// Streams that are enforced at once.
 pub(super) const IN_FLIGHT: usize = 16;
@@ -65,8 +66,7 @@ pub(super) struct EnforcerOptions {
 /// The thread. Dropping it ends it, whatever it does.
 pub(super) struct EnforcerThread {
     report: Arc<Mutex<Report>>,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    _worker: Worker,
 }
 
 /// What the last pass found.
@@ -89,23 +89,9 @@ impl EnforcerThread {
     /// Starts it.
     pub(super) fn start(options: EnforcerOptions) -> Result<Self> {
         let report = Arc::new(Mutex::new(Report::default()));
-        let (stop, stopped) = oneshot::channel();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let shared = Arc::clone(&report);
-        let thread = std::thread::Builder::new()
-            .name("retention".to_owned())
-            .spawn(move || {
-                tokio::task::LocalSet::new().block_on(&runtime, async {
-                    tokio::select! {
-                        biased;
-                        _ = stopped => {}
-                        () = keep(&options, &shared) => {}
-                    }
-                });
-                runtime.shutdown_background();
-            })
-            .context("starting the retention thread")?;
-        Ok(Self { report, stop: Some(stop), thread: Some(thread) })
+        let _worker = Worker::start("retention", async move || keep(&options, &shared).await)?;
+        Ok(Self { report, _worker })
     }
 
     /// For the status.
@@ -124,17 +110,6 @@ impl EnforcerThread {
             "audit_differs": report.audit_differs,
             "last_error": report.last_error,
         })
-    }
-}
-
-impl Drop for EnforcerThread {
-    fn drop(&mut self) {
-        // The thread ends when it hears that the sender is gone.
-        self.stop.take();
-        if let Some(thread) = self.thread.take() {
-            // A panic has been printed by then.
-            let _ended = thread.join();
-        }
     }
 }
 
@@ -170,6 +145,10 @@ async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
                 Ok(connected) => {
                     let (groups, duty) = (Rc::clone(&done.groups), done.duty.subscribe());
                     tokio::task::spawn_local(tables::compact(connected.clone(), groups, duty));
+                    tokio::task::spawn_local(tables::expire(
+                        connected.clone(),
+                        done.duty.subscribe(),
+                    ));
                     client = Some(connected);
                     continue;
                 }

@@ -230,6 +230,9 @@ impl Host {
 fn held_bytes(message: &Message, missing_count: usize) -> usize {
     let content = match message {
         Message::Pull(pull) => common::FILTER_BYTES_MAX + size_of_val(&pull.streams[..]),
+        Message::ReadRows(read) => {
+            read.query.begin.len() + read.query.end.as_ref().map_or(0, |end| end.len())
+        }
         Message::Describe(describe) => size_of_val(&describe.streams[..]),
         other => other.commit_request().map_or(0, request_bytes) as usize,
     };

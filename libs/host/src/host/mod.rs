@@ -13,6 +13,7 @@
 
 mod adopted;
 mod ages;
+mod api;
 mod audit;
 mod certificate;
 mod directory;
@@ -37,6 +38,7 @@ mod register;
 mod rejoin;
 mod reload;
 mod report;
+mod table_reads;
 mod tables;
 mod throttle;
 mod timers;
@@ -56,6 +58,8 @@ use logserver::driver::Options as DriverOptions;
 use node::{Node, NodeEvent, NodeOutput, Readiness, Surroundings};
 use tokio::sync::mpsc;
 
+#[doc(hidden)]
+pub use self::api::ApiOptions;
 use self::disk::Disk;
 use self::enforcer::{EnforcerOptions, EnforcerThread};
 use self::expiry::Expiries;
@@ -82,8 +86,10 @@ use self::reload::Reloader;
 #[doc(hidden)]
 pub use self::reload::{Hangups, Loader, ReloadOptions};
 use self::report::Meters;
+use self::table_reads::TableReads;
 use self::timers::Timers;
 use crate::access::{Access, Revocation};
+use crate::api::ApiListener;
 use crate::http::{HttpThread, StatusRequest};
 use crate::register::{RegisterOptions, corruption};
 pub use cli_support::layout::development_tls;
@@ -163,8 +169,9 @@ pub struct Host {
     network: NetworkOptions,
     network_threads: NetworkThreads,
     proxy_threads: ProxyThreads,
-    /// Above the disk, so that it has ended when the lock on the directory is released.
+    /// These two come before the disk, so that they have ended when the lock on the directory is released.
     register: Option<RegisterThread>,
+    table_reads: TableReads,
     disk: Disk,
     completions: Vec<DiskCompletion>,
     outputs: Vec<NodeOutput>,
@@ -178,6 +185,7 @@ pub struct Host {
     /// Started when the first epoch serves; ends with the host.
     enforcer: Option<EnforcerThread>,
     enforcer_options: Option<EnforcerOptions>,
+    api: Option<ApiListener>,
     gateway: Option<kafka_listener::Listener>,
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
     tls: ServerTls,
@@ -266,6 +274,7 @@ impl Host {
             }
             if serving.is_some() && self.node.serving_epoch().is_some() {
                 self.start_gateway();
+                self.table_reads.until_serving = None;
                 self.announce(serving.take());
                 self.start_enforcer();
             }
@@ -293,6 +302,7 @@ impl Host {
                 answer = next_answer(&mut self.register) => self.handle_register(answer),
                 Some(request) = self.requests.recv() => request.answer(self.report()),
                 names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
+                Some(rows) = self.table_reads.responses.recv() => self.send_rows(rows),
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk.completed() => {}
                 () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}
@@ -369,12 +379,16 @@ impl Host {
 
     fn has_work(&self) -> bool {
         let is_due = self.timers.next_at().is_some_and(|at| at <= self.now());
-        is_due || self.disk.driver().has_completions() || !self.events.is_empty()
+        is_due
+            || self.disk.driver().has_completions()
+            || !self.events.is_empty()
+            || !self.table_reads.responses.is_empty()
     }
 
     async fn close(&mut self, halt: &Halt) {
         self.enforcer = None;
         self.gateway = None;
+        self.api = None;
         let mut drains = tokio::task::JoinSet::new();
         for connection in self.peers.nodes() {
             let (connection, reason) = (connection.clone(), halt.reason);

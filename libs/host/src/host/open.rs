@@ -31,6 +31,7 @@ use super::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use super::register::RegisterThread;
 use super::reload::Reloader;
 use super::report::Meters;
+use super::table_reads::TableReads;
 use super::timers::Timers;
 use super::watch::Watches;
 use super::{
@@ -134,6 +135,8 @@ impl Host {
             http,
             requests,
             gateway: None,
+            api: None,
+            table_reads: TableReads::start(peer.node, directory, own_client.clone())?,
             bound_gateway: None,
             expiries: Expiries::read(&tls, register_tls),
             tls,
@@ -187,8 +190,10 @@ fn own_client(
 ) -> (Vec<String>, ConnectOptions) {
     let nodes = options.place.as_ref().map(Place::addresses).unwrap_or_default();
     let (addresses, mut connect) = enforcer::own_client(tls, bound, nodes);
-    // Snapshot chunks and lists of tables must fit the node's limits.
+    // Snapshot chunks, deletes of expired rows and lists of tables must fit the node's limits.
     connect.knobs.transaction_bytes_max = options.knobs.transaction_bytes_max;
+    connect.knobs.key_bytes_max = options.knobs.key_bytes_max;
+    connect.knobs.transaction_ranges_max = options.knobs.transaction_ranges_max;
     connect.knobs.pull_streams_max = options.knobs.pull_streams_max;
     (addresses, connect)
 }

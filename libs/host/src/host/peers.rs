@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
-use common::message::{CommitOutcome, CommitReply, Hello, Pulled, Refused};
+use common::message::{CommitOutcome, CommitReply, Hello, Refused};
 use common::transport::{
     CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError, Transport,
 };
@@ -332,33 +332,44 @@ impl Peers {
                 }
                 let converted =
                     (known.protocol < wire::ZSTD_PROTOCOL).then(|| pulled.without_zstd());
-                let sent = match converted.flatten() {
-                    Some(lz4) => self.send_pulled(
-                        &connection,
-                        &Envelope { message: lz4.clone().into(), ..*envelope },
-                        &lz4,
-                    ),
-                    None => self.send_pulled(&connection, envelope, pulled),
-                };
-                if let Err(detail) = sent {
-                    self.answers_refused += 1;
-                    let refusal = Refusal::new(Code::Overloaded, detail);
-                    let message = Refused { request: pulled.request, refusal }.into();
-                    send_on(&connection, &Envelope { message, ..*envelope });
-                }
+                let lz4 = converted
+                    .flatten()
+                    .map(|lz4| (lz4.payload.len(), Envelope { message: lz4.into(), ..*envelope }));
+                let (bytes, envelope) = lz4
+                    .as_ref()
+                    .map_or((pulled.payload.len(), envelope), |(bytes, lz4)| (*bytes, lz4));
+                self.send_or_refuse(&connection, envelope, pulled.request, bytes);
+            }
+            Message::Rows(rows) => {
+                let connection = known.connection.clone();
+                self.send_or_refuse(&connection, envelope, rows.request, rows.bytes());
             }
             _ => send_on(&known.connection, envelope),
         }
     }
 
-    /// Queues an answer to a client's pull, if there is room for it.
-    fn send_pulled(
+    fn send_or_refuse(
+        &mut self,
+        connection: &Connection,
+        envelope: &Envelope,
+        request: RequestId,
+        bytes: usize,
+    ) {
+        if let Err(detail) = self.send_if_room(connection, envelope, bytes) {
+            self.answers_refused += 1;
+            let message =
+                Refused { request, refusal: Refusal::new(Code::Overloaded, detail) }.into();
+            send_on(connection, &Envelope { message, ..*envelope });
+        }
+    }
+
+    /// Queues a response with records or rows for a client.
+    fn send_if_room(
         &self,
         connection: &Connection,
         envelope: &Envelope,
-        pulled: &Pulled,
+        bytes: usize,
     ) -> Result<(), String> {
-        let bytes = pulled.payload.len();
         let is_small = bytes <= SMALL_ANSWER_BYTES;
         let waiting = if is_small { 0 } else { self.answer_bytes() };
         let has_more = connection.queued_bytes(Lane::Pull) > 0;
@@ -544,6 +555,9 @@ impl Host {
             let why = format!("{old} last ran a release without compression; upgrade it first");
             **request =
                 common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
+        }
+        if let Message::ReadRows(read) = &envelope.message {
+            return self.handle_read_rows(envelope.from, read);
         }
         if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
             return self.handle_status(envelope.from, status.request);

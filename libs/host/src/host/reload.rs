@@ -149,6 +149,9 @@ impl Host {
         if let (Some(mesh), Some(voucher)) = (&mut self.mesh, tls.voucher) {
             mesh.replace_voucher(voucher);
         }
+        if let Some(api) = &self.api {
+            api.replace_tls(if self.access().is_some() { &tls.http } else { &tls.kafka });
+        }
         if let Some(http) = &self.http {
             http.replace_tls(tls.http);
         }

@@ -1,4 +1,4 @@
-//! Compacts tables on the node that enforces retention, beside its passes so that neither delays the other.
+//! Compacts tables and expires their rows on the node that enforces retention. None of these delays another.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,12 +9,15 @@ use client::snapshot::TableCompactor;
 use common::Offset;
 use common::ages::VersionAges;
 use common::catalog::Catalog;
+use millrace_client::{Database, Limits};
 use tokio::sync::watch;
 
 use super::groups::Groups;
 
 /// Opening a busy table reads its snapshot and the writes of about this long.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Memory for the table that is being scanned for expired rows.
+const EXPIRY_TABLE_BYTES_MAX: usize = 64 << 20;
 
 /// The measured ages, while this node enforces retention.
 pub(super) type Duty = Option<Arc<VersionAges>>;
@@ -37,6 +40,19 @@ pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Rec
         let failed = compactor.pass_for_readers(client.handle(), &ages, offset).await;
         for (table, error) in failed.unwrap_or_default() {
             tracing::warn!(code = "compaction_failed", stream = %table, "{error}");
+        }
+    }
+}
+
+/// Runs after each retention pass, which brings new ages.
+pub(super) async fn expire(client: Client, mut duty: watch::Receiver<Duty>) {
+    let (mut expirer, mut limits) = (tables::Expirer::default(), Limits::default());
+    limits.table_bytes_max = EXPIRY_TABLE_BYTES_MAX;
+    let Ok(db) = Database::on_client(client, limits).await else { return };
+    while duty.changed().await.is_ok() {
+        let Some(ages) = duty.borrow().clone() else { continue };
+        for (table, error) in expirer.pass(&db, &ages).await.unwrap_or_default() {
+            tracing::warn!(code = "expiry_failed", table, "{error}");
         }
     }
 }

@@ -67,6 +67,7 @@ impl Throttle {
         let admitted = match &mut envelope.message {
             Message::Pull(pull) if is_delayed(pull.request) => return Inbound::Ignore,
             Message::Pull(pull) => self.admit_pull(pull, knobs),
+            Message::ReadRows(_) => self.account.pause_within(Read, DELAY_MAX).map(drop),
             other => match other.commit_request() {
                 Some(commit) if is_delayed(commit.request) => return Inbound::Ignore,
                 // A fence has no records, and the client needs it to learn an outcome.
@@ -87,25 +88,23 @@ impl Throttle {
                 return Outbound::Send;
             }
             Message::CommitReply(reply) => {
-                (reply.request, self.account.pause(Write).min(DELAY_MAX))
+                (reply.request, Ok(self.account.pause(Write).min(DELAY_MAX)))
             }
             Message::Pulled(pulled) => {
-                let request = pulled.request;
-                self.pulls.remove(&request);
-                // Checked again, because one commit may have woken many pulls.
-                let delay = match self.account.pause_within(Read, DELAY_MAX) {
-                    Ok(delay) => delay,
-                    Err(refusal) => return Outbound::Replace(Refused { request, refusal }),
-                };
-                self.account.charge(Read, pulled.payload.len() as u64);
-                (request, delay)
+                self.pulls.remove(&pulled.request);
+                (pulled.request, self.charge_read(pulled.payload.len()))
             }
+            Message::Rows(rows) => (rows.request, self.charge_read(rows.bytes())),
             // Commits are numbered apart from pulls.
             Message::Refused(refused) if !matches!(envelope.from.role, Role::Proxy(_)) => {
                 self.pulls.remove(&refused.request);
                 return Outbound::Send;
             }
             _ => return Outbound::Send,
+        };
+        let delay = match delay {
+            Ok(delay) => delay,
+            Err(refusal) => return Outbound::Replace(Refused { request, refusal }),
         };
         let is_delayed = !delay.is_zero()
             && self.delayed.len() < DELAYED_MAX
@@ -119,6 +118,13 @@ impl Throttle {
 
     pub(super) fn forget_lost_pulls(&mut self, now: Instant) {
         self.pulls.retain(|_, (lost_at, _)| now < *lost_at);
+    }
+
+    /// Checks the rate again, because one commit may have woken many pulls.
+    fn charge_read(&self, bytes: usize) -> Result<Duration, Refusal> {
+        let delay = self.account.pause_within(Read, DELAY_MAX)?;
+        self.account.charge(Read, bytes as u64);
+        Ok(delay)
     }
 
     fn admit_pull(&mut self, pull: &mut Pull, knobs: &Knobs) -> Result<(), Refusal> {

@@ -23,7 +23,6 @@ mod table;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -39,6 +38,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use self::metrics::Metrics;
 use crate::access::{Access, Revocation};
+use crate::worker::Worker;
 
 /// Connections at a time; the next ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -50,7 +50,7 @@ const LOOP_PATIENCE: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The TLS settings of new connections; `None` serves plain HTTP.
-type Tls = Option<Arc<ServerConfig>>;
+pub(crate) type Tls = Option<Arc<ServerConfig>>;
 
 /// A request to the node's loop: its status.
 pub(crate) struct StatusRequest(oneshot::Sender<Value>);
@@ -66,8 +66,7 @@ impl StatusRequest {
 pub(crate) struct HttpThread {
     address: SocketAddr,
     tls: watch::Sender<Tls>,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    _worker: Worker,
 }
 
 impl HttpThread {
@@ -87,25 +86,11 @@ impl HttpThread {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let (requests, asked) = mpsc::channel(REQUESTS_MAX);
-        let (stop, stopped) = oneshot::channel();
         let (tls, current_tls) = watch::channel(tls);
         let node = Arc::new(Desk { requests, metrics: Mutex::new(Metrics::default()) });
         let routes = Access::protect(access, router(node).merge(page));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = std::thread::Builder::new()
-            .name("http".to_owned())
-            .spawn(move || {
-                runtime.block_on(async {
-                    tokio::select! {
-                        biased;
-                        _ = stopped => {}
-                        () = accept_with(listener, routes, current_tls, revocation) => {}
-                    }
-                });
-                runtime.shutdown_background();
-            })
-            .context("starting the HTTP thread")?;
-        Ok((Self { address, tls, stop: Some(stop), thread: Some(thread) }, asked))
+        let accept = async || accept_with(listener, routes, current_tls, revocation).await;
+        Ok((Self { address, tls, _worker: Worker::start("http", accept)? }, asked))
     }
 
     /// Where it listens.
@@ -120,17 +105,6 @@ impl HttpThread {
     /// Applies to new connections. Plain HTTP stays plain.
     pub(crate) fn replace_tls(&self, tls: Arc<ServerConfig>) {
         self.tls.send_modify(|current| *current = current.take().and(Some(tls)));
-    }
-}
-
-impl Drop for HttpThread {
-    fn drop(&mut self) {
-        // The thread ends when it hears that the sender is gone.
-        self.stop.take();
-        if let Some(thread) = self.thread.take() {
-            // A panic has been printed by then.
-            let _ended = thread.join();
-        }
     }
 }
 
@@ -217,11 +191,25 @@ async fn accept_with(
     tls: watch::Receiver<Tls>,
     revocation: Revocation,
 ) {
+    let serve = |stream, peer| {
+        connection::serve(stream, peer, tls.borrow().clone(), revocation.clone(), router.clone())
+    };
+    accept_each(listener, CONNECTIONS_MAX, serve).await;
+}
+
+/// Serves each connection in a task. Further ones wait to be accepted.
+pub(crate) async fn accept_each<F>(
+    listener: TcpListener,
+    connections_max: usize,
+    serve: impl Fn(tokio::net::TcpStream, SocketAddr) -> F,
+) where
+    F: Future<Output = std::io::Result<()>> + Send + 'static,
+{
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the HTTP listener failed"),
     };
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let room = Arc::new(Semaphore::new(connections_max));
     loop {
         let slot = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
         let (stream, peer) = match listener.accept().await {
@@ -232,13 +220,7 @@ async fn accept_with(
                 continue;
             }
         };
-        let served = connection::serve(
-            stream,
-            peer,
-            tls.borrow().clone(),
-            revocation.clone(),
-            router.clone(),
-        );
+        let served = serve(stream, peer);
         tokio::spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an HTTP connection ended");

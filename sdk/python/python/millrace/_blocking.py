@@ -183,6 +183,7 @@ class Database(_Runner, _Closing):
     latest_version = _method(aio.Database.latest_version)
     offsets = _method(aio.Database.offsets)
     retain = _method(aio.Database.retain)
+    expire_rows = _method(aio.Database.expire_rows)
     trim = _method(aio.Database.trim)
     delete = _method(aio.Database.delete)
 

@@ -30,6 +30,21 @@ pub(super) struct Positions {
     pub(super) snapshots: BTreeMap<StreamId, SnapshotCursor>,
 }
 
+impl Positions {
+    /// Moves the starts that are not after `version` to it.
+    pub(super) fn skip_through(&mut self, version: Version) {
+        self.snapshots.retain(|stream, _| self.starts[stream] > version);
+        self.starts.values_mut().for_each(|start| *start = version.max(*start));
+    }
+
+    /// The ids, starts and snapshots of the streams that are not read from their creation.
+    pub(super) fn numbers(&self) -> Vec<u64> {
+        let later = self.starts.iter().filter(|(_, start)| **start > Version::ZERO);
+        let snapshot = |stream| self.snapshots.get(stream).map_or(0, |(_, after)| after.0);
+        later.flat_map(|(stream, start)| [stream.0, start.0, snapshot(stream)]).collect()
+    }
+}
+
 /// What the ledger has for one stream.
 #[derive(Clone, Copy)]
 pub(super) struct Stored {
@@ -47,6 +62,7 @@ struct Target {
 #[derive(Clone, Debug)]
 pub(super) struct Cursors {
     pub(super) db: Database,
+    /// Empty for a reader without cursors, whose starts are only checked.
     name: String,
     streams: Arc<Mutex<Vec<StreamId>>>,
     /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
@@ -60,12 +76,12 @@ impl Cursors {
         streams: impl Iterator<Item = StreamId>,
     ) -> Result<Self> {
         check_name(name).map_err(Error::from)?;
-        Ok(Self {
-            db: db.clone(),
-            name: name.to_owned(),
-            streams: Arc::new(Mutex::new(streams.collect())),
-            writes: None,
-        })
+        Ok(Self { name: name.to_owned(), ..Self::unnamed(db, streams) })
+    }
+
+    pub(super) fn unnamed(db: &Database, streams: impl Iterator<Item = StreamId>) -> Self {
+        let streams = Arc::new(Mutex::new(streams.collect()));
+        Self { db: db.clone(), name: String::new(), streams, writes: None }
     }
 
     /// Creates or moves all cursors.
@@ -212,6 +228,9 @@ impl Cursors {
                     transaction.record(StreamId::RETENTION, &change.to_record());
                 }
             }
+            if self.name.is_empty() {
+                return Ok(positions);
+            }
             let count: usize = ledger.values().map(|retention| retention.cursors.len()).sum();
             if new_count > 0 && count + new_count > ENTRIES_MAX {
                 let detail = format!("the cluster has {count} cursors; the limit is {ENTRIES_MAX}");
@@ -267,7 +286,10 @@ impl Cursors {
                 format!("cannot start after {through}: {stream} is trimmed through {floor}");
             return Err(Error::new(Code::Trimmed, detail));
         }
-        if old.is_none() && retention.cursors.len() >= CURSORS_OF_STREAM_MAX {
+        if old.is_none()
+            && !self.name.is_empty()
+            && retention.cursors.len() >= CURSORS_OF_STREAM_MAX
+        {
             let detail =
                 format!("{stream} has reached its limit of {CURSORS_OF_STREAM_MAX} cursors");
             return Err(Error::new(Code::LimitExceeded, detail));

@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use common::catalog::{Entry, Kind};
+use common::catalog::{API_OUTCOMES, Entry, Kind};
 use futures_util::{Stream, stream};
 
 use super::Batch;
@@ -113,6 +113,7 @@ impl Delivery {
                 if entry.is_creation()
                     && entry.kind != Kind::Internal
                     && let Some(name) = entry.name.filter(|name| name.starts_with(prefix))
+                    && name != API_OUTCOMES
                 {
                     if !self.follower.reads(entry.stream) {
                         new.push((entry.stream, batch.version.minus_saturating(1)));

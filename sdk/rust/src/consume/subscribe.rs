@@ -22,6 +22,13 @@ pub struct SubscribeOptions {
     watermarks: Option<Duration>,
 }
 
+/// What a start after a version does to cursors before that version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EarlierCursors {
+    Advance,
+    Keep,
+}
+
 impl Database {
     /// Resumes the consumer of this name on up to 10,000 streams. [`Start::After`] moves its cursors; the
     /// other starts apply only where it has none. Run one consumer for each name: two subscriptions both get
@@ -56,6 +63,31 @@ impl Database {
         streams: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<Subscription> {
+        Ok(self
+            .open_subscription(Some(consumer), streams, options, EarlierCursors::Advance)
+            .await?
+            .0)
+    }
+
+    /// A subscription that advances no cursor, and has none without a consumer. Two of them with equal
+    /// numbers deliver the same partial batches.
+    #[doc(hidden)]
+    pub async fn subscribe_read_only(
+        &self,
+        consumer: Option<&str>,
+        streams: &[&Stream],
+        options: SubscribeOptions,
+    ) -> Result<(Subscription, Vec<u64>)> {
+        self.open_subscription(consumer, streams, options, EarlierCursors::Keep).await
+    }
+
+    async fn open_subscription(
+        &self,
+        consumer: Option<&str>,
+        streams: &[&Stream],
+        options: SubscribeOptions,
+        earlier: EarlierCursors,
+    ) -> Result<(Subscription, Vec<u64>)> {
         let SubscribeOptions { start, prefix, watermarks } = options;
         let given = start.given();
         if prefix.is_some() && start == Start::Newest {
@@ -74,12 +106,20 @@ impl Database {
             Some(_) if all.is_empty() => Resolved::default(),
             _ => resolve(self, &all, Start::After(given)).await?,
         };
-        let cursors = Cursors::new(self, consumer, resolved.starts.keys().copied())?.exclusive();
+        let ids = resolved.starts.keys().copied();
+        let cursors = match (consumer, earlier) {
+            (Some(name), EarlierCursors::Advance) => Cursors::new(self, name, ids)?.exclusive(),
+            (Some(name), EarlierCursors::Keep) => Cursors::new(self, name, ids)?,
+            (None, _) => Cursors::unnamed(self, ids),
+        };
         cursors.check_count(usize::from(prefix.is_some()))?;
         if let Start::After(version) = start {
             cursors.check_not_replaced(version).await?;
         }
-        let mut positions = open_cursors(&cursors, start, resolved.latest, &matching).await?;
+        let mut positions =
+            open_cursors(&cursors, start, earlier, resolved.latest, &matching).await?;
+        positions.skip_through(given);
+        let numbers = positions.numbers();
 
         let whole_after = positions.starts.values().copied().max().unwrap_or(given);
         positions.starts.extend(listed_at.map(|version| (StreamId::CATALOG, version)));
@@ -88,12 +128,8 @@ impl Database {
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let batches = Delivery::start(cursors.clone(), positions, after, prefix, watermarks);
-        Ok(Subscription::new(
-            cursors,
-            streams.into_values().collect(),
-            (after, whole_after),
-            batches,
-        ))
+        let streams = streams.into_values().collect();
+        Ok((Subscription::new(cursors, streams, (after, whole_after), batches), numbers))
     }
 }
 
@@ -126,6 +162,7 @@ impl SubscribeOptions {
 async fn open_cursors(
     cursors: &Cursors,
     start: Start,
+    earlier: EarlierCursors,
     latest: Version,
     matching: &[Stream],
 ) -> Result<Positions> {
@@ -137,6 +174,9 @@ async fn open_cursors(
             cursors.open_each(|id, Stored { position, snapshot }| match (start, position) {
                 (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
                     (end, snapshot)
+                }
+                (Start::After(version), Some(position)) if earlier == EarlierCursors::Keep => {
+                    (position.min(version), snapshot)
                 }
                 (Start::After(version), _) => (version, None),
                 (_, Some(position)) => (position, snapshot),

@@ -43,6 +43,18 @@ impl Database {
         self.cursors(consumer, streams)?.open(version).await
     }
 
+    /// Checkpoints for a consumer in another process.
+    #[doc(hidden)]
+    pub async fn advance_cursors(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        version: Version,
+    ) -> Result<()> {
+        self.latest_at_least(version).await?;
+        self.cursors(consumer, streams)?.advance(version).await
+    }
+
     /// Removes a consumer's or a service's cursors, so that they no longer retain records.
     pub async fn unsubscribe(&self, consumer: &str, streams: &[&Stream]) -> Result<()> {
         self.cursors(consumer, streams)?.remove().await
@@ -121,6 +133,12 @@ impl Subscription {
     #[must_use]
     pub fn checkpointer(&self) -> Checkpointer {
         self.checkpointer.clone()
+    }
+
+    /// The version after which the next batch comes.
+    #[must_use]
+    pub fn position(&self) -> Version {
+        *lock(&self.checkpointer.delivered)
     }
 
     /// The streams that it began with. [`Batch::created`] names the later ones.

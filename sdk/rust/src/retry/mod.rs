@@ -21,7 +21,8 @@ pub(crate) use self::requests::Requests;
 use crate::range::ConflictRange;
 use crate::transaction::{Buffer, Read};
 use crate::{
-    Code, Database, Error, Offset, Result, Service, Stream, StreamId, Transaction, Version,
+    Code, Database, Error, Offset, Position, Result, Service, Stream, StreamId, Transaction,
+    Version,
 };
 
 /// A commit that takes longer has waited for the cluster, which says nothing about the next attempt.
@@ -47,6 +48,7 @@ pub struct Committed<T = ()> {
     /// An earlier call had committed under the same [id](RunOptions::idempotency_id). This one stored
     /// nothing, and has that call's version and offsets.
     pub is_repeat: bool,
+    index: Option<u16>,
     offsets: Vec<(StreamId, Option<Offset>)>,
 }
 
@@ -182,6 +184,15 @@ impl Attempts {
         outcome
     }
 
+    /// Commits the open attempt, for a caller that has a retry loop of its own.
+    #[doc(hidden)]
+    pub async fn commit_once(mut self) -> Result<Committed> {
+        // It cannot wait for a turn.
+        self.turn = Some(None);
+        let committed = self.finish(Ok(())).await?;
+        committed.ok_or_else(|| self.failure.take().expect("a retry follows a failure").error)
+    }
+
     pub(crate) fn new(db: &Database, service: Option<Service>, options: RunOptions) -> Self {
         let timeout = options.timeout.unwrap_or(db.0.limits.timeout);
         Self {
@@ -241,6 +252,7 @@ impl Attempts {
                 version,
                 attempts,
                 is_repeat: false,
+                index: None,
                 offsets: Vec::new(),
             });
         }
@@ -267,6 +279,7 @@ impl Attempts {
                     attempts,
                     is_repeat,
                     offsets,
+                    index: Some(position.index),
                 });
             }
             Err(error) => error,
@@ -438,6 +451,12 @@ impl RunOptions {
 }
 
 impl<T> Committed<T> {
+    /// Its place in the commit order. `None` if nothing was written.
+    #[must_use]
+    pub fn position(&self) -> Option<Position> {
+        Some(Position { version: self.version, index: self.index? })
+    }
+
     /// The offset of the transaction's first record in a stream. `None` if it wrote none, or if the reply was
     /// lost and the record could not be located afterwards.
     #[must_use]

@@ -1,6 +1,8 @@
-//! Tables: keyed streams whose rows a client holds in memory.
+//! Tables: keyed streams whose rows a client holds in memory, or reads from the cluster.
 
+mod expiry;
 mod read_versions;
+mod reads;
 mod replica;
 
 use core::fmt;
@@ -14,7 +16,8 @@ use crate::{Code, Database, Error, Result, Stream, lock};
 
 /// Ordered keys with values, read and written in a [`Transaction`](crate::Transaction). Cheap to clone.
 ///
-/// The first read loads the rows from the latest snapshot. They stay in memory while the [`Database`] lives.
+/// The first read of a small table loads its rows, which stay in memory while the [`Database`] lives. A large
+/// table is read from the cluster; see [`Limits`](crate::Limits).
 #[derive(Clone)]
 pub struct Table {
     pub(crate) stream: Stream,
@@ -37,8 +40,11 @@ impl Database {
         Ok(self.shared_table(Stream::new(self, id, name, Kind::Table)))
     }
 
-    fn shared_table(&self, stream: Stream) -> Table {
+    pub(crate) fn shared_table(&self, stream: Stream) -> Table {
         let mut tables = lock(&self.0.tables);
+        if let Some(table) = tables.get(&stream.id) {
+            return table.clone();
+        }
         // A deleted table of the same name has another id.
         tables.retain(|id, table| *id >= stream.id || table.name() != stream.name());
         let table = tables

@@ -6,6 +6,7 @@
 //!
 //! One fetch runs at a time. Every waiting reader polls it, so a cancelled reader loses no progress.
 
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use client::handle::{Reader, SessionHandle};
@@ -20,10 +21,14 @@ use crate::{Database, Stream, lock};
 
 /// A view that is this many records behind, plus four for each row, loads the snapshot instead.
 const CATCH_UP_RECORDS: usize = 50_000;
+/// Old values are dropped in about so many parts.
+const HISTORY_STEPS: u64 = 64;
 
 pub(crate) struct Replica {
     source: Arc<Source>,
     state: Mutex<State>,
+    /// Reads that go to the cluster before the table's size is estimated again.
+    pub(super) remote_reads_left: AtomicU32,
 }
 
 struct Source {
@@ -31,6 +36,9 @@ struct Source {
     table: Stream,
     read_versions: ReadVersions,
     bytes_max: usize,
+    /// A table with a higher estimate is not loaded.
+    load_bytes_max: AtomicUsize,
+    history_versions: u64,
     pull_bytes_max: u64,
     priority_stream: Mutex<Option<StreamId>>,
 }
@@ -59,14 +67,20 @@ impl Replica {
             table: table.clone(),
             read_versions: db.0.read_versions.clone(),
             bytes_max: db.0.limits.table_bytes_max,
+            load_bytes_max: db.0.limits.table_load_bytes_max.into(),
+            history_versions: db.0.limits.history_versions,
             pull_bytes_max: db.0.knobs.pull_bytes_max,
             priority_stream: Mutex::default(),
         };
-        Arc::new(Self { source: source.into(), state: Mutex::default() })
+        Arc::new(Self {
+            source: source.into(),
+            state: Mutex::default(),
+            remote_reads_left: 0.into(),
+        })
     }
 
     /// Calls `read` once the view includes `version`.
-    pub(crate) async fn read<T>(
+    pub(super) async fn read<T>(
         self: &Arc<Self>,
         version: Version,
         read: impl FnOnce(&View) -> T,
@@ -113,6 +127,22 @@ impl Replica {
     /// The stream of the table's priority requests, if it existed at the view's version.
     pub(crate) fn priority_stream(&self) -> Option<StreamId> {
         *lock(&self.source.priority_stream)
+    }
+
+    pub(super) fn set_priority_stream(&self, stream: Option<StreamId>) {
+        *lock(&self.source.priority_stream) = stream;
+    }
+
+    pub(super) fn set_load_bytes_max(&self, bytes: usize) {
+        self.source.load_bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Frees the rows. A fetch that still has readers needs them, and they then stay.
+    pub(super) fn unload(&self) {
+        let state = &mut *lock(&self.state);
+        if state.fetch.as_ref().is_none_or(|fetch| fetch.strong_count() == Some(1)) {
+            *state = State::default();
+        }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -167,11 +197,7 @@ impl Source {
 
     async fn load(&self) -> Result<(Fetched, Reader), Error> {
         let table = self.table.id;
-        let loaded = snapshot::load(&self.session, &[table], |loader: &mut ViewLoader, run| {
-            loader.apply(run)?;
-            self.check_size(loader.bytes())
-        })
-        .await;
+        let loaded = self.load_snapshot().await;
         let found = self.session.catalog(move |catalog| {
             (catalog.is_deleted(table), catalog.find(&priority_name(table)))
         });
@@ -186,17 +212,36 @@ impl Source {
         Ok((Fetched::Snapshot(loader.finish(through)), self.session.reader(from).await?))
     }
 
+    async fn load_snapshot(&self) -> Result<(ViewLoader, Version), Error> {
+        let Self { session, table, .. } = self;
+        let state = session.describe_at(vec![table.id], session.read_version().await?).await?[0];
+        let estimate = snapshot::view_bytes(session, &state).await?;
+        if estimate > self.load_bytes_max.load(Ordering::Relaxed) as u64 {
+            let detail = format!("table {:?} needs about {estimate} bytes", table.name);
+            return Err(Error::new(Code::TableTooLarge, detail));
+        }
+        snapshot::load(session, &[table.id], |loader: &mut ViewLoader, run| {
+            loader.apply(run)?;
+            self.check_size(loader.bytes())
+        })
+        .await
+    }
+
     fn apply(&self, mut view: View, pulled: Pulled) -> Result<View, Error> {
-        let needed_from = self.read_versions.lowest();
+        // In steps, because each pruning moves the whole history of a hot key.
+        let excess = pulled.through.0 % (self.history_versions / HISTORY_STEPS).max(1);
+        let kept_from = pulled.through.minus_saturating(self.history_versions + excess);
+        let needed_from = self.read_versions.lowest().min(kept_from);
         for mut batch in pulled.batches {
             self.take_catalog(&mut batch)?;
             view.apply(&batch)?;
             view.prune(needed_from);
-            if view.bytes() > self.bytes_max {
-                // Old values go first. Their readers fail as too old, and run again.
-                view.prune(Version::MAX);
-                self.check_size(view.bytes())?;
+            // The oldest values go first. Their readers fail as too old, and run again.
+            while view.bytes() > self.bytes_max && view.pruned_below() < view.through() {
+                let span = view.through().0 - view.pruned_below().0;
+                view.prune(view.pruned_below().plus(span.div_ceil(HISTORY_STEPS)));
             }
+            self.check_size(view.bytes())?;
         }
         view.advance(pulled.through);
         view.prune(needed_from);

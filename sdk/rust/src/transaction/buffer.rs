@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use client::{View, conflict_key, conflict_key_end};
+use client::{conflict_key, conflict_key_end};
+use common::message::{Row, RowQuery};
 
-use crate::range::{ConflictRange, owned};
-use crate::{Bytes, Code, Conflict, Error, Range, Record, Result, Stream, StreamId, Version};
+use super::ReadRange;
+use crate::range::ConflictRange;
+use crate::{Bytes, Code, Conflict, Error, Record, Result, Stream, StreamId, Version};
 
 const LOCK_PREFIX: &[u8] = b"l";
 
@@ -37,58 +39,76 @@ pub(crate) struct Read {
 }
 
 impl Buffer {
+    /// The key's value, given the `stored` one.
     pub(super) fn get(
         &mut self,
-        view: &View,
         table: &Stream,
-        key: &[u8],
+        key: Bytes,
+        stored: Option<Bytes>,
         isolation: Isolation,
-    ) -> Result<Option<Bytes>> {
-        if let Some((_, value)) = self.writes.get(&conflict_key(table.id, key)) {
-            return Ok(value.clone());
+    ) -> Option<Bytes> {
+        if let Some((_, value)) = self.writes.get(&conflict_key(table.id, &key)) {
+            return value.clone();
         }
         if isolation == Isolation::Serializable {
-            return self.read_key(view, table, owned(key));
+            self.read(table, ReadRange::Key(key), stored.is_some().into());
         }
-        Ok(view.value(table.id, key, self.version())?)
+        stored
     }
 
+    /// How many stored rows a scan needs. Each own delete may hide one.
+    pub(super) fn rows_needed(&self, table: &Stream, query: &RowQuery) -> u64 {
+        let keys = conflict_range(table.id, &query.begin, query.end.as_deref());
+        query.rows_max.saturating_add(
+            self.writes_in(&keys).filter(|(_, value)| value.is_none()).count() as u64,
+        )
+    }
+
+    /// The query's rows, given the [needed](Self::rows_needed) stored ones.
     pub(super) fn scan(
         &mut self,
-        view: &View,
         table: &Stream,
-        range: &Range,
+        query: &RowQuery,
+        stored: &[Row],
         isolation: Isolation,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let (begin, end, limit) = (&range.begin, &range.end, range.limit.unwrap_or(usize::MAX));
-        if end.as_ref().is_some_and(|end| end < begin) {
-            return Err(Error::new(Code::RangeInverted, "the range begins after its end"));
-        }
-        let keys = conflict_range(table.id, begin, end.as_deref());
-        // Each own delete may hide one stored row.
-        let deletes = self.writes_in(&keys).filter(|(_, value)| value.is_none()).count();
-        let stored = view.scan(table.id, begin, end.as_deref(), self.version())?;
-        let mut rows = BTreeMap::from_iter(range.take(stored, limit.saturating_add(deletes)));
+    ) -> Vec<(Bytes, Bytes)> {
+        let keys = conflict_range(table.id, &query.begin, query.end.as_deref());
+        let mut rows =
+            BTreeMap::from_iter(stored.iter().map(|row| (row.key.clone(), row.value.clone())));
         for (key, value) in self.writes_in(&keys) {
             match value {
                 Some(value) => rows.insert(key.clone(), value.clone()),
                 None => rows.remove(key),
             };
         }
-        let rows = range.take(rows.into_iter(), limit);
-        if isolation == Isolation::Serializable && limit > 0 {
-            match rows.get(limit - 1) {
-                None => self.read_range(view, table, begin.clone(), end.clone())?,
-                Some((last, _)) if range.is_reverse => {
-                    self.read_range(view, table, last.clone(), end.clone())?
-                }
-                Some((last, _)) => {
-                    self.read_range(view, table, begin.clone(), Some(last.clone()))?;
-                    self.read_key(view, table, last.clone())?;
-                }
+        let (rows, limit) = (rows.into_iter(), query.rows_max as usize);
+        let rows: Vec<_> = if query.is_reverse {
+            rows.rev().take(limit).collect()
+        } else {
+            rows.take(limit).collect()
+        };
+        if isolation == Isolation::Serializable {
+            let stopped_at = rows.last().filter(|_| rows.len() == limit).map(|(key, _)| key);
+            for range in ReadRange::of(query, stopped_at) {
+                let row_count = range.count(stored);
+                self.read(table, range, row_count);
             }
         }
-        Ok(rows)
+        rows
+    }
+
+    pub(super) fn read(&mut self, table: &Stream, range: ReadRange, row_count: usize) {
+        let (id, table) = (table.id, table.name.clone());
+        let (range, name) = match range {
+            ReadRange::Key(key) => {
+                (ConflictRange::point(conflict_key(id, &key)), Conflict::Key { table, key })
+            }
+            ReadRange::Between(begin, Some(end)) if end <= begin => return,
+            ReadRange::Between(begin, end) => {
+                (conflict_range(id, &begin, end.as_deref()), Conflict::Range { table, begin, end })
+            }
+        };
+        self.reads.insert(range, Read { name, row_count });
     }
 
     pub(super) fn write(&mut self, table: StreamId, key: Bytes, value: Option<Bytes>) {
@@ -166,34 +186,6 @@ impl Buffer {
 
     fn writes_in(&self, range: &ConflictRange) -> impl Iterator<Item = &(Bytes, Option<Bytes>)> {
         self.writes.range::<Vec<u8>, _>(range.bounds()).map(|(_, row)| row)
-    }
-
-    fn read_key(&mut self, view: &View, table: &Stream, key: Bytes) -> Result<Option<Bytes>> {
-        let value = view.value(table.id, &key, self.version())?;
-        let range = ConflictRange::point(conflict_key(table.id, &key));
-        let name = Conflict::Key { table: table.name.clone(), key };
-        self.reads.insert(range, Read { name, row_count: value.is_some().into() });
-        Ok(value)
-    }
-
-    fn read_range(
-        &mut self,
-        view: &View,
-        table: &Stream,
-        begin: Bytes,
-        end: Option<Bytes>,
-    ) -> Result<()> {
-        if end.as_ref() != Some(&begin) {
-            let row_count = view.scan(table.id, &begin, end.as_deref(), self.version())?.count();
-            let range = conflict_range(table.id, &begin, end.as_deref());
-            let name = Conflict::Range { table: table.name.clone(), begin, end };
-            self.reads.insert(range, Read { name, row_count });
-        }
-        Ok(())
-    }
-
-    fn version(&self) -> Version {
-        self.read_version.expect("the view was brought up to the read version")
     }
 }
 

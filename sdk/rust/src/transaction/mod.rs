@@ -1,19 +1,21 @@
 //! One attempt of a transaction, as the application's closure sees it.
 
 mod buffer;
+mod read_range;
 
 use core::fmt;
 use core::pin::pin;
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
-use client::View;
 use common::catalog::Kind;
+use common::message::{RowQuery, Rows};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
 use self::buffer::Isolation;
 pub(crate) use self::buffer::{Buffer, Read};
+pub use self::read_range::ReadRange;
 use crate::range::owned;
 use crate::table::ReadVersionGuard;
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
@@ -46,14 +48,14 @@ struct Open {
 impl Transaction {
     /// The value of a key.
     pub async fn get(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        let key = key.as_ref();
-        self.read(table, |buffer, view| buffer.get(view, &table.stream, key, self.isolation)).await
+        let query = RowQuery::key(key.as_ref());
+        let stored = self.stored_rows(table, &query).await?.rows.pop().map(|row| row.value);
+        self.update(|open| Ok(open.buffer.get(&table.stream, query.begin, stored, self.isolation)))
     }
 
     /// The keys and values of a range. A concurrent insert into it is a conflict too.
     pub async fn scan(&self, table: &Table, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
-        self.read(table, |buffer, view| buffer.scan(view, &table.stream, &range, self.isolation))
-            .await
+        self.scan_then(table, &range, self.isolation, |_, rows| rows).await
     }
 
     /// Sets the value of a key.
@@ -75,11 +77,10 @@ impl Transaction {
             })
         };
         count_open(1)?;
-        let deleted = self.read(table, |buffer, view| {
-            let rows = buffer.scan(view, &table.stream, &range, Isolation::Serializable)?;
+        let deleted = self.scan_then(table, &range, Isolation::Serializable, |buffer, rows| {
             let count = rows.len();
             rows.into_iter().for_each(|(key, _)| buffer.write(table.stream.id, key, None));
-            Ok(count)
+            count
         });
         let count = deleted.await?;
         count_open(-1).map(|()| count)
@@ -160,7 +161,8 @@ impl Transaction {
         Self { attempt: attempt.into(), isolation: Isolation::Serializable }
     }
 
-    pub(crate) fn read_at(&self, version: Result<Version>) -> Result<Version> {
+    #[doc(hidden)]
+    pub fn read_at(&self, version: Result<Version>) -> Result<Version> {
         self.update(|open| {
             let version = *open.buffer.read_version.get_or_insert(version?);
             open.guard = Some(self.attempt.db.0.read_versions.hold(version));
@@ -178,15 +180,21 @@ impl Transaction {
         Ok(open.buffer)
     }
 
-    async fn read<T>(
-        &self,
-        table: &Table,
-        read: impl FnOnce(&mut Buffer, &View) -> Result<T>,
-    ) -> Result<T> {
+    /// Makes the commit depend on a range that had `row_count` rows at the read version.
+    #[doc(hidden)]
+    pub fn declare_read(&self, table: &Table, range: ReadRange, row_count: usize) -> Result<()> {
+        self.update(|open| {
+            open.buffer.read(&table.stream, range, row_count);
+            Ok(())
+        })
+    }
+
+    /// The first rows at the read version, without own writes and without a conflict.
+    #[doc(hidden)]
+    pub async fn stored_rows(&self, table: &Table, query: &RowQuery) -> Result<Rows> {
         let Attempt { db, deadline, .. } = &*self.attempt;
         let result = async {
             table.stream.id_in(db)?;
-            let read = |view: &View| self.update(|open| read(&mut open.buffer, view));
             let mut version = pin!(self.read_version());
             let version = match version.as_mut().now_or_never() {
                 Some(known) => known,
@@ -195,10 +203,46 @@ impl Transaction {
                     version.await
                 }
             };
-            let reading = table.replica.read(version?, read);
-            db.until(*deadline, "a table's rows", reading).await??
+            let reading = table.rows(db, version?, query);
+            Ok(db.until(*deadline, "a table's rows", reading).await??)
         };
         result.await.or_else(|error| self.update(|_| Err(error)))
+    }
+
+    /// No other call of the transaction comes between the scan and `then`.
+    async fn scan_then<T>(
+        &self,
+        table: &Table,
+        range: &Range,
+        isolation: Isolation,
+        then: impl Fn(&mut Buffer, Vec<(Bytes, Bytes)>) -> T,
+    ) -> Result<T> {
+        let query = self.update(|_| range.query())?;
+        let (mut rest, mut stored, mut bytes) = (query.clone(), Vec::new(), 0);
+        loop {
+            let page = self.stored_rows(table, &rest).await?;
+            page.rows.last().inspect(|last| rest.continue_after(last));
+            bytes += page.bytes();
+            stored.extend(page.rows);
+            let scanned = self.update(|Open { buffer, .. }| {
+                rest.rows_max =
+                    buffer.rows_needed(&table.stream, &query).saturating_sub(stored.len() as u64);
+                if rest.rows_max == 0 || !page.has_more {
+                    let rows = buffer.scan(&table.stream, &query, &stored, isolation);
+                    return Ok(Some(then(buffer, rows)));
+                }
+                let max = self.attempt.db.0.limits.table_bytes_max;
+                if bytes > max {
+                    let detail =
+                        format!("the scan has over {bytes} bytes; table_bytes_max is {max}");
+                    return Err(Error::new(Code::TableTooLarge, detail));
+                }
+                Ok(None)
+            });
+            if let Some(scanned) = scanned? {
+                return Ok(scanned);
+            }
+        }
     }
 
     fn write(&self, table: &Table, key: Bytes, value: Option<Bytes>) -> Result<()> {

@@ -76,32 +76,53 @@ pub(crate) struct StartLocalArgs {
     /// The HTTP address of each node.
     #[arg(skip)]
     http_addresses: Vec<String>,
+    /// Serves the API, as gRPC and as JSON, on free ports or counting up from PORT.
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0")]
+    api: Option<u16>,
+    #[arg(skip)]
+    api_addresses: Vec<String>,
 }
 
 impl StartLocalArgs {
     fn serve_arguments(&self, index: usize, address: &str) -> Vec<String> {
         let kafka = self.kafka.then(|| [format!("--kafka={address}"), "--no-tcp".to_owned()]);
         let http = self.http_addresses.get(index).map(|http| format!("--http={http}"));
-        kafka.into_iter().flatten().chain(http).collect()
+        let api = self.api_addresses.get(index).map(|api| format!("--api={api}"));
+        kafka.into_iter().flatten().chain(http).chain(api).collect()
     }
 
-    fn with_http_addresses(&self, node_count: usize) -> Result<Self> {
-        let Some(first) = self.http else { return Ok(self.clone()) };
+    fn with_addresses(&self, node_count: usize) -> Result<Self> {
+        // All at once, so that they differ.
+        let bound =
+            [self.bind("http", self.http, node_count)?, self.bind("api", self.api, node_count)?];
+        let [http, api] = bound.map(|all| {
+            all.iter().map(|of| Ok(of.local_addr()?.to_string())).collect::<Result<_>>()
+        });
+        Ok(Self { http_addresses: http?, api_addresses: api?, ..self.clone() })
+    }
+
+    fn bind(
+        &self,
+        option: &str,
+        first: Option<u16>,
+        node_count: usize,
+    ) -> Result<Vec<TcpListener>> {
+        let Some(first) = first else { return Ok(Vec::new()) };
         if first > 0 && self.port.is_some_and(|port| usize::from(port.abs_diff(first)) < node_count)
         {
-            return Err(Failure::usage("the ports of --http overlap those of --port").into());
+            return Err(
+                Failure::usage(format!("the ports of --{option} overlap those of --port")).into()
+            );
         }
         let bind = |index: usize| {
             let port = if first == 0 { Some(0) } else { first.checked_add(index as u16) };
-            let port =
-                port.ok_or_else(|| Failure::usage("--http is too high: the limit is 65535"))?;
+            let port = port.ok_or_else(|| {
+                Failure::usage(format!("--{option} is too high: the limit is 65535"))
+            })?;
             TcpListener::bind(("127.0.0.1", port))
-                .with_context(|| format!("http_address: cannot listen on 127.0.0.1:{port}"))
+                .with_context(|| format!("{option}_address: cannot listen on 127.0.0.1:{port}"))
         };
-        // All at once, so that they differ.
-        let listeners: Vec<_> = (0..node_count).map(bind).collect::<Result<_>>()?;
-        let addresses = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string()));
-        Ok(Self { http_addresses: addresses.collect::<Result<_>>()?, ..self.clone() })
+        (0..node_count).map(bind).collect()
     }
 }
 
@@ -119,7 +140,7 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
     common::durable::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     let directory = directory.canonicalize()?;
     let definition = make(args, &directory)?;
-    let args = &args.with_http_addresses(definition.nodes.len())?;
+    let args = &args.with_addresses(definition.nodes.len())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let (lines, mut serving) = mpsc::unbounded_channel();
@@ -160,6 +181,8 @@ pub(crate) fn create(spec: bench::ClusterSpec, directory: &Path) -> Result<Vec<S
         kafka: false,
         http: None,
         http_addresses: Vec::new(),
+        api: None,
+        api_addresses: Vec::new(),
     };
     Ok(make(&args, directory)?.nodes.into_iter().map(|node| node.address).collect())
 }
@@ -239,6 +262,7 @@ fn tell(
                 "id": node.id.0,
                 "address": node.address,
                 "http": args.http_addresses.get(index),
+                "api": args.api_addresses.get(index),
                 "pid": child.child.id(),
                 "dir": node_directory(directory, node.id.0),
             })
@@ -260,6 +284,9 @@ fn tell(
         for (index, (node, child)) in definition.nodes.iter().zip(running).enumerate() {
             text += &format!("\n  {}  {}  pid {}", node.id, node.address, child.child.id());
             text.extend(args.http_addresses.get(index).map(|http| format!("  http://{http}/")));
+        }
+        if args.api.is_some() {
+            text += &format!("\nAPI clients: {}", args.api_addresses.join(","));
         }
         if args.kafka {
             text += &format!("\nKafka clients: {connect}");

@@ -31,6 +31,9 @@ pub(in crate::cli) struct NodeArgs {
     /// up from it. Nodes that join on one host each need their own.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     kafka_port: Option<u16>,
+    /// Serves the API over TLS on this TCP port, which counts up like --kafka-port.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    api_port: Option<u16>,
 }
 
 /// `HOST:PORT` or `HOST:PORT=LABEL`.
@@ -159,7 +162,7 @@ impl NodePlan {
             setting("http_tls", true),
         ]);
         if let Some(first) = args.kafka_port {
-            let kafka = self.kafka_port(definition, first)?;
+            let kafka = self.gateway_port(definition, "kafka", first, None)?;
             let (bracketed_host, _) = self.address.rsplit_once(':').unwrap_or_default();
             lines.extend([
                 setting("kafka", listen(kafka)),
@@ -167,19 +170,31 @@ impl NodePlan {
                 setting("kafka_tls", true),
             ]);
         }
+        if let Some(first) = args.api_port {
+            let api = self.gateway_port(definition, "api", first, args.kafka_port)?;
+            lines.extend([setting("api", listen(api)), setting("api_tls", true)]);
+        }
         Ok(lines.concat())
     }
 
-    fn kafka_port(&self, definition: &Definition, first: u16) -> Result<u16, Failure> {
+    /// `other` is the first port of the other gateway.
+    fn gateway_port(
+        &self,
+        definition: &Definition,
+        name: &str,
+        first: u16,
+        other: Option<u16>,
+    ) -> Result<u16, Failure> {
         let mut on_host = addresses(definition);
         on_host.push(&self.address);
         on_host.retain(|address| transport::host(address) == transport::host(&self.address));
         let earlier = on_host.iter().take_while(|address| **address != self.address).count();
-        let kafka = u16::try_from(usize::from(first) + earlier).ok();
+        let is_apart = other.is_none_or(|other| usize::from(other.abs_diff(first)) > earlier);
+        let own = u16::try_from(usize::from(first) + earlier).ok().filter(|_| is_apart);
         let mut taken = on_host.iter().flat_map(|address| [port(address), offset_port(address)]);
-        kafka.filter(|kafka| taken.all(|port| port != Some(*kafka))).ok_or_else(|| {
+        own.filter(|own| taken.all(|port| port != Some(*own))).ok_or_else(|| {
             Failure::usage(format!(
-                "kafka_address: --kafka-port ({first}) gives {} a port that is in use or exceeds 65535",
+                "{name}_address: --{name}-port ({first}) gives {} a port that is in use or exceeds 65535",
                 self.address
             ))
         })

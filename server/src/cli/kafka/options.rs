@@ -37,8 +37,9 @@ pub(crate) struct KafkaArgs {
     /// Requires TLS from Kafka clients, with the node's certificate and --tls-client-ca.
     #[arg(long, requires = "kafka")]
     kafka_tls: bool,
-    /// Requires SASL, for the users in this file; see `millrace kafka user`.
-    #[arg(long, value_name = "FILE", requires = "kafka")]
+    /// Requires SASL, for the users in this file; see `millrace kafka user`. With --policy, they can also
+    /// log in to --api and --http.
+    #[arg(long, value_name = "FILE")]
     kafka_users: Option<PathBuf>,
     /// Allows --kafka beyond loopback without TLS or authentication.
     #[arg(long, requires = "kafka")]

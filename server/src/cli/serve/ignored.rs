@@ -66,10 +66,13 @@ pub(crate) fn settings(given: &ArgMatches) -> Vec<String> {
     let is_set = |name: &str| {
         given.get_many::<(String, u64)>("knobs").into_iter().flatten().any(|(set, _)| set == name)
     };
-    // The Kafka gateway is a client with the node's knobs.
-    for knob in Knobs::REFERENCE.iter().filter(|knob| knob.group == CLIENT_KNOBS && !has("kafka")) {
+    // The gateways are clients with the node's knobs.
+    for knob in Knobs::REFERENCE
+        .iter()
+        .filter(|knob| knob.group == CLIENT_KNOBS && !has("kafka") && !has("api"))
+    {
         if is_set(knob.name) {
-            note(&format!("the knob {}", knob.name), "only clients and --kafka read it");
+            note(&format!("the knob {}", knob.name), "only clients, --api and --kafka read it");
         }
     }
     found

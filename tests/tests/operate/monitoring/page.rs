@@ -73,6 +73,24 @@ fn streams_lag_and_records_are_exact_and_bounded() {
     assert_eq!(records[0]["value_bytes"], 5000);
     assert_eq!(read(&node, "/api/records?stream=many%2F7")["records"], json!([]));
 
+    let seek = |query: String| {
+        column(&read(&node, &format!("/api/records?stream=orders&{query}"))["records"], "offset")
+    };
+    let later_ms = records[0]["commit_time_us"].as_u64().unwrap() / 1000 + 1;
+    for (query, offsets) in [
+        ("offset=4".to_owned(), 4..24),
+        ("offset=30".to_owned(), 0..0),
+        (format!("version={}", records[4]["version"]), 24..30),
+        (format!("version={}", u64::MAX), 0..0),
+        ("time_ms=0".to_owned(), 0..20),
+        (format!("time_ms={later_ms}"), 0..0),
+    ] {
+        assert_eq!(seek(query), Vec::from_iter(offsets.rev()));
+    }
+    let commit = read(&node, &format!("/api/commit?version={}", records[4]["version"]));
+    assert_eq!(column(&commit["records"], "offset"), [24, 25, 26]);
+    assert_eq!(read(&node, "/api/rows?stream=orders")["code"], "wrong_kind");
+
     let long = format!("?stream={}", "x".repeat(201));
     for (query, code) in [("", "malformed"), ("?stream=s16", "unknown_stream"), (&long, "bad_name")]
     {
@@ -93,6 +111,12 @@ fn records_need_a_local_request_or_the_option() {
     for headers in remote {
         let response = ask(&node, headers);
         assert_eq!((response.code, &response.json()["code"]), (403, &json!("records_hidden")));
+    }
+    for path in ["rows?stream=none", "commit?version=1"] {
+        assert_eq!(
+            request(node.http(), &format!("GET /api/{path} HTTP/1.1\r\n{}", remote[0])).code,
+            403
+        );
     }
     wait_until(|| ask(&node, "Host: localhost").code == 404);
     let page = get(node.http(), "/");

@@ -3,12 +3,13 @@
 use std::net::TcpStream;
 
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
+use common::Version;
 use tests::wait_until;
 
 use super::matrix::Row;
 use super::rig::{Files, Login, PASSWORD, Rig, Socket};
 
-pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
+pub(super) fn check(row: &mut Row<'_>, rig: &Rig, commit: Version) {
     let name = row.name;
     let ask = |path: &str| {
         let login = (rig.login == Login::Password).then_some((name, PASSWORD));
@@ -33,6 +34,8 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
         ("/api/records?stream=a.log", "CAR", 200),
         ("/api/records?stream=b.none&stream=a.log", "C", 400),
         ("/api/records?stream=__kafka/state", "C", 404),
+        ("/api/rows?stream=a.rows", "CAR", 200),
+        ("/api/commit?version=1", "CMAWROI", 200),
         ("/livez/../status", "C", 404),
         ("/unknown", "C", 404),
     ] {
@@ -41,6 +44,11 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
         assert!(is_denied || status == outcome, "{name} x {path}: {response}");
         row.cell(path, allowed, !is_denied);
     }
+    row.cell(
+        "see a commit",
+        "CAR",
+        ask(&format!("/api/commit?version={}", commit.0)).1.contains("a.rows"),
+    );
     row.cell("see a stream in the list", "CMAWR", ask("/api/streams").1.contains("a.log"));
 }
 
@@ -69,14 +77,18 @@ pub(super) fn get(
     path: &str,
     login: Option<(&str, &str)>,
 ) -> (u16, String) {
-    let login = login.map(|(user, password)| {
-        format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:{password}")))
-    });
-    let login = login.unwrap_or_default();
+    let login = authorization(login);
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{login}\r\n");
     socket.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
     socket.read_to_string(&mut response).unwrap();
     (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
+}
+
+pub(super) fn authorization(login: Option<(&str, &str)>) -> String {
+    let header = login.map(|(user, password)| {
+        format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:{password}")))
+    });
+    header.unwrap_or_default()
 }

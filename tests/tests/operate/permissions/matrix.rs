@@ -8,7 +8,7 @@ use common::Version;
 use tests::run;
 
 use super::rig::{Login, Rig};
-use super::{http_cells, kafka_cells, native_cells};
+use super::{api_cells, http_cells, kafka_cells, native_cells};
 
 /// Each principal's letter in the tables, its name, and its grants. The policy does not list `stranger`.
 const PRINCIPALS: [(char, &str, &str); 8] = [
@@ -74,9 +74,14 @@ fn check(login: Login, principals: &[(char, &str, &str)]) {
     let names = Vec::from_iter(principals.iter().map(|(_, name, _)| *name));
     let (rig, mut counts) =
         (Rig::start(login, &String::from_iter(policy), &names), BTreeMap::new());
-    run(async {
+    let commit = run(async {
         let node = rig.client("node").await;
         let streams = native_cells::Streams::create(&node).await;
+        let table = node
+            .handle()
+            .create_of_kind("a.rows".to_owned(), common::catalog::Kind::Table)
+            .await
+            .unwrap();
         for &(letter, name, _) in principals {
             for protocol in ["native", "kafka"] {
                 let mut row = Row { name, letter, protocol, counts: &mut counts };
@@ -119,9 +124,17 @@ fn check(login: Login, principals: &[(char, &str, &str)]) {
             Login::Anonymous => "first",
         };
         assert_eq!(written.join(" "), expected);
+        let mut row = Transaction::new();
+        row.put(table, "k", "v");
+        node.commit(row).await.unwrap().position.version
     });
     for &(letter, name, _) in principals {
-        http_cells::check(&mut Row { name, letter, protocol: "http", counts: &mut counts }, &rig);
+        http_cells::check(
+            &mut Row { name, letter, protocol: "http", counts: &mut counts },
+            &rig,
+            commit,
+        );
+        api_cells::check(&mut Row { name, letter, protocol: "api", counts: &mut counts }, &rig);
     }
     for (protocol, [refused, allowed]) in counts {
         #[expect(clippy::print_stdout, reason = "the size of the matrix, with --nocapture")]

@@ -1,5 +1,6 @@
 //! `serve --policy`. `scripts/interop permissions` has the check with a third-party Kafka client.
 
+mod api_cells;
 mod audit;
 mod backup;
 mod cluster;

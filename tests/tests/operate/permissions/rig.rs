@@ -132,6 +132,7 @@ impl Rig {
         let (clients, users_file) = (files.path("clients.pem"), files.path("users"));
         let mut options = vec!["--kafka", "127.0.0.1:0", "--kafka-tls", "--retention-seconds", "1"];
         options.extend(["--kafka-rebalance-delay-ms", "0", "--http", "127.0.0.1:0", "--http-tls"]);
+        options.extend(["--api", "127.0.0.1:0", "--api-tls"]);
         match login {
             Login::Certificate => options.extend(["--tls-client-ca", &clients]),
             Login::Password => {

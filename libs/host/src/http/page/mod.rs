@@ -4,12 +4,16 @@
 //!  GET /, /page.js, /page.css      the page; it holds no data
 //!  GET /api/overview               health, recoveries and plots, from the monitor's last snapshot
 //!  GET /api/streams?prefix=P       streams and their offsets       \
-//!  GET /api/consumers?prefix=P     cursors and Kafka groups         > through a client of the cluster
-//!  GET /api/records?stream=NAME    a stream's latest records       /
+//!  GET /api/consumers?prefix=P     cursors and Kafka groups         |
+//!  GET /api/records?stream=NAME    a stream's records               > through a client of the cluster
+//!  GET /api/rows?stream=NAME       a table's rows                   |
+//!  GET /api/commit?version=V       a commit across its streams     /
 //! ```
 
+mod commit;
 mod exposure;
 mod records;
+mod rows;
 mod streams;
 
 use std::sync::Arc;
@@ -79,7 +83,9 @@ impl Page {
             .route("/api/overview", get(overview))
             .route("/api/streams", get(streams::list))
             .route("/api/consumers", get(streams::consumers))
-            .route("/api/records", get(records::latest))
+            .route("/api/records", get(records::list))
+            .route("/api/rows", get(rows::list))
+            .route("/api/commit", get(commit::show))
             .layer(axum::middleware::map_response(add_security_headers))
             .with_state(Arc::clone(self))
     }
@@ -162,9 +168,13 @@ impl Failure {
     fn of(code: Code, detail: String) -> Self {
         let status = match code {
             Code::UnknownStream => StatusCode::NOT_FOUND,
-            Code::BadName | Code::Malformed | Code::LimitExceeded | Code::SystemStream => {
-                StatusCode::BAD_REQUEST
-            }
+            Code::Trimmed => StatusCode::GONE,
+            Code::WrongKind
+            | Code::KeyTooLong
+            | Code::BadName
+            | Code::Malformed
+            | Code::LimitExceeded
+            | Code::SystemStream => StatusCode::BAD_REQUEST,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self { status, code: code.name(), detail }

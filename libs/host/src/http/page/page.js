@@ -6,6 +6,8 @@ const LISTS_MS = 5000;
 const TIMEOUT_MS = 8000;
 // A snapshot of this age means that the node's event loop hangs.
 const STALE_MS = 5000;
+const PAGE_RECORDS = 20;
+const SEEK_HINTS = { offset: "0", version: "0", time_ms: "2026-01-31 12:00", key: "" };
 const PHASES = ["batching", "versioning", "resolving", "pushing"];
 const VERDICTS = {
   healthy: ["Healthy", "good"],
@@ -15,7 +17,10 @@ const VERDICTS = {
 };
 
 const byId = (id) => document.getElementById(id);
-const selectedStream = () => new URLSearchParams(location.hash.slice(1)).get("stream");
+// The fragment has the view, and the parameters of its route.
+const selection = () => Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
+const selectedView = () => ["rows", "commit"].find((view) => view === selection().view) ?? "records";
+const hasSelection = () => Boolean(selection().stream) || selectedView() === "commit";
 const prefixQuery = () => new URLSearchParams({ prefix: byId("prefix").value });
 
 function start() {
@@ -24,8 +29,14 @@ function start() {
     poll(LISTS_MS, () => `api/streams?${prefixQuery()}`, showStreams, showError("streams")),
     poll(LISTS_MS, () => `api/consumers?${prefixQuery()}`, showConsumers, showError("consumers")),
   ];
-  const recordsUrl = () => selectedStream() && `api/records?${new URLSearchParams({ stream: selectedStream() })}`;
-  const refreshRecords = poll(RECORDS_MS, recordsUrl, showRecords, showError("records"));
+  const dataUrl = () => hasSelection() && `api/${selectedView()}?${new URLSearchParams(selection())}`;
+  const showData = (body) => ({ records: showRecords, rows: showRows, commit: showCommit })[selectedView()](body);
+  const refreshRecords = poll(RECORDS_MS, dataUrl, showData, showError("records"));
+  byId("seek").addEventListener("submit", seek);
+  byId("seek").addEventListener("input", () => {
+    byId("seek-to").setCustomValidity("");
+    byId("seek-to").placeholder = SEEK_HINTS[byId("seek-by").value];
+  });
   byId("prefix").addEventListener("input", () => lists.forEach((refresh) => refresh()));
   addEventListener("hashchange", () => {
     showSelection();
@@ -61,6 +72,19 @@ function poll(intervalMs, url, show, fail) {
   document.addEventListener("visibilitychange", refresh);
   refresh();
   return refresh;
+}
+
+function seek(event) {
+  event.preventDefault();
+  const [by, input] = [byId("seek-by").value, byId("seek-to")];
+  const time = input.value.trim().replace(" ", "T").replace(/Z?$/, "Z");
+  const value = { key: input.value, time_ms: Date.parse(time) }[by] ?? input.value.replace(/[\s,v]/g, "");
+  if (by !== "key" && !/^\d+$/.test(value)) {
+    input.setCustomValidity(`Enter a value like ${SEEK_HINTS[by]}.`);
+    return input.reportValidity();
+  }
+  const view = by === "key" ? "rows" : "records";
+  location.hash = new URLSearchParams({ view, stream: selection().stream, [by]: value });
 }
 
 // Sections
@@ -139,6 +163,7 @@ function showPlots(overview) {
   fill(
     "throughput-now",
     ...figure("accent", count(last.commits_per_second), "commits/s"),
+    ...figure("warning", count(last.conflicts_per_second), "conflicts/s"),
     ...figure("", count(last.records_per_second), "records/s"),
     ...figure("", `${size(last.bytes_per_second)}/s`, ""),
   );
@@ -149,13 +174,14 @@ function showPlots(overview) {
   fill("latency-now", ...(last.p50_us === null ? ["no commits"] : percentiles()));
   const means = last.phase_mean_us?.map((us, index) => `${PHASES[index]} ${duration(us)}`);
   fill("phases", `Mean: ${means?.join(" · ") ?? "no commits"}`);
-  plot(byId("throughput"), overview, count, [["commits_per_second", "accent"]]);
+  plot(byId("throughput"), overview, count, [["conflicts_per_second", "warning"], ["commits_per_second", "accent"]]);
   plot(byId("latency"), overview, duration, [["p99_us", "warning"], ["p50_us", "accent"]]);
 }
 
 function showStreams({ streams, total }) {
+  const tableName = (stream) => [link(stream, { view: "rows", stream }), " ", tag("notice", "table")];
   fill("streams", table(streams, [
-    ["Name", "wrap", (stream) => [streamLink(stream.name), " ", stream.kind === "table" ? tag("notice", "table") : ""]],
+    ["Name", "wrap", (stream) => (stream.kind === "table" ? tableName(stream.name) : streamLink(stream.name))],
     ["Records", "number", (stream) => count(stream.next_offset - stream.first_offset)],
     ["Next offset", "number", (stream) => count(stream.next_offset)],
     ["Size", "number", (stream) => size(stream.bytes)],
@@ -183,17 +209,57 @@ function showConsumers({ cursors, groups, total }) {
 }
 
 function showSelection() {
-  fill("stream", selectedStream() ?? "");
-  fill("records", note(selectedStream() ? "Loading." : "Select a stream."));
+  const { stream, version, index } = selection();
+  const isCommit = selectedView() === "commit";
+  fill("view", { records: "Records", rows: "Rows", commit: "Commit" }[selectedView()]);
+  fill("stream", isCommit ? `version ${version}, transaction ${index ?? "any"}` : (stream ?? ""));
+  byId("controls").hidden = isCommit || !stream;
+  fill("links");
+  fill("records", note(hasSelection() ? "Loading." : "Select a stream."));
 }
 
-function showRecords({ records }) {
+function showRecords({ stream, kind, records, first_offset, next_offset }) {
+  const [first, end] = records.length ? [records.at(-1).offset, records[0].offset + 1] : [next_offset, next_offset];
+  const isLatest = !["offset", "version", "time_ms"].some((key) => key in selection());
+  fill(
+    "links",
+    first > first_offset ? link("Older", { stream, offset: Math.max(first_offset, first - PAGE_RECORDS) }) : "",
+    end < next_offset ? link("Newer", { stream, offset: end }) : "",
+    isLatest ? "" : link("Latest", { stream }),
+    kind === "table" ? link("Rows", { view: "rows", stream }) : "",
+  );
+  const empty = isLatest ? "The stream holds no records." : "No records from there on.";
+  const columns = [...recordColumns(), ["Commit", "number", commitLink]];
+  fill("records", table(isLatest ? records : records.reverse(), columns, empty));
+}
+
+function showRows({ stream, rows, next }) {
+  fill("links", next ? link("Next", { view: "rows", stream, next }) : "", link("Changes", { stream }));
+  fill("records", table(rows, [
+    ["Key", "bytes", (row) => row.key],
+    ["Value", "bytes", (row) => row.value],
+    ["Size", "number", (row) => size(row.key_bytes + row.value_bytes)],
+    ["Commit", "number", commitLink],
+  ], "No rows."));
+}
+
+function showCommit({ records, total, trimmed_streams }) {
+  const columns = [["Stream", "wrap", ({ stream, offset }) => link(stream, { stream, offset })], ...recordColumns()];
+  fill(
+    "records",
+    table(records, columns, "No records."),
+    records.length < total ? note(`${records.length} of ${count(total)} records.`) : "",
+    trimmed_streams ? note(`Streams that are trimmed past this version: ${count(trimmed_streams)}.`) : "",
+  );
+}
+
+function recordColumns() {
   const headers = ({ headers, header_count }) => {
     const more = header_count - headers.length;
     return [...headers.map((pair) => pair.join("=")), ...(more ? [`and ${more} more`] : [])].join("\n");
   };
   const committed = (record) => new Date(record.commit_time_us / 1000).toISOString().replace("T", " ").slice(0, -1);
-  fill("records", table(records, [
+  return [
     ["Offset", "", (record) => record.offset],
     ["Committed (UTC)", "", committed],
     ["Op", "", (record) => record.op],
@@ -201,7 +267,7 @@ function showRecords({ records }) {
     ["Value", "bytes", (record) => record.value],
     ["Headers", "bytes", headers],
     ["Size", "number", (record) => size(record.key_bytes + record.value_bytes)],
-  ], "The stream holds no records."));
+  ];
 }
 
 function showError(id) {
@@ -282,12 +348,14 @@ function table(rows, columns, textIfEmpty) {
   return element("table", "", element("thead", "", head), element("tbody", "", rows.map(line)));
 }
 
-function streamLink(name) {
-  const link = element("a", "", name);
-  link.href = `#${new URLSearchParams({ stream: name })}`;
-  return link;
+function link(text, parameters) {
+  const created = element("a", "", text);
+  created.href = `#${new URLSearchParams(parameters)}`;
+  return created;
 }
 
+const streamLink = (stream) => link(stream, { stream });
+const commitLink = ({ version, index }) => link(version, { view: "commit", version, index });
 const tag = (tone, text) => element("span", `tag ${tone}`, text);
 const note = (text) => element("p", "note", text);
 const omitted = (rows, total, what) =>

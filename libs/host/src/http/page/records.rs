@@ -1,4 +1,4 @@
-//! The latest records of a stream.
+//! The records of a stream: the latest, or those from an offset, a version or a time on.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,84 +11,132 @@ use cli_support::escape;
 use client::async_client::Client;
 use client::{PullFrom, RecordRun};
 use common::catalog::{Catalog, Kind, NAME_BYTES_MAX};
-use common::message::Place;
+use common::message::{Place, StreamState};
 use common::record::RecordRef;
-use common::{Code, Offset};
+use common::{Code, Offset, StreamId, Version, WallTime};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Failure, Page};
 
-const RECORDS_MAX: u64 = 20;
+const RECORDS_MAX: usize = 20;
 /// Of a key, a value, or a header's name or value; the rest is cut off.
 const FIELD_BYTES_MAX: usize = 512;
 const HEADERS_MAX: usize = 8;
-/// Fewer records are shown if they are large. The last version is read whatever its size.
-const READ_BYTES_MAX: u64 = 1 << 20;
+/// Fewer records are shown if they are large. One version is read whatever its size.
+pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Deserialize)]
 pub(super) struct Selection {
     stream: String,
+    offset: Option<u64>,
+    version: Option<u64>,
+    time_ms: Option<u64>,
 }
 
 /// `GET /api/records`.
-pub(super) async fn latest(
+pub(super) async fn list(
     State(page): State<Arc<Page>>,
     headers: HeaderMap,
     query: Result<Query<Selection>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
     page.exposure.check(&headers)?;
-    let Query(Selection { stream }) = query?;
-    if stream.len() > NAME_BYTES_MAX {
-        let detail = format!("stream has {} bytes; the limit is {NAME_BYTES_MAX}", stream.len());
+    let Query(selection) = query?;
+    Ok(Json(page.read(|client| read(client, selection)).await?))
+}
+
+/// By name only, and no internal streams: they hold the data of other streams and of Kafka groups.
+pub(super) async fn find(client: &Client, name: &str) -> Result<(StreamId, Kind), Failure> {
+    if name.len() > NAME_BYTES_MAX {
+        let detail = format!("stream has {} bytes; the limit is {NAME_BYTES_MAX}", name.len());
         return Err(Failure::of(Code::BadName, detail));
     }
-    Ok(Json(page.read(|client| read(client, stream)).await?))
+    let wanted = name.to_owned();
+    let find = move |catalog: &Catalog| {
+        let stream = catalog.find(&wanted)?;
+        Some((stream, catalog.kind(stream).filter(|kind| *kind != Kind::Internal)?))
+    };
+    let unknown = || Failure::of(Code::UnknownStream, format!("there is no stream {name:?}"));
+    client.handle().catalog(find).await?.ok_or_else(unknown)
 }
 
 /// Newest first.
-async fn read(client: Client, name: String) -> Result<Value, Failure> {
-    let wanted = name.clone();
-    // By name only, and no internal streams: they hold the data of other streams and of Kafka groups.
-    let find = move |catalog: &Catalog| {
-        catalog.find(&wanted).filter(|stream| catalog.kind(*stream) != Some(Kind::Internal))
-    };
-    let unknown = || Failure::of(Code::UnknownStream, format!("there is no stream {name:?}"));
-    let stream = client.handle().catalog(find).await?.ok_or_else(unknown)?;
-    let committed = client.read_version().await?;
-    let state = client.describe_at([stream], committed).await?.pop().ok_or_else(unknown)?;
-    let first = Offset(state.next_offset.0.saturating_sub(RECORDS_MAX)).max(state.first_offset);
-    let mut records = VecDeque::new();
-    if first < state.next_offset {
-        let (by_count, _) = client.locate(stream, Place::Offset(first)).await?;
-        let (by_size, _) = client.locate(stream, Place::Bytes(READ_BYTES_MAX)).await?;
-        // The stream may have grown since it was described.
-        let mut through = by_count.max(by_size.min(state.last_version.minus_saturating(1)));
-        let from = PullFrom::after(vec![stream], through).bytes_max(READ_BYTES_MAX);
-        let mut pull = client.pull_from(from).await?;
-        while through < state.last_version {
-            let pulled = pull.next_until(state.last_version).await?;
-            through = pulled.through;
-            let runs = pulled.batches.iter().flat_map(|batch| batch.runs());
-            for run in runs.filter(|run| run.end_offset() > first && run.offset < state.next_offset)
-            {
-                for record in run.records() {
-                    let (offset, record) = record?;
-                    if offset >= first {
-                        records.push_front(render(&run, offset, &record));
-                    }
+async fn read(client: Client, selection: Selection) -> Result<Value, Failure> {
+    let (stream, kind) = find(&client, &selection.stream).await?;
+    let state = client.describe_at([stream], client.read_version().await?).await?.remove(0);
+    let (after, first) = seek(&client, &state, &selection).await?;
+    let (mut through, mut bytes, mut records) = (after, 0, VecDeque::new());
+    let from = PullFrom::after(vec![stream], through).bytes_max(READ_BYTES_MAX);
+    let mut pull = client.pull_from(from).await?;
+    // The latest records are bounded by where they start.
+    let is_latest = selection.offset.or(selection.version).or(selection.time_ms).is_none();
+    while through < state.last_version
+        && records.len() < RECORDS_MAX
+        && (is_latest || bytes < READ_BYTES_MAX)
+    {
+        let pulled = pull.next_until(state.last_version).await?;
+        through = pulled.through;
+        let runs = pulled.batches.iter().flat_map(|batch| batch.runs());
+        for run in runs.filter(|run| run.end_offset() > first && run.offset < state.next_offset) {
+            bytes += run.encoded.len() as u64;
+            for record in run.records() {
+                let (offset, record) = record?;
+                if offset >= first && records.len() < RECORDS_MAX {
+                    records.push_front(render(&run, offset, &record));
                 }
             }
         }
     }
-    Ok(json!({"stream": name, "records": records}))
+    Ok(json!({
+        "stream": selection.stream,
+        "kind": kind.name(),
+        "first_offset": state.first_offset.0,
+        "next_offset": state.next_offset.0,
+        "records": records,
+    }))
 }
 
-fn render(run: &RecordRun, offset: Offset, record: &RecordRef<'_>) -> Value {
+/// The version to pull after, and the lowest offset to show.
+async fn seek(
+    client: &Client,
+    state: &StreamState,
+    selection: &Selection,
+) -> Result<(Version, Offset), Failure> {
+    let locate = |place| client.locate(state.stream, place);
+    let (mut after, first) = match (selection.offset, selection.version, selection.time_ms) {
+        (None, None, None) => {
+            let (by_size, _) = locate(Place::Bytes(READ_BYTES_MAX)).await?;
+            // The stream may have grown since it was described.
+            (
+                by_size.min(state.last_version.minus_saturating(1)),
+                state.next_offset.0.saturating_sub(RECORDS_MAX as u64),
+            )
+        }
+        (Some(offset), None, None) => (Version::ZERO, offset),
+        (None, Some(version), None) => (Version(version).minus_saturating(1), 0),
+        (None, None, Some(ms)) => {
+            (locate(Place::Time(WallTime(ms.saturating_mul(1000)))).await?.0, 0)
+        }
+        _ => {
+            let detail = "give only one of offset, version and time_ms".to_owned();
+            return Err(Failure::of(Code::Malformed, detail));
+        }
+    };
+    let first = Offset(first).max(state.first_offset);
+    after = after.max(if first < state.next_offset {
+        locate(Place::Offset(first)).await?.0
+    } else {
+        state.last_version
+    });
+    Ok((after.min(state.last_version).max(state.trimmed_through), first))
+}
+
+pub(super) fn render(run: &RecordRun, offset: Offset, record: &RecordRef<'_>) -> Value {
     let headers = record.headers().take(HEADERS_MAX).map(|(name, value)| [text(name), text(value)]);
     json!({
         "offset": offset.0,
         "version": run.position.version.0,
+        "index": run.position.index,
         "commit_time_us": run.commit_time.0,
         "op": record.op.name(),
         "key": text(record.key),
@@ -101,7 +149,7 @@ fn render(run: &RecordRun, offset: Offset, record: &RecordRef<'_>) -> Value {
 }
 
 /// Shows control characters and invalid UTF-8 as `\xNN`, like `millrace pull`.
-fn text(bytes: &[u8]) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     match bytes.get(..FIELD_BYTES_MAX).filter(|shown| shown.len() < bytes.len()) {
         Some(shown) => escape::bytes(shown) + "…",
         None => escape::bytes(bytes),

@@ -49,11 +49,13 @@ async def open_database(
     timeout: float = 30,
     connect_timeout: float = 10,
     table_bytes_max: int = 1 << 30,
+    table_load_bytes_max: int = 16 << 20,
 ) -> Database:
     """Connects to the local node or cluster on `dir`, or to `addresses` (host:port) with `tls_ca`.
 
     `timeout` is how many seconds a call retries, and `connect_timeout` how long this one waits for a node.
-    `table_bytes_max` limits the memory of each table.
+    `table_bytes_max` limits the memory of each table and scan. A table that would need more than
+    `table_load_bytes_max` is not loaded, but read from the cluster.
     """
     if (tls_cert is None) != (tls_key is None):
         raise ValueError("give both tls_cert and tls_key, or neither")
@@ -64,6 +66,7 @@ async def open_database(
         else (os.fspath(tls_cert), os.fspath(tls_key)),
         "tls_name": tls_name,
         "table_bytes_max": table_bytes_max,
+        "table_load_bytes_max": table_load_bytes_max,
     }
     return Database(await wait(_native.connect(settings, timeout, connect_timeout, is_blocking)))
 
@@ -207,6 +210,11 @@ class Database(Runner, Closing):
         at_most_one(age=age, size_bytes=size_bytes, forever=forever or None)
         age_ms = None if age is None else age // timedelta(milliseconds=1)
         await wait(self._handle.retain(stream, age_ms, size_bytes, forever))
+
+    async def expire_rows(self, table: Table, age: timedelta | None) -> None:
+        """Has the cluster delete each row some time after its last write is `age` old; never for None."""
+        age_ms = None if age is None else age // timedelta(milliseconds=1)
+        await wait(self._handle.expire_rows(table, age_ms))
 
     async def trim(self, stream: Stream, *, before: int) -> None:
         """Deletes the records before an offset, except those that share its version."""

@@ -1,0 +1,217 @@
+//! Pull: a subscription's batches as responses of bounded size, with tokens to resume from.
+//!
+//! A token has a version, and the highest id of the named streams, which changes if one is created again.
+//! While the pull is partial, it also has a hash of where its streams started: the pull is then opened as at
+//! first, and skips what it has delivered.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use millrace_client::{
+    Code, Database, Delivered, Error, Op, Result, Start, StreamId, SubscribeOptions, Subscription,
+    Version,
+};
+use prost::Message;
+
+use crate::read::position_text;
+use crate::streams::describe;
+use crate::v1::{self, PullRequest, PullResponse};
+use crate::{Caller, Gateway, Permission, malformed};
+
+/// A response ends with the record that exceeds this size.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const DEFAULT_WATERMARK_MS: u32 = 1000;
+
+struct Pull {
+    db: Database,
+    caller: Arc<dyn Caller>,
+    subscription: Subscription,
+    names: BTreeMap<StreamId, String>,
+    highest_id: u64,
+    starts_hash: u64,
+    last: Version,
+    /// The version that is being sent, with its commit time and the rest of its records.
+    version: Version,
+    commit_time_us: i64,
+    records: std::vec::IntoIter<Delivered>,
+}
+
+#[derive(Clone, Copy)]
+struct Token {
+    version: Version,
+    highest_id: u64,
+    starts_hash: Option<u64>,
+}
+
+impl Gateway {
+    pub async fn pull(
+        &self,
+        caller: Arc<dyn Caller>,
+        request: PullRequest,
+    ) -> Result<BoxStream<'static, Result<PullResponse>>> {
+        let consumer = Some(request.consumer.as_str()).filter(|name| !name.is_empty());
+        authorize(&*caller, &request, consumer)?;
+        let token = parse_token(&request.resume_token)?;
+        let start = match (token, request.after, request.newest) {
+            (_, Some(_), true) => return Err(malformed("after cannot be combined with newest")),
+            (Some(Token { version, starts_hash: None, .. }), ..) => Start::After(version),
+            (_, Some(version), _) => Start::After(Version(version)),
+            (.., true) if consumer.is_none() => Start::After(self.db.latest_version().await?),
+            (.., true) => Start::Newest,
+            _ => Start::Oldest,
+        };
+        // Without `follow`, a watermark finds the end.
+        let ms =
+            if request.follow { request.watermark_ms.unwrap_or(DEFAULT_WATERMARK_MS) } else { 0 };
+        let options =
+            SubscribeOptions::new().start(start).watermarks(Duration::from_millis(ms.into()));
+        let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
+        let streams = self.db.find_all(&request.streams).await?;
+        let highest_id = streams.iter().map(|stream| stream.id().0).max().unwrap_or(0);
+        if token.is_some_and(|token| token.highest_id != highest_id) {
+            let detail =
+                "resume_token is of other streams: one may have been deleted and created again";
+            return Err(Error::new(Code::UnknownStream, detail));
+        }
+        let (subscription, starts) =
+            self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
+        let starts_hash = xxhash_rust::xxh3::xxh3_64(&Vec::from_iter(
+            starts.into_iter().flat_map(u64::to_le_bytes),
+        ));
+        if token.and_then(|token| token.starts_hash).is_some_and(|hash| hash != starts_hash) {
+            let detail =
+                "the pull was partial, and its snapshots or cursors have changed: start it again";
+            return Err(Error::new(Code::Trimmed, detail));
+        }
+        let version = token.map_or(subscription.position(), |token| token.version);
+        let latest = self.db.latest_at_least(version.max(subscription.whole_after())).await?;
+        let added = subscription.streams().iter().map(describe).collect();
+        let mut pull = Pull {
+            db: self.db.clone(),
+            caller,
+            subscription,
+            names: BTreeMap::new(),
+            highest_id,
+            starts_hash,
+            last: if request.follow { Version::MAX } else { latest },
+            version,
+            commit_time_us: 0,
+            records: Vec::new().into_iter(),
+        };
+        let first = pull.respond(added)?;
+        let rest = stream::try_unfold(Box::new(pull), |mut pull| async move {
+            Ok(pull.next().await?.map(|response| (response, pull)))
+        });
+        Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+    }
+}
+
+impl Pull {
+    async fn next(&mut self) -> Result<Option<PullResponse>> {
+        if self.records.len() > 0 {
+            return self.respond(Vec::new()).map(Some);
+        }
+        let mut added = Vec::new();
+        while self.version < self.last {
+            let batch = self.subscription.next_batch().await?;
+            if batch.version > self.last {
+                self.version = self.last;
+                return self.respond(added).map(Some);
+            }
+            for (id, name) in batch.created {
+                added.push(v1::Stream { id: id.0, ..describe(&self.db.find(&name).await?) });
+            }
+            if batch.version > self.version {
+                (self.version, self.commit_time_us) = (batch.version, batch.commit_time.0 as i64);
+                self.records = batch.records.into_iter();
+                return self.respond(added).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn respond(&mut self, added: Vec<v1::Stream>) -> Result<PullResponse> {
+        self.names.extend(added.iter().map(|stream| (StreamId(stream.id), stream.name.clone())));
+        let (mut records, mut bytes, mut checked) = (Vec::new(), 0, None);
+        while bytes <= RESPONSE_BYTES_MAX
+            && let Some(delivered) = self.records.next()
+        {
+            let name = &self.names[&delivered.stream];
+            // The policy may have been reloaded.
+            if checked.replace(delivered.stream) != Some(delivered.stream) {
+                self.caller.require(Permission::Read(name))?;
+            }
+            let record = encode_record(name, delivered);
+            bytes += record.encoded_len();
+            records.push(record);
+        }
+        let (version, more) = (self.version.0, self.records.len() > 0);
+        let partial = self.version < self.subscription.whole_after();
+        let resume_token = match (more, partial) {
+            (true, _) => String::new(),
+            (false, true) => format!("{version}.{}.{}", self.highest_id, self.starts_hash),
+            (false, false) => format!("{version}.{}", self.highest_id),
+        };
+        Ok(PullResponse {
+            version,
+            commit_time_us: self.commit_time_us,
+            records,
+            more,
+            partial,
+            resume_token,
+            added,
+        })
+    }
+}
+
+fn authorize(caller: &dyn Caller, request: &PullRequest, consumer: Option<&str>) -> Result<()> {
+    if let Some(prefix) = &request.prefix {
+        caller.require(Permission::ReadPrefix(prefix))?;
+        consumer.map_or(Ok(()), |name| caller.require(Permission::Cursor(name)))?;
+    }
+    request.streams.iter().try_for_each(|stream| match consumer {
+        Some(consumer) => caller.require_cursor(consumer, stream),
+        None => caller.require(Permission::Read(stream)),
+    })
+}
+
+fn parse_token(token: &str) -> Result<Option<Token>> {
+    let numbers: Option<Vec<u64>> = token.splitn(3, '.').map(|part| part.parse().ok()).collect();
+    match numbers.as_deref() {
+        _ if token.is_empty() => Ok(None),
+        Some(&[version, highest_id, ref hash @ ..]) => Ok(Some(Token {
+            version: Version(version),
+            highest_id,
+            starts_hash: hash.first().copied(),
+        })),
+        _ => Err(malformed("resume_token is not from a pull")),
+    }
+}
+
+fn encode_record(
+    stream: &str,
+    Delivered { offset, position, record, .. }: Delivered,
+) -> v1::Record {
+    let op = match record.op {
+        Op::Append => v1::Op::Append,
+        Op::Put => v1::Op::Put,
+        Op::Delete => v1::Op::Delete,
+    };
+    v1::Record {
+        stream: stream.to_owned(),
+        offset: offset.0,
+        position: position_text(position),
+        op: op.into(),
+        key: record.key,
+        value: record.value,
+        event_time_us: record.event_time_us,
+        headers: record
+            .headers
+            .into_iter()
+            .map(|(name, value)| v1::Header { name, value })
+            .collect(),
+    }
+}

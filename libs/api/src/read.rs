@@ -1,0 +1,188 @@
+//! Queries and conditions, and the ranges that a commit must check for them.
+
+use bytes::Bytes;
+use common::message::{Row, RowQuery, Rows};
+use millrace_client::gateway::ReadRange;
+use millrace_client::{
+    Code, Error, Position, Range, Result, RunOptions, Table, Transaction, Version,
+};
+
+use crate::v1::{self, Condition, Query, QueryResult, ReadRequest, ReadResponse};
+use crate::{Caller, Gateway, Permission, malformed};
+
+const DEFAULT_LIMIT: u32 = 1000;
+/// Once a response has this size, each further scan returns one row.
+const SCAN_BYTES_MAX: usize = 2 << 20;
+/// Once a response has this size, a further query fails.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// What a result counts for beside its rows.
+const RESULT_BYTES: usize = 512;
+
+impl Gateway {
+    pub async fn read(&self, caller: &dyn Caller, request: ReadRequest) -> Result<ReadResponse> {
+        let ReadRequest { version, reads } = &request;
+        reads.iter().try_for_each(|query| caller.require(Permission::Read(&query.table)))?;
+        let read = |tx: Transaction| async move {
+            let results = self.run_queries(&tx, reads).await?;
+            Ok(ReadResponse { version: tx.read_version().await?.0, results })
+        };
+        let Some(version) = version.map(Version) else {
+            let response = self.with_names(|| self.db.run(read)).await?;
+            self.note_read_version(Version(response.version));
+            return Ok(response);
+        };
+        self.check_version(version).await?;
+        self.with_names(|| async {
+            let mut attempts = self.db.attempts(RunOptions::new());
+            let tx = attempts.begin().await?;
+            tx.read_at(Ok(version))?;
+            read(tx).await
+        })
+        .await
+    }
+
+    pub(crate) async fn run_queries(
+        &self,
+        tx: &Transaction,
+        queries: &[Query],
+    ) -> Result<Vec<QueryResult>> {
+        let (mut results, mut bytes) = (Vec::new(), 0);
+        for asked in queries {
+            if bytes > RESPONSE_BYTES_MAX {
+                let detail = format!(
+                    "the first {} results have over {RESPONSE_BYTES_MAX} bytes",
+                    results.len()
+                );
+                return Err(Error::new(Code::LimitExceeded, detail));
+            }
+            let mut query = select([&asked.key, &asked.prefix, &asked.begin, &asked.end])?;
+            (query.rows_max, query.is_reverse) =
+                (asked.limit.unwrap_or(DEFAULT_LIMIT).into(), asked.reverse);
+            query.bytes_max = SCAN_BYTES_MAX.saturating_sub(bytes) as u64;
+            if query.rows_max == 0 {
+                return Err(malformed("limit must be at least 1"));
+            }
+            let table = self.table(&asked.table).await?;
+            let (page, ranges) = read_checked(tx, &table, &query).await?;
+            bytes += RESULT_BYTES + page.bytes();
+            let ranges =
+                ranges.into_iter().map(|range| encode_range(&table, range, &page.rows)).collect();
+            let row = |row: Row| v1::Row {
+                key: row.key,
+                value: row.value,
+                position: position_text(row.position),
+            };
+            results.push(QueryResult {
+                rows: page.rows.into_iter().map(row).collect(),
+                more: page.has_more,
+                ranges,
+            });
+        }
+        Ok(results)
+    }
+
+    pub(crate) async fn holds(&self, tx: &Transaction, condition: &Condition) -> Result<bool> {
+        let Condition { table, key, prefix, begin, end, equals, position, exists } = condition;
+        let selection = [key, prefix, begin, end];
+        if selection.iter().all(|field| field.is_none()) {
+            return Err(malformed("a condition needs key, prefix, begin or end"));
+        }
+        if position.as_ref().is_some_and(|text| !is_position(text)) {
+            return Err(malformed("position is not from a row or a write"));
+        }
+        let mut query = select(selection)?;
+        query.rows_max = 1;
+        let row = read_checked(tx, &self.table(table).await?, &query).await?.0.rows.pop();
+        match (key, equals, position, exists) {
+            (Some(_), Some(value), None, None) => Ok(row.is_some_and(|row| row.value == value)),
+            (Some(_), None, Some(position), None) => {
+                Ok(row.is_some_and(|row| position_text(row.position) == *position))
+            }
+            (_, None, None, Some(exists)) => Ok(row.is_some() == *exists),
+            _ => Err(malformed(
+                "a condition needs one of equals, position and exists; the first two need a key",
+            )),
+        }
+    }
+
+    /// Makes the commit depend on a range that an earlier call has read.
+    pub(crate) async fn declare(&self, tx: &Transaction, range: &v1::ReadRange) -> Result<()> {
+        let keys = match range.clone() {
+            v1::ReadRange { key: Some(key), begin: None, end: None, table_id: 1.., .. } => {
+                ReadRange::Key(key)
+            }
+            v1::ReadRange { key: None, begin: Some(begin), end, table_id: 1.., .. }
+                if end.as_ref().is_none_or(|end| begin <= end) =>
+            {
+                ReadRange::Between(begin, end)
+            }
+            _ => return Err(malformed("ranges must be as Read has returned them")),
+        };
+        let table = self.table(&range.table).await?;
+        if table.stream().id().0 != range.table_id {
+            return Err(Error::new(
+                Code::UnknownStream,
+                format!("the table {:?} that was read is deleted", range.table),
+            ));
+        }
+        tx.declare_read(&table, keys, range.row_count as usize)
+    }
+}
+
+/// The versionstamp in hexadecimal.
+pub(crate) fn position_text(position: Position) -> String {
+    format!("{:016x}{:04x}", position.version.0, position.index)
+}
+
+fn is_position(text: &str) -> bool {
+    text.len() == 20 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Reads, and makes the commit depend on the result.
+pub(crate) async fn read_checked(
+    tx: &Transaction,
+    table: &Table,
+    query: &RowQuery,
+) -> Result<(Rows, Vec<ReadRange>)> {
+    let page = tx.stored_rows(table, query).await?;
+    let ranges =
+        ReadRange::of(query, page.rows.last().filter(|_| page.has_more).map(|row| &row.key));
+    for range in &ranges {
+        tx.declare_read(table, range.clone(), range.count(&page.rows))?;
+    }
+    Ok((page, ranges))
+}
+
+/// From a key, a prefix, a beginning and an end. With a prefix, the last two narrow it, to get the next page.
+fn select(fields: [&Option<Bytes>; 4]) -> Result<RowQuery> {
+    match fields {
+        [Some(key), None, None, None] => Ok(RowQuery::key(key)),
+        [Some(_), ..] => Err(malformed("key cannot be combined with prefix, begin or end")),
+        [None, prefix, begin, end] => {
+            let all = Range::prefix(prefix.as_deref().unwrap_or_default()).query()?;
+            let begin = all.begin.max(begin.clone().unwrap_or_default());
+            all.end
+                .iter()
+                .chain(end)
+                .min()
+                .map_or(Range::starting_at(&begin), |end| Range::between(&begin, end))
+                .query()
+        }
+    }
+}
+
+fn encode_range(table: &Table, range: ReadRange, rows: &[Row]) -> v1::ReadRange {
+    let row_count = range.count(rows) as u64;
+    let (key, begin, end) = match range {
+        ReadRange::Key(key) => (Some(key), None, None),
+        ReadRange::Between(begin, end) => (None, Some(begin), end),
+    };
+    v1::ReadRange {
+        table: table.name().to_owned(),
+        table_id: table.stream().id().0,
+        key,
+        begin,
+        end,
+        row_count,
+    }
+}

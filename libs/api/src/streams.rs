@@ -1,0 +1,148 @@
+//! The calls that manage streams, tables and cursors. They use no cached names.
+
+use core::time::Duration;
+
+use millrace_client::{Code, Error, Result, Retention, Stream, Version};
+
+use crate::v1::{self, Empty};
+use crate::{Caller, Gateway, Permission, malformed};
+
+/// Streams in one response.
+const LISTED_MAX: usize = 10_000;
+
+impl Gateway {
+    pub async fn create_stream(
+        &self,
+        caller: &dyn Caller,
+        request: v1::CreateStreamRequest,
+    ) -> Result<v1::Stream> {
+        let v1::CreateStreamRequest { name, is_table } = request;
+        caller.require(Permission::Describe(&name))?;
+        // As in the SDKs, whoever uses a stream may open it.
+        match self.db.find(&name).await {
+            Ok(stream) if stream.is_table() == is_table => return Ok(describe(&stream)),
+            Err(error) if error.code() != Code::UnknownStream => return Err(error),
+            _ => caller.require(Permission::Admin(&name))?,
+        }
+        let stream = if is_table {
+            self.db.table(&name).await?.stream().clone()
+        } else {
+            self.db.stream(&name).await?
+        };
+        Ok(describe(&stream))
+    }
+
+    pub async fn set_retention(
+        &self,
+        caller: &dyn Caller,
+        request: v1::SetRetentionRequest,
+    ) -> Result<Empty> {
+        let v1::SetRetentionRequest { name, age_ms, size_bytes, forever, until_consumed } = request;
+        caller.require(Permission::Admin(&name))?;
+        let retention = match (age_ms, size_bytes, forever, until_consumed) {
+            (Some(ms @ 1..), None, false, false) => Retention::Age(Duration::from_millis(ms)),
+            (None, Some(bytes @ 1..), false, false) => Retention::Bytes(bytes),
+            (None, None, true, false) => Retention::Forever,
+            (None, None, false, true) => Retention::UntilConsumed,
+            _ => {
+                return Err(malformed(
+                    "set one of age_ms, size_bytes, forever and until_consumed, and not to 0",
+                ));
+            }
+        };
+        let stream = self.db.find(&name).await?;
+        match (self.db.table_of(stream.clone()), retention) {
+            (Err(_), _) => self.db.retain(&stream, retention).await?,
+            (Ok(table), Retention::Age(age)) => self.db.expire_rows(&table, Some(age)).await?,
+            (Ok(table), Retention::Forever) => self.db.expire_rows(&table, None).await?,
+            (Ok(_), _) => {
+                return Err(Error::new(Code::WrongKind, "a table takes only age_ms or forever"));
+            }
+        }
+        Ok(Empty {})
+    }
+
+    pub async fn describe_stream(
+        &self,
+        caller: &dyn Caller,
+        request: v1::StreamRequest,
+    ) -> Result<v1::DescribeStreamResponse> {
+        caller.require(Permission::Describe(&request.name))?;
+        let stream = self.db.find(&request.name).await?;
+        let offsets = self.db.offsets(&stream).await?;
+        let cursors = self.db.retrying(|| self.db.session().retention(stream.id())).await?.cursors;
+        let cursors = cursors
+            .into_iter()
+            .map(|(consumer, of)| v1::Cursor { consumer, version: of.through.0 });
+        Ok(v1::DescribeStreamResponse {
+            stream: Some(describe(&stream)),
+            first_offset: offsets.start.0,
+            next_offset: offsets.end.0,
+            cursors: cursors.collect(),
+        })
+    }
+
+    pub async fn list_streams(
+        &self,
+        caller: &dyn Caller,
+        request: v1::ListStreamsRequest,
+    ) -> Result<v1::ListStreamsResponse> {
+        let mut all = self.db.streams_with_prefix(&request.prefix).await?;
+        all.retain(|of| {
+            *of.name() > *request.after && caller.allows(Permission::Describe(of.name()))
+        });
+        Ok(v1::ListStreamsResponse {
+            streams: all.iter().take(LISTED_MAX).map(describe).collect(),
+            more: all.len() > LISTED_MAX,
+        })
+    }
+
+    pub async fn delete_stream(
+        &self,
+        caller: &dyn Caller,
+        request: v1::StreamRequest,
+    ) -> Result<Empty> {
+        caller.require(Permission::Admin(&request.name))?;
+        self.db.delete(&self.db.find(&request.name).await?).await?;
+        self.forget(&request.name);
+        Ok(Empty {})
+    }
+
+    pub async fn advance_cursor(
+        &self,
+        caller: &dyn Caller,
+        request: v1::AdvanceCursorRequest,
+    ) -> Result<Empty> {
+        let v1::AdvanceCursorRequest { consumer, streams, version } = request;
+        let streams = self.streams_of_cursor(caller, &consumer, &streams).await?;
+        self.db.advance_cursors(&consumer, &Vec::from_iter(&streams), Version(version)).await?;
+        Ok(Empty {})
+    }
+
+    pub async fn delete_cursor(
+        &self,
+        caller: &dyn Caller,
+        request: v1::DeleteCursorRequest,
+    ) -> Result<Empty> {
+        let streams = self.streams_of_cursor(caller, &request.consumer, &request.streams).await?;
+        self.db.unsubscribe(&request.consumer, &Vec::from_iter(&streams)).await?;
+        Ok(Empty {})
+    }
+
+    async fn streams_of_cursor(
+        &self,
+        caller: &dyn Caller,
+        consumer: &str,
+        names: &[String],
+    ) -> Result<Vec<Stream>> {
+        if names.is_empty() {
+            return Err(malformed("streams is empty"));
+        }
+        names.iter().try_for_each(|name| caller.require_cursor(consumer, name))?;
+        self.db.find_all(names).await
+    }
+}
+
+pub(crate) fn describe(stream: &Stream) -> v1::Stream {
+    v1::Stream { name: stream.name().to_owned(), id: stream.id().0, is_table: stream.is_table() }
+}

@@ -1,0 +1,151 @@
+//! The framing of messages and errors: gRPC's, or one line of JSON for each.
+
+use std::convert::Infallible;
+
+use api::Encoding;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use bytes::{Buf, Bytes};
+use common::Class;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use millrace_client::{Code, Error, Result};
+use serde_json::json;
+
+use super::budget::Budget;
+
+/// A detail may quote the request, and gRPC clients limit the size of trailers.
+const DETAIL_BYTES_MAX: usize = 1024;
+
+pub(super) type Messages = BoxStream<'static, Result<Bytes>>;
+
+/// The one message of a request.
+pub(super) fn unframe(encoding: Encoding, mut body: Bytes) -> Result<Bytes> {
+    if encoding == Encoding::Json {
+        return Ok(body);
+    }
+    match (body.try_get_u8(), body.try_get_u32()) {
+        (Ok(0), Ok(bytes)) if bytes as usize == body.len() => Ok(body),
+        (Ok(1), _) => Err(Error::new(Code::Unsupported, "requests cannot be compressed")),
+        _ => Err(Error::new(Code::Malformed, "the request is not one gRPC message")),
+    }
+}
+
+pub(super) fn single(encoding: Encoding, budget: &Budget, message: &[u8]) -> Response {
+    let data = frame(encoding, budget, message);
+    match encoding {
+        Encoding::Protobuf => {
+            of_frames(encoding, stream::iter([Frame::data(data), Frame::trailers(trailers(None))]))
+        }
+        Encoding::Json => of_type("application/json", data.into()),
+    }
+}
+
+pub(super) fn stream(encoding: Encoding, budget: Budget, messages: Messages) -> Response {
+    let frames = stream::unfold(Some((messages, budget)), move |open| async move {
+        let (mut messages, budget) = open?;
+        let error = match messages.next().await {
+            Some(Ok(message)) => {
+                return Some((
+                    Frame::data(frame(encoding, &budget, &message)),
+                    Some((messages, budget)),
+                ));
+            }
+            end => end.and_then(Result::err),
+        };
+        let last = match encoding {
+            Encoding::Protobuf => Frame::trailers(trailers(error.as_ref())),
+            Encoding::Json => Frame::data(error_line(&error?).into()),
+        };
+        Some((last, None))
+    });
+    of_frames(encoding, frames.fuse())
+}
+
+pub(super) fn error(encoding: Encoding, error: &Error) -> Response {
+    if encoding == Encoding::Protobuf {
+        let mut response = of_type("application/grpc", Body::empty());
+        response.headers_mut().extend(trailers(Some(error)));
+        return response;
+    }
+    let mut response = of_type("application/json", error_line(error).into());
+    *response.status_mut() = statuses(error).1;
+    response
+}
+
+fn frame(encoding: Encoding, budget: &Budget, message: &[u8]) -> Bytes {
+    budget.attach(match encoding {
+        Encoding::Protobuf => [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat(),
+        Encoding::Json => [message, b"\n"].concat(),
+    })
+}
+
+fn of_frames(
+    encoding: Encoding,
+    frames: impl Stream<Item = Frame<Bytes>> + Send + 'static,
+) -> Response {
+    let kind = if encoding == Encoding::Json { "application/x-ndjson" } else { "application/grpc" };
+    of_type(kind, Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+}
+
+fn of_type(kind: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+fn trailers(error: Option<&Error>) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    let mut add =
+        |name: &'static str, value| trailers.insert(name, HeaderValue::from_static(value));
+    let Some(error) = error else {
+        add("grpc-status", "0");
+        return trailers;
+    };
+    let flag = |is_set| if is_set { "true" } else { "false" };
+    add("millrace-code", error.code().name());
+    add("millrace-retryable", flag(error.is_retryable()));
+    add("millrace-outcome-unknown", flag(error.is_outcome_unknown()));
+    let status = tonic::Status::new(
+        statuses(error).0,
+        format!("{}: {}", error.code().name(), detail(error)),
+    );
+    status.add_header(&mut trailers).expect("the message is percent-encoded");
+    trailers
+}
+
+fn error_line(error: &Error) -> String {
+    let error = json!({
+        "code": error.code().name(),
+        "detail": detail(error),
+        "retryable": error.is_retryable(),
+        "outcome_unknown": error.is_outcome_unknown(),
+    });
+    format!("{}\n", json!({"error": error}))
+}
+
+fn detail(error: &Error) -> &str {
+    &error.detail()[..error.detail().floor_char_boundary(DETAIL_BYTES_MAX)]
+}
+
+const fn statuses(error: &Error) -> (tonic::Code, StatusCode) {
+    use tonic::Code as Grpc;
+    match (error.code(), error.code().class()) {
+        // Not `unavailable`, which proxies and clients retry by themselves.
+        _ if error.is_outcome_unknown() => (Grpc::Unknown, StatusCode::INTERNAL_SERVER_ERROR),
+        (Code::PermissionDenied, _) => (Grpc::PermissionDenied, StatusCode::FORBIDDEN),
+        (Code::UnknownStream | Code::UnknownCursor, _) => (Grpc::NotFound, StatusCode::NOT_FOUND),
+        (Code::Unsupported, _) => (Grpc::Unimplemented, StatusCode::NOT_IMPLEMENTED),
+        (Code::Overloaded, _) => (Grpc::ResourceExhausted, StatusCode::TOO_MANY_REQUESTS),
+        (Code::TransactionTooLarge, _) => (Grpc::InvalidArgument, StatusCode::PAYLOAD_TOO_LARGE),
+        (Code::Trimmed | Code::AbandonedVersion, _) => (Grpc::OutOfRange, StatusCode::GONE),
+        (_, Class::FixRequest) => (Grpc::InvalidArgument, StatusCode::BAD_REQUEST),
+        (_, Class::Retry) => (Grpc::Aborted, StatusCode::CONFLICT),
+        (_, Class::Wait | Class::Fenced) => (Grpc::Unavailable, StatusCode::SERVICE_UNAVAILABLE),
+        (_, Class::Corrupt) => (Grpc::DataLoss, StatusCode::INTERNAL_SERVER_ERROR),
+        (_, Class::Internal) => (Grpc::Internal, StatusCode::INTERNAL_SERVER_ERROR),
+    }
+}

@@ -1,0 +1,109 @@
+//! Passes clients' reads of rows to the table server, which has a thread of its own.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::Result;
+use client::ConnectOptions;
+use common::message::{ReadRows, Refused};
+use common::wire::Envelope;
+use common::{Code, Endpoint, Epoch, Message, NodeId, Refusal, Role};
+use futures_util::{StreamExt, stream};
+use millrace_client::Limits;
+use tables::{Settings, TableServer};
+use tokio::sync::{mpsc, oneshot};
+
+use super::Host;
+use crate::table_store::DiskStore;
+use crate::worker::{self, Worker};
+
+/// Reads that wait for the server, of all clients and of one.
+const QUEUED_MAX: usize = 4096;
+const QUEUED_OF_CLIENT_MAX: usize = 1024;
+/// Reads in the server or on their way back. Each may have a response of 1 MiB and one row.
+const RUNNING_MAX: usize = 256;
+
+pub(super) struct TableReads {
+    requests: mpsc::Sender<(Endpoint, ReadRows)>,
+    pub(super) responses: mpsc::Receiver<(Endpoint, Message)>,
+    open_counts: BTreeMap<Endpoint, usize>,
+    /// Dropping it lets the server connect.
+    pub(super) until_serving: Option<oneshot::Sender<()>>,
+    _worker: Worker,
+}
+
+impl TableReads {
+    pub(super) fn start(
+        node: NodeId,
+        directory: &Path,
+        cluster: (Vec<String>, ConnectOptions),
+    ) -> Result<Self> {
+        let (requests, mut queue) = mpsc::channel::<(_, ReadRows)>(QUEUED_MAX);
+        let ((respond, responses), (until_serving, serving)) =
+            (mpsc::channel(RUNNING_MAX / 8), oneshot::channel());
+        let store = DiskStore::new(directory);
+        let _worker = Worker::start("tables", async move || {
+            let _dropped = serving.await;
+            let db = worker::connect(&cluster, Limits::default()).await;
+            let (server, run) = TableServer::new(db, Box::new(store), Settings::new(node));
+            let answer = stream::poll_fn(|cx| queue.poll_recv(cx)).for_each_concurrent(
+                RUNNING_MAX,
+                async |(client, read)| {
+                    let request = read.request;
+                    let message = match server.clone().read(read).await {
+                        Ok(rows) => rows.into(),
+                        Err(error) => Refused { request, refusal: error.refusal().clone() }.into(),
+                    };
+                    let _stopping = respond.send((client, message)).await;
+                },
+            );
+            tokio::join!(run, answer);
+        })?;
+        Ok(Self {
+            requests,
+            responses,
+            open_counts: BTreeMap::new(),
+            until_serving: Some(until_serving),
+            _worker,
+        })
+    }
+
+    fn submit(&mut self, client: Endpoint, read: &ReadRows) -> Result<(), Refusal> {
+        read.query.check()?;
+        if self.requests.is_closed() {
+            return Err(Refusal::new(Code::Internal, "the table server has stopped"));
+        }
+        let is_at_limit =
+            self.open_counts.get(&client).is_some_and(|count| *count >= QUEUED_OF_CLIENT_MAX);
+        if is_at_limit || self.requests.try_send((client, read.clone())).is_err() {
+            let detail = format!(
+                "{QUEUED_MAX} reads of rows may wait, {QUEUED_OF_CLIENT_MAX} of one client"
+            );
+            return Err(Refusal::new(Code::Overloaded, detail));
+        }
+        *self.open_counts.entry(client).or_default() += 1;
+        Ok(())
+    }
+}
+
+impl Host {
+    pub(super) fn handle_read_rows(&mut self, client: Endpoint, read: &ReadRows) {
+        if let Err(refusal) = self.table_reads.submit(client, read) {
+            self.refuse(client, read.request, refusal);
+        }
+    }
+
+    /// Sends this response, and those that are ready after it.
+    pub(super) fn send_rows(&mut self, first: (Endpoint, Message)) {
+        let TableReads { responses, open_counts, .. } = &mut self.table_reads;
+        let (from, ready) =
+            (self.peers.me.endpoint(Role::Node), std::iter::from_fn(|| responses.try_recv().ok()));
+        for (to, message) in [first].into_iter().chain(ready).take(RUNNING_MAX) {
+            if let Some(count @ 2..) = open_counts.remove(&to) {
+                open_counts.insert(to, count - 1);
+            }
+            self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
+        }
+        self.has_sent = true;
+    }
+}

@@ -1,0 +1,70 @@
+//! The rows of a table, from a node that serves it.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::HeaderMap;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use client::async_client::Client;
+use common::Code;
+use common::catalog::Kind;
+use common::message::{ReadRows, RowQuery};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::records::{READ_BYTES_MAX, find, text};
+use super::{Failure, Page};
+
+const ROWS_MAX: u64 = 20;
+
+#[derive(Deserialize)]
+pub(super) struct Selection {
+    stream: String,
+    /// The lowest key.
+    #[serde(default)]
+    key: String,
+    /// From the previous response. It replaces `key`.
+    next: Option<String>,
+}
+
+/// `GET /api/rows`.
+pub(super) async fn list(
+    State(page): State<Arc<Page>>,
+    headers: HeaderMap,
+    query: Result<Query<Selection>, QueryRejection>,
+) -> Result<Json<Value>, Failure> {
+    page.exposure.check(&headers)?;
+    let Query(selection) = query?;
+    Ok(Json(page.read(|client| read(client, selection)).await?))
+}
+
+async fn read(
+    client: Client,
+    Selection { stream, key, next }: Selection,
+) -> Result<Value, Failure> {
+    let (table, Kind::Table) = find(&client, &stream).await? else {
+        return Err(Failure::of(Code::WrongKind, format!("{stream:?} is not a table")));
+    };
+    let begin = next.map_or(Ok(key.into_bytes()), |next| BASE64.decode(next));
+    let begin = begin.map_err(|error| Failure::of(Code::Malformed, format!("next: {error}")))?;
+    let (mut query, version) = (RowQuery::range(begin.into(), None), client.read_version().await?);
+    (query.rows_max, query.bytes_max) = (ROWS_MAX, READ_BYTES_MAX);
+    let page = client.handle().read_rows(ReadRows::new(table, version, query.clone())).await?;
+    let next = page.rows.last().filter(|_| page.has_more).map(|last| {
+        query.continue_after(last);
+        BASE64.encode(query.begin)
+    });
+    let rows = page.rows.iter().map(|row| {
+        json!({
+            "key": text(&row.key),
+            "key_bytes": row.key.len(),
+            "value": text(&row.value),
+            "value_bytes": row.value.len(),
+            "version": row.position.version.0,
+            "index": row.position.index,
+        })
+    });
+    Ok(json!({"stream": stream, "version": version.0, "rows": Vec::from_iter(rows), "next": next}))
+}

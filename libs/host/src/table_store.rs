@@ -1,0 +1,301 @@
+//! The files of served tables: one LSM tree for each, in `tables/ID` of the node's directory.
+//!
+//! The trees have no journal, because the table's stream is one. After a crash, each is at one of its flushes.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::{fs, io};
+
+use bytes::Bytes;
+use client::Error;
+use common::{Code, StreamId};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+};
+use tables::{Engine, Entries, Store};
+
+/// Of all tables together.
+const BLOCK_CACHE_BYTES: u64 = 32 << 20;
+const OPEN_FILES_MAX: usize = 128;
+/// With less free space, the tables' files make room for the log.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+/// Writes wait beyond so many write buffers that are being flushed, or so many runs in the first level.
+const SEALED_BUFFERS_MAX: usize = 1;
+const FIRST_LEVEL_RUNS_MAX: usize = 24;
+/// The tree's file with the number and checksum of its manifest.
+const CURRENT_FILE: &str = "current";
+
+#[derive(Clone)]
+pub(crate) struct DiskStore {
+    directory: PathBuf,
+    cache: Arc<Cache>,
+    files: Arc<DescriptorTable>,
+}
+
+struct DiskEngine {
+    store: DiskStore,
+    table: StreamId,
+    /// `None` only after `clear` has failed.
+    tree: Option<AnyTree>,
+    sequence: SequenceNumberCounter,
+    flushing: Job,
+    compacting: Job,
+    may_need_compaction: bool,
+}
+
+/// Background work that returns whether it has changed the tree. Dropping waits for it.
+#[derive(Default)]
+struct Job(Option<JoinHandle<Result<bool, Error>>>);
+
+impl DiskStore {
+    pub(crate) fn new(node_directory: &Path) -> Self {
+        Self {
+            directory: node_directory.join("tables"),
+            cache: Cache::with_capacity_bytes(BLOCK_CACHE_BYTES).into(),
+            files: DescriptorTable::new(OPEN_FILES_MAX).into(),
+        }
+    }
+
+    fn open_tree(
+        &self,
+        table: StreamId,
+        sequence: &SequenceNumberCounter,
+    ) -> Result<AnyTree, Error> {
+        let path = self.path(table);
+        guarded(|| {
+            fs::create_dir_all(&self.directory)?;
+            self.check_space()?;
+            if path.join(CURRENT_FILE).try_exists()? {
+                verify_manifest(&path)?;
+            } else {
+                self.try_remove(table)?;
+            }
+            // Filters and indexes go through the cache, so memory does not grow with the table.
+            let tree = Config::new(&path, sequence.clone(), SequenceNumberCounter::default())
+                .use_cache(self.cache.clone())
+                .use_descriptor_table(Some(self.files.clone()))
+                .filter_block_partitioning_policy(PinningPolicy::all(true))
+                .index_block_partitioning_policy(PinningPolicy::all(true))
+                .filter_block_pinning_policy(PinningPolicy::all(false))
+                .index_block_pinning_policy(PinningPolicy::all(false))
+                .open()?;
+            sequence.fetch_max(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
+            Ok(tree)
+        })
+    }
+
+    fn try_remove(&self, table: StreamId) -> io::Result<()> {
+        let path = self.path(table);
+        // This file first, so that a crash leaves nothing that opens.
+        let results = [fs::remove_file(path.join(CURRENT_FILE)), fs::remove_dir_all(path)];
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(|error| error.kind() != io::ErrorKind::NotFound)
+            .map_or(Ok(()), Err)
+    }
+
+    fn check_space(&self) -> io::Result<()> {
+        let space = rustix::fs::statvfs(&self.directory)?;
+        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                format!("under {FREE_BYTES_MIN} bytes are free"),
+            ));
+        }
+        Ok(())
+    }
+
+    fn path(&self, table: StreamId) -> PathBuf {
+        self.directory.join(table.0.to_string())
+    }
+}
+
+impl Store for DiskStore {
+    fn tables(&self) -> Vec<StreamId> {
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(StreamId)).collect()
+    }
+
+    fn open(&self, table: StreamId) -> Result<Box<dyn Engine>, Error> {
+        let sequence = SequenceNumberCounter::default();
+        Ok(Box::new(DiskEngine {
+            store: self.clone(),
+            table,
+            tree: Some(self.open_tree(table, &sequence)?),
+            sequence,
+            flushing: Job::default(),
+            compacting: Job::default(),
+            may_need_compaction: true,
+        }))
+    }
+
+    fn remove(&self, table: StreamId) {
+        if let Err(error) = self.try_remove(table) {
+            tracing::warn!(
+                code = "table_cache",
+                "cannot remove {}: {error}",
+                self.path(table).display()
+            );
+        }
+    }
+}
+
+impl DiskEngine {
+    const fn tree(&self) -> &AnyTree {
+        self.tree.as_ref().expect("an engine is dropped after an error")
+    }
+}
+
+impl Engine for DiskEngine {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        Ok(guarded(|| self.tree().get(key, SeqNo::MAX))?.as_deref().map(Bytes::copy_from_slice))
+    }
+
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>) -> Entries<'_> {
+        Box::new(self.tree().range(begin..end, SeqNo::MAX, None).map(|entry| {
+            let (key, value) = guarded(|| entry.into_inner())?;
+            Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
+        }))
+    }
+
+    fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.tree().insert(key, value, self.sequence.next()),
+            None => self.tree().remove(key, self.sequence.next()),
+        };
+    }
+
+    fn clear(&mut self) -> Result<(), Error> {
+        (self.flushing, self.compacting, self.tree) = Default::default();
+        guarded(|| Ok(self.store.try_remove(self.table)?))?;
+        self.tree = Some(self.store.open_tree(self.table, &self.sequence)?);
+        Ok(())
+    }
+
+    fn flush(&mut self) {
+        self.tree().rotate_memtable();
+    }
+
+    /// All reads are of the newest values, so flushes and compactions keep no others.
+    fn poll(&mut self) -> Result<bool, Error> {
+        guarded(|| Ok(self.store.check_space()?))?;
+        self.may_need_compaction |= self.flushing.take_result()? | self.compacting.take_result()?;
+        let (sealed, runs) = (self.tree().sealed_memtable_count(), self.tree().l0_run_count());
+        if self.flushing.0.is_none() && sealed > 0 {
+            self.flushing = Job::start(self.tree(), |tree| {
+                Ok(tree.flush(&tree.get_flush_lock(), SeqNo::MAX)?.is_some())
+            })?;
+        }
+        if self.compacting.0.is_none() && std::mem::take(&mut self.may_need_compaction) {
+            self.compacting = Job::start(self.tree(), |tree| {
+                let before = tree.current_version().id();
+                tree.compact(Arc::new(Leveled::default()), SeqNo::MAX)?;
+                Ok(tree.current_version().id() != before)
+            })?;
+        }
+        Ok(sealed <= SEALED_BUFFERS_MAX && runs <= FIRST_LEVEL_RUNS_MAX)
+    }
+}
+
+impl Job {
+    fn start(tree: &AnyTree, work: fn(&AnyTree) -> lsm_tree::Result<bool>) -> Result<Self, Error> {
+        let (tree, thread) =
+            (tree.clone(), std::thread::Builder::new().name("table-files".to_owned()));
+        guarded(|| Ok(Self(Some(thread.spawn(move || guarded(|| work(&tree)))?))))
+    }
+
+    fn take_result(&mut self) -> Result<bool, Error> {
+        self.0
+            .take_if(|thread| thread.is_finished())
+            .map_or(Ok(false), |thread| thread.join().expect("its panics are caught"))
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.0.take().map(JoinHandle::join);
+    }
+}
+
+/// The tree verifies each block, but not its manifest, where damage could hide or reorder files.
+fn verify_manifest(path: &Path) -> io::Result<()> {
+    let current = fs::read(path.join(CURRENT_FILE))?;
+    let damaged = || io::Error::other("the manifest does not match its checksum");
+    let (number, checksum) = current.split_first_chunk().ok_or_else(damaged)?;
+    let manifest = fs::read(path.join(format!("v{}", u64::from_le_bytes(*number))))?;
+    checksum
+        .starts_with(&xxhash_rust::xxh3::xxh3_128(&manifest).to_le_bytes())
+        .then_some(())
+        .ok_or_else(damaged)
+}
+
+/// The tree panics on some damaged files.
+fn guarded<T>(work: impl FnOnce() -> lsm_tree::Result<T>) -> Result<T, Error> {
+    let (code, why) = match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(Ok(value)) => return Ok(value),
+        Ok(Err(lsm_tree::Error::Io(error))) if error.kind() == io::ErrorKind::StorageFull => {
+            (Code::DiskFull, error.to_string())
+        }
+        Ok(Err(error)) => (Code::Internal, error.to_string()),
+        Err(_) => (Code::Internal, "the engine has panicked".to_owned()),
+    };
+    Err(Error::new(code, format!("the node's copy of the table: {why}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TABLE: StreamId = StreamId(16);
+
+    fn read(directory: &Path) -> Result<Vec<Option<Bytes>>, Error> {
+        let engine = DiskStore::new(directory).open(TABLE)?;
+        let scans = engine.range(vec![0], vec![9]).chain(engine.range(vec![0], vec![9]).rev());
+        let gets = (0..4).map(|key| engine.get(&[key]));
+        scans.map(|entry| Ok(Some(entry?.1))).chain(gets).collect()
+    }
+
+    #[test]
+    fn a_flipped_bit_in_any_byte_changes_no_result() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = DiskStore::new(directory.path());
+        for writes in [[(1, Some("old")), (2, Some("old"))], [(1, Some("new")), (2, None)]] {
+            let mut engine = store.open(TABLE).unwrap();
+            writes.iter().for_each(|(key, value)| engine.write(&[*key], value.map(str::as_bytes)));
+            engine.flush();
+            engine.poll().unwrap();
+        }
+        let new = || Some(Bytes::from("new"));
+        let expected = vec![new(), new(), None, new(), None, None];
+        assert_eq!(read(directory.path()), Ok(expected.clone()));
+        let listed = [store.path(TABLE), store.path(TABLE).join("tables")]
+            .map(|path| fs::read_dir(path).unwrap());
+        let mut refused = 0;
+        for path in listed
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.is_file())
+        {
+            let (original, file) =
+                (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path).unwrap());
+            for (at, byte) in (0..).zip(original) {
+                let put =
+                    |byte| std::os::unix::fs::FileExt::write_all_at(&file, &[byte], at).unwrap();
+                put(byte ^ (1 << (at % 8)));
+                match read(directory.path()) {
+                    Ok(found) => assert_eq!(found, expected, "{path:?} at {at}"),
+                    Err(_) => refused += 1,
+                }
+                put(byte);
+            }
+        }
+        assert!(refused > 100, "{refused}");
+        assert_eq!(read(directory.path()), Ok(expected));
+    }
+}

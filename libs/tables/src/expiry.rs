@@ -1,0 +1,107 @@
+//! Deletes expired rows. One node runs this; a second one at the same time only wastes work.
+//!
+//! Each delete conflicts with a new write of its row, and with a change of the table's setting.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use client::{Transaction, conflict_key};
+use common::StreamId;
+use common::ages::VersionAges;
+use common::catalog::{Catalog, expiry_name};
+use common::message::{Row, RowQuery};
+use millrace_client::{Code, Database, Error, Result, Table};
+
+/// A table is scanned so many times within the age at which its rows expire.
+const SCANS_PER_AGE: u32 = 4;
+const PAGE_ROWS_MAX: u64 = 4096;
+/// A page that conflicts more often is left to the next scan.
+const ATTEMPTS_MAX: u32 = 8;
+
+/// When each table's last scan began.
+#[derive(Debug, Default)]
+pub struct Expirer(BTreeMap<StreamId, Duration>);
+
+struct Scan<'a> {
+    db: &'a Database,
+    table: Table,
+    /// The stream of the setting.
+    setting: StreamId,
+    ages: &'a VersionAges,
+}
+
+impl Expirer {
+    /// Scans the tables that are due, and returns those that failed.
+    pub async fn pass(
+        &mut self,
+        db: &Database,
+        ages: &VersionAges,
+    ) -> Result<Vec<(String, Error)>> {
+        let list = |catalog: &Catalog| {
+            let entry = |id| {
+                Some((catalog.find_internal(&expiry_name(id))?, (id, catalog.name(id)?.to_owned())))
+            };
+            BTreeMap::from_iter(catalog.tables().filter_map(entry))
+        };
+        let (tables, mut failed) = (db.session().catalog(list).await?, Vec::new());
+        self.0.retain(|setting, _| tables.contains_key(setting));
+        for (setting, (id, name)) in tables {
+            let scanned = async {
+                let (table, now) = (db.existing_table(&name).await?, db.clock().now());
+                let Some(age) = db.row_expiry(&table).await? else { return Ok(()) };
+                let is_due =
+                    self.0.get(&setting).is_none_or(|last| now >= *last + age / SCANS_PER_AGE);
+                if is_due && table.stream().id() == id {
+                    Scan { db, table, setting, ages }.run().await?;
+                    self.0.insert(setting, now);
+                }
+                Ok(())
+            };
+            failed.extend(scanned.await.err().map(|error| (name, error)));
+            db.forget_table(id);
+        }
+        Ok(failed)
+    }
+}
+
+impl Scan<'_> {
+    async fn run(&self) -> Result<()> {
+        let (knobs, mut query) = (self.db.knobs(), RowQuery::range(Bytes::new(), None));
+        query.rows_max = PAGE_ROWS_MAX.min(knobs.transaction_ranges_max / 4).max(1);
+        query.bytes_max = knobs.transaction_bytes_max / 16;
+        while let Some(last) = self.delete_in_page(&query).await? {
+            query.continue_after(&last);
+        }
+        Ok(())
+    }
+
+    /// Returns the page's last row, if the scan continues.
+    async fn delete_in_page(&self, query: &RowQuery) -> Result<Option<Row>> {
+        let (Self { db, table, .. }, mut last) = (self, None);
+        for _ in 0..ATTEMPTS_MAX {
+            let read = db.run(async |tx| {
+                Ok((tx.stored_rows(table, query).await?, tx.read_version().await?))
+            });
+            let (page, version) = read.await?;
+            last = page.rows.last().filter(|_| page.has_more).cloned();
+            // After the read version, so that the commit conflicts with any later setting.
+            let Some(age) = db.row_expiry(table).await? else { return Ok(None) };
+            let (expired_through, id) = (self.ages.older_than(age), table.stream().id());
+            let mut transaction = Transaction::new();
+            for row in page.rows.into_iter().filter(|row| row.position.version <= expired_through) {
+                transaction.read_point(&conflict_key(id, &row.key)).delete(id, row.key);
+            }
+            if transaction.is_empty() {
+                break;
+            }
+            transaction.read_version(version).read_point(&conflict_key(self.setting, b""));
+            match db.session().commit(transaction).await {
+                Ok(_) => break,
+                Err(error) if matches!(error.code(), Code::Conflict | Code::TooOld) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(last)
+    }
+}

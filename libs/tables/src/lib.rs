@@ -1,0 +1,22 @@
+//! Serves the rows of large tables, and deletes expired rows. Both are clients of the cluster.
+//!
+//! ```text
+//! snapshot, stream --follower--> recent changes, in memory --> engine, on disk
+//!                                         `-------- reads at a version --'
+//! ```
+//!
+//! An engine is only a cache: after any damage it is deleted and loaded again. The crate has no I/O or
+//! threads of its own, so it runs in the simulator. It is for the node only, and may change in any release.
+#![forbid(unsafe_code)]
+#![doc(hidden)]
+
+mod engine;
+mod expiry;
+mod follower;
+mod rows;
+mod server;
+mod table;
+
+pub use engine::{Engine, Entries, Store};
+pub use expiry::Expirer;
+pub use server::{Settings, TableServer};

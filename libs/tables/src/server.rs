@@ -1,0 +1,166 @@
+//! Decides which tables a node serves: those that are read, and the large ones that clients would ask it for.
+
+use core::cell::RefCell;
+use core::pin::pin;
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use client::{Error, View, snapshot};
+use common::message::{ReadRows, Rows};
+use common::{Code, NodeId, StreamId, Version};
+use futures_channel::{mpsc, oneshot};
+use futures_util::StreamExt;
+use futures_util::future::{join, select};
+use millrace_client::{Database, Limits};
+
+use crate::Store;
+use crate::follower::Follower;
+use crate::table::{Reply, Table};
+
+/// Tables that one node serves.
+const TABLES_MAX: usize = 256;
+/// A table that is neither large nor read for this long is deleted from the store.
+const IDLE_MAX: Duration = Duration::from_mins(10);
+const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Sends reads to a running server. The caller limits their number.
+#[derive(Clone)]
+pub struct TableServer(mpsc::UnboundedSender<(StreamId, Option<(ReadRows, Reply)>)>);
+
+#[non_exhaustive]
+pub struct Settings {
+    /// The node that runs the server.
+    pub node: NodeId,
+    /// How long a version stays readable, memory permitting.
+    pub history: Duration,
+    /// Memory for the recent changes of all tables. The engines' write buffers take about as much again.
+    pub recent_bytes_max: usize,
+}
+
+pub(crate) struct Shared {
+    pub(crate) db: Database,
+    pub(crate) store: Box<dyn Store>,
+    pub(crate) settings: Settings,
+    tables: RefCell<BTreeMap<StreamId, Rc<RefCell<Table>>>>,
+}
+
+impl TableServer {
+    /// The server runs while the future is polled.
+    pub fn new(
+        db: Database,
+        store: Box<dyn Store>,
+        settings: Settings,
+    ) -> (Self, impl Future<Output = ()>) {
+        let (sender, requests) = mpsc::unbounded();
+        let (server, shared) =
+            (Self(sender), Shared { db, store, settings, tables: RefCell::default() });
+        (server.clone(), async move {
+            shared.store.tables().into_iter().for_each(|table| server.keep(table));
+            let serve = requests.for_each_concurrent(None, |(id, read)| shared.handle(id, read));
+            let keep = async {
+                loop {
+                    shared.db.clock().sleep(SIZE_CHECK_INTERVAL).await;
+                    // While the cluster is unavailable, all tables stay.
+                    let all = |_| Vec::from_iter(shared.tables.borrow().keys().copied());
+                    let large = shared.large_tables().await.unwrap_or_else(all);
+                    large.into_iter().for_each(|table| server.keep(table));
+                }
+            };
+            join(serve, keep).await;
+        })
+    }
+
+    /// The query must have been checked. Fails with `overloaded` while the table is being loaded.
+    pub async fn read(self, read: ReadRows) -> Result<Rows, Error> {
+        let (reply, rows) = oneshot::channel();
+        let _stopped = self.0.unbounded_send((read.table, Some((read, reply))));
+        rows.await.map_err(|_| Error::new(Code::Recovering, "the table is no longer served"))?
+    }
+
+    fn keep(&self, table: StreamId) {
+        let _stopped = self.0.unbounded_send((table, None));
+    }
+}
+
+impl Settings {
+    pub const fn new(node: NodeId) -> Self {
+        Self { node, history: Duration::from_secs(30), recent_bytes_max: 32 << 20 }
+    }
+}
+
+impl Shared {
+    pub(crate) fn bytes_per_table(&self) -> usize {
+        self.settings.recent_bytes_max / self.tables.borrow().len().max(1)
+    }
+
+    /// For the first request of a table, this lasts as long as the table is served.
+    async fn handle(&self, id: StreamId, read: Option<(ReadRows, Reply)>) {
+        let (now, mut woken) = (self.db.clock().now(), None);
+        if self.tables.borrow().len() >= TABLES_MAX && !self.tables.borrow().contains_key(&id) {
+            let detail = format!("the node serves its limit of {TABLES_MAX} tables");
+            let _cancelled =
+                read.map(|(_, reply)| reply.send(Err(Error::new(Code::LimitExceeded, detail))));
+            return;
+        }
+        let table = Rc::clone(self.tables.borrow_mut().entry(id).or_insert_with(|| {
+            let (wake, receiver) = mpsc::channel(0);
+            woken = Some(receiver);
+            Rc::new(Table::new(wake, now).into())
+        }));
+        match read {
+            Some((read, reply)) => table.borrow_mut().read(read, reply, now),
+            None => table.borrow_mut().needed_at = now,
+        }
+        if let Some(woken) = woken {
+            Box::pin(self.serve(id, &table, woken)).await;
+        }
+    }
+
+    async fn serve(&self, id: StreamId, table: &RefCell<Table>, woken: mpsc::Receiver<()>) {
+        let (clock, follower) = (self.db.clock(), Follower { shared: self, id, table });
+        let until_idle = async {
+            while clock.now() < table.borrow().needed_at + IDLE_MAX {
+                clock.sleep(WAIT_CHECK_INTERVAL).await;
+                table.borrow_mut().answer(clock.now());
+            }
+        };
+        select(pin!(follower.run(woken)), pin!(until_idle)).await;
+        table.borrow_mut().rows = None;
+        self.tables.borrow_mut().remove(&id);
+        self.store.remove(id);
+    }
+
+    /// Of the tables that clients would read here, those that are not served or are halfway to being idle.
+    async fn large_tables(&self) -> Result<Vec<StreamId>, Error> {
+        let (session, node) = (self.db.session(), self.settings.node);
+        let mut ids = session.catalog(|catalog| Vec::from_iter(catalog.tables())).await?;
+        let is_due = |table: &Rc<RefCell<Table>>| {
+            table.borrow().needed_at + IDLE_MAX / 2 < self.db.clock().now()
+        };
+        ids.retain(|id| self.tables.borrow().get(id).is_none_or(is_due));
+        let own = session.with(move |session, _| {
+            ids.retain(|id| session.is_table_server(node, *id));
+            Vec::from_iter(
+                ids.into_iter()
+                    .map(|id| [id, session.known_catalog().snapshot_stream(id).unwrap_or(id)]),
+            )
+        });
+        let (mut large, bytes_min) = (Vec::new(), Limits::default().table_load_bytes_max as u64);
+        for pairs in own.await?.chunks((self.db.knobs().pull_streams_max as usize / 2).max(1)) {
+            for [table, snapshots] in
+                session.describe_at(pairs.concat(), Version::ZERO).await?.as_chunks().0
+            {
+                // This bound needs no request for each table.
+                if View::estimate_bytes(table.next_offset.0, table.bytes + snapshots.bytes)
+                    > bytes_min
+                    && snapshot::view_bytes(session, table).await? > bytes_min
+                {
+                    large.push(table.stream);
+                }
+            }
+        }
+        Ok(large)
+    }
+}

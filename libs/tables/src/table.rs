@@ -1,0 +1,103 @@
+//! One served table: its rows once they are loaded, and the reads that wait for their version.
+
+use core::time::Duration;
+
+use client::Error;
+use common::message::{ReadRows, Rows};
+use common::wire::FRAME_BYTES_MAX;
+use common::{Code, StreamId, Version};
+use futures_channel::{mpsc, oneshot};
+
+use crate::rows::VersionedRows;
+
+/// A read that has waited this long is refused, and its client asks another node.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// A response ends with the row that exceeds this size.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+
+pub(crate) type Reply = oneshot::Sender<Result<Rows, Error>>;
+
+pub(crate) struct Table {
+    /// `None` until the snapshot is loaded.
+    pub(crate) rows: Option<VersionedRows>,
+    /// `rows` has all records through this version.
+    pub(crate) through: Version,
+    pub(crate) priority_stream: Option<StreamId>,
+    /// Why the table cannot be served.
+    pub(crate) failure: Option<Error>,
+    /// An error of the engine during a read, for the follower.
+    pub(crate) damage: Option<Error>,
+    pub(crate) needed_at: Duration,
+    /// With the time of arrival.
+    waiting: Vec<(ReadRows, Reply, Duration)>,
+    wake_follower: mpsc::Sender<()>,
+}
+
+impl Table {
+    pub(crate) const fn new(wake_follower: mpsc::Sender<()>, now: Duration) -> Self {
+        Self {
+            rows: None,
+            through: Version::ZERO,
+            priority_stream: None,
+            failure: None,
+            damage: None,
+            needed_at: now,
+            waiting: Vec::new(),
+            wake_follower,
+        }
+    }
+
+    pub(crate) fn read(&mut self, mut read: ReadRows, reply: Reply, now: Duration) {
+        read.query.bytes_max = read.query.bytes_max.min(PAGE_BYTES_MAX);
+        self.needed_at = now;
+        self.answer_or_wait((read, reply, now), now);
+    }
+
+    /// Answers the waiting reads that are ready or have waited too long.
+    pub(crate) fn answer(&mut self, now: Duration) {
+        for waiting in core::mem::take(&mut self.waiting) {
+            self.answer_or_wait(waiting, now);
+        }
+    }
+
+    /// The lowest version that a read waits for.
+    pub(crate) fn wanted(&self) -> Option<Version> {
+        self.waiting.iter().map(|(read, ..)| read.version).min()
+    }
+
+    fn answer_or_wait(&mut self, (read, reply, since): (ReadRows, Reply, Duration), now: Duration) {
+        let result = self.try_read(&read).or_else(|| self.failure.clone().map(Err));
+        if result.is_none() && now < since + WAIT_MAX {
+            let _woken_already = self.wake_follower.try_send(());
+            return self.waiting.push((read, reply, since));
+        }
+        let loading = || {
+            Err(Error::new(
+                Code::Overloaded,
+                format!("the node has not loaded {} through {}", read.table, read.version),
+            ))
+        };
+        let _cancelled = reply.send(result.unwrap_or_else(loading));
+    }
+
+    fn try_read(&mut self, read: &ReadRows) -> Option<Result<Rows, Error>> {
+        let rows =
+            self.rows.as_ref().filter(|_| read.version <= self.through && self.damage.is_none())?;
+        match rows.read(&read.query, read.version) {
+            // Partial puts can make a row grow beyond any record.
+            Ok(rows) if rows.bytes() + PAGE_BYTES_MAX as usize > FRAME_BYTES_MAX => {
+                let detail = format!("a row does not fit a frame of {FRAME_BYTES_MAX} bytes");
+                Some(Err(Error::new(Code::LimitExceeded, detail)))
+            }
+            Ok(mut rows) => {
+                (rows.request, rows.priority_stream) = (read.request, self.priority_stream);
+                Some(Ok(rows))
+            }
+            Err(error) if error.code() == Code::TooOld => Some(Err(error)),
+            Err(error) => {
+                self.damage = Some(error);
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Calls for the gateways and services inside a node. They may change in any release.
+
+use core::cmp::Reverse;
+use std::sync::Arc;
+
+use client::handle::SessionHandle;
+use common::Knobs;
+use common::catalog::{Catalog, Kind, check_name};
+use common::message::{ReadRows, Rows};
+use futures_util::future::BoxFuture;
+
+pub use crate::transaction::ReadRange;
+use crate::{Clock, Code, Database, Error, Result, Stream, StreamId, Table, lock};
+
+/// Answers the reads of large tables instead of the nodes, in the simulator.
+pub type RowSource =
+    Arc<dyn Fn(ReadRows) -> BoxFuture<'static, Result<Rows, client::Error>> + Send + Sync>;
+
+#[doc(hidden)]
+impl Database {
+    pub fn session(&self) -> &SessionHandle {
+        &self.0.session
+    }
+
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.0.clock
+    }
+
+    pub fn knobs(&self) -> &Knobs {
+        &self.0.knobs
+    }
+
+    pub fn set_row_source(&self, source: RowSource) {
+        *lock(&self.0.row_source) = Some(source);
+    }
+
+    /// The stream or table of this name.
+    pub async fn find(&self, name: &str) -> Result<Stream> {
+        Ok(self.find_all(&[name.to_owned()]).await?.remove(0))
+    }
+
+    pub async fn find_all(&self, names: &[String]) -> Result<Vec<Stream>> {
+        names.iter().try_for_each(|name| check_name(name)).map_err(client::Error::from)?;
+        let find = || {
+            let names = names.to_vec();
+            self.0.session.catalog(move |catalog: &Catalog| {
+                Vec::from_iter(
+                    names.iter().map(|name| catalog.find(name).map(|id| (id, catalog.kind(id)))),
+                )
+            })
+        };
+        let found = self.retrying(find).await?;
+        let streams = names.iter().zip(found).map(|(name, found)| match found {
+            Some((id, Some(kind))) if kind != Kind::Internal => {
+                Ok(Stream::new(self, id, name, kind))
+            }
+            _ => Err(Error::new(
+                Code::UnknownStream,
+                format!("no stream or table is named {name:?}"),
+            )),
+        });
+        streams.collect()
+    }
+
+    pub fn table_of(&self, stream: Stream) -> Result<Table> {
+        stream.id_in(self)?;
+        if !stream.is_table() {
+            return Err(Error::new(Code::WrongKind, format!("{:?} is not a table", stream.name)));
+        }
+        Ok(self.shared_table(stream))
+    }
+
+    /// Frees a table's rows once its handles are dropped.
+    pub fn forget_table(&self, table: StreamId) {
+        lock(&self.0.tables).remove(&table);
+    }
+
+    /// Unloads the largest tables until the others fit `bytes_max`.
+    pub fn unload_tables(&self, bytes_max: usize) {
+        let tables = Vec::from_iter(lock(&self.0.tables).values().cloned());
+        let mut sizes = Vec::from_iter(tables.iter().map(|table| (table.memory_bytes(), table)));
+        sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        let mut total: usize = sizes.iter().map(|(bytes, _)| bytes).sum();
+        for (bytes, table) in sizes {
+            if total > bytes_max {
+                table.unload(self);
+                total -= bytes;
+            }
+        }
+    }
+}

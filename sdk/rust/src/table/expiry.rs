@@ -1,0 +1,69 @@
+//! The age at which a table's rows expire: the last record of the stream `__expiry/ID`.
+//!
+//! ```text
+//! value = u8 format (1) | u64 milliseconds, little-endian; 0 for never
+//! ```
+
+use core::time::Duration;
+
+use client::{Error, Transaction, conflict_key};
+use common::catalog::expiry_name;
+
+use crate::{Code, Database, Result, Table};
+
+const FORMAT: u8 = 1;
+
+impl Database {
+    /// Has the cluster delete each row some time after its last write is `age` old, or never. This includes
+    /// existing rows. Consumers see ordinary deletes.
+    pub async fn expire_rows(&self, table: &Table, age: Option<Duration>) -> Result<()> {
+        let (id, session) = (table.stream.id_in(self)?, &self.0.session);
+        let set = || async {
+            session.check_not_deleted(vec![id]).await?;
+            let stream = session.ensure_internal(expiry_name(id)).await?;
+            let mut transaction = Transaction::new();
+            // The deletes of expired rows read this key.
+            transaction.write_point(&conflict_key(stream, b"")).append(stream, encode(age));
+            session.commit(transaction).await
+        };
+        self.retrying(set).await.map(drop)
+    }
+
+    /// The setting of [`Database::expire_rows`].
+    pub async fn row_expiry(&self, table: &Table) -> Result<Option<Duration>> {
+        let (id, session) = (table.stream.id_in(self)?, &self.0.session);
+        let read = || async {
+            let stream = session.catalog(move |catalog| catalog.find_internal(&expiry_name(id)));
+            let Some(stream) = stream.await? else { return Ok(None) };
+            let state = session.describe_at(vec![stream], session.read_version().await?).await?[0];
+            if state.next_offset == state.first_offset {
+                return Ok(None);
+            }
+            let runs = session.runs_at(stream, state.last_version).await?;
+            let last = runs.last().and_then(|run| run.records().last()).transpose()?;
+            decode(last.map_or(&[], |(_, record)| record.value))
+        };
+        self.retrying(read).await
+    }
+}
+
+fn encode(age: Option<Duration>) -> Vec<u8> {
+    let ms = age.map_or(0, |age| u64::try_from(age.as_millis().max(1)).unwrap_or(u64::MAX));
+    [&[FORMAT][..], &ms.to_le_bytes()].concat()
+}
+
+fn decode(value: &[u8]) -> Result<Option<Duration>, Error> {
+    let ms =
+        value.strip_prefix(&[FORMAT]).and_then(|ms| ms.try_into().ok()).map(u64::from_le_bytes);
+    let ms = ms
+        .ok_or_else(|| Error::new(Code::Unsupported, "the expiry setting has an unknown format"))?;
+    Ok((ms > 0).then(|| Duration::from_millis(ms)))
+}
+
+#[test]
+fn format_1_is_frozen() {
+    let (stored, age) = (b"\x01\xe8\x03\0\0\0\0\0\0", Some(Duration::from_secs(1)));
+    assert_eq!((encode(age), decode(stored)), (stored.to_vec(), Ok(age)));
+    assert_eq!(decode(&encode(None)), Ok(None));
+    assert_eq!(decode(b"\x02").unwrap_err().code(), Code::Unsupported);
+}

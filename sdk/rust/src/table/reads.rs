@@ -1,0 +1,93 @@
+//! Reads rows from the table's replica in memory or, if the table is large, from a node that serves it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use client::{Error, View};
+use common::message::{ReadRows, RowQuery, Rows};
+use common::table::BOUND_BYTES_MAX;
+
+use crate::{Code, Database, Table, Version, lock};
+
+/// After so many reads from the cluster, a table that has become small is loaded.
+const REMOTE_READS: u32 = 10_000;
+
+impl Table {
+    /// The first rows of a query. It waits for as long as the table is being loaded.
+    pub(crate) async fn rows(
+        &self,
+        db: &Database,
+        version: Version,
+        query: &RowQuery,
+    ) -> Result<Rows, Error> {
+        let reads_left = &self.replica.remote_reads_left;
+        if reads_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+            match self.local_rows(version, query).await {
+                Err(error) if error.code() == Code::TableTooLarge => self.unload(db),
+                result => return result,
+            }
+        }
+        let refused = match self.remote_rows(db, version, query).await {
+            Err(error) => error,
+            rows => return rows,
+        };
+        self.replica.set_load_bytes_max(match refused.code() {
+            // A replica keeps old versions for as long as a transaction needs them.
+            Code::TooOld => db.0.limits.table_bytes_max,
+            Code::Unsupported | Code::DiskFull | Code::LimitExceeded | Code::Internal => usize::MAX,
+            _ => return Err(refused),
+        });
+        match self.local_rows(version, query).await {
+            Err(error) if error.code() == Code::TableTooLarge => {
+                self.unload(db);
+                let detail =
+                    format!("{}, and no node serves it: {refused}", error.refusal().detail);
+                Err(if refused.is_retryable() { refused } else { Error::new(error.code(), detail) })
+            }
+            result => {
+                reads_left.store(0, Relaxed);
+                result
+            }
+        }
+    }
+
+    /// Frees the rows, and sends the next reads to the cluster.
+    pub(crate) fn unload(&self, db: &Database) {
+        self.replica.remote_reads_left.store(REMOTE_READS, Relaxed);
+        self.replica.set_load_bytes_max(db.0.limits.table_load_bytes_max);
+        self.replica.unload();
+    }
+
+    async fn local_rows(&self, version: Version, query: &RowQuery) -> Result<Rows, Error> {
+        self.replica.read(version, |view: &View| view.rows(self.stream.id, query, version)).await?
+    }
+
+    async fn remote_rows(
+        &self,
+        db: &Database,
+        version: Version,
+        query: &RowQuery,
+    ) -> Result<Rows, Error> {
+        // No served key is this long, so the shorter bounds select the same rows.
+        let mut query = query.clone();
+        query
+            .end
+            .iter_mut()
+            .chain([&mut query.begin])
+            .for_each(|bound| bound.truncate(BOUND_BYTES_MAX));
+        let (read, source) =
+            (ReadRows::new(self.stream.id, version, query), lock(&db.0.row_source).clone());
+        loop {
+            let result = match &source {
+                Some(source) => source(read.clone()).await,
+                None => db.0.session.read_rows(read.clone()).await,
+            };
+            match result {
+                Err(error) if error.is_retryable() && error.code() == Code::TimedOut => {}
+                result => {
+                    return result
+                        .inspect(|rows| self.replica.set_priority_stream(rows.priority_stream));
+                }
+            }
+        }
+    }
+}

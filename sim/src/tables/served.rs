@@ -1,0 +1,157 @@
+//! A table server in each process, on an engine that loses unflushed writes and reports damage. And rows that
+//! expire.
+
+use core::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ::tables::{Engine, Entries, Expirer, Settings, Store, TableServer};
+use bytes::Bytes;
+use client::Error;
+use common::ages::VersionAges;
+use common::{Code, StreamId};
+use millrace_client::gateway::RowSource;
+use millrace_client::{Clock, Database};
+
+use super::{Application, Workload};
+use crate::tasks::Executor;
+
+const EXPIRY_TICKS: u32 = 40;
+
+type Map = BTreeMap<Bytes, Bytes>;
+/// Each table's last flush.
+pub(super) type Files = Rc<RefCell<BTreeMap<StreamId, Map>>>;
+
+#[derive(Clone)]
+struct MapStore {
+    files: Files,
+    executor: Rc<Executor>,
+    workload: Rc<Workload>,
+}
+
+struct MapEngine {
+    store: MapStore,
+    table: StreamId,
+    map: Map,
+    flushing: Option<Map>,
+}
+
+impl Application {
+    pub(super) fn start_table_server(&self, db: Database) -> RowSource {
+        let (files, executor) = (self.stored.files.clone(), self.executor.clone());
+        let store = MapStore { files, executor, workload: self.workload.clone() };
+        let mut settings = Settings::new(self.node);
+        settings.history = self.workload.tick * 10 + self.ticks(300);
+        settings.recent_bytes_max = 1 << self.below(20);
+        let (server, run) = TableServer::new(db, Box::new(store), settings);
+        self.executor.spawn(Box::pin(run));
+        let (clock, tick) = (self.executor.clock.clone(), self.workload.tick);
+        Arc::new(move |read| {
+            let (server, clock) = (server.clone(), clock.clone());
+            Box::pin(async move {
+                match server.read(read).await {
+                    // A session would retry until its timeout.
+                    Err(error) if error.is_retryable() && error.code() != Code::TooOld => {
+                        clock.sleep(tick).await;
+                        Err(Error::new(Code::TimedOut, error.to_string()))
+                    }
+                    result => result,
+                }
+            })
+        })
+    }
+
+    /// Writes this process's row again, which must not expire with its old value.
+    pub(super) async fn renew_row(&self, db: &Database) -> millrace_client::Result<()> {
+        let (table, age) = (db.table("expiring").await?, self.workload.tick * EXPIRY_TICKS);
+        if db.row_expiry(&table).await?.is_none() {
+            db.expire_rows(&table, Some(age)).await?;
+        }
+        let began = self.executor.now();
+        db.run(async |tx| tx.put(&table, self.name(), "")).await?;
+        for ticks in [5, 3 * EXPIRY_TICKS] {
+            self.pause(ticks).await;
+            if db.run(async |tx| tx.get(&table, self.name()).await).await?.is_none() {
+                // The clocks of processes drift.
+                let lived = self.executor.now().since(began);
+                assert!(lived > age * 3 / 4, "a row expired after {lived:?} of {age:?}");
+                self.count("tables.expired_rows");
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn expire(&self, db: &Database, ages: &VersionAges) {
+        for (_, error) in Expirer::default().pass(db, ages).await.unwrap_or_default() {
+            self.assert_transient(&error);
+        }
+    }
+}
+
+impl Store for MapStore {
+    fn tables(&self) -> Vec<StreamId> {
+        self.files.borrow().keys().copied().collect()
+    }
+
+    fn open(&self, table: StreamId) -> Result<Box<dyn Engine>, Error> {
+        let map = self.files.borrow().get(&table).cloned();
+        let map =
+            map.inspect(|_| self.workload.count("tables.engines_resumed")).unwrap_or_default();
+        Ok(Box::new(MapEngine { store: self.clone(), table, map, flushing: None }))
+    }
+
+    fn remove(&self, table: StreamId) {
+        self.files.borrow_mut().remove(&table);
+    }
+}
+
+impl MapEngine {
+    fn read<T>(&self, value: T) -> Result<T, Error> {
+        if !self.store.workload.is_stopping.get() && self.one_in(300) {
+            self.store.workload.count("tables.engine_errors");
+            return Err(Error::new(Code::Internal, "a damaged block"));
+        }
+        Ok(value)
+    }
+
+    fn one_in(&self, count: u64) -> bool {
+        self.store.executor.random().is_multiple_of(count)
+    }
+}
+
+impl Engine for MapEngine {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.read(self.map.get(key).cloned())
+    }
+
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>) -> Entries<'_> {
+        self.store.workload.count("tables.served_scans");
+        let entries = self.map.range(Bytes::from(begin)..Bytes::from(end));
+        Box::new(entries.map(|(key, value)| self.read((key.clone(), value.clone()))))
+    }
+
+    fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.map.remove(key);
+        self.map.extend(
+            value.map(|value| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))),
+        );
+    }
+
+    fn clear(&mut self) -> Result<(), Error> {
+        (self.map, self.flushing) = Default::default();
+        self.store.remove(self.table);
+        Ok(())
+    }
+
+    fn flush(&mut self) {
+        self.flushing = Some(self.map.clone());
+    }
+
+    fn poll(&mut self) -> Result<bool, Error> {
+        if self.one_in(2) {
+            self.store.files.borrow_mut().extend(self.flushing.take().map(|map| (self.table, map)));
+        }
+        Ok(self.flushing.is_none() || !self.one_in(8))
+    }
+}

@@ -1,0 +1,201 @@
+//! The API in its JSON form. The Go and Java clients test gRPC.
+
+use std::net::TcpStream;
+
+use serde_json::{Value, json};
+
+use super::*;
+
+#[test]
+fn an_id_has_one_outcome_across_a_restart() {
+    with_table(async |node, db, table| {
+        let request = |id: &str| {
+            json!({
+                "request_id": id,
+                "conditions": [{"table": "t", "key": "k", "exists": false}],
+                "reads": [{"table": "t", "key": "k"}],
+                "writes": [{"table": "t", "key": "k", "value": id}],
+                "appends": [{"stream": "s", "value": {"base64": "/w=="}}],
+            })
+        };
+        let [won, lost] = ["won", "lost"].map(|id| call(node, "transact", request(id)));
+        assert_eq!((&won["committed"], &lost["failed_conditions"]), (&json!(true), &json!([0])));
+        assert_eq!(
+            lost["results"][0]["rows"],
+            json!([{"key": "k", "value": "won", "position": won["position"]}])
+        );
+        db.run(async |tx| tx.delete(&table, "k")).await.unwrap();
+        node.kill();
+        node.start_again();
+        for (id, mut first) in [("won", won), ("lost", lost)] {
+            first["is_repeat"] = json!(true);
+            assert_eq!(call(node, "transact", request(id)), first);
+        }
+        let other = json!({"request_id": "won", "appends": [{"stream": "s"}]});
+        assert_eq!(call(node, "append", other)["error"]["code"], "id_reused");
+        assert_eq!(rows(&db, &table).await, "");
+        assert_eq!(values(&pull(node, json!({"streams": ["s"]}))), [json!({"base64": "/w=="})]);
+    });
+}
+
+#[test]
+fn a_commit_fails_only_if_its_reads_have_changed() {
+    with_table(async |node, db, table| {
+        put(&db, &table, "a/1", "").await;
+        put(&db, &table, "a/3", "").await;
+        for (key, commits) in [("a/4", true), ("a/3", false), ("a/2", false), ("b", true)] {
+            let read =
+                call(node, "read", json!({"reads": [{"table": "t", "prefix": "a/", "limit": 2}]}));
+            put(&db, &table, key, "new").await;
+            let again = json!({"version": read["version"], "reads": [{"table": "t", "key": key}]});
+            assert_ne!(
+                call(node, "read", again)["results"][0]["rows"].get(0).map(|row| &row["value"]),
+                Some(&json!("new"))
+            );
+            let request = json!({
+                "read_version": read["version"],
+                "ranges": read["results"][0]["ranges"],
+                "appends": [{"stream": "s", "value": key}],
+            });
+            assert_eq!(call(node, "commit", request)["committed"], commits, "{key}");
+        }
+        assert_eq!(values(&pull(node, json!({"streams": ["s"]}))), ["a/4", "b"]);
+    });
+}
+
+#[test]
+fn a_pull_resumes_from_each_token_but_not_in_another_table() {
+    with_table(async |node, db, table| {
+        for key in ["a", "b", "a", "c"] {
+            put(&db, &table, key, key).await;
+        }
+        node.client().await.compact_stream(table.stream().id()).await.unwrap();
+        put(&db, &table, "d", "d").await;
+        let all = pull(node, json!({"streams": ["t"]}));
+        assert_eq!(values(&all), ["b", "a", "c", "d"]);
+        assert_eq!(
+            (&all[0]["partial"], &all.last().unwrap()["partial"]),
+            (&json!(true), &json!(false))
+        );
+        let resume =
+            |of: &Value| pull(node, json!({"streams": ["t"], "resume_token": of["resume_token"]}));
+        for (index, response) in all.iter().enumerate() {
+            assert_eq!(values(&resume(response)), values(&all[index + 1..]));
+        }
+        call(node, "delete-stream", json!({"name": "t"}));
+        db.table("t").await.unwrap();
+        assert_eq!(resume(all.last().unwrap())[0]["error"]["code"], "unknown_stream");
+    });
+}
+
+#[test]
+fn only_advancing_moves_a_cursor() {
+    with_table(async |node, _, _| {
+        let append =
+            |value| call(node, "append", json!({"appends": [{"stream": "s", "value": value}]}));
+        let [first, _] = ["a", "b"].map(append);
+        let unread = || values(&pull(node, json!({"streams": ["s"], "consumer": "c"})));
+        assert_eq!([unread(), unread()], [["a", "b"]; 2]);
+        for version in [&first["version"], &json!(1)] {
+            let request = json!({"consumer": "c", "streams": ["s"], "version": version});
+            assert_eq!(call(node, "advance-cursor", request), json!({}));
+            assert_eq!(unread(), ["b"]);
+        }
+    });
+}
+
+#[test]
+fn a_write_follows_a_name_to_its_new_table() {
+    with_table(async |node, db, table| {
+        let write = |key| {
+            call(node, "transact", json!({"writes": [{"table": "t", "key": key, "value": ""}]}))
+        };
+        write("old");
+        db.delete(table.stream()).await.unwrap();
+        let table = db.table("t").await.unwrap();
+        assert_eq!(write("new")["committed"], true);
+        assert_eq!(rows(&db, &table).await, "new=");
+    });
+}
+
+#[test]
+fn bad_requests_store_nothing() {
+    with_table(async |node, db, table| {
+        let write = r#""writes": [{"table": "t", "key": "k", "value": "v"}]"#;
+        let many = format!(r#""reads": [{}{{}}]"#, "{},".repeat(200_000));
+        for (route, field, code) in [
+            ("transact", "", "malformed"),
+            ("transact", r#""condition": []"#, "malformed"),
+            ("transact", r#""conditions": [{"table": "t", "key": "k"}]"#, "malformed"),
+            (
+                "transact",
+                r#""conditions": [{"table": "t", "key": null, "exists": false}]"#,
+                "malformed",
+            ),
+            (
+                "transact",
+                r#""conditions": [{"table": "t", "key": "k", "position": "7"}]"#,
+                "malformed",
+            ),
+            ("transact", r#""appends": [{"stream": "none"}]"#, "unknown_stream"),
+            ("transact", r#""appends": [{"stream": "t"}]"#, "wrong_kind"),
+            ("transact", r#""reads": [{"table": "s"}]"#, "wrong_kind"),
+            ("transact", r#""reads": [{"table": "__api/outcomes"}]"#, "system_stream"),
+            ("transact", &many, "limit_exceeded"),
+            ("commit", r#""read_version": 1"#, "malformed"),
+            ("commit", r#""ranges": [{"table": "t", "key": "k"}]"#, "malformed"),
+            ("write", "", "unsupported"),
+        ] {
+            let (status, lines) = post(node, route, "", &format!("{{{write}, {field}}}"));
+            assert!(status >= 400 && lines[0]["error"]["code"] == code, "{field:.80}: {lines:?}");
+        }
+        for (header, status) in
+            [("Origin: http://localhost\r\n", 403), ("Content-Type: text/plain\r\n", 400)]
+        {
+            assert_eq!(post(node, "transact", header, &format!("{{{write}}}")).0, status);
+        }
+        assert_eq!(rows(&db, &table).await, "");
+    });
+}
+
+#[test]
+fn an_open_address_needs_authentication() {
+    let directory = tempfile::tempdir().unwrap();
+    let ended =
+        Node::try_start(directory.path(), &["--api", "0.0.0.0:0", "--api-tls"]).unwrap_err();
+    assert!(ended.with_code(2).stderr.contains("api_insecure"));
+}
+
+/// With the table `t` and the stream `s`.
+fn with_table(test: impl AsyncFnOnce(&mut Node, Database, Table)) {
+    with_node(async |node, db| {
+        call(node, "create-stream", json!({"name": "s"}));
+        call(node, "create-stream", json!({"name": "t", "is_table": true}));
+        let table = db.existing_table("t").await.unwrap();
+        test(node, db, table).await;
+    });
+}
+
+fn call(node: &Node, route: &str, request: Value) -> Value {
+    post(node, route, "", &request.to_string()).1.remove(0)
+}
+
+fn pull(node: &Node, request: Value) -> Vec<Value> {
+    post(node, "pull", "", &request.to_string()).1
+}
+
+/// Waits while the node starts.
+fn post(node: &Node, route: &str, headers: &str, body: &str) -> (u16, Vec<Value>) {
+    let mut response = (0, Vec::new());
+    tests::wait_until(|| {
+        response = tests::api::post(TcpStream::connect(node.api()).unwrap(), route, headers, body);
+        response.0 != 503
+    });
+    response
+}
+
+fn values(responses: &[Value]) -> Vec<Value> {
+    let records =
+        responses.iter().flat_map(|of| of["records"].as_array().unwrap_or_else(|| panic!("{of}")));
+    records.map(|record| record["value"].clone()).collect()
+}
