@@ -55,8 +55,8 @@ func fromStatus(err error, trailers metadata.MD) *Error {
 	trailer := func(name string) string { return strings.Join(trailers.Get(name), ",") }
 	failure := &Error{
 		Code:           trailer("millrace-code"),
-		Detail:         status.Convert(err).Message(),
-		Retryable:      trailer("millrace-retryable") == "true",
+		Detail:         strings.TrimPrefix(status.Convert(err).Message(), trailer("millrace-code")+": "),
+		Retryable:      trailer("millrace-retryable") == "true" || trailer("millrace-outcome-unknown") == "true",
 		OutcomeUnknown: trailer("millrace-outcome-unknown") != "false",
 		cause:          err,
 	}

@@ -72,6 +72,7 @@
         <artifactId>maven-shade-plugin</artifactId>
         <version>3.6.0</version>
         <configuration>
+          <createDependencyReducedPom>false</createDependencyReducedPom>
           <outputFile>${project.build.directory}/millrace-flink-shaded.jar</outputFile>
           <!-- Every job sees lib/, and may bring other versions of these. -->
           <relocations>

@@ -72,7 +72,8 @@ public final class MillraceException extends RuntimeException {
         }
         boolean retryable = "true".equals(trailer(error, "millrace-retryable"));
         boolean unknown = !"false".equals(trailer(error, "millrace-outcome-unknown"));
-        return new MillraceException(code, status.getDescription(), retryable, unknown, null);
+        String detail = String.valueOf(status.getDescription()).replaceFirst("^\\w+: ", "");
+        return new MillraceException(code, detail, retryable || unknown, unknown, null);
     }
 
     private static String trailer(StatusRuntimeException error, String name) {

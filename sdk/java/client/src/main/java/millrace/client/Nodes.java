@@ -8,6 +8,7 @@ import io.grpc.MethodDescriptor;
 import io.grpc.StatusRuntimeException;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
+import java.net.ConnectException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -51,7 +52,7 @@ final class Nodes {
         return call(method, request, retries, false);
     }
 
-    /** The request must be idempotent, by its id or by nature. */
+    /** The request must be a deletion, or idempotent by its id or by nature. */
     <Q, R> R write(MethodDescriptor<Q, R> method, Q request, Retries retries) {
         return call(method, request, retries, true);
     }
@@ -101,6 +102,11 @@ final class Nodes {
                 // A later error says nothing about an earlier attempt.
                 unknown |= writes && error.isOutcomeUnknown();
                 if (!unknown && error.needsNewReads() && hasReadVersion(request)) {
+                    throw error;
+                }
+                // A second copy could delete something that was created after the first.
+                boolean wasSent = !(status.getCause() instanceof ConnectException);
+                if (error.isOutcomeUnknown() && wasSent && method.getBareMethodName().startsWith("Delete")) {
                     throw error;
                 }
                 failOver(channel, error.withOutcomeUnknown(unknown), retries);
