@@ -24,7 +24,7 @@ class Curl:
 
     def lines(self, method: str, request: Json) -> list[Json]:
         addresses = cycle(self.addresses)
-        return wait_until(f"{method} {request}", lambda: attempt(next(addresses), method, request))
+        return wait_until(f"a response to {method}", lambda: attempt(next(addresses), method, request))
 
     def starting_at(self, index: int) -> "Curl":
         index %= len(self.addresses)
@@ -39,6 +39,6 @@ def attempt(address: str, method: str, request: Json) -> list[Json] | None:
         return None
     responses = [json.loads(line) for line in done.stdout.splitlines()]
     if error := responses[-1].get("error"):
-        expect(error["retryable"] or error["outcome_unknown"], f"{method} {request}: {error}")
+        expect(error["retryable"] or error["outcome_unknown"], f"{method} {request!s:.500}: {error}")
         return None
     return responses

@@ -4,9 +4,11 @@ import argparse
 import base64
 import json
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from urllib.parse import quote
 
+from interop.api.curl import Curl
 from interop.harness import Context, expect, expect_same, wait_until
 from interop.millrace import Millrace
 from interop.monitoring.browser import Browser
@@ -40,6 +42,7 @@ def check(context: Context) -> str:
         check_healthy(browser)
         if context.options.screenshot:
             save_screenshot(browser, cluster, context.options.screenshot)
+    check_data(browser, Curl(list(cluster.api.values())))
     check_hostile_data(browser, cluster)
     # A read may time out on a busy host.
     errors = [error for error in browser.errors() if "status of 503" not in error]
@@ -67,6 +70,48 @@ def check_healthy(browser: Browser) -> None:
     browser.wait_for("#streams a", "shipments")
     click_stream(browser, "shipments")
     browser.wait_for("#records td", '"quantity"')
+
+
+def check_data(browser: Browser, curl: Curl) -> None:
+    """From a table's rows to one commit, to its other stream, and through that stream."""
+    curl.call("create-stream", {"name": "seats", "is_table": True})
+    curl.call("create-stream", {"name": "bookings"})
+    versions = []
+    for seat in range(10, 35):
+        write = {"table": "seats", "key": f"{seat}A", "value": MARKUP[seat % 3]}
+        request = {"writes": [write], "appends": [{"stream": "bookings", "value": f"booked {seat}A"}]}
+        versions.append(curl.call("transact", {"request_id": str(seat), **request})["version"])
+
+    def conflict() -> bool:
+        read = curl.call("read", {"reads": [{"table": "seats", "key": "34A"}]})
+        ranges = read["results"][0]["ranges"]
+        curl.call("transact", {"writes": [write]})
+        curl.call("commit", {"read_version": read["version"], "ranges": ranges, "writes": [write]})
+        return browser.texts("#throughput-now .warning") != ["0"]
+
+    wait_until("conflicts", conflict)
+
+    def expect_first_column(values: Iterable[object]) -> None:
+        texts = list(map(str, values))
+        wait_until(f"the column {texts}", lambda: browser.texts("#records td:first-child") == texts)
+        expect_no_injection(browser)
+
+    click_stream(browser, "seats")
+    expect_first_column(f"{seat}A" for seat in range(10, 30))
+    click(browser, "#links", "Next")
+    expect_first_column(f"{seat}A" for seat in range(30, 35))
+    seek(browser, "key", "33")
+    expect_first_column(["33A", "34A"])
+    click(browser, "#records", versions[23])
+    expect_first_column(["seats", "bookings", "__api/outcomes"])
+    click(browser, "#records", "bookings")
+    expect_first_column([23, 24])
+    click(browser, "#links", "Older")
+    expect_first_column(range(3, 23))
+    committed = browser.texts("#records td:nth-child(2)")[9]
+    for by, target, first in (("offset", "7", 7), ("version", versions[9], 9), ("time_ms", committed, 12)):
+        seek(browser, by, target)
+        expect_first_column(range(first, 25))
 
 
 def check_hostile_data(browser: Browser, cluster: Millrace) -> None:
@@ -131,10 +176,21 @@ def check_policy(browser: Browser, context: Context) -> None:
 
 
 def click_stream(browser: Browser, name: str) -> None:
-    # In one script, because a refresh may replace the link.
-    links = "[...document.querySelectorAll('#streams a')]"
-    browser.evaluate(f"{links}.find((link) => link.textContent === arguments[0]).click()", name)
+    click(browser, "#streams", name)
     browser.wait_for("#stream", name)
+
+
+def click(browser: Browser, section: str, text: str) -> None:
+    browser.wait_for(f"{section} a", text)
+    # In one script, because a refresh may replace the link.
+    links = f"[...document.querySelectorAll('{section} a')]"
+    browser.evaluate(f"{links}.find((link) => link.textContent === arguments[0]).click()", text)
+
+
+def seek(browser: Browser, by: str, target: str) -> None:
+    fields = "const [by, to] = document.forms.seek"
+    browser.evaluate(f"{fields}; by.value = arguments[0]; to.value = ''", by)
+    browser.type("#seek-to", f"{target}\n")
 
 
 def expect_no_injection(browser: Browser) -> None:

@@ -22,7 +22,7 @@ def start_nodes(
     context: Context, nodes: int, options: Sequence[Argument] = (), register: str | None = None
 ) -> Millrace:
     options = [*options, "--retention-seconds=1", *(f"--knob={knob}" for knob in KNOBS)]
-    return Millrace(context, nodes, options=options, http=True, register=register)
+    return Millrace(context, nodes, options=options, http=True, api=True, register=register)
 
 
 @contextmanager

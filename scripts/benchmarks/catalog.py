@@ -30,6 +30,7 @@ def has_server(name: str) -> bool:
 NEEDS: dict[str, tuple[Callable[[], object], str]] = {
     "cargo": (lambda: which("cargo"), "install Rust"),
     "fio": (lambda: which("fio"), "on Debian: apt-get install fio"),
+    "time": (lambda: which("time"), "on Debian: apt-get install time"),
     "go": (lambda: which("go"), "install Go 1.26"),
     "etcd": (lambda: which("etcd"), "run scripts/setup --install"),
     "java": (
@@ -76,6 +77,7 @@ BENCHMARKS = {
     "compare": Benchmark(25, "cargo java venv postgres", compare, tables.compare),
     "pauses": Benchmark(2, "cargo root postgres", script("faults", "pauses", "pauses"), tables.pauses),
     "table": Benchmark(2, "", bench(["table"], "table --updates 2000"), tables.table),
+    "get": Benchmark(8, "time venv", script("interop", "large_table", "large_table --short"), tables.get),
     "api": Benchmark(1, "go etcd venv", script("interop", "bench_api", "bench_api --short"), tables.api),
     "kafka": Benchmark(
         4, "java venv", script("interop", f"{KAFKA} 200000", f"{KAFKA} 2000 --partitions 1"), tables.kafka

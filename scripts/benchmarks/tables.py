@@ -74,6 +74,11 @@ def table(results: list[Json]) -> Rows:
         yield f"{count(updates)} | {cells[3]} | {cells[0]}"
 
 
+def get(results: list[Json]) -> Rows:
+    yield "rows | time | peak memory"
+    yield from ("{rows:,} | {ms:.0f} ms | {mb:.0f} MB".format(**run) for run in results)
+
+
 def api(results: list[Json]) -> Rows:
     titles = {"millrace": "Millrace", "millrace-id": "Millrace, `request_id`", "etcd": "etcd {etcd}"}
     yield "callers | system | per second | times etcd | p50 ms | p99 ms | server CPU, µs"
