@@ -21,7 +21,7 @@ use tables::{Engine, Entries, Store};
 /// Of all tables together.
 const BLOCK_CACHE_BYTES: u64 = 32 << 20;
 const OPEN_FILES_MAX: usize = 128;
-/// With less free space, the tables' files make room for the log.
+/// With less free space beyond the log's reserve, the tables' files make room for the log.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 /// Writes wait beyond so many write buffers that are being flushed, or so many runs in the first level.
 const SEALED_BUFFERS_MAX: usize = 1;
@@ -32,6 +32,7 @@ const CURRENT_FILE: &str = "current";
 #[derive(Clone)]
 pub(crate) struct DiskStore {
     directory: PathBuf,
+    free_bytes_min: u64,
     cache: Arc<Cache>,
     files: Arc<DescriptorTable>,
 }
@@ -52,9 +53,10 @@ struct DiskEngine {
 struct Job(Option<JoinHandle<Result<bool, Error>>>);
 
 impl DiskStore {
-    pub(crate) fn new(node_directory: &Path) -> Self {
+    pub(crate) fn new(node_directory: &Path, reserve_bytes: u64) -> Self {
         Self {
             directory: node_directory.join("tables"),
+            free_bytes_min: reserve_bytes.saturating_add(FREE_BYTES_MIN),
             cache: Cache::with_capacity_bytes(BLOCK_CACHE_BYTES).into(),
             files: DescriptorTable::new(OPEN_FILES_MAX).into(),
         }
@@ -101,10 +103,10 @@ impl DiskStore {
 
     fn check_space(&self) -> io::Result<()> {
         let space = rustix::fs::statvfs(&self.directory)?;
-        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN {
+        if space.f_bavail.saturating_mul(space.f_frsize) < self.free_bytes_min {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
-                format!("under {FREE_BYTES_MIN} bytes are free"),
+                format!("under {} bytes are free", self.free_bytes_min),
             ));
         }
         Ok(())
@@ -156,11 +158,19 @@ impl Engine for DiskEngine {
         Ok(guarded(|| self.tree().get(key, SeqNo::MAX))?.as_deref().map(Bytes::copy_from_slice))
     }
 
-    fn range(&self, begin: Vec<u8>, end: Vec<u8>) -> Entries<'_> {
-        Box::new(self.tree().range(begin..end, SeqNo::MAX, None).map(|entry| {
-            let (key, value) = guarded(|| entry.into_inner())?;
-            Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
-        }))
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
+        let mut entries = guarded(|| Ok(self.tree().range(begin..end, SeqNo::MAX, None)));
+        let mut next = move || {
+            let entries = entries.as_mut().map_err(|error| error.clone())?;
+            let entry = guarded(|| {
+                if is_reverse { entries.next_back() } else { entries.next() }
+                    .map(Guard::into_inner)
+                    .transpose()
+            })?;
+            Ok(entry
+                .map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
+        };
+        Box::new(std::iter::from_fn(move || next().transpose()))
     }
 
     fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
@@ -254,8 +264,10 @@ mod tests {
     const TABLE: StreamId = StreamId(16);
 
     fn read(directory: &Path) -> Result<Vec<Option<Bytes>>, Error> {
-        let engine = DiskStore::new(directory).open(TABLE)?;
-        let scans = engine.range(vec![0], vec![9]).chain(engine.range(vec![0], vec![9]).rev());
+        let engine = DiskStore::new(directory, 0).open(TABLE)?;
+        let scans = [false, true]
+            .into_iter()
+            .flat_map(|is_reverse| engine.range(vec![0], vec![9], is_reverse));
         let gets = (0..4).map(|key| engine.get(&[key]));
         scans.map(|entry| Ok(Some(entry?.1))).chain(gets).collect()
     }
@@ -263,7 +275,7 @@ mod tests {
     #[test]
     fn a_flipped_bit_in_any_byte_changes_no_result() {
         let directory = tempfile::tempdir().unwrap();
-        let store = DiskStore::new(directory.path());
+        let store = DiskStore::new(directory.path(), 0);
         for writes in [[(1, Some("old")), (2, Some("old"))], [(1, Some("new")), (2, None)]] {
             let mut engine = store.open(TABLE).unwrap();
             writes.iter().for_each(|(key, value)| engine.write(&[*key], value.map(str::as_bytes)));

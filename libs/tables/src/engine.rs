@@ -5,7 +5,7 @@ use client::Error;
 use common::StreamId;
 
 /// Keys with their values.
-pub type Entries<'a> = Box<dyn DoubleEndedIterator<Item = Result<(Bytes, Bytes), Error>> + 'a>;
+pub type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + 'a>;
 
 /// The engines of all tables.
 pub trait Store {
@@ -21,7 +21,7 @@ pub trait Store {
 pub trait Engine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
     /// The entries in `begin..end`.
-    fn range(&self, begin: Vec<u8>, end: Vec<u8>) -> Entries<'_>;
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_>;
     /// `None` deletes the key.
     fn write(&mut self, key: &[u8], value: Option<&[u8]>);
     /// Deletes everything. A crash leaves nothing, or the last flush.

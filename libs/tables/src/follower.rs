@@ -8,7 +8,7 @@ use core::time::Duration;
 use client::snapshot::Snapshot;
 use client::{Batch, Error, PullFrom, RecordRun};
 use common::catalog::{Catalog, Entry, Kind, priority_name};
-use common::{Code, StreamId, Version};
+use common::{Code, Offset, StreamId, Version};
 use futures_channel::mpsc;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -57,7 +57,7 @@ impl Follower<'_> {
             table().answer(clock.now());
             match code {
                 Code::UnknownStream => return,
-                Code::Internal | Code::DiskFull | Code::Unsupported => {
+                Code::Corrupt | Code::Internal | Code::DiskFull | Code::Unsupported => {
                     tracing::warn!(code = "table_cache", stream = %self.id, "deleting its files: {error}");
                     self.shared.store.remove(self.id);
                     clock.sleep(reload_pause).await;
@@ -104,7 +104,11 @@ impl Follower<'_> {
                 Either::Right((Either::Left((pulled, _)), _)) => {
                     let pulled = pulled?;
                     pulled.batches.iter().try_for_each(|batch| self.apply(batch))?;
-                    (self.table.borrow_mut().through, asked) = (pulled.through, Version::ZERO);
+                    self.table.borrow_mut().through = pulled.through;
+                    // Until then, the reader keeps wanting it.
+                    if pulled.through >= asked {
+                        asked = Version::ZERO;
+                    }
                     self.table.borrow_mut().answer(db.clock().now());
                     self.store(self.shared.bytes_per_table() / 2).await?;
                 }
@@ -119,7 +123,7 @@ impl Follower<'_> {
         let mut rows = VersionedRows::open(self.shared.store.open(self.id)?, history)?;
         let latest = db.session().read_version().await?;
         if rows.floor == Version::ZERO
-            && let Some(snapshot) = Snapshot::latest(db.session(), self.id).await?
+            && let Some(snapshot) = self.complete_snapshot(latest).await?
         {
             rows.direct_through = snapshot.through;
             let mut runs = snapshot.read(db.session(), snapshot.start_offset).await?;
@@ -144,16 +148,35 @@ impl Follower<'_> {
         Ok(rows)
     }
 
+    /// Fails if records were deleted other than by compaction, as a salvage does: their rows would be missing.
+    async fn complete_snapshot(&self, latest: Version) -> Result<Option<Snapshot>, Error> {
+        let session = self.shared.db.session();
+        // Before the snapshot, because a compaction trims last.
+        let first = session.describe_at(vec![self.id], latest).await?[0].first_offset;
+        let snapshot =
+            Snapshot::latest(session, self.id).await?.filter(|of| of.start_offset == Offset::ZERO);
+        if first > snapshot.as_ref().map_or(Offset::ZERO, |of| of.end_offset) {
+            return Err(Error::new(
+                Code::Unsupported,
+                format!("the table lacks records before {first}"),
+            ));
+        }
+        Ok(snapshot)
+    }
+
     /// Fails unless the table exists.
     async fn read_catalog(&self) -> Result<HistoryId, Error> {
         let (session, id) = (self.shared.db.session(), self.id);
         let read = move |catalog: &Catalog| {
-            let fork = catalog.forks().last().map_or(0, |fork| fork.version.0);
+            let forks = Vec::from_iter(catalog.forks().map(|fork| (fork.restored, fork.version)));
             (catalog.kind(id) == Some(Kind::Table))
-                .then(|| (fork, catalog.find(&priority_name(id))))
+                .then(|| (forks, catalog.find(&priority_name(id))))
         };
-        let (fork, priority_stream) = session.catalog(read).await?.ok_or_else(|| self.unknown())?;
+        let (forks, priority_stream) =
+            session.catalog(read).await?.ok_or_else(|| self.unknown())?;
+        let fork = forks.last().map_or(0, |(_, version)| version.0);
         self.table.borrow_mut().priority_stream = priority_stream;
+        self.table.borrow_mut().forks = forks;
         let from = PullFrom::after(vec![StreamId::CATALOG], Version::ZERO).bytes_max(1);
         let first = session.reader(from).await?.next(Version::ZERO).await?;
         Ok([first.batches[0].commit_time.0, fork])

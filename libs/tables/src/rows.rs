@@ -101,12 +101,15 @@ impl VersionedRows {
             end.map_or(Bound::Unbounded, Bound::Excluded),
         ));
         let recent = recent.filter_map(|(key, changes)| Some((key, row_at(key, changes, at)?)));
-        let stored =
-            self.engine.range(row_key(begin), end.map_or(STATE_KEY.to_vec(), |end| row_key(end)));
+        let stored = self.engine.range(
+            row_key(begin),
+            end.map_or(STATE_KEY.to_vec(), |end| row_key(end)),
+            query.is_reverse,
+        );
         let stored =
             stored.map(|entry| entry.and_then(|(key, value)| decode(key.slice(1..), value)));
         if query.is_reverse {
-            query.take(merge(recent.rev(), stored.rev(), Ordering::Greater))
+            query.take(merge(recent.rev(), stored, Ordering::Greater))
         } else {
             query.take(merge(recent, stored, Ordering::Less))
         }

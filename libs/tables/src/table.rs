@@ -12,6 +12,8 @@ use crate::rows::VersionedRows;
 
 /// A read that has waited this long is refused, and its client asks another node.
 const WAIT_MAX: Duration = Duration::from_millis(500);
+/// More would take the places of the reads of other tables.
+const WAITING_FOR_LOAD_MAX: usize = 32;
 /// A response ends with the row that exceeds this size.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
@@ -23,6 +25,8 @@ pub(crate) struct Table {
     /// `rows` has all records through this version.
     pub(crate) through: Version,
     pub(crate) priority_stream: Option<StreamId>,
+    /// A restore has abandoned the versions between each pair.
+    pub(crate) forks: Vec<(Version, Version)>,
     /// Why the table cannot be served.
     pub(crate) failure: Option<Error>,
     /// An error of the engine during a read, for the follower.
@@ -39,6 +43,7 @@ impl Table {
             rows: None,
             through: Version::ZERO,
             priority_stream: None,
+            forks: Vec::new(),
             failure: None,
             damage: None,
             needed_at: now,
@@ -67,7 +72,9 @@ impl Table {
 
     fn answer_or_wait(&mut self, (read, reply, since): (ReadRows, Reply, Duration), now: Duration) {
         let result = self.try_read(&read).or_else(|| self.failure.clone().map(Err));
-        if result.is_none() && now < since + WAIT_MAX {
+        let is_loading = self.rows.as_ref().is_none_or(|rows| self.through < rows.direct_through);
+        let has_room = !is_loading || self.waiting.len() < WAITING_FOR_LOAD_MAX;
+        if result.is_none() && has_room && now < since + WAIT_MAX {
             let _woken_already = self.wake_follower.try_send(());
             return self.waiting.push((read, reply, since));
         }
@@ -83,6 +90,14 @@ impl Table {
     fn try_read(&mut self, read: &ReadRows) -> Option<Result<Rows, Error>> {
         let rows =
             self.rows.as_ref().filter(|_| read.version <= self.through && self.damage.is_none())?;
+        if self
+            .forks
+            .iter()
+            .any(|(restored, next)| *restored < read.version && read.version < *next)
+        {
+            let detail = format!("a restore has abandoned {}", read.version);
+            return Some(Err(Error::new(Code::AbandonedVersion, detail)));
+        }
         match rows.read(&read.query, read.version) {
             // Partial puts can make a row grow beyond any record.
             Ok(rows) if rows.bytes() + PAGE_BYTES_MAX as usize > FRAME_BYTES_MAX => {

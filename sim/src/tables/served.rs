@@ -125,9 +125,11 @@ impl Engine for MapEngine {
         self.read(self.map.get(key).cloned())
     }
 
-    fn range(&self, begin: Vec<u8>, end: Vec<u8>) -> Entries<'_> {
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
         self.store.workload.count("tables.served_scans");
-        let entries = self.map.range(Bytes::from(begin)..Bytes::from(end));
+        let mut range = self.map.range(Bytes::from(begin)..Bytes::from(end));
+        let entries =
+            core::iter::from_fn(move || if is_reverse { range.next_back() } else { range.next() });
         Box::new(entries.map(|(key, value)| self.read((key.clone(), value.clone()))))
     }
 

@@ -40,6 +40,7 @@ use super::{
 };
 use crate::access::{Access, Revocation, Verifier};
 use crate::http::{HttpThread, StatusRequest};
+use crate::table_store::DiskStore;
 
 /// The node's TLS settings.
 struct Certificates {
@@ -136,7 +137,11 @@ impl Host {
             requests,
             gateway: None,
             api: None,
-            table_reads: TableReads::start(peer.node, directory, own_client.clone())?,
+            table_reads: TableReads::start(
+                peer.node,
+                DiskStore::new(directory, options.disk.reserve_free_bytes),
+                own_client.clone(),
+            )?,
             bound_gateway: None,
             expiries: Expiries::read(&tls, register_tls),
             tls,

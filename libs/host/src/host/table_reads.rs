@@ -1,7 +1,6 @@
 //! Passes clients' reads of rows to the table server, which has a thread of its own.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use anyhow::Result;
 use client::ConnectOptions;
@@ -35,13 +34,13 @@ pub(super) struct TableReads {
 impl TableReads {
     pub(super) fn start(
         node: NodeId,
-        directory: &Path,
+        store: DiskStore,
         cluster: (Vec<String>, ConnectOptions),
     ) -> Result<Self> {
         let (requests, mut queue) = mpsc::channel::<(_, ReadRows)>(QUEUED_MAX);
         let ((respond, responses), (until_serving, serving)) =
             (mpsc::channel(RUNNING_MAX / 8), oneshot::channel());
-        let store = DiskStore::new(directory);
+
         let _worker = Worker::start("tables", async move || {
             let _dropped = serving.await;
             let db = worker::connect(&cluster, Limits::default()).await;

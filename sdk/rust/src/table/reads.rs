@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use client::{Error, View};
 use common::message::{ReadRows, RowQuery, Rows};
-use common::table::BOUND_BYTES_MAX;
+use common::table::{BOUND_BYTES_MAX, TABLE_SERVERS};
 
 use crate::{Code, Database, Table, Version, lock};
 
@@ -33,7 +33,7 @@ impl Table {
         self.replica.set_load_bytes_max(match refused.code() {
             // A replica keeps old versions for as long as a transaction needs them.
             Code::TooOld => db.0.limits.table_bytes_max,
-            Code::Unsupported | Code::DiskFull | Code::LimitExceeded | Code::Internal => usize::MAX,
+            code if is_not_served(code) => usize::MAX,
             _ => return Err(refused),
         });
         match self.local_rows(version, query).await {
@@ -76,6 +76,7 @@ impl Table {
             .for_each(|bound| bound.truncate(BOUND_BYTES_MAX));
         let (read, source) =
             (ReadRows::new(self.stream.id, version, query), lock(&db.0.row_source).clone());
+        let mut servers_left = TABLE_SERVERS;
         loop {
             let result = match &source {
                 Some(source) => source(read.clone()).await,
@@ -83,6 +84,8 @@ impl Table {
             };
             match result {
                 Err(error) if error.is_retryable() && error.code() == Code::TimedOut => {}
+                // After an error, the session asks the next node.
+                Err(error) if servers_left > 1 && is_not_served(error.code()) => servers_left -= 1,
                 result => {
                     return result
                         .inspect(|rows| self.replica.set_priority_stream(rows.priority_stream));
@@ -90,4 +93,11 @@ impl Table {
             }
         }
     }
+}
+
+const fn is_not_served(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unsupported | Code::DiskFull | Code::LimitExceeded | Code::Internal | Code::Corrupt
+    )
 }
