@@ -1,14 +1,15 @@
 //! The files of served tables: one LSM tree for each, in `tables/ID` of the node's directory.
 //!
-//! The trees have no journal, because the table's stream is one. After a crash, each is at one of its flushes.
+//! The trees have no journal, because the table's stream is one. A crash leaves each at a flush.
 
+use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::{fs, io};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use client::Error;
 use common::{Code, StreamId};
 use lsm_tree::compaction::Leveled;
@@ -28,6 +29,8 @@ const SEALED_BUFFERS_MAX: usize = 1;
 const FIRST_LEVEL_RUNS_MAX: usize = 24;
 /// The tree's file with the number and checksum of its manifest.
 const CURRENT_FILE: &str = "current";
+/// Enough for a data file's table of contents and its trailer.
+const TAIL_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone)]
 pub(crate) struct DiskStore {
@@ -73,6 +76,8 @@ impl DiskStore {
             self.check_space()?;
             if path.join(CURRENT_FILE).try_exists()? {
                 verify_manifest(&path)?;
+                fs::read_dir(path.join("tables"))?
+                    .try_for_each(|entry| verify_contents(&entry?.path()))?;
             } else {
                 self.try_remove(table)?;
             }
@@ -244,6 +249,32 @@ fn verify_manifest(path: &Path) -> io::Result<()> {
         .ok_or_else(damaged)
 }
 
+/// The tree allocates by a count in a data file's table of contents before it verifies that, so damage there
+/// would abort the process. A file without a trailer is left to the tree: it may be of an unfinished flush.
+///
+/// ```text
+/// contents | "SFA!" | 2 bytes | u128 checksum of contents | u64 offset of contents | 8 bytes
+/// ```
+fn verify_contents(path: &Path) -> io::Result<()> {
+    let file = fs::File::open(path)?;
+    let length = file.metadata()?.len();
+    let start = length.saturating_sub(TAIL_BYTES_MAX);
+    let mut tail = vec![0; (length - start) as usize];
+    file.read_exact_at(&mut tail, start)?;
+    let Some((before, [b'S', b'F', b'A', b'!', _, _, trailer @ ..])) =
+        tail.split_last_chunk::<38>()
+    else {
+        return Ok(());
+    };
+    let mut trailer = &trailer[..];
+    let (checksum, offset) = (trailer.get_u128_le(), trailer.get_u64_le());
+    let contents = offset.checked_sub(start).and_then(|at| before.get(at as usize..));
+    if contents.map(xxhash_rust::xxh3::xxh3_128) != Some(checksum) {
+        return Err(io::Error::other("a table of contents does not match its checksum"));
+    }
+    Ok(())
+}
+
 /// The tree panics on some damaged files.
 fn guarded<T>(work: impl FnOnce() -> lsm_tree::Result<T>) -> Result<T, Error> {
     let (code, why) = match catch_unwind(AssertUnwindSafe(work)) {
@@ -297,8 +328,7 @@ mod tests {
             let (original, file) =
                 (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path).unwrap());
             for (at, byte) in (0..).zip(original) {
-                let put =
-                    |byte| std::os::unix::fs::FileExt::write_all_at(&file, &[byte], at).unwrap();
+                let put = |byte| file.write_all_at(&[byte], at).unwrap();
                 put(byte ^ (1 << (at % 8)));
                 match read(directory.path()) {
                     Ok(found) => assert_eq!(found, expected, "{path:?} at {at}"),

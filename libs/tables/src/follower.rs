@@ -148,7 +148,7 @@ impl Follower<'_> {
         Ok(rows)
     }
 
-    /// Fails if records were deleted other than by compaction, as a salvage does: their rows would be missing.
+    /// Fails if records were deleted other than by compaction, as by a salvage: rows would be missing.
     async fn complete_snapshot(&self, latest: Version) -> Result<Option<Snapshot>, Error> {
         let session = self.shared.db.session();
         // Before the snapshot, because a compaction trims last.
