@@ -49,7 +49,7 @@ func startNode(t *testing.T, options ...string) *node {
 }
 
 func (n *node) start() {
-	arguments := append([]string{"serve", "--json", "--listen", "127.0.0.1:0", "--api", n.address}, n.options...)
+	arguments := append([]string{"serve", "-ojson", "--listen", "127.0.0.1:0", "--api", n.address}, n.options...)
 	var log bytes.Buffer
 	n.process = exec.Command(binary(n.t), arguments...)
 	n.process.Stderr = &log

@@ -11,6 +11,11 @@ pub trait Caller: Send + Sync {
     fn allows(&self, permission: Permission<'_>) -> bool;
     /// Logs a denial, and explains it.
     fn deny(&self, permission: Permission<'_>) -> Refusal;
+
+    /// Counts the memory of a transaction's results, while the call can still be refused.
+    fn reserve(&self, _bytes: usize) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Each has the name of a stream, unless it says otherwise.

@@ -11,7 +11,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use common::catalog::API_OUTCOMES;
+use common::catalog::{API_OUTCOMES, expiry_name};
 use common::message::RowQuery;
 use millrace_client::gateway::ReadRange;
 use millrace_client::{Code, Error, Position, Result, Table, Transaction};
@@ -59,7 +59,16 @@ impl Gateway {
 
     async fn open_outcomes(&self) -> Result<Table> {
         let table = self.db.table(API_OUTCOMES).await?;
-        if self.db.row_expiry(&table).await?.is_none() {
+        let (session, id) = (self.db.session(), table.stream().id());
+        // An operator may have set "never".
+        let is_unset = || async {
+            let setting = session.ensure_internal(expiry_name(id)).await?;
+            Ok(session.describe_at(vec![setting], session.read_version().await?).await?[0]
+                .next_offset
+                .0
+                == 0)
+        };
+        if self.db.retrying(is_unset).await? {
             self.db.expire_rows(&table, Some(DEFAULT_EXPIRY)).await?;
         }
         self.remember(table.stream());

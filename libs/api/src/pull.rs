@@ -1,6 +1,6 @@
 //! Pull: a subscription's batches as responses of bounded size, with tokens to resume from.
 //!
-//! A token has a version, and the highest id of the named streams, which changes if one is created again.
+//! A token has a version, and the highest id and the number of its streams, which reveal a deletion.
 //! While the pull is partial, it also has a hash of where its streams started: the pull is then opened as at
 //! first, and skips what it has delivered.
 
@@ -23,6 +23,8 @@ use crate::{Caller, Gateway, Permission, malformed};
 
 /// A response ends with the record that exceeds this size.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// While a pull skips what it has delivered, clients must not take its node for dead.
+const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
 const DEFAULT_WATERMARK_MS: u32 = 1000;
 
 struct Pull {
@@ -30,7 +32,6 @@ struct Pull {
     caller: Arc<dyn Caller>,
     subscription: Subscription,
     names: BTreeMap<StreamId, String>,
-    highest_id: u64,
     starts_hash: u64,
     last: Version,
     /// The version that is being sent, with its commit time and the rest of its records.
@@ -43,6 +44,7 @@ struct Pull {
 struct Token {
     version: Version,
     highest_id: u64,
+    stream_count: u64,
     starts_hash: Option<u64>,
 }
 
@@ -70,14 +72,15 @@ impl Gateway {
             SubscribeOptions::new().start(start).watermarks(Duration::from_millis(ms.into()));
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let streams = self.db.find_all(&request.streams).await?;
-        let highest_id = streams.iter().map(|stream| stream.id().0).max().unwrap_or(0);
-        if token.is_some_and(|token| token.highest_id != highest_id) {
-            let detail =
-                "resume_token is of other streams: one may have been deleted and created again";
-            return Err(Error::new(Code::UnknownStream, detail));
-        }
         let (subscription, starts) =
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
+        let count_through =
+            |id| subscription.streams().iter().filter(|of| of.id().0 <= id).count() as u64;
+        if token.is_some_and(|token| count_through(token.highest_id) != token.stream_count) {
+            let detail =
+                "resume_token is of other streams: one was deleted, or deleted and created again";
+            return Err(Error::new(Code::UnknownStream, detail));
+        }
         let starts_hash = xxhash_rust::xxh3::xxh3_64(&Vec::from_iter(
             starts.into_iter().flat_map(u64::to_le_bytes),
         ));
@@ -94,7 +97,6 @@ impl Gateway {
             caller,
             subscription,
             names: BTreeMap::new(),
-            highest_id,
             starts_hash,
             last: if request.follow { Version::MAX } else { latest },
             version,
@@ -114,7 +116,7 @@ impl Pull {
         if self.records.len() > 0 {
             return self.respond(Vec::new()).map(Some);
         }
-        let mut added = Vec::new();
+        let (mut added, began) = (Vec::new(), self.db.clock().now());
         while self.version < self.last {
             let batch = self.subscription.next_batch().await?;
             if batch.version > self.last {
@@ -127,6 +129,9 @@ impl Pull {
             if batch.version > self.version {
                 (self.version, self.commit_time_us) = (batch.version, batch.commit_time.0 as i64);
                 self.records = batch.records.into_iter();
+                return self.respond(added).map(Some);
+            }
+            if self.db.clock().now() > began + SKIP_SILENCE_MAX {
                 return self.respond(added).map(Some);
             }
         }
@@ -150,10 +155,12 @@ impl Pull {
         }
         let (version, more) = (self.version.0, self.records.len() > 0);
         let partial = self.version < self.subscription.whole_after();
+        let (highest_id, count) =
+            (self.names.keys().next_back().map_or(0, |id| id.0), self.names.len());
         let resume_token = match (more, partial) {
             (true, _) => String::new(),
-            (false, true) => format!("{version}.{}.{}", self.highest_id, self.starts_hash),
-            (false, false) => format!("{version}.{}", self.highest_id),
+            (false, true) => format!("{version}.{highest_id}.{count}.{}", self.starts_hash),
+            (false, false) => format!("{version}.{highest_id}.{count}"),
         };
         Ok(PullResponse {
             version,
@@ -179,12 +186,13 @@ fn authorize(caller: &dyn Caller, request: &PullRequest, consumer: Option<&str>)
 }
 
 fn parse_token(token: &str) -> Result<Option<Token>> {
-    let numbers: Option<Vec<u64>> = token.splitn(3, '.').map(|part| part.parse().ok()).collect();
+    let numbers: Option<Vec<u64>> = token.splitn(4, '.').map(|part| part.parse().ok()).collect();
     match numbers.as_deref() {
         _ if token.is_empty() => Ok(None),
-        Some(&[version, highest_id, ref hash @ ..]) => Ok(Some(Token {
+        Some(&[version, highest_id, stream_count, ref hash @ ..]) => Ok(Some(Token {
             version: Version(version),
             highest_id,
+            stream_count,
             starts_hash: hash.first().copied(),
         })),
         _ => Err(malformed("resume_token is not from a pull")),

@@ -31,12 +31,19 @@ impl Gateway {
             self.note_read_version(Version(response.version));
             return Ok(response);
         };
+        if version == Version::ZERO {
+            return Err(malformed("version is 0; leave it out to read the latest"));
+        }
         self.check_version(version).await?;
         self.with_names(|| async {
             let mut attempts = self.db.attempts(RunOptions::new());
             let tx = attempts.begin().await?;
             tx.read_at(Ok(version))?;
-            read(tx).await
+            let response = read(tx).await?;
+            for query in reads {
+                self.check_not_replaced(&query.table, version).await?;
+            }
+            Ok(response)
         })
         .await
     }

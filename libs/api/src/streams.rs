@@ -52,9 +52,15 @@ impl Gateway {
         };
         let stream = self.db.find(&name).await?;
         match (self.db.table_of(stream.clone()), retention) {
-            (Err(_), _) => self.db.retain(&stream, retention).await?,
-            (Ok(table), Retention::Age(age)) => self.db.expire_rows(&table, Some(age)).await?,
-            (Ok(table), Retention::Forever) => self.db.expire_rows(&table, None).await?,
+            (Err(_), _) => {
+                self.db.retain(&stream, retention).await.map_err(unknown_if_transient)?
+            }
+            (Ok(table), Retention::Age(age)) => {
+                self.db.expire_rows(&table, Some(age)).await.map_err(unknown_if_transient)?
+            }
+            (Ok(table), Retention::Forever) => {
+                self.db.expire_rows(&table, None).await.map_err(unknown_if_transient)?
+            }
             (Ok(_), _) => {
                 return Err(Error::new(Code::WrongKind, "a table takes only age_ms or forever"));
             }
@@ -103,7 +109,7 @@ impl Gateway {
         request: v1::StreamRequest,
     ) -> Result<Empty> {
         caller.require(Permission::Admin(&request.name))?;
-        self.db.delete(&self.db.find(&request.name).await?).await?;
+        self.db.delete(&self.db.find(&request.name).await?).await.map_err(unknown_if_transient)?;
         self.forget(&request.name);
         Ok(Empty {})
     }
@@ -115,7 +121,10 @@ impl Gateway {
     ) -> Result<Empty> {
         let v1::AdvanceCursorRequest { consumer, streams, version } = request;
         let streams = self.streams_of_cursor(caller, &consumer, &streams).await?;
-        self.db.advance_cursors(&consumer, &Vec::from_iter(&streams), Version(version)).await?;
+        self.db
+            .advance_cursors(&consumer, &Vec::from_iter(&streams), Version(version))
+            .await
+            .map_err(unknown_if_transient)?;
         Ok(Empty {})
     }
 
@@ -125,7 +134,10 @@ impl Gateway {
         request: v1::DeleteCursorRequest,
     ) -> Result<Empty> {
         let streams = self.streams_of_cursor(caller, &request.consumer, &request.streams).await?;
-        self.db.unsubscribe(&request.consumer, &Vec::from_iter(&streams)).await?;
+        self.db
+            .unsubscribe(&request.consumer, &Vec::from_iter(&streams))
+            .await
+            .map_err(unknown_if_transient)?;
         Ok(Empty {})
     }
 
@@ -145,4 +157,12 @@ impl Gateway {
 
 pub(crate) fn describe(stream: &Stream) -> v1::Stream {
     v1::Stream { name: stream.name().to_owned(), id: stream.id().0, is_table: stream.is_table() }
+}
+
+/// These calls may time out while their commit is on its way.
+fn unknown_if_transient(error: Error) -> Error {
+    if !error.is_retryable() {
+        return error;
+    }
+    client::Error::Unknown(common::Refusal::new(error.code(), error.detail())).into()
 }

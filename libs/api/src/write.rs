@@ -55,6 +55,9 @@ impl Gateway {
             }
             outcome.results = self.run_queries(&tx, reads).await?;
             outcome.results.iter_mut().for_each(|result| result.ranges.clear());
+            if !reads.is_empty() {
+                caller.reserve(prost::Message::encoded_len(&outcome))?;
+            }
             outcome.committed = outcome.failed_conditions.is_empty();
             if outcome.committed {
                 self.apply(&tx, changes).await?;

@@ -237,7 +237,7 @@ type CommitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See TransactRequest. Each attempt of a transaction needs an id of its own.
 	RequestId string `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// The version of all reads.
+	// The version of all reads. Set it only with `ranges`.
 	ReadVersion uint64 `protobuf:"varint,2,opt,name=read_version,json=readVersion,proto3" json:"read_version,omitempty"`
 	// The `ranges` of their results, unchanged.
 	Ranges        []*ReadRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
@@ -316,6 +316,7 @@ type TransactRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Optional, up to 256 bytes. For an hour, the same request of the same principal gets the first one's
 	// outcome on any node, and stores nothing. Another request with this id fails with `id_reused`.
+	// A request without writes and appends ignores it.
 	RequestId string `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// The writes and appends happen only if all of these hold.
 	Conditions []*Condition `protobuf:"bytes,2,rep,name=conditions,proto3" json:"conditions,omitempty"`
@@ -500,7 +501,7 @@ func (x *WriteResponse) GetReason() string {
 	return ""
 }
 
-// One key, a prefix, or a range. Without any of them, the whole table.
+// One key, a prefix, a range, or a range within a prefix. Without any of them, the whole table.
 type Query struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Table  string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`

@@ -25,12 +25,14 @@ fn an_id_has_one_outcome_across_a_restart() {
             json!([{"key": "k", "value": "won", "position": won["position"]}])
         );
         db.run(async |tx| tx.delete(&table, "k")).await.unwrap();
+        node.cli(&["table", "expire", "__api/outcomes", "--never"]);
         node.kill();
         node.start_again();
         for (id, mut first) in [("won", won), ("lost", lost)] {
             first["is_repeat"] = json!(true);
             assert_eq!(call(node, "transact", request(id)), first);
         }
+        assert!(node.cli(&["table", "expire", "__api/outcomes"]).one_json()["age_ms"].is_null());
         let other = json!({"request_id": "won", "appends": [{"stream": "s"}]});
         assert_eq!(call(node, "append", other)["error"]["code"], "id_reused");
         assert_eq!(rows(&db, &table).await, "");
@@ -71,14 +73,14 @@ fn a_pull_resumes_from_each_token_but_not_in_another_table() {
         }
         node.client().await.compact_stream(table.stream().id()).await.unwrap();
         put(&db, &table, "d", "d").await;
-        let all = pull(node, json!({"streams": ["t"]}));
+        let all = pull(node, json!({"prefix": "t"}));
         assert_eq!(values(&all), ["b", "a", "c", "d"]);
         assert_eq!(
             (&all[0]["partial"], &all.last().unwrap()["partial"]),
             (&json!(true), &json!(false))
         );
         let resume =
-            |of: &Value| pull(node, json!({"streams": ["t"], "resume_token": of["resume_token"]}));
+            |of: &Value| pull(node, json!({"prefix": "t", "resume_token": of["resume_token"]}));
         for (index, response) in all.iter().enumerate() {
             assert_eq!(values(&resume(response)), values(&all[index + 1..]));
         }
@@ -110,11 +112,12 @@ fn a_write_follows_a_name_to_its_new_table() {
         let write = |key| {
             call(node, "transact", json!({"writes": [{"table": "t", "key": key, "value": ""}]}))
         };
-        write("old");
+        let old = json!({"version": write("old")["version"], "reads": [{"table": "t"}]});
         db.delete(table.stream()).await.unwrap();
         let table = db.table("t").await.unwrap();
         assert_eq!(write("new")["committed"], true);
         assert_eq!(rows(&db, &table).await, "new=");
+        assert_eq!(call(node, "read", old)["error"]["code"], "too_old");
     });
 }
 

@@ -1,10 +1,12 @@
 //! Counts the memory of requests and of responses that are not sent yet.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
+use api::{Caller, Permission};
 use bytes::Bytes;
+use common::Refusal;
 use millrace_client::{Code, Error, Result};
 
 /// Of the node, and of one connection.
@@ -16,6 +18,9 @@ pub(super) struct Budget([Arc<AtomicUsize>; 2]);
 
 /// Counts until it is dropped.
 pub(super) struct Charge(Budget, usize);
+
+/// A caller with the charge for its results.
+pub(super) struct Metered(Arc<dyn Caller>, Mutex<Charge>);
 
 struct Charged {
     bytes: Vec<u8>,
@@ -43,6 +48,10 @@ impl Budget {
         charge
     }
 
+    pub(super) fn meter(&self, caller: Arc<dyn Caller>) -> Metered {
+        Metered(caller, self.charge(0).into())
+    }
+
     /// Counts a response until it is sent.
     pub(super) fn attach(&self, bytes: Vec<u8>) -> Bytes {
         Bytes::from_owner(Charged { _charge: self.charge(bytes.len()), bytes })
@@ -60,6 +69,27 @@ impl Charge {
         for used in &self.0.0 {
             used.fetch_add(bytes, Relaxed);
         }
+    }
+}
+
+impl Caller for Metered {
+    fn id_owner(&self) -> u64 {
+        self.0.id_owner()
+    }
+
+    fn allows(&self, permission: Permission<'_>) -> bool {
+        self.0.allows(permission)
+    }
+
+    fn deny(&self, permission: Permission<'_>) -> Refusal {
+        self.0.deny(permission)
+    }
+
+    /// Replaces the charge of the previous attempt.
+    fn reserve(&self, bytes: usize) -> Result<()> {
+        let mut charge = self.1.lock().expect("nothing panics with the lock");
+        *charge = charge.0.charge(0);
+        charge.try_add(bytes)
     }
 }
 

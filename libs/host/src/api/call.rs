@@ -41,6 +41,8 @@ pub(super) struct Service {
     knobs: Knobs,
     reflection: TowerToHyperService<Router>,
     budget: Budget,
+    /// Apart, so that stalled consumers do not stop other calls.
+    pull_budget: Budget,
     pulls: Arc<Semaphore>,
 }
 
@@ -48,6 +50,7 @@ pub(super) struct Connection {
     service: Arc<Service>,
     peer: Peer,
     budget: Budget,
+    pull_budget: Budget,
     login: Mutex<Option<Arc<Login>>>,
     was_admitted: AtomicBool,
 }
@@ -70,6 +73,7 @@ impl Service {
             knobs: knobs.clone(),
             reflection: TowerToHyperService::new(reflection),
             budget: Budget::default(),
+            pull_budget: Budget::default(),
             pulls: Semaphore::new(PULLS_MAX).into(),
         })
     }
@@ -79,6 +83,7 @@ impl Connection {
     pub(super) fn new(service: Arc<Service>, peer: Peer) -> Arc<Self> {
         let budget = service.budget.for_connection();
         Arc::new(Self {
+            pull_budget: service.pull_budget.for_connection(),
             service,
             peer,
             budget,
@@ -153,11 +158,12 @@ impl Connection {
         };
         if method == Method::Pull {
             let responses = self.pull(login, gateway.call_pull(caller, encoding, body)).await?;
-            return Ok(response::stream(encoding, self.budget.clone(), responses));
+            return Ok(response::stream(encoding, self.pull_budget.clone(), responses));
         }
-        let message = gateway.call(&*caller, method, encoding, body).await?;
+        let caller = self.budget.meter(caller);
+        let message = gateway.call(&caller, method, encoding, body).await?;
         // The outcome of a write must reach its caller.
-        if method == Method::Read {
+        if matches!(method, Method::Read | Method::ListStreams) {
             drop(charge);
             self.budget.check()?;
         }
@@ -209,7 +215,7 @@ impl Connection {
             Error::new(Code::Overloaded, format!("the node has its limit of {PULLS_MAX} pulls"))
         };
         let permit = pulls.clone().try_acquire_owned().map_err(full)?;
-        let held = Arc::new((login, self.budget.clone(), slots, permit));
+        let held = Arc::new((login, self.pull_budget.clone(), slots, permit));
         let responses = open.await?.and_then(move |message| {
             let held = held.clone();
             async move {

@@ -61,7 +61,7 @@ public final class Node implements AutoCloseable {
     }
 
     private void start() throws IOException {
-        var serve = command("serve", "--json", "--listen", "127.0.0.1:0", "--api", address);
+        var serve = command("serve", "-ojson", "--listen", "127.0.0.1:0", "--api", address);
         serve.command().addAll(options);
         var log = directory.resolve("node.log");
         process = serve.redirectError(log.toFile()).start();

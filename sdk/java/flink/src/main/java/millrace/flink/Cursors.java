@@ -32,9 +32,8 @@ final class Cursors {
     private final NavigableMap<Long, Position> taken = new TreeMap<>();
     private final AtomicReference<Position> completed = new AtomicReference<>();
     private final ExecutorService background = Executors.newSingleThreadExecutor();
-    // Only the background thread uses these two.
+    // Only the background thread uses this.
     private final Set<String> withCursor = new HashSet<>();
-    private final Set<String> deleted = new HashSet<>();
 
     Cursors(Client client, String consumer) {
         this.client = client;
@@ -91,12 +90,6 @@ final class Cursors {
 
     private void advance(Position position) {
         var streams = new HashSet<>(position.streams().keySet());
-        if (withCursor.isEmpty() && position.request().hasPrefix()) {
-            deleted.addAll(streams);
-            position.request().getStreamsList().forEach(deleted::remove);
-            client.listStreams(position.request().getPrefix()).forEach(one -> deleted.remove(one.getName()));
-        }
-        streams.removeAll(deleted);
         var added = streams.stream().filter(withCursor::add).toList();
         if (!added.isEmpty()) {
             // Only a pull creates cursors.
