@@ -59,6 +59,9 @@ func TestALostCommitResponseCommitsOnce(t *testing.T) {
 
 func TestATooOldReadRunsTheBodyAgain(t *testing.T) {
 	n, client := setUp(t)
+	// Versions from before this are too old for the table.
+	succeeds(t, client.DeleteStream(t.Context(), table))
+	must(client.CreateTable(t.Context(), table))
 	succeeds(t, client.Run(t.Context(), increment))
 	stale := n.intercept("Read", func(count int, request any, send func() error) error {
 		if count == 1 {
