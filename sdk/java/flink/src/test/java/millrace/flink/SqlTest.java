@@ -10,6 +10,7 @@ import java.util.Optional;
 import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
+import org.apache.flink.table.api.TableDescriptor;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.flink.table.api.TableResult;
 import org.junit.jupiter.api.AfterAll;
@@ -62,7 +63,7 @@ class SqlTest extends ConnectorTestBase {
         table(flink, "keyless", "`offset` BIGINT METADATA, a INT, b INT", TO_END);
         assertEquals("+I[0, 1, 2] +I[1, 1, 2] -U[1, 1, 2] +U[2, 3, 2] -D[0, 1, 2]", select(flink, "keyless"));
         commit(delete);
-        assertFails("record 4 of keyless: no earlier row", () -> select(flink, "keyless"));
+        assertFails("record 4 of keyless: no earlier row", () -> discard(flink, "keyless"));
     }
 
     @Test
@@ -70,8 +71,8 @@ class SqlTest extends ConnectorTestBase {
         commit(event("part", "[1]", "{'a':1}", PARTIAL));
         var flink = flink();
         table(flink, "part", "a INT, b INT", TO_END);
-        assertFails("a row that this job has not read", () -> select(flink, "part"));
-        assertFails("as insert-only", () -> select(flink, "part /*+ OPTIONS('scan.insert-only'='*') */"));
+        assertFails("a row that this job has not read", () -> discard(flink, "part"));
+        assertFails("as insert-only", () -> discard(flink, "part /*+ OPTIONS('scan.insert-only'='*') */"));
         assertEquals("+I[1, null]", select(flink, "part /*+ OPTIONS('scan.accept-partial-rows'='true') */"));
     }
 
@@ -96,7 +97,7 @@ class SqlTest extends ConnectorTestBase {
                 + "WHERE l.`stream` = 'left' AND r.`stream` = 'right')";
         assertEquals("+I[1, 2]", select(flink, join));
         flink.getConfig().set("table.optimizer.reuse-source-enabled", "false");
-        assertFails("millrace-source-join", () -> select(flink, join));
+        assertFails("millrace-source-join", () -> discard(flink, join));
     }
 
     @Test
@@ -119,7 +120,7 @@ class SqlTest extends ConnectorTestBase {
         for (String setting : List.of("unaligned.enabled=true", "mode=AT_LEAST_ONCE")) {
             var flink = flink("execution.checkpointing." + setting);
             table(flink, "refused", "a INT", TO_END);
-            assertFails("in the middle of a version", () -> select(flink, "refused"));
+            assertFails("in the middle of a version", () -> discard(flink, "refused"));
         }
         assertFails("needs streaming mode", () -> insert(flink("execution.runtime-mode=batch"), "refused"));
         assertFails("sink.buffer-bytes-max (9)", () -> insert(flink(), "refused", "sink.buffer-bytes-max=9"));
@@ -180,6 +181,12 @@ class SqlTest extends ConnectorTestBase {
     private static void insert(TableEnvironment flink, String name, String... options) throws Exception {
         table(flink, name, "a INT", options);
         flink.executeSql("INSERT INTO " + name + " VALUES (1), (2)").await();
+    }
+
+    /** For jobs that fail: cancelling Flink's collecting sink before it opens kills the task manager. */
+    private static void discard(TableEnvironment flink, String from) throws Exception {
+        var sink = TableDescriptor.forConnector("blackhole").build();
+        flink.sqlQuery("SELECT * FROM " + from).executeInsert(sink).await();
     }
 
     private static String select(TableEnvironment flink, String from) {
