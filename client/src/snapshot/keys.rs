@@ -87,6 +87,7 @@ impl KeyMap {
         match record.op {
             Op::Append => {}
             Op::Put if header(row::PARTIAL.0) == Some(row::PARTIAL.1.as_bytes()) => {
+                self.has_obsolete |= self.covers(record.key);
                 if let Some(old) =
                     header(row::OLD_KEY).and_then(|key| self.needed_from.get_mut(key))
                 {
