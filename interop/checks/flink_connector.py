@@ -6,16 +6,18 @@ through Millrace's sink, which makes each checkpoint's sums one transaction.
 
 import json
 import re
+import signal
+import time
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from itertools import accumulate, groupby
 from pathlib import Path
 from typing import Any
 
-from interop.checks.flink import CHECKPOINT_POLL_SECONDS, read_lines, split_transactions
+from interop.checks.flink import read_lines, split_transactions
 from interop.engines.flink import VERSION, FlinkJob
 from interop.engines.job import CHUNKS_MAX
-from interop.harness import HANG_SECONDS, ROOT, SOURCE, Context, Server, expect, expect_same
+from interop.harness import HANG_SECONDS, ROOT, SOURCE, Context, Server, expect, expect_same, wait_until
 from interop.install import slowly
 
 TABLES = ("accounts", "tellers", "branches", "history")
@@ -112,20 +114,27 @@ class Bank(FlinkJob):
         self.script.write_text(re.sub(r"'parallelism.default' = '\d'", setting, self.script.read_text()))
         super().restart_engine()
 
+    def pause_at_work(self) -> list[str]:
+        # Looking for work first would take longer than a checkpoint.
+        return self.feed_until(lambda: self.pause_if(self.unfinished))
+
     def pause_before_commit(self) -> list[str]:
-        """Tries to stop Flink between a checkpoint and its commit."""
+        """Tries to stop Flink between a checkpoint and its commit, which cannot succeed without nodes."""
 
         def checkpointed() -> list[str]:
             # Small state is stored inside the metadata.
             state = (self.last_checkpoint()[1] / "_metadata").read_text("latin-1")
             return sorted(set(COMMIT_ID.findall(state)) - self.committed())
 
-        last = self.last_checkpoint()
-        self.wait("a checkpoint", lambda: self.last_checkpoint() > last, CHECKPOINT_POLL_SECONDS)
+        self.cluster.stop()
+        self.node_kills += len(self.cluster.ports)
+        time.sleep(1)
+        self.engine.process.send_signal(signal.SIGSTOP)
+        self.cluster.restart(*self.cluster.ports)
         return self.pause_if(checkpointed)
 
     def committed(self) -> set[str]:
-        self.poll()
+        wait_until("a pull", self.poll)
         return {record["value"] for record in self.output[PROGRESS]}
 
     def checkpointed_sums(self, source: str) -> list[dict[str, int]]:
@@ -145,14 +154,16 @@ class Bank(FlinkJob):
         rest = self.call("pull", streams=self.inputs, after=min(versions))
         return bool(rest) and not any(response.get("records") for response in rest)
 
-    def poll(self) -> None:
-        records = []
-        for response in self.call("pull", streams=list(self.output), resume_token=self.token):
+    def poll(self) -> bool:
+        """Returns whether a node has responded."""
+        records, responses = [], self.call("pull", streams=list(self.output), resume_token=self.token)
+        for response in responses:
             records += response.get("records", [])
             if token := response.get("resume_token"):
                 for record in records:
                     self.output[record["stream"]].append(record)
                 self.token, records = token, []
+        return bool(responses)
 
     def call(self, method: str, **request: object) -> list[dict[str, Any]]:
         """The responses of a live node, up to any transient failure."""
