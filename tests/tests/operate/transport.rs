@@ -25,6 +25,16 @@ async fn connections(client: &Client) -> (u64, u64) {
     (count("tcp_connections"), count("quic_connections"))
 }
 
+/// Returns a client once the node's table server has connected too.
+async fn first_client(node: &Node) -> Client {
+    let address = format!("tcp://{}", node.address());
+    let client = Client::connect([address], node.connect_options()).await.unwrap();
+    while connections(&client).await != (2, 0) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    client
+}
+
 /// Each client appends `count` values of its own. Returns all of them.
 async fn append(clients: &[Client], stream: StreamId, round: u8, count: u8) -> BTreeSet<Bytes> {
     let mut writers = JoinSet::new();
@@ -69,12 +79,13 @@ fn clients_of_both_transports_share_a_node_with_network_threads() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(&directory, &["--network-threads", "2"]);
     run(async {
+        let _first = first_client(&node).await;
         let mut clients = Vec::new();
         for prefix in ["quic://", "tcp://", ""].repeat(10) {
             let address = format!("{prefix}{}", node.address());
             clients.push(Client::connect([address], node.connect_options()).await.unwrap());
         }
-        assert_eq!(connections(&clients[0]).await, (20, 10));
+        assert_eq!(connections(&clients[0]).await, (22, 10));
         let stream = clients[0].create_stream("s").await.unwrap();
         let written = append(&clients, stream, 0, 10).await;
         for reader in [0, 1, 29] {
@@ -114,8 +125,8 @@ fn a_client_over_the_limit_is_told_which_option_to_raise() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(&directory, &["--connections-max", "128"]);
     run(async {
-        let mut clients = Vec::new();
-        for _ in 0..112 {
+        let mut clients = vec![first_client(&node).await];
+        for _ in 2..112 {
             clients.push(node.client().await);
         }
         let hasty =
