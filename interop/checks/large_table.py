@@ -20,6 +20,8 @@ TABLE = "rows"
 SIZES = (1_000, 40_000, 1_000_000, 20_000_000)
 SHORT_SIZES = (1_000, 80_000)
 MEMORY_BYTES_MAX = 512_000_000
+# The default would give a quarter of that to the log's cache.
+SMALL_CACHE = f"--knob=tail_bytes_max={16 << 20}"
 BATCH_ROWS = 10_000
 
 
@@ -28,7 +30,7 @@ class Table:
 
     def __init__(self, context: Context) -> None:
         profile = "dev" if context.short else "release"
-        self.node = Millrace(context, gateway=False, api=True, profile=profile)
+        self.node = Millrace(context, gateway=False, api=True, profile=profile, options=[SMALL_CACHE])
         self.curl = Curl([self.node.api[1]])
         self.curl.call("create-stream", {"name": TABLE, "is_table": True})
         self.size = self.kills = self.peak_bytes = 0
