@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"iter"
-	"maps"
 	"slices"
 	"time"
 
@@ -20,7 +19,7 @@ const defaultWatermark = time.Second
 // failure. The first response and watermarks have no records. An error ends the sequence.
 func (c *Client) Pull(ctx context.Context, request *pb.PullRequest) iter.Seq2[*pb.PullResponse, error] {
 	return func(yield func(*pb.PullResponse, error) bool) {
-		p := pull{client: c, request: proto.CloneOf(request), announced: map[uint64]string{}, yield: yield}
+		p := pull{client: c, request: proto.CloneOf(request), announced: map[uint64]bool{}, yield: yield}
 		for p.retry = c.newRetries(); ; {
 			index, node := c.node()
 			failure := p.attempt(ctx, node)
@@ -41,8 +40,8 @@ type pull struct {
 	client *Client
 	// It has the token of the last response that was yielded.
 	request *pb.PullRequest
-	// The names of the streams so far, by id.
-	announced map[uint64]string
+	// The ids of the streams so far.
+	announced map[uint64]bool
 	started   bool
 	retry     retries
 	yield     func(*pb.PullResponse, error) bool
@@ -72,11 +71,6 @@ func (p *pull) attempt(ctx context.Context, node stub) (failure *Error) {
 		timer.Stop()
 		if whole == nil {
 			return failure
-		}
-		if isRepeat {
-			if failure := p.checkStreams(whole.Added); failure != nil {
-				return failure
-			}
 		}
 		p.started, p.request.ResumeToken = true, whole.ResumeToken
 		p.dropAnnounced(whole)
@@ -115,24 +109,12 @@ func (p *pull) receiveVersion(stream responses, timer *time.Timer) (*pb.PullResp
 	}
 }
 
-// checkStreams fails if a stream was deleted between two calls, because its unread records are gone.
-func (p *pull) checkStreams(resumed []*pb.Stream) *Error {
-	missing := maps.Clone(p.announced)
-	for _, stream := range resumed {
-		delete(missing, stream.Id)
-	}
-	for _, name := range missing {
-		return newError("unknown_stream", "the stream %q was deleted during the pull", name)
-	}
-	return nil
-}
-
 func (p *pull) dropAnnounced(response *pb.PullResponse) {
 	response.Added = slices.DeleteFunc(response.Added, func(s *pb.Stream) bool {
-		return p.announced[s.Id] != ""
+		return p.announced[s.Id]
 	})
 	for _, stream := range response.Added {
-		p.announced[stream.Id] = stream.Name
+		p.announced[stream.Id] = true
 	}
 }
 

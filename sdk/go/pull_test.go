@@ -95,22 +95,33 @@ func TestPullEndsWithItsError(t *testing.T) {
 	equal(t, code == "transport" || code == "timed_out", true)
 }
 
-func TestPullDoesNotResumeInANewStreamOfTheSameName(t *testing.T) {
-	n, client := setUp(t)
-	replace := sync.OnceFunc(func() {
-		n.kill()
-		n.start()
-		must(client.Append(t.Context(), appendOf("unread")))
-		succeeds(t, client.DeleteStream(t.Context(), events))
-		must(client.CreateStream(t.Context(), events))
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	var err error
-	for _, err = range client.Pull(ctx, &pb.PullRequest{Streams: []string{events}, Follow: true}) {
-		replace()
+func TestPullDoesNotResumeAfterADeletion(t *testing.T) {
+	for name, test := range map[string]struct {
+		request *pb.PullRequest
+		created string
+	}{
+		"replaced":             {&pb.PullRequest{Streams: []string{events}, Follow: true}, events},
+		"replaced in a prefix": {&pb.PullRequest{Prefix: new(""), Follow: true}, events},
+		"as many in a prefix":  {&pb.PullRequest{Prefix: new(""), Follow: true}, "other"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, client := setUp(t)
+			replace := sync.OnceFunc(func() {
+				n.kill()
+				n.start()
+				must(client.Append(t.Context(), appendOf("unread")))
+				succeeds(t, client.DeleteStream(t.Context(), events))
+				must(client.CreateStream(t.Context(), test.created))
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			var err error
+			for _, err = range client.Pull(ctx, test.request) {
+				replace()
+			}
+			fails(t, err, "unknown_stream")
+		})
 	}
-	fails(t, err, "unknown_stream")
 }
 
 // faultyStream fails once, between two parts of a version.
