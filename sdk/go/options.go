@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/base64"
+	"net"
 	"time"
 
 	"google.golang.org/grpc"
@@ -51,6 +52,12 @@ func (o Options) check() error {
 		return newError("bad_config", "Timeout, AttemptTimeout and VersionBytesMax cannot be negative")
 	case o.Timeout > timeoutMax:
 		return newError("bad_config", "Timeout (%v) must be at most %v", o.Timeout, timeoutMax)
+	}
+	for _, address := range o.Addresses {
+		// gRPC would add port 443, or retry until the timeout.
+		if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
+			return newError("bad_config", "an address (%q) must be HOST:PORT", address)
+		}
 	}
 	return nil
 }

@@ -16,6 +16,9 @@ func TestBadOptionsAreRefused(t *testing.T) {
 	addresses := []string{"127.0.0.1:0"}
 	for _, options := range []millrace.Options{
 		{},
+		{Addresses: []string{"127.0.0.1"}},
+		{Addresses: []string{"http://127.0.0.1:0"}},
+		{Addresses: []string{"127.0.0.1:0,127.0.0.1:0"}},
 		{Addresses: addresses, User: "shop", Password: "without TLS"},
 		{Addresses: addresses, Password: "without a user", TLS: &tls.Config{}},
 		{Addresses: addresses, Timeout: time.Hour},
