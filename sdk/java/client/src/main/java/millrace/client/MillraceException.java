@@ -68,7 +68,9 @@ public final class MillraceException extends RuntimeException {
         if (code == null) {
             code = status.getCode() == Status.Code.DEADLINE_EXCEEDED ? "timed_out" : "transport";
             boolean retryable = TRANSIENT.contains(status.getCode());
-            return new MillraceException(code, error.getMessage(), retryable, true, error);
+            // gRPC says only "io exception" for a refused connection or certificate.
+            String cause = status.getCause() == null ? "" : ": " + status.getCause().getMessage();
+            return new MillraceException(code, error.getMessage() + cause, retryable, true, error);
         }
         boolean retryable = "true".equals(trailer(error, "millrace-retryable"));
         boolean unknown = !"false".equals(trailer(error, "millrace-outcome-unknown"));

@@ -49,9 +49,14 @@ public final class Transaction {
         return result.getRowsList().stream().findFirst().map(Row::getValue);
     }
 
-    /** Like the other methods that take text, it uses UTF-8. */
+    /** Like the other methods that take text, it uses UTF-8. Any other value is an error. */
     public Optional<String> get(String table, String key) {
-        return get(table, copyFromUtf8(key)).map(ByteString::toStringUtf8);
+        var value = get(table, copyFromUtf8(key));
+        if (value.isPresent() && !value.get().isValidUtf8()) {
+            throw MillraceException.permanent("malformed",
+                    "the value of " + key + " in " + table + " is not UTF-8: get it with a ByteString key");
+        }
+        return value.map(ByteString::toStringUtf8);
     }
 
     /** The rows of a table, prefix or range: all, unless it has a limit. Own writes have no position. */

@@ -6,6 +6,9 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.google.protobuf.ByteString;
+import io.grpc.Grpc;
+import io.grpc.InsecureChannelCredentials;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
@@ -89,6 +92,26 @@ class ClientTest {
             var range = Query.newBuilder().setBegin(copyFromUtf8("12")).setEnd(copyFromUtf8("48"));
             checkScans(tx, range, model.subMap("12", true, "48", false));
         });
+    }
+
+    @Test
+    void aBinaryValueIsNotAlteredIntoText() {
+        client.createTable("binary");
+        write(tx -> tx.put("binary", copyFromUtf8("k"), ByteString.fromHex("ff")));
+        var error = assertThrows(MillraceException.class, () -> client.run(tx -> tx.get("binary", "k")));
+        assertEquals("malformed", error.code());
+    }
+
+    @Test
+    void aTransportErrorNamesItsCause() throws IOException {
+        var closed = silentNode();
+        closed.close();
+        String address = "127.0.0.1:" + closed.getLocalPort();
+        var channel = Grpc.newChannelBuilder(address, InsecureChannelCredentials.create()).build();
+        var call = new PullCall(channel, PullRequest.getDefaultInstance());
+        String message = assertThrows(MillraceException.class, () -> call.next(60_000)).getMessage();
+        channel.shutdownNow();
+        assertTrue(message.contains(address), message);
     }
 
     @Test
