@@ -89,7 +89,7 @@ final class Cursors {
     }
 
     private void advance(Position position) {
-        var streams = new HashSet<>(position.streams().keySet());
+        var streams = Position.withoutRemoved(position.streams());
         var added = streams.stream().filter(withCursor::add).toList();
         if (!added.isEmpty()) {
             // Only a pull creates cursors.

@@ -27,6 +27,7 @@ public final class MillraceOptions {
     public static final ConfigOption<String> PASSWORD = text("password");
 
     public static final ConfigOption<String> PREFIX = text("scan.prefix");
+    public static final ConfigOption<List<String>> REMOVED = list("scan.removed-streams");
     public static final ConfigOption<String> CONSUMER = text("scan.consumer");
     public static final ConfigOption<Start> START =
             ConfigOptions.key("scan.start").enumType(Start.class).defaultValue(Start.OLDEST);
@@ -45,8 +46,8 @@ public final class MillraceOptions {
 
     static final Set<ConfigOption<?>> OPTIONAL = Set.of(
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
-            PREFIX, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, IDLE_LAG, VERSION_BYTES_MAX,
-            SINK_NAME, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
+            PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, IDLE_LAG,
+            VERSION_BYTES_MAX, SINK_NAME, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
 
     /** Where a source without restored state starts. */
     public enum Start { OLDEST, NEWEST, CURSOR }

@@ -5,15 +5,27 @@ import static org.apache.flink.util.Preconditions.checkState;
 import java.io.IOException;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.TreeSet;
 import millrace.v1.PullRequest;
 import org.apache.flink.api.connector.source.SourceSplit;
 import org.apache.flink.core.io.SimpleVersionedSerializer;
 import org.apache.flink.core.memory.DataInputDeserializer;
 import org.apache.flink.core.memory.DataOutputSerializer;
 
-/** The source's state: the request that continues after a version, and the ids of its streams. */
+/** The source's state: its request, the last version that it has emitted, and the ids of its streams. */
 record Position(PullRequest request, long version, long watermarkMs, Map<String, Long> streams)
         implements SourceSplit {
+    /** A removed stream keeps its name, so that the rows of a new stream cannot mix with its rows. */
+    static final long REMOVED_ID = -1;
+
+    static Set<String> withoutRemoved(Map<String, Long> streams) {
+        var names = new TreeSet<>(streams.keySet());
+        names.removeIf(name -> streams.get(name) == REMOVED_ID);
+        return names;
+    }
+
     @Override
     public String splitId() {
         return "pull";
@@ -33,7 +45,7 @@ record Position(PullRequest request, long version, long watermarkMs, Map<String,
             out.write(request);
             out.writeLong(position.version);
             out.writeLong(position.watermarkMs);
-            for (var stream : position.streams.entrySet()) {
+            for (var stream : new TreeMap<>(position.streams).entrySet()) {
                 out.writeUTF(stream.getKey());
                 out.writeLong(stream.getValue());
             }

@@ -4,6 +4,7 @@ import static millrace.flink.MillraceOptions.BOUNDED;
 import static millrace.flink.MillraceOptions.CONSUMER;
 import static millrace.flink.MillraceOptions.IDLE_LAG;
 import static millrace.flink.MillraceOptions.PREFIX;
+import static millrace.flink.MillraceOptions.REMOVED;
 import static millrace.flink.MillraceOptions.START;
 import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkState;
@@ -17,6 +18,7 @@ import java.util.concurrent.CompletableFuture;
 import millrace.client.Client;
 import millrace.v1.PullRequest;
 import millrace.v1.PullResponse;
+import millrace.v1.Stream;
 import org.apache.flink.api.common.eventtime.Watermark;
 import org.apache.flink.api.connector.source.ReaderOutput;
 import org.apache.flink.api.connector.source.SourceReader;
@@ -31,7 +33,8 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     private final PullRequest.Builder request;
     private final Map<String, Long> streams = new HashMap<>();
     private Fetcher fetcher;
-    private long version;
+    private boolean hasResponse;
+    private long version = -1;
     private long watermarkMs = -1;
 
     PullReader(Configuration options) {
@@ -53,11 +56,14 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     public void addSplits(List<Position> splits) {
         checkState(fetcher == null && splits.size() == 1, "unexpected splits: %s", splits);
         var restored = splits.get(0);
-        String before = selection(restored.request());
+        var kept = new TreeSet<>(restored.request().getStreamsList());
+        kept.removeIf(name -> options.get(REMOVED).contains(name) && !options.get(STREAMS).contains(name));
+        String before = selection(restored.request().toBuilder().clearStreams().addAllStreams(kept).build());
         String now = selection(request.build());
         // An added stream would lack its earlier rows, and a removed one would keep them.
         checkState(before.equals(now), "the restored source read %s, and cannot change to %s", before, now);
-        request.setResumeToken(restored.request().getResumeToken());
+        // Unlike a resume token, a version can continue without a deleted stream.
+        request.clearNewest().setAfter(restored.version());
         version = restored.version();
         watermarkMs = restored.watermarkMs();
         streams.putAll(restored.streams());
@@ -80,13 +86,16 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         if (!hasPosition() && cursors != null && request.getConsumer().isEmpty()) {
             cursors.checkUnused(response.getAddedList());
         }
+        if (!hasResponse) {
+            removeMissing(response.getAddedList());
+            hasResponse = true;
+        }
         emit(response, output);
         // The tables never had the rows of a partial version, so checkpoints must wait.
         while (response.getPartial()) {
             response = Objects.requireNonNull(fetcher.take(), "the pull ended inside a snapshot");
             emit(response, output);
         }
-        request.setResumeToken(response.getResumeToken());
         version = response.getVersion();
         advanceWatermark(response, output);
         return InputStatus.MORE_AVAILABLE;
@@ -130,6 +139,16 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         client.close();
     }
 
+    /** A deleted stream may have had unread records, so only the user can let the job continue. */
+    private void removeMissing(List<Stream> found) {
+        var missing = Position.withoutRemoved(streams);
+        found.forEach(stream -> missing.remove(stream.getName()));
+        checkState(options.get(REMOVED).containsAll(missing),
+                "the streams %s were deleted, with any records after v%s. To continue without them, restore "
+                + "the job with their names in scan.removed-streams", missing, version);
+        missing.forEach(name -> streams.put(name, Position.REMOVED_ID));
+    }
+
     private void emit(PullResponse response, ReaderOutput<LogRecord> output) {
         for (var stream : response.getAddedList()) {
             Long id = streams.put(stream.getName(), stream.getId());
@@ -158,7 +177,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     }
 
     private boolean hasPosition() {
-        return !request.getResumeToken().isEmpty();
+        return version >= 0;
     }
 
     private static String selection(PullRequest request) {

@@ -50,7 +50,9 @@ class SourceTest extends ConnectorTestBase {
         for (String stream : List.of("db.a", "db.b")) {
             assertEquals(version, client.describeStream(stream).getCursors(0).getVersion());
         }
-        assertEquals(List.of("3"), first(state, options));
+        for (String start : List.of("oldest", "newest", "cursor")) {
+            assertEquals(List.of("3"), first(state, options[0], options[1], "scan.start=" + start));
+        }
         assertEquals(List.of("3"), first(List.of(), options[0], options[1], "scan.start=cursor"));
         assertFails("already has a cursor", () -> first(List.of(), options));
     }
@@ -58,15 +60,43 @@ class SourceTest extends ConnectorTestBase {
     @Test
     void aRestoreRefusesOtherStreams() throws Exception {
         commit(event("replaced", null, "old"));
-        List<Position> state;
-        try (var reader = reader(List.of(), "streams=replaced")) {
-            nextRecords(reader);
-            state = reader.snapshotState(1);
-        }
+        var state = checkpointAfter(List.of("old"), List.of(), "streams=replaced");
         assertFails("cannot change to [other, replaced]", () -> first(state, "streams=replaced;other"));
         client.deleteStream("replaced");
         commit(event("replaced", null, "new"));
         assertFails("deleted", () -> first(state, "streams=replaced"));
+    }
+
+    @Test
+    void aPrefixContinuesOnlyWithoutTheStreamsThatTheUserNames() throws Exception {
+        String prefix = "scan.prefix=day.";
+        commit(event("day.1", null, "a"), event("day.2", null, "a"), event("day.3", null, "a"));
+        var before = checkpointAfter(List.of("a", "a", "a"), List.of(), prefix);
+        long version = commit(event("day.1", null, "lost"), event("day.3", null, "b"));
+        client.deleteStream("day.1");
+        client.deleteStream("day.2");
+        assertFails("[day.1, day.2] were deleted", () -> first(before, prefix));
+        assertFails("were deleted", () -> first(before, prefix, "scan.removed-streams=day.1"));
+        var after = checkpointAfter(List.of("b"), before, prefix, "scan.consumer=days",
+                "scan.removed-streams=day.1;day.2;day.3");
+        assertEquals(version, client.describeStream("day.3").getCursors(0).getVersion());
+        commit(event("day.4", null, "c"));
+        var later = checkpointAfter(List.of("c"), after, prefix);
+        commit(event("day.1", null, "new"));
+        assertFails("created again", () -> first(later, prefix, "scan.removed-streams=day.1"));
+    }
+
+    @Test
+    void aNamedStreamCanBeRemovedButNotAdded() throws Exception {
+        String removed = "scan.removed-streams=gone";
+        commit(event("gone", null, "a"), event("kept", null, "a"));
+        var before = checkpointAfter(List.of("a", "a"), List.of(), "streams=gone;kept");
+        commit(event("kept", null, "b"));
+        client.deleteStream("gone");
+        assertFails("unknown_stream", () -> first(before, "streams=gone;kept", removed));
+        assertFails("cannot change", () -> first(before, "streams=kept"));
+        var after = checkpointAfter(List.of("b"), before, "streams=kept", removed);
+        assertFails("cannot change", () -> first(after, "streams=gone;kept", removed));
     }
 
     @Test
@@ -83,11 +113,26 @@ class SourceTest extends ConnectorTestBase {
 
     private static PullReader reader(List<Position> state, String... options) {
         var reader = new PullReader(settings(options).set(ADDRESSES, List.of(node.address())));
-        if (!state.isEmpty()) {
-            reader.addSplits(state);
+        try {
+            if (!state.isEmpty()) {
+                reader.addSplits(state);
+            }
+        } catch (IllegalStateException refusal) {
+            reader.close();
+            throw refusal;
         }
         reader.start();
         return reader;
+    }
+
+    private static List<Position> checkpointAfter(
+            List<String> expected, List<Position> state, String... options) throws Exception {
+        try (var reader = reader(state, options)) {
+            assertEquals(expected, nextRecords(reader));
+            var next = reader.snapshotState(1);
+            reader.notifyCheckpointComplete(1);
+            return next;
+        }
     }
 
     private static List<String> first(List<Position> state, String... options) throws Exception {
