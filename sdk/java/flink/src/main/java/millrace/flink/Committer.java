@@ -25,6 +25,7 @@ import millrace.v1.Write;
  * both. An id that the state does not know comes from another job, or from a later checkpoint.
  */
 final class Committer {
+    private static final byte FORMAT = 1;
     private static final long RESTORED = Long.MIN_VALUE;
 
     private final Client client;
@@ -47,6 +48,8 @@ final class Committer {
     void recover(Iterable<byte[]> snapshot) throws IOException {
         var items = snapshot.iterator();
         if (items.hasNext()) {
+            byte format = items.next()[0];
+            checkState(format == FORMAT, "the sink's state has the unknown format %s", format);
             committedId = ByteString.copyFrom(items.next());
         }
         while (items.hasNext()) {
@@ -57,13 +60,15 @@ final class Committer {
     }
 
     void add(long checkpoint, TransactRequest.Builder request) {
+        // Ids are compared but never parsed, so their text can change without a new format.
         var id = copyFromUtf8("checkpoint " + checkpoint + " " + UUID.randomUUID());
         add(new Pending(checkpoint, id, request.build().toByteArray()));
     }
 
-    /** The last committed id, and then the id and request of each pending transaction. */
+    /** The format, the last committed id, and then the id and request of each pending transaction. */
     List<byte[]> snapshot() {
         var items = new ArrayList<byte[]>();
+        items.add(new byte[] {FORMAT});
         items.add(committedId.toByteArray());
         pending.forEach(next -> Collections.addAll(items, next.id.toByteArray(), next.request));
         return items;

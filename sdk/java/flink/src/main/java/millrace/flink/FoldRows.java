@@ -1,6 +1,7 @@
 package millrace.flink;
 
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static org.apache.flink.util.Preconditions.checkState;
 
 import java.io.IOException;
 import java.util.Arrays;
@@ -23,14 +24,17 @@ import org.apache.flink.util.Collector;
 final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
     static final String ALL_STREAMS = "*";
     private static final long serialVersionUID = 1;
+    // Covers all states, with their keys and digests.
+    private static final byte FORMAT = 1;
 
     private final HashSet<String> insertOnly;
     private final boolean acceptsPartial;
     // By "k" KEY, by "o" OFFSET for plain events, or by "c" DIGEST COPY for captured rows without a key.
-    private transient MapState<String, LogRecord> rows;
+    private transient MapState<String, byte[]> rows;
     private transient MapState<String, Long> copiesByDigest;
-    private transient ValueState<LogRecord> lastDeleted;
-    private transient ValueState<Boolean> wasInsertOnly;
+    private transient ValueState<byte[]> lastDeleted;
+    // The format, and whether the stream is insert-only.
+    private transient ValueState<byte[]> header;
 
     FoldRows(List<String> insertOnly, boolean acceptsPartial) {
         this.insertOnly = new HashSet<>(insertOnly);
@@ -40,10 +44,10 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
     @Override
     public void open(OpenContext context) {
         var state = getRuntimeContext();
-        rows = state.getMapState(new MapStateDescriptor<>("rows", String.class, LogRecord.class));
+        rows = state.getMapState(new MapStateDescriptor<>("rows", String.class, byte[].class));
         copiesByDigest = state.getMapState(new MapStateDescriptor<>("copies", String.class, Long.class));
-        lastDeleted = state.getState(new ValueStateDescriptor<>("last-deleted", LogRecord.class));
-        wasInsertOnly = state.getState(new ValueStateDescriptor<>("insert-only", Boolean.class));
+        lastDeleted = state.getState(new ValueStateDescriptor<>("last-deleted", byte[].class));
+        header = state.getState(new ValueStateDescriptor<>("header", byte[].class));
     }
 
     @Override
@@ -61,26 +65,30 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
     /** The choice is final, because rows that were not kept cannot be retracted. */
     private boolean isInsertOnly(LogRecord record) throws IOException {
         boolean now = insertOnly.contains(ALL_STREAMS) || insertOnly.contains(record.stream());
-        Boolean before = wasInsertOnly.value();
-        if (before == null) {
-            wasInsertOnly.update(now);
+        byte[] expected = {FORMAT, (byte) (now ? 1 : 0)};
+        byte[] stored = header.value();
+        if (stored == null) {
+            header.update(expected);
+        } else {
+            checkState(stored[0] == FORMAT, "the source's rows have the unknown format %s", stored[0]);
+            record.check(Arrays.equals(stored, expected), "scan.insert-only cannot change in a restored job");
         }
-        record.check(before == null || before == now, "scan.insert-only cannot change in a restored job");
         return now;
     }
 
     private void putOrDelete(LogRecord record, Collector<Change> out) throws Exception {
         String key = "k" + new String(record.key(), ISO_8859_1);
-        var before = rows.get(key);
+        byte[] stored = rows.get(key);
+        var before = StoredRow.decode(record.stream(), stored);
         if (record.op() == LogRecord.Op.DELETE) {
             rows.remove(key);
-            lastDeleted.update(before);
+            lastDeleted.update(stored);
             emit(before, null, out);
             return;
         }
         var base = before;
         if (record.headers().containsKey("old_key")) {
-            var moved = lastDeleted.value();
+            var moved = StoredRow.decode(record.stream(), lastDeleted.value());
             boolean matches = moved != null && Arrays.equals(moved.key(), record.headers().get("old_key"));
             base = matches ? moved : null;
         }
@@ -96,7 +104,9 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
             }
             case "D" -> emit(removeCopy(record, record.value()), null, out);
             case "T" -> {
-                rows.values().forEach(row -> emit(row, null, out));
+                for (byte[] row : rows.values()) {
+                    emit(StoredRow.decode(record.stream(), row), null, out);
+                }
                 rows.clear();
                 copiesByDigest.clear();
                 lastDeleted.clear();
@@ -122,13 +132,13 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
         } else {
             copiesByDigest.put(digest, copy - 1);
         }
-        var row = rows.get("c" + digest + copy);
+        var row = StoredRow.decode(record.stream(), rows.get("c" + digest + copy));
         rows.remove("c" + digest + copy);
         return row;
     }
 
     private LogRecord store(String key, LogRecord row) throws Exception {
-        rows.put(key, row);
+        rows.put(key, StoredRow.encode(row));
         return row;
     }
 

@@ -47,7 +47,7 @@ final class SinkOperator extends AbstractStreamOperator<Void>
         bufferBytesMax = options.get(BUFFER_BYTES_MAX).getBytes();
         isTable = new HashMap<>();
         prepare(options.get(PROGRESS_TABLE), true);
-        var descriptor = new ListStateDescriptor<>("commits-1", byte[].class);
+        var descriptor = new ListStateDescriptor<>("commits", byte[].class);
         state = context.getOperatorStateStore().getListState(descriptor);
         committer = new Committer(client, options.get(PROGRESS_TABLE), options.get(SINK_NAME));
         committer.recover(state.get());

@@ -1,0 +1,122 @@
+package millrace.flink;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.io.IOException;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HexFormat;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.stream.Stream;
+import millrace.flink.LogRecord.Op;
+import millrace.v1.PullRequest;
+import org.apache.flink.api.common.functions.RuntimeContext;
+import org.apache.flink.api.common.functions.util.ListCollector;
+import org.apache.flink.api.common.state.StateDescriptor;
+import org.junit.jupiter.api.Test;
+
+/** The bytes in users' savepoints. Never change them here: add a format, and keep reading the old one. */
+class FormatTest extends ConnectorTestBase {
+    private static final HexFormat HEX = HexFormat.of();
+
+    @Test
+    void positionFormat1IsFrozen() throws IOException {
+        String frozen = "00000006" + "0a0161120162" + "0000000000000007" + "0000000000000008"
+                + "0001610000000000000009" + "000162ffffffffffffffff";
+        var request = PullRequest.newBuilder().addStreams("a").setPrefix("b").build();
+        var position = new Position(request, 7, 8, Map.of("a", 9L, "b", Position.REMOVED_ID));
+        var serializer = new Position.Serializer();
+        assertEquals(frozen, HEX.formatHex(serializer.serialize(position)));
+        assertEquals(position, serializer.deserialize(1, HEX.parseHex(frozen)));
+        assertFails("unknown format 2", () -> serializer.deserialize(2, HEX.parseHex(frozen)));
+    }
+
+    @Test
+    void sinkFormat1AndItsProgressRowAreFrozen() throws IOException {
+        String request = "22090a017412016b1a0176" + "22080a01741201642001" + "7a060a0173120165";
+        client.createTable("progress");
+        client.createTable("t");
+        client.createStream("s");
+        var committer = new Committer(client, "progress", "name");
+        committer.recover(Stream.of("01", "", "6964", request).map(HEX::parseHex).toList());
+        assertEquals(List.of("e"), values("s"));
+        assertEquals(Optional.of("v"), client.run(tx -> tx.get("t", "k")));
+        assertEquals(Optional.of("id"), client.run(tx -> tx.get("progress", "name")));
+
+        var buffer = new SinkBuffer(100);
+        buffer.add(Mutation.put("t", bytes("k"), bytes("v")));
+        buffer.add(Mutation.delete("t", bytes("d")));
+        buffer.add(Mutation.append("s", bytes("e")));
+        committer.add(1, buffer.drain().get(0));
+        var state = committer.snapshot().stream().map(HEX::formatHex).toList();
+        String randomId = state.get(2);
+        assertEquals(List.of("01", "6964", randomId, request), state);
+        assertFails("unknown format 2", () -> committer.recover(List.of(new byte[] {2})));
+    }
+
+    @Test
+    void rowFormat1IsFrozen() throws Exception {
+        String digest = "o8AY8mtkvxSCsLM6kohMzpKIWZj/9ACOfh8d2832C9c=";
+        Map<String, Object> frozen = Map.of(
+                "header", "0100",
+                "rows/ka", "010201016101760304",
+                "rows/o1", "01020000016503",
+                "rows/c" + digest + "1", "010200001a7b2262223a223c222c2261223a312e302c2263223a6e756c6c7d03",
+                "copies/" + digest, 1L,
+                "last-deleted", "0102010162017703");
+        var state = new HashMap<String, Object>();
+        fold(state, record(Op.PUT, "a", "v", "", 4L));
+        fold(state, record(Op.APPEND, "", "e", "", null));
+        fold(state, record(Op.APPEND, "", "{'b':'<','a':1.0,'c':null}", "I", null));
+        fold(state, record(Op.PUT, "b", "w", "", null));
+        fold(state, record(Op.DELETE, "b", "", "", null));
+        assertEquals(frozen, state);
+        for (String key : List.of("rows/ka", "rows/o1")) {
+            var row = StoredRow.decode("s", HEX.parseHex((String) frozen.get(key)));
+            assertEquals(frozen.get(key), HEX.formatHex(StoredRow.encode(row)));
+        }
+        state.put("header", "0200");
+        assertFails("unknown format 2", () -> fold(state, record(Op.DELETE, "a", "", "", null)));
+    }
+
+    private static LogRecord record(Op op, String key, String value, String action, Long eventTimeUs) {
+        var headers = Map.of("action", bytes(action));
+        return new LogRecord("s", 1, 2, op, bytes(key), bytes(value), headers, 3, eventTimeUs);
+    }
+
+    private static void fold(Map<String, Object> state, LogRecord record) throws Exception {
+        var fold = new FoldRows(List.of(), false);
+        fold.setRuntimeContext(proxy(RuntimeContext.class, (self, method, arguments) -> proxy(
+                method.getReturnType(), stateIn(state, ((StateDescriptor<?, ?>) arguments[0]).getName()))));
+        fold.open(null);
+        fold.flatMap(record, new ListCollector<>(new ArrayList<>()));
+    }
+
+    /** A value state under NAME, or a map state under NAME/KEY, with bytes in hexadecimal. */
+    private static InvocationHandler stateIn(Map<String, Object> all, String name) {
+        return (self, method, arguments) -> {
+            boolean isValue = List.of("value", "update").contains(method.getName());
+            String key = isValue ? name : name + "/" + arguments[0];
+            Object last = arguments == null ? null : arguments[arguments.length - 1];
+            return switch (method.getName()) {
+                case "value", "get" -> all.get(key) instanceof String hex ? HEX.parseHex(hex) : all.get(key);
+                case "update", "put" -> all.put(key, last instanceof byte[] raw ? HEX.formatHex(raw) : last);
+                case "remove" -> all.remove(key);
+                default -> throw new UnsupportedOperationException(method.getName());
+            };
+        };
+    }
+
+    private static <T> T proxy(Class<T> type, InvocationHandler handler) {
+        return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, handler));
+    }
+
+    private static byte[] bytes(String text) {
+        return text.replace('\'', '"').getBytes(UTF_8);
+    }
+}
