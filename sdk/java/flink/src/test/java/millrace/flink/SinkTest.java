@@ -2,9 +2,12 @@ package millrace.flink;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
 /** The commit protocol, with crashes at chosen points. Request ids play no part in it. */
@@ -27,6 +30,29 @@ class SinkTest extends ConnectorTestBase {
             assertEquals(List.of("a", "b", "c", "d", "e"), values(name));
             assertEquals(0, restored.pendingBytes());
         }
+    }
+
+    @Test
+    void aCrashBetweenTheStepsOfOneCheckpointCommitsEachRowOnce() throws IOException {
+        var expected = new ArrayList<>(IntStream.range(0, 100_000).mapToObj(String::valueOf).toList());
+        List.of("x", "y").forEach(letter -> expected.add(letter.repeat(9 << 20)));
+        var buffer = new SinkBuffer(MillraceOptions.COMMIT_BYTES_MAX.defaultValue().getBytes());
+        expected.forEach(value -> buffer.add(Mutation.append("steps", value.getBytes(UTF_8))));
+        // The last step fails until this stream exists.
+        buffer.add(Mutation.append("late", new byte[0]));
+        var steps = buffer.drain();
+        assertEquals(List.of(99_999, 2, 2), steps.stream().map(step -> step.getAppendsCount()).toList());
+        var zombie = restore("steps", List.of());
+        steps.forEach(step -> zombie.add(1, step));
+        var state = zombie.snapshot();
+        assertFails("unknown_stream", () -> zombie.commitUpTo(1));
+        assertEquals(100_001, client.describeStream("steps").getNextOffset());
+        client.createStream("late");
+        restore("steps", state);
+        restore("steps", state);
+        zombie.commitUpTo(1);
+        assertTrue(expected.equals(values("steps")));
+        assertEquals(List.of(""), values("late"));
     }
 
     @Test
