@@ -2,9 +2,11 @@ package millrace.flink;
 
 import static org.apache.flink.util.Preconditions.checkState;
 
+import org.apache.flink.api.common.RuntimeExecutionMode;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.ExecutionOptions;
 import org.apache.flink.core.execution.CheckpointingMode;
 
 /** Refuses settings of Flink that would silently break the connector's guarantees. */
@@ -17,6 +19,11 @@ final class CheckpointSettings {
             require(job, CheckpointingOptions.ENABLE_UNALIGNED, false, reason);
             requireExactlyOnce(job, reason);
         }
+    }
+
+    static void requireStreaming(Configuration job) {
+        require(job, ExecutionOptions.RUNTIME_MODE, RuntimeExecutionMode.STREAMING,
+                "or Flink's sort would reorder the changes of a row");
     }
 
     static void requireForSink(Configuration job) {

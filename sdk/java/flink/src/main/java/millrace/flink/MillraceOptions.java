@@ -44,6 +44,9 @@ public final class MillraceOptions {
     public static final ConfigOption<MemorySize> BUFFER_BYTES_MAX = size("sink.buffer-bytes-max", 128);
     public static final ConfigOption<MemorySize> COMMIT_BYTES_MAX = size("sink.commit-bytes-max", 16);
 
+    // Not for users: the SQL source sets it for a format that has old rows of its own.
+    static final ConfigOption<Boolean> NEEDS_HISTORY = flag("internal.needs-history");
+
     static final Set<ConfigOption<?>> OPTIONAL = Set.of(
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
             PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, IDLE_LAG,

@@ -23,6 +23,19 @@ public final class MillraceSource {
 
     /** The records as they are stored, in commit order. */
     public static DataStream<LogRecord> records(StreamExecutionEnvironment flink, Configuration options) {
+        return pull(flink, options, false);
+    }
+
+    /** Inserts and retractions of whole rows, in order for each stream. It keeps the rows in keyed state. */
+    public static DataStream<Change> changelog(StreamExecutionEnvironment flink, Configuration options) {
+        var fold = new FoldRows(options.get(INSERT_ONLY), options.get(ACCEPT_PARTIAL));
+        var records = pull(flink, options, !options.get(INSERT_ONLY).contains(FoldRows.ALL_STREAMS));
+        var changes = records.keyBy(LogRecord::stream).flatMap(fold).name("Millrace rows");
+        return identify(changes, "rows", options);
+    }
+
+    private static DataStream<LogRecord> pull(
+            StreamExecutionEnvironment flink, Configuration options, boolean needsOrder) {
         MillraceOptions.checkConnection(options);
         checkArgument(!options.get(STREAMS).isEmpty() || options.contains(PREFIX),
                 "a source needs streams or scan.prefix");
@@ -31,14 +44,7 @@ public final class MillraceSource {
         var source = new PullSource(options.clone());
         var records = flink.fromSource(source, WatermarkStrategy.noWatermarks(), "Millrace");
         return identify(records.forceNonParallel(), "source", options)
-                .map(new RequireAlignment()).name("Require aligned checkpoints").forceNonParallel();
-    }
-
-    /** Inserts and retractions of whole rows, in order for each stream. It keeps the rows in keyed state. */
-    public static DataStream<Change> changelog(StreamExecutionEnvironment flink, Configuration options) {
-        var fold = new FoldRows(options.get(INSERT_ONLY), options.get(ACCEPT_PARTIAL));
-        var changes = records(flink, options).keyBy(LogRecord::stream).flatMap(fold).name("Millrace rows");
-        return identify(changes, "rows", options);
+                .map(new CheckSettings(needsOrder)).name("Check settings").forceNonParallel();
     }
 
     /** Flink refuses equal ids, and thus a plan that scans one consumer's table at two versions. */
@@ -49,13 +55,22 @@ public final class MillraceSource {
     }
 
     /** Only a running operator sees the job's final configuration. */
-    private static final class RequireAlignment extends RichMapFunction<LogRecord, LogRecord> {
+    private static final class CheckSettings extends RichMapFunction<LogRecord, LogRecord> {
         private static final long serialVersionUID = 1;
+
+        private final boolean needsOrder;
+
+        CheckSettings(boolean needsOrder) {
+            this.needsOrder = needsOrder;
+        }
 
         @Override
         public void open(OpenContext context) {
             var job = ((StreamingRuntimeContext) getRuntimeContext()).getJobConfiguration();
             CheckpointSettings.requireAligned(job);
+            if (needsOrder) {
+                CheckpointSettings.requireStreaming(job);
+            }
         }
 
         @Override

@@ -60,6 +60,8 @@ public final class MillraceTableFactory implements DynamicTableSourceFactory, Dy
         checkArgument(keyFormat.isPresent() == key.length > 0, "set key.format with a PRIMARY KEY");
         checkArgument(key.length == 0 || format.getChangelogMode().containsOnly(RowKind.INSERT),
                 "a sink with a PRIMARY KEY needs a format of plain rows, such as json");
+        checkArgument(key.length == 0 || keyFormat.get().getChangelogMode().containsOnly(RowKind.INSERT),
+                "key.format must be a format of plain rows, or a delete would not have the key of its row");
         return new SqlSink(options, format, keyFormat.orElse(null), context.getPhysicalRowDataType(), key);
     }
 

@@ -3,6 +3,7 @@ package millrace.flink;
 import static millrace.flink.MillraceOptions.BOUNDED;
 import static millrace.flink.MillraceOptions.CONSUMER;
 import static millrace.flink.MillraceOptions.IDLE_LAG;
+import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
 import static millrace.flink.MillraceOptions.PREFIX;
 import static millrace.flink.MillraceOptions.REMOVED;
 import static millrace.flink.MillraceOptions.START;
@@ -83,8 +84,8 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         if (response == null) {
             return InputStatus.END_OF_INPUT;
         }
-        if (!hasPosition() && cursors != null && request.getConsumer().isEmpty()) {
-            cursors.checkUnused(response.getAddedList());
+        if (!hasPosition()) {
+            checkNewJob(response.getAddedList());
         }
         if (!hasResponse) {
             removeMissing(response.getAddedList());
@@ -137,6 +138,20 @@ final class PullReader implements SourceReader<LogRecord, Position> {
             cursors.close();
         }
         client.close();
+    }
+
+    private void checkNewJob(List<Stream> found) {
+        if (cursors != null && request.getConsumer().isEmpty()) {
+            cursors.checkUnused(found);
+        }
+        if (options.get(NEEDS_HISTORY) && options.get(START) == MillraceOptions.Start.OLDEST) {
+            for (var stream : found) {
+                checkState(client.describeStream(stream.getName()).getFirstOffset() == 0,
+                        "%s is compacted or trimmed, so its format would retract rows that this job has not "
+                        + "read. Declare a PRIMARY KEY, and set table.exec.source.cdc-events-duplicate and "
+                        + "scan.accept-partial-rows", stream.getName());
+            }
+        }
     }
 
     /** A deleted stream may have had unread records, so only the user can let the job continue. */

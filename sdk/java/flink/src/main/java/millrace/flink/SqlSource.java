@@ -1,7 +1,9 @@
 package millrace.flink;
 
+import static millrace.flink.MillraceOptions.ACCEPT_PARTIAL;
 import static millrace.flink.MillraceOptions.BOUNDED;
 import static millrace.flink.MillraceOptions.INSERT_ONLY;
+import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
 
 import java.io.IOException;
 import java.util.ArrayList;
@@ -117,7 +119,7 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     /** A format such as debezium-json has the old rows itself, and its tombstones add nothing. */
     private DataStream<Change> envelopes(StreamExecutionEnvironment flink) {
-        return MillraceSource.records(flink, options)
+        return MillraceSource.records(flink, options.clone().set(NEEDS_HISTORY, !options.get(ACCEPT_PARTIAL)))
                 .filter(record -> record.op() != LogRecord.Op.DELETE).forceNonParallel()
                 .keyBy(LogRecord::stream).flatMap(new FoldRows(List.of(FoldRows.ALL_STREAMS), false));
     }

@@ -7,9 +7,11 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.table.api.TableDescriptor;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.flink.table.api.TableResult;
@@ -88,6 +90,38 @@ class SqlTest extends ConnectorTestBase {
     }
 
     @Test
+    void compactedEnvelopesNeedConsent() throws Exception {
+        commit(event("latest", "1", "{'op':'c','after':{'k':1,'a':1}}"));
+        commit(event("latest", "1", "{'op':'u','before':{'k':1,'a':1},'after':{'k':1,'a':2}}"));
+        node.cli("stream", "compact", "latest");
+        var flink = flink();
+        table(flink, "latest", "k INT PRIMARY KEY NOT ENFORCED, a INT", TO_END, "format=debezium-json");
+        assertFails("compacted or trimmed", () -> discard(flink, "latest"));
+        flink.getConfig().set("table.exec.source.cdc-events-duplicate", "true");
+        assertEquals("+I[1, 2]", select(flink, "latest /*+ OPTIONS('scan.accept-partial-rows'='true') */"));
+    }
+
+    @Test
+    void batchModeReadsOnlyInserts() {
+        commit(event("batch", "k", "{'a':1}"));
+        for (String mode : List.of("batch", "automatic")) {
+            var flink = new StreamExecutionEnvironment(job("execution.runtime-mode=" + mode));
+            MillraceSource.changelog(flink, settings("addresses=" + node.address(), "streams=batch", TO_END));
+            assertFails("reorder the changes", flink::execute);
+        }
+        var flink = flink("execution.runtime-mode=batch");
+        table(flink, "batch", "a INT", TO_END, "scan.insert-only=*");
+        assertEquals("+I[1]", select(flink, "batch"));
+    }
+
+    @Test
+    void aKeyFormatWithChangesIsRefused() {
+        var flink = flink();
+        table(flink, "enveloped", "a INT PRIMARY KEY NOT ENFORCED", "key.format=debezium-json");
+        assertFails("key.format must be", () -> flink.executeSql("INSERT INTO enveloped VALUES (1)"));
+    }
+
+    @Test
     void aJoinSharesOneScanAndTwoScansAreRefused() {
         commit(event("left", "1", "{'a':1}"), event("right", "1", "{'b':2}"));
         var flink = flink();
@@ -155,11 +189,16 @@ class SqlTest extends ConnectorTestBase {
     }
 
     private static TableEnvironment flink(String... settings) {
+        return TableEnvironment.create(job(settings));
+    }
+
+    private static Configuration job(String... settings) {
         var all = settings("parallelism.default=2", "execution.checkpointing.interval=100ms",
                 "restart-strategy.type=none", "pipeline.generic-types=false", "execution.target=remote",
-                "rest.address=127.0.0.1", "rest.port=" + cluster.getRestAddress().join().getPort());
+                "execution.attached=true", "rest.address=127.0.0.1",
+                "rest.port=" + cluster.getRestAddress().join().getPort());
         all.addAll(settings(settings));
-        return TableEnvironment.create(all);
+        return all;
     }
 
     /** By default, a table has the stream of its name, in JSON. */
