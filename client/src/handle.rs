@@ -159,6 +159,15 @@ impl SessionHandle {
         self.with(|session, _| read(session.known_catalog())).await
     }
 
+    /// Tells this cluster's log from those of others: the commit time of the catalog's first record, which a
+    /// restore keeps. `None` until a stream is created.
+    #[doc(hidden)]
+    pub async fn log_id(&self) -> Result<Option<u64>, Error> {
+        let from = PullFrom::after(vec![StreamId::CATALOG], Version::ZERO).bytes_max(1);
+        let pulled = self.reader(from).await?.next(self.read_version().await?).await?;
+        Ok(pulled.batches.first().map(|first| first.commit_time.0))
+    }
+
     /// Fails with [`Code::UnknownStream`] if one of these streams has been deleted.
     pub async fn check_not_deleted(&self, streams: Vec<StreamId>) -> Result<(), Error> {
         let check = move |catalog: &Catalog| {

@@ -141,7 +141,8 @@ codes! {
     /// The name belongs to a plain stream where a table is needed, or the reverse. Use another name: a
     /// stream's kind never changes.
     224 WrongKind "wrong_kind" FixRequest,
-    /// A table's rows exceed the client's `table_bytes_max`. Raise it, or delete rows and compact the table.
+    /// A scan, or a table that no node serves, exceeds the client's `table_bytes_max`. Scan with a limit, or
+    /// raise it.
     225 TableTooLarge "table_too_large" FixRequest,
     /// The application ended the transaction with an error of its own. Nothing was committed.
     226 Aborted "aborted" FixRequest,

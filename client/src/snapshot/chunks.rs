@@ -23,7 +23,7 @@ impl Snapshot {
     /// The stream of its chunks, and the version before the first. `None` if records were deleted from it.
     #[must_use]
     pub fn position(&self) -> Option<(StreamId, Version)> {
-        let (first, _) = self.chunks.first().filter(|_| self.start_offset == Offset::ZERO)?;
+        let (first, _) = self.chunks.first().filter(|_| self.is_complete())?;
         Some((self.store, first.minus_saturating(1)))
     }
 }

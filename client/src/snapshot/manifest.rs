@@ -28,6 +28,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Whether it has every key: no records were deleted other than by compaction.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.start_offset.0 == 0
+    }
+
     /// A compaction drops tombstones once [`tombstones_through`](super::Compaction) reaches this version.
     #[must_use]
     pub const fn tombstones_since(&self) -> Version {

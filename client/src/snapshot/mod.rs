@@ -45,7 +45,7 @@ pub async fn load<S: Default>(
         let mut snapshots = Vec::new();
         for stream in streams.iter().copied() {
             let snapshot = Snapshot::latest(handle, stream).await?;
-            let complete = snapshot.filter(|snapshot| snapshot.start_offset == Offset::ZERO);
+            let complete = snapshot.filter(Snapshot::is_complete);
             snapshots.push(complete.unwrap_or_else(|| Snapshot { stream, ..Snapshot::default() }));
         }
         let through = snapshots.iter().map(|snapshot| snapshot.through).max().unwrap_or_default();

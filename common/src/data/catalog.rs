@@ -261,8 +261,8 @@ pub struct Catalog {
     /// Includes deleted streams.
     by_key: BTreeMap<String, StreamId>,
     by_id: BTreeMap<StreamId, Entry>,
-    /// Former names.
-    deleted: BTreeMap<StreamId, String>,
+    /// Former names and kinds.
+    deleted: BTreeMap<StreamId, (String, Kind)>,
     forks: BTreeMap<Version, Fork>,
 }
 
@@ -334,11 +334,11 @@ impl Catalog {
     }
 
     fn remove(&mut self, stream: StreamId) {
-        let Some(Entry { key, name, .. }) = self.by_id.remove(&stream) else { return };
+        let Some(Entry { key, name, kind, .. }) = self.by_id.remove(&stream) else { return };
         if let Some(name) = &name {
             self.by_name.remove(name);
         }
-        self.deleted.insert(stream, name.unwrap_or(key));
+        self.deleted.insert(stream, (name.unwrap_or(key), kind));
     }
 
     /// The record that creates `stream` as `name`, whether or not the name was used before.
@@ -454,7 +454,13 @@ impl Catalog {
 
     /// The deleted streams with their former names, in the order of their ids.
     pub fn deleted(&self) -> impl Iterator<Item = (&str, StreamId)> {
-        self.deleted.iter().map(|(stream, name)| (name.as_str(), *stream))
+        self.deleted.iter().map(|(stream, (name, _))| (name.as_str(), *stream))
+    }
+
+    /// The kind that a deleted stream had.
+    #[must_use]
+    pub fn deleted_kind(&self, stream: StreamId) -> Option<Kind> {
+        Some(self.deleted.get(&stream)?.1)
     }
 
     /// The stream of a name.

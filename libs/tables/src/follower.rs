@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use client::snapshot::Snapshot;
 use client::{Batch, Error, PullFrom, RecordRun};
-use common::catalog::{Catalog, Entry, Kind, priority_name};
+use common::catalog::{Catalog, Entry, Fork, Kind, priority_name};
 use common::{Code, Offset, StreamId, Version};
 use futures_channel::mpsc;
 use futures_util::StreamExt;
@@ -153,8 +153,7 @@ impl Follower<'_> {
         let session = self.shared.db.session();
         // Before the snapshot, because a compaction trims last.
         let first = session.describe_at(vec![self.id], latest).await?[0].first_offset;
-        let snapshot =
-            Snapshot::latest(session, self.id).await?.filter(|of| of.start_offset == Offset::ZERO);
+        let snapshot = Snapshot::latest(session, self.id).await?.filter(Snapshot::is_complete);
         if first > snapshot.as_ref().map_or(Offset::ZERO, |of| of.end_offset) {
             return Err(Error::new(
                 Code::Unsupported,
@@ -168,18 +167,17 @@ impl Follower<'_> {
     async fn read_catalog(&self) -> Result<HistoryId, Error> {
         let (session, id) = (self.shared.db.session(), self.id);
         let read = move |catalog: &Catalog| {
-            let forks = Vec::from_iter(catalog.forks().map(|fork| (fork.restored, fork.version)));
+            let forks =
+                Vec::from_iter(catalog.forks().map(|fork| Fork::new(fork.restored, fork.version)));
             (catalog.kind(id) == Some(Kind::Table))
                 .then(|| (forks, catalog.find(&priority_name(id))))
         };
         let (forks, priority_stream) =
             session.catalog(read).await?.ok_or_else(|| self.unknown())?;
-        let fork = forks.last().map_or(0, |(_, version)| version.0);
+        let fork = forks.last().map_or(0, |fork| fork.version.0);
         self.table.borrow_mut().priority_stream = priority_stream;
         self.table.borrow_mut().forks = forks;
-        let from = PullFrom::after(vec![StreamId::CATALOG], Version::ZERO).bytes_max(1);
-        let first = session.reader(from).await?.next(Version::ZERO).await?;
-        Ok([first.batches[0].commit_time.0, fork])
+        Ok([session.log_id().await?.ok_or_else(|| self.unknown())?, fork])
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use client::Error;
+use common::catalog::Fork;
 use common::message::{ReadRows, Rows};
 use common::wire::FRAME_BYTES_MAX;
 use common::{Code, StreamId, Version};
@@ -25,8 +26,7 @@ pub(crate) struct Table {
     /// `rows` has all records through this version.
     pub(crate) through: Version,
     pub(crate) priority_stream: Option<StreamId>,
-    /// A restore has abandoned the versions between each pair.
-    pub(crate) forks: Vec<(Version, Version)>,
+    pub(crate) forks: Vec<Fork>,
     /// Why the table cannot be served.
     pub(crate) failure: Option<Error>,
     /// An error of the engine during a read, for the follower.
@@ -90,13 +90,10 @@ impl Table {
     fn try_read(&mut self, read: &ReadRows) -> Option<Result<Rows, Error>> {
         let rows =
             self.rows.as_ref().filter(|_| read.version <= self.through && self.damage.is_none())?;
-        if self
-            .forks
-            .iter()
-            .any(|(restored, next)| *restored < read.version && read.version < *next)
+        if let Err(refusal) =
+            self.forks.iter().try_for_each(|fork| fork.check_position(read.version))
         {
-            let detail = format!("a restore has abandoned {}", read.version);
-            return Some(Err(Error::new(Code::AbandonedVersion, detail)));
+            return Some(Err(refusal.into()));
         }
         match rows.read(&read.query, read.version) {
             // Partial puts can make a row grow beyond any record.

@@ -126,7 +126,11 @@ impl Fork {
         Some(Self { restored, version, kafka_shift, ends })
     }
 
-    pub(super) fn check_position(&self, position: Version) -> Result<(), Refusal> {
+    /// Checks a version from before or after this fork.
+    ///
+    /// # Errors
+    /// [`Code::AbandonedVersion`] if it belongs to the abandoned history.
+    pub fn check_position(&self, position: Version) -> Result<(), Refusal> {
         // A pull of the restored log can report the version just below the fork as its watermark.
         if position <= self.restored || position >= self.version.minus_saturating(1) {
             return Ok(());
