@@ -16,6 +16,9 @@ pub trait Caller: Send + Sync {
     fn reserve(&self, _bytes: usize) -> Result<()> {
         Ok(())
     }
+
+    /// Counts a stored outcome, which may have rows, against the write quota.
+    fn count_stored(&self, _bytes: usize) {}
 }
 
 /// Each has the name of a stream, unless it says otherwise.

@@ -20,13 +20,17 @@ const RESULT_BYTES: usize = 512;
 
 impl Gateway {
     pub async fn read(&self, caller: &dyn Caller, request: ReadRequest) -> Result<ReadResponse> {
-        let ReadRequest { version, reads } = &request;
-        reads.iter().try_for_each(|query| caller.require(Permission::Read(&query.table)))?;
+        let ReadRequest { version, reads, ranges } = &request;
+        let mut tables = reads.iter().map(|of| &of.table).chain(ranges.iter().map(|of| &of.table));
+        tables.try_for_each(|table| caller.require(Permission::Read(table)))?;
+        if version.is_none() && !ranges.is_empty() {
+            return Err(malformed("ranges need their version"));
+        }
         let read = |tx: Transaction| async move {
             let results = self.run_queries(&tx, reads).await?;
             Ok(ReadResponse { version: tx.read_version().await?.0, results })
         };
-        let Some(version) = version.map(Version) else {
+        let Some(mut version) = version.map(Version) else {
             let response = self.with_names(|| self.db.run(read)).await?;
             self.note_read_version(Version(response.version));
             return Ok(response);
@@ -35,6 +39,16 @@ impl Gateway {
             return Err(malformed("version is 0; leave it out to read the latest"));
         }
         self.check_version(version).await?;
+        if !ranges.is_empty() {
+            let latest = self.db.latest_at_least(version).await?;
+            if !self.with_names(|| self.are_unchanged(ranges, version, latest)).await? {
+                return Err(Error::new(
+                    Code::TooOld,
+                    format!("the ranges may have changed since {version}"),
+                ));
+            }
+            version = latest;
+        }
         self.with_names(|| async {
             let mut attempts = self.db.attempts(RunOptions::new());
             let tx = attempts.begin().await?;
@@ -110,6 +124,22 @@ impl Gateway {
                 "a condition needs one of equals, position and exists; the first two need a key",
             )),
         }
+    }
+
+    /// Whether ranges that were read at one version are known to have the same rows at a later one.
+    pub(crate) async fn are_unchanged(
+        &self,
+        ranges: &[v1::ReadRange],
+        read_at: Version,
+        later: Version,
+    ) -> Result<bool> {
+        let mut attempts = self.db.attempts(RunOptions::new());
+        let tx = attempts.begin().await?;
+        tx.read_at(Ok(read_at))?;
+        for range in ranges {
+            self.declare(&tx, range).await?;
+        }
+        Box::pin(tx.reads_hold_at(later)).await
     }
 
     /// Makes the commit depend on a range that an earlier call has read.

@@ -67,6 +67,9 @@ impl Gateway {
         self.with_names(|| async {
             let row = self.outcome_row(caller, changes.id(request_id), &request).await?;
             let committed = self.decide_once(row.as_ref(), decide).await?;
+            if let (Some(_), (outcome, None)) = (row, &committed.value) {
+                caller.count_stored(prost::Message::encoded_len(outcome));
+            }
             Ok(self.respond(committed.value.clone(), &committed, changes).await)
         })
         .await
@@ -105,7 +108,14 @@ impl Gateway {
             if let Some((outcome, position)) = stored.value.clone() {
                 return Ok(self.respond((outcome, Some(position)), &stored, changes).await);
             }
-            if request.ranges.is_empty() || stored.version < read_version {
+            // At its own version, a late commit would search all newer outcomes for its id.
+            let is_late =
+                read_version < stored.version.minus_saturating(self.db.knobs().life_versions);
+            if request.ranges.is_empty()
+                || stored.version < read_version
+                || (is_late
+                    && self.are_unchanged(&request.ranges, read_version, stored.version).await?)
+            {
                 read_version = stored.version;
             }
         }

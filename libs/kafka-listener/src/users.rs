@@ -87,7 +87,8 @@ impl Users {
     }
 
     /// Whether both files have the user, with the same verifiers.
-    pub(crate) fn agrees_on(&self, name: &str, other: &Self) -> bool {
+    #[must_use]
+    pub fn agrees_on(&self, name: &str, other: &Self) -> bool {
         self.verifiers.get(name).is_some_and(|own| other.verifiers.get(name) == Some(own))
     }
 

@@ -22,11 +22,11 @@ impl Application {
     pub(super) async fn call_gateway(&self, gateway: &Gateway, call: Call) -> Result<Outcome> {
         let (key, scan) = (self.key(), Scan { limit: 1 + self.below(4) as usize, ..self.scan() });
         let all = || Query { table: TABLE.into(), ..<_>::default() };
-        let read = |version, query| {
-            gateway.read(&Unrestricted, ReadRequest { version, reads: vec![query] })
+        let read = |version, query, ranges| {
+            gateway.read(&Unrestricted, ReadRequest { version, reads: vec![query], ranges })
         };
-        let mut first = read(None, Query { key: Some(key.clone()), ..all() }).await?;
-        let (read_version, mut got) = (first.version, first.results.remove(0));
+        let mut first = read(None, Query { key: Some(key.clone()), ..all() }, Vec::new()).await?;
+        let (mut read_version, mut got) = (first.version, first.results.remove(0));
         let found = got.rows.pop().map(|row| row.value);
         let (mut steps, is_interactive) =
             (vec![Step::Get(key.clone(), found.clone())], self.below(2) == 0);
@@ -35,7 +35,12 @@ impl Application {
             let (begin, end, limit) =
                 (Some(scan.begin.clone()), scan.end.clone(), Some(scan.limit as u32));
             let query = Query { begin, end, limit, reverse: scan.is_reverse, ..all() };
-            let result = read(Some(read_version), query).await?.results.remove(0);
+            // With its ranges, the transaction advances to the latest version.
+            let ranges = if self.below(3) == 0 { got.ranges.clone() } else { Vec::new() };
+            let mut second = read(Some(read_version), query, ranges).await?;
+            let result = second.results.remove(0);
+            read_version = second.version;
+            self.think().await;
             got.ranges.extend(result.ranges);
             steps.push(Step::Scan(
                 result.rows.into_iter().map(|row| (row.key, row.value)).collect(),

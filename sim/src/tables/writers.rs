@@ -1,6 +1,7 @@
 //! Random transactions on a few keys, and blind writes that declare no conflict range.
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use millrace_client::{Result, RunOptions, Table, Transaction, Version};
 
 use super::history::{Call, Outcome, Scan, Step};
@@ -48,6 +49,9 @@ impl Application {
             for _ in 0..=self.below(4) {
                 steps.push(self.step(&tx, &open.table).await?);
             }
+            if self.below(10) == 0 {
+                steps.extend(self.read_late(&tx, &open.table).await?);
+            }
             let writes =
                 steps.iter().any(|step| matches!(step, Step::Write(..) | Step::DeleteRange(..)));
             let reads = steps.iter().any(|step| !matches!(step, Step::Write(..)));
@@ -57,8 +61,7 @@ impl Application {
             if writes {
                 tx.append(&open.journal, (attempt as u64).to_be_bytes())?;
             }
-            // Some attempts outlast the conflict window, and the trim of their table.
-            self.executor.sleep(self.ticks(if self.below(30) == 0 { 300 } else { 2 })).await;
+            self.think().await;
             Ok(writes.then_some(attempt))
         });
         let committed = committed.await?;
@@ -70,6 +73,25 @@ impl Application {
         Ok(committed.value.map_or(Outcome::NotCommitted, |attempt| {
             Outcome::Committed(committed.version, attempt)
         }))
+    }
+
+    /// Some attempts outlast the conflict window, the table server's history and the trim of their table.
+    pub(super) async fn think(&self) {
+        self.executor.sleep(self.ticks(if self.below(30) == 0 { 300 } else { 2 })).await;
+    }
+
+    /// Concurrent reads, of which the late ones may advance the read version.
+    async fn read_late(&self, tx: &Transaction, table: &Table) -> Result<Vec<Step>> {
+        self.executor.sleep(self.ticks(100)).await;
+        let read = async |_| {
+            let (key, scan) = (self.key(), self.scan());
+            self.executor.sleep(self.ticks(2)).await;
+            Ok(match self.below(2) {
+                0 => Step::Get(key.clone(), tx.get(table, key).await?),
+                _ => Step::Scan(tx.scan(table, scan.range()).await?, scan),
+            })
+        };
+        try_join_all((0..3).map(read)).await
     }
 
     async fn step(&self, tx: &Transaction, table: &Table) -> Result<Step> {

@@ -20,6 +20,8 @@ pub struct ReadRequest {
     pub version: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "2")]
     pub reads: ::prost::alloc::vec::Vec<Query>,
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<ReadRange>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -10,7 +10,7 @@ use kafka_listener::Users;
 use super::http::FAILURE_DELAY;
 use super::names::Companion;
 use super::policy::Operation;
-use super::{Access, Account, Caller, Denied, Principal, Protocol};
+use super::{Access, Account, Caller, Denied, Direction, Principal, Protocol};
 use crate::http::connection::Peer;
 
 /// An authenticated caller. A connection keeps its last one, because passwords are slow to check.
@@ -56,10 +56,13 @@ impl Login {
         self.password.as_ref().map(|(header, _)| header) == authorization && self.is_current()
     }
 
-    /// False once the users have been reloaded, or the principal has left the policy.
+    /// False once the user's password has changed, or the principal has left the policy.
     pub(crate) fn is_current(&self) -> bool {
-        let is_loaded = |users| self.access.users().is_some_and(|now| Arc::ptr_eq(&now, users));
-        self.password.as_ref().is_none_or(|(_, users)| is_loaded(users))
+        let is_unchanged = |users: &Users| match (&self.caller.principal, self.access.users()) {
+            (Principal::Named(name), Some(now)) => now.agrees_on(name, users),
+            _ => false,
+        };
+        self.password.as_ref().is_none_or(|(_, users)| is_unchanged(users))
             && self.access.grants(&self.caller.principal).is_listed
     }
 }
@@ -81,6 +84,10 @@ impl api::Caller for Login {
             }
             Permission::Cursor(name) => grants.uses_cursor(name),
         }
+    }
+
+    fn count_stored(&self, bytes: usize) {
+        self.account.charge(Direction::Write, bytes as u64);
     }
 
     fn deny(&self, permission: Permission<'_>) -> Refusal {

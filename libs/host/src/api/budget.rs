@@ -85,6 +85,10 @@ impl Caller for Metered {
         self.0.deny(permission)
     }
 
+    fn count_stored(&self, bytes: usize) {
+        self.0.count_stored(bytes);
+    }
+
     /// Replaces the charge of the previous attempt.
     fn reserve(&self, bytes: usize) -> Result<()> {
         let mut charge = self.1.lock().expect("nothing panics with the lock");
@@ -105,4 +109,17 @@ impl AsRef<[u8]> for Charged {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
+}
+
+#[test]
+fn results_count_once_for_each_call_and_until_it_ends() {
+    let budget = Budget::default().for_connection();
+    let [first, second] = [(); 2].map(|()| budget.meter(Arc::new(api::Unrestricted)));
+    for _attempt in 0..2 {
+        first.reserve(LIMITS[1]).unwrap();
+    }
+    assert_eq!(second.reserve(1).unwrap_err().code(), Code::Overloaded);
+    budget.for_connection().check().unwrap();
+    drop(first);
+    second.reserve(1).unwrap();
 }

@@ -33,6 +33,8 @@ use crate::worker::{self, Worker};
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 /// Open calls on one connection.
 const CALLS_MAX: u32 = 1024;
+/// What a pull fetches ahead from one log server. A stalled consumer keeps it in memory, decoded.
+const PULL_BYTES_MAX: u64 = 256 << 10;
 const HEADER_BYTES_MAX: usize = 64 << 10;
 /// A connection is closed if it has had no permitted request by then.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
@@ -56,7 +58,8 @@ pub(crate) struct ApiListener {
 
 impl ApiListener {
     pub(crate) fn start(options: Options) -> Result<Self> {
-        let Options { listen, tls, revocation, access, cluster, connections_max } = options;
+        let Options { listen, tls, revocation, access, mut cluster, connections_max } = options;
+        cluster.1.knobs.pull_bytes_max = cluster.1.knobs.pull_bytes_max.min(PULL_BYTES_MAX);
         let listener = TcpListener::bind(listen)
             .with_context(|| format!("api_address: cannot listen on {listen}"))?;
         listener.set_nonblocking(true)?;
@@ -100,7 +103,8 @@ async fn serve(socket: Box<dyn Socket>, connection: Arc<Connection>) -> io::Resu
     let shared = connection.clone();
     let service = service_fn(move |request| {
         let connection = shared.clone();
-        async move { Ok::<_, Infallible>(connection.handle(request).await) }
+        // Boxed, because hyper moves it several times.
+        Box::pin(async move { Ok::<_, Infallible>(connection.handle(request).await) })
     });
     let mut served = std::pin::pin!(builder.serve_connection(TokioIo::new(socket), service));
     if let Ok(result) = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, &mut served).await {

@@ -3,12 +3,15 @@
 //! An attempt is repeated only once it is known not to have committed; the session resolves lost replies
 //! (I16). Callers on a hot key take turns within a process (`queue`), and give way to the oldest across
 //! processes (`priority`). Both affect only who wins, never correctness.
+//!
+//! The rare steps are boxed, because every call would otherwise allocate and copy room for them.
 
 mod priority;
 mod queue;
 mod refresh;
 mod requests;
 
+use core::pin::pin;
 use core::time::Duration;
 
 use common::{Backoff, IdempotencyId, Refusal};
@@ -16,6 +19,7 @@ use common::{Backoff, IdempotencyId, Refusal};
 use self::priority::Priority;
 pub(crate) use self::queue::Queues;
 use self::queue::Turn;
+pub(crate) use self::refresh::reads_hold;
 use self::refresh::{Refreshed, refresh};
 pub(crate) use self::requests::Requests;
 use crate::range::ConflictRange;
@@ -130,7 +134,7 @@ impl Attempts {
         let db = self.db.clone();
         loop {
             if self.failure.is_some() {
-                let _timed_out = db.until(self.deadline, "a retry", self.wait()).await;
+                let _timed_out = db.until(self.deadline, "a retry", Box::pin(self.wait())).await;
             }
             if let Some(failure) = self.failure.as_ref().filter(|_| self.is_overdue()) {
                 self.priority.withdraw(&db);
@@ -166,7 +170,7 @@ impl Attempts {
             (Ok(buffer), Ok(value)) => self.commit_or_retry(buffer, began, value).await,
             // The feed may have changed the database under the body, so its refusal is checked too.
             (Ok(buffer), Err(error)) if self.service.is_some() => {
-                match self.commit_or_retry(buffer.without_writes(), began, ()).await {
+                match Box::pin(self.commit_or_retry(buffer.without_writes(), began, ())).await {
                     Ok(None) => Ok(None),
                     _ => Err(error),
                 }
@@ -320,7 +324,7 @@ impl Attempts {
                 db.back_off(&mut backoff, db.0.knobs.client_backoff_ms_max).await;
                 db.retrying(|| refresh(db, buffer, version)).await
             };
-            match db.until(deadline, "a fresh read version", refreshed).await.flatten() {
+            match db.until(deadline, "a fresh read version", Box::pin(refreshed)).await.flatten() {
                 Ok(Refreshed::At(fresh)) => version = fresh,
                 Ok(Refreshed::Conflict(index)) => {
                     let refusal =
@@ -335,10 +339,8 @@ impl Attempts {
 
     async fn send(&self, request: client::Transaction) -> Result<client::Committed, client::Error> {
         let deadline = self.extended_deadline();
-        let sent = self
-            .db
-            .until(deadline, "the commit's outcome", self.db.0.session.commit(request))
-            .await;
+        let commit = pin!(self.db.0.session.commit(request));
+        let sent = self.db.until(deadline, "the commit's outcome", commit).await;
         sent.map_err(|error| client::Error::Unknown(Refusal::new(Code::TimedOut, error.detail())))?
     }
 

@@ -157,6 +157,6 @@ impl Priority {
                 (version, staleness) = (latest, left.min(POLL_INTERVAL) / 2);
             }
         };
-        let _timed_out = db.until(patience, "an older transaction", pause).await;
+        let _timed_out = db.until(patience, "an older transaction", Box::pin(pause)).await;
     }
 }

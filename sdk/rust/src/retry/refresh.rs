@@ -51,8 +51,26 @@ pub(super) async fn refresh(
     buffer: &Buffer,
     after: Version,
 ) -> Result<Refreshed, Error> {
+    let fresh = db.0.session.read_version().await?;
+    // The resolvers check what follows `fresh`, so a later snapshot will do.
+    check(db, buffer, (after, fresh), Version::MAX).await
+}
+
+/// Whether the reads of `buffer`, which has read only tables, are known to hold at a later version.
+pub(crate) async fn reads_hold(db: &Database, buffer: &Buffer, at: Version) -> Result<bool, Error> {
+    let after = buffer.read_version.unwrap_or_default();
+    // A later snapshot may have no trace of a row that existed at `at`.
+    Ok(matches!(check(db, buffer, (after, at), at).await?, Refreshed::At(_)))
+}
+
+async fn check(
+    db: &Database,
+    buffer: &Buffer,
+    (after, fresh): (Version, Version),
+    snapshot_max: Version,
+) -> Result<Refreshed, Error> {
     let (session, tables) = (&db.0.session, buffer.read_tables());
-    let (fresh, ids) = (session.read_version().await?, tables.clone());
+    let ids = tables.clone();
     let is_gone = move |catalog: &Catalog| {
         ids.iter().any(|id| catalog.is_deleted(*id))
             || catalog.forks().any(|fork| fork.version > after)
@@ -61,7 +79,7 @@ pub(super) async fn refresh(
         return Ok(Refreshed::Impossible);
     }
     for table in tables {
-        match TableReads::new(buffer, table).first_changed(db, after, fresh).await {
+        match TableReads::new(buffer, table).first_changed(db, after, fresh, snapshot_max).await {
             Ok(None) => {}
             Ok(Some(index)) => return Ok(Refreshed::Conflict(index)),
             Err(error) if error.code() == Code::Trimmed => return Ok(Refreshed::Impossible),
@@ -90,6 +108,7 @@ impl<'a> TableReads<'a> {
         db: &Database,
         after: Version,
         through: Version,
+        snapshot_max: Version,
     ) -> Result<Option<usize>, Error> {
         let trimmed = match self.search_stream(db, after, through).await {
             Err(error) if error.code() == Code::Trimmed => error,
@@ -97,7 +116,7 @@ impl<'a> TableReads<'a> {
         };
         let apply = |rows: &mut SnapshotRows, run: &RecordRun| self.apply(rows, run, after);
         let (rows, compacted) = snapshot::load(&db.0.session, &[self.table], apply).await?;
-        if compacted <= after {
+        if compacted <= after || compacted > snapshot_max {
             return Err(trimmed);
         }
         let count = |range: &ConflictRange| rows.keys.range::<Vec<u8>, _>(range.bounds()).count();

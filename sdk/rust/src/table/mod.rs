@@ -11,6 +11,7 @@ use std::sync::Arc;
 use common::catalog::Kind;
 
 pub(crate) use self::read_versions::{ReadVersionGuard, ReadVersions};
+pub(crate) use self::reads::IfTooOld;
 use self::replica::Replica;
 use crate::{Code, Database, Error, Result, Stream, lock};
 

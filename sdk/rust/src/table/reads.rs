@@ -11,6 +11,14 @@ use crate::{Code, Database, Table, Version, lock};
 /// After so many reads from the cluster, a table that has become small is loaded.
 const REMOTE_READS: u32 = 10_000;
 
+/// What a read does if the node no longer has its version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfTooOld {
+    Fail,
+    /// A replica keeps old versions for as long as a transaction needs them.
+    Load,
+}
+
 impl Table {
     /// The first rows of a query. It waits for as long as the table is being loaded.
     pub(crate) async fn rows(
@@ -18,6 +26,7 @@ impl Table {
         db: &Database,
         version: Version,
         query: &RowQuery,
+        if_too_old: IfTooOld,
     ) -> Result<Rows, Error> {
         let reads_left = &self.replica.remote_reads_left;
         if reads_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
@@ -31,8 +40,7 @@ impl Table {
             rows => return rows,
         };
         self.replica.set_load_bytes_max(match refused.code() {
-            // A replica keeps old versions for as long as a transaction needs them.
-            Code::TooOld => db.0.limits.table_bytes_max,
+            Code::TooOld if if_too_old == IfTooOld::Load => db.0.limits.table_bytes_max,
             code if is_not_served(code) => usize::MAX,
             _ => return Err(refused),
         });

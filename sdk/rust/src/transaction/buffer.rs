@@ -32,6 +32,7 @@ pub(crate) struct Buffer {
     pub(super) bytes: usize,
 }
 
+#[derive(Clone)]
 pub(crate) struct Read {
     pub(crate) name: Conflict,
     /// The stored rows in its range.
@@ -47,13 +48,18 @@ impl Buffer {
         stored: Option<Bytes>,
         isolation: Isolation,
     ) -> Option<Bytes> {
-        if let Some((_, value)) = self.writes.get(&conflict_key(table.id, &key)) {
-            return value.clone();
+        if let Some(own) = self.written(table, &key) {
+            return own;
         }
         if isolation == Isolation::Serializable {
             self.read(table, ReadRange::Key(key), stored.is_some().into());
         }
         stored
+    }
+
+    /// `Some(None)` if the attempt has deleted the key.
+    pub(super) fn written(&self, table: &Stream, key: &[u8]) -> Option<Option<Bytes>> {
+        Some(self.writes.get(&conflict_key(table.id, key))?.1.clone())
     }
 
     /// How many stored rows a scan needs. Each own delete may hide one.
@@ -158,8 +164,8 @@ impl Buffer {
         tables
     }
 
-    pub(crate) fn without_writes(self) -> Self {
-        Self { read_version: self.read_version, reads: self.reads, ..Self::default() }
+    pub(crate) fn without_writes(&self) -> Self {
+        Self { read_version: self.read_version, reads: self.reads.clone(), ..Self::default() }
     }
 
     pub(crate) fn writes_within(&self, range: &ConflictRange) -> bool {

@@ -2,14 +2,14 @@
 
 mod buffer;
 mod read_range;
+mod version;
 
 use core::fmt;
-use core::pin::pin;
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use common::catalog::Kind;
-use common::message::{RowQuery, Rows};
+use common::message::RowQuery;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
@@ -17,7 +17,7 @@ use self::buffer::Isolation;
 pub(crate) use self::buffer::{Buffer, Read};
 pub use self::read_range::ReadRange;
 use crate::range::owned;
-use crate::table::ReadVersionGuard;
+use crate::table::{IfTooOld, ReadVersionGuard};
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
 
 /// Reads at one version, with the transaction's own writes on top. Writes are sent when the closure returns.
@@ -36,21 +36,50 @@ struct Attempt {
     read_version: Shared<BoxFuture<'static, Result<Version>>>,
     /// Holds the first error, or says that the attempt has ended.
     state: Mutex<Result<Open>>,
+    /// Lets one of several late reads advance the read version.
+    advancing: futures_util::lock::Mutex<()>,
 }
 
+#[derive(Default)]
 struct Open {
     buffer: Buffer,
     guard: Option<ReadVersionGuard>,
+    /// Whether the closure could notice another read version.
+    is_version_fixed: bool,
+    has_advanced: bool,
     /// Calls of `delete_range` that have begun and not returned. One that was dropped stays.
     deletion_count: i64,
+}
+
+enum Scanned<T> {
+    All(T),
+    Part,
+    /// Another read has advanced the read version.
+    Outdated,
 }
 
 impl Transaction {
     /// The value of a key.
     pub async fn get(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
         let query = RowQuery::key(key.as_ref());
-        let stored = self.stored_rows(table, &query).await?.rows.pop().map(|row| row.value);
-        self.update(|open| Ok(open.buffer.get(&table.stream, query.begin, stored, self.isolation)))
+        self.version_for(table).await?;
+        if let Some(own) =
+            self.update(|open| Ok(open.buffer.written(&table.stream, &query.begin)))?
+        {
+            return Ok(own);
+        }
+        loop {
+            let (mut page, version) = self.first_rows(table, &query).await?;
+            let (key, stored) = (query.begin.clone(), page.rows.pop().map(|row| row.value));
+            let read = self.update(|open| {
+                Ok(open
+                    .accepts(version, self.isolation)
+                    .then(|| open.buffer.get(&table.stream, key, stored, self.isolation)))
+            });
+            if let Some(value) = read? {
+                return Ok(value);
+            }
+        }
     }
 
     /// The keys and values of a range. A concurrent insert into it is a conflict too.
@@ -123,7 +152,14 @@ impl Transaction {
     /// version. Needs [`Service::run`](crate::Service::run), or an earlier read. Nobody waits for a lock.
     pub fn read_lock(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = owned(name);
-        self.update(|open| open.buffer.read_lock(name))
+        self.update(|open| {
+            // A lock leaves no record, so only the first read version can check it.
+            if open.has_advanced {
+                return Err(Error::new(Code::TooOld, "the transaction is too old for a lock"));
+            }
+            open.is_version_fixed = true;
+            open.buffer.read_lock(name)
+        })
     }
 
     /// Makes concurrent transactions with a read or write lock of this name conflict, but never this one.
@@ -141,33 +177,12 @@ impl Transaction {
         self.append_lock(name)
     }
 
-    /// The version that all reads see. It includes every commit acknowledged before the attempt began.
-    pub async fn read_version(&self) -> Result<Version> {
-        if let Some(version) = self.update(|open| Ok(open.buffer.read_version))? {
-            return Ok(version);
-        }
-        let Attempt { db, deadline, read_version, .. } = &*self.attempt;
-        let _guard = db.0.read_versions.hold_latest();
-        let version = db.until(*deadline, "a read version", read_version.clone()).await;
-        self.read_at(version.flatten())
-    }
-
     pub(crate) fn begin(db: &Database, deadline: Duration) -> Self {
         let session = db.0.session.clone();
         let read_version = async move { Ok(session.read_version().await?) }.boxed().shared();
-        let state =
-            Mutex::new(Ok(Open { buffer: Buffer::default(), guard: None, deletion_count: 0 }));
-        let attempt = Attempt { db: db.clone(), deadline, read_version, state };
+        let (state, advancing) = (Mutex::new(Ok(Open::default())), Default::default());
+        let attempt = Attempt { db: db.clone(), deadline, read_version, state, advancing };
         Self { attempt: attempt.into(), isolation: Isolation::Serializable }
-    }
-
-    #[doc(hidden)]
-    pub fn read_at(&self, version: Result<Version>) -> Result<Version> {
-        self.update(|open| {
-            let version = *open.buffer.read_version.get_or_insert(version?);
-            open.guard = Some(self.attempt.db.0.read_versions.hold(version));
-            Ok(version)
-        })
     }
 
     /// Makes later calls on any clone fail, so that no write is dropped silently.
@@ -189,26 +204,6 @@ impl Transaction {
         })
     }
 
-    /// The first rows at the read version, without own writes and without a conflict.
-    #[doc(hidden)]
-    pub async fn stored_rows(&self, table: &Table, query: &RowQuery) -> Result<Rows> {
-        let Attempt { db, deadline, .. } = &*self.attempt;
-        let result = async {
-            table.stream.id_in(db)?;
-            let mut version = pin!(self.read_version());
-            let version = match version.as_mut().now_or_never() {
-                Some(known) => known,
-                None => {
-                    table.replica.prefetch();
-                    version.await
-                }
-            };
-            let reading = table.rows(db, version?, query);
-            Ok(db.until(*deadline, "a table's rows", reading).await??)
-        };
-        result.await.or_else(|error| self.update(|_| Err(error)))
-    }
-
     /// No other call of the transaction comes between the scan and `then`.
     async fn scan_then<T>(
         &self,
@@ -218,29 +213,40 @@ impl Transaction {
         then: impl Fn(&mut Buffer, Vec<(Bytes, Bytes)>) -> T,
     ) -> Result<T> {
         let query = self.update(|_| range.query())?;
-        let (mut rest, mut stored, mut bytes) = (query.clone(), Vec::new(), 0);
         loop {
-            let page = self.stored_rows(table, &rest).await?;
-            page.rows.last().inspect(|last| rest.continue_after(last));
-            bytes += page.bytes();
-            stored.extend(page.rows);
-            let scanned = self.update(|Open { buffer, .. }| {
-                rest.rows_max =
-                    buffer.rows_needed(&table.stream, &query).saturating_sub(stored.len() as u64);
-                if rest.rows_max == 0 || !page.has_more {
-                    let rows = buffer.scan(&table.stream, &query, &stored, isolation);
-                    return Ok(Some(then(buffer, rows)));
+            let (mut page, version) = self.first_rows(table, &query).await?;
+            let (mut rest, mut stored, mut bytes) = (query.clone(), Vec::new(), 0);
+            loop {
+                page.rows.last().inspect(|last| rest.continue_after(last));
+                bytes += page.bytes();
+                stored.append(&mut page.rows);
+                let progress = self.update(|open| {
+                    if !open.accepts(version, isolation) {
+                        return Ok(Scanned::Outdated);
+                    }
+                    rest.rows_max = open
+                        .buffer
+                        .rows_needed(&table.stream, &query)
+                        .saturating_sub(stored.len() as u64);
+                    if rest.rows_max == 0 || !page.has_more {
+                        let rows = open.buffer.scan(&table.stream, &query, &stored, isolation);
+                        return Ok(Scanned::All(then(&mut open.buffer, rows)));
+                    }
+                    let max = self.attempt.db.0.limits.table_bytes_max;
+                    if bytes > max {
+                        let detail =
+                            format!("the scan has over {bytes} bytes; table_bytes_max is {max}");
+                        return Err(Error::new(Code::TableTooLarge, detail));
+                    }
+                    Ok(Scanned::Part)
+                });
+                match progress? {
+                    Scanned::All(scanned) => return Ok(scanned),
+                    Scanned::Outdated => break,
+                    Scanned::Part => {}
                 }
-                let max = self.attempt.db.0.limits.table_bytes_max;
-                if bytes > max {
-                    let detail =
-                        format!("the scan has over {bytes} bytes; table_bytes_max is {max}");
-                    return Err(Error::new(Code::TableTooLarge, detail));
-                }
-                Ok(None)
-            });
-            if let Some(scanned) = scanned? {
-                return Ok(scanned);
+                page =
+                    self.keep_error(self.rows_at(table, &rest, version, IfTooOld::Load).await)?;
             }
         }
     }
@@ -250,6 +256,11 @@ impl Transaction {
             open.buffer.write(table.stream.id_in(&self.attempt.db)?, key, value);
             Ok(())
         })
+    }
+
+    /// An error ends the attempt.
+    fn keep_error<T>(&self, result: Result<T>) -> Result<T> {
+        result.or_else(|error| self.update(|_| Err(error)))
     }
 
     fn update<T>(&self, update: impl FnOnce(&mut Open) -> Result<T>) -> Result<T> {

@@ -18,10 +18,18 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
         )
     };
     let writes = json!([{"table": "a.rows", "key": "k", "value": name}]);
+    let unwritten = r#"{"reads": [{"table": "a.rows", "key": "unwritten"}]}"#;
+    let first =
+        tests::api::post(rig.tls(rig.node.api(), Some("node")), "read", "", unwritten).1.remove(0);
     let conditions = json!([{"table": "a.rows", "key": "k", "exists": true}]);
     for (route, request, allowed) in [
         ("append", json!({"appends": [{"stream": "a.log"}]}), "CAW"),
         ("read", json!({"reads": [{"table": "a.rows"}]}), "CAR"),
+        (
+            "read",
+            json!({"version": first["version"], "ranges": first["results"][0]["ranges"]}),
+            "CAR",
+        ),
         // Each principal has its own ids.
         ("transact", json!({"request_id": "same", "writes": writes}), "CAW"),
         ("transact", json!({"conditions": conditions, "writes": writes}), "CA"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::Client;
 use common::record::Record;
 use common::{Code, Version};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tests::{run, wait_until};
 use tokio::task::spawn_local;
 
@@ -43,6 +43,22 @@ fn a_writer_over_its_rate_waits_on_every_connection_until_the_limit_is_lifted() 
     });
     reconnected.receive().unwrap();
     assert_eq!(reconnected.fetch("t", 0).high_watermark, 3);
+}
+
+#[test]
+fn rows_in_a_stored_outcome_count_as_written() {
+    let rig = start("write_bytes_per_second = 1000");
+    let post = |name, route, body: Value| {
+        tests::api::post(rig.tls(rig.node.api(), Some(name)), route, "", &body.to_string()).0
+    };
+    let writes = |value| json!([{"table": "rows", "key": "k", "value": value}]);
+    wait_until(|| post("other", "create-stream", json!({"name": "rows", "is_table": true})) == 200);
+    assert_eq!(
+        post("other", "transact", json!({"writes": writes("x".repeat(5 * LARGE_BYTES))})),
+        200
+    );
+    let small = |id| json!({"request_id": id, "reads": [{"table": "rows"}], "writes": writes(String::new())});
+    assert_eq!(["1", "2"].map(|id| post("app", "transact", small(id))), [200, 429]);
 }
 
 #[test]

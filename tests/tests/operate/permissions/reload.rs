@@ -9,9 +9,9 @@ use kafka::protocol::ResponseError::TopicAuthorizationFailed;
 use serde_json::Value;
 use tests::run;
 
-use super::http_cells::get;
+use super::http_cells::{authorization, get};
 use super::native_cells::commit;
-use super::rig::{Login, Rig};
+use super::rig::{Login, PASSWORD, Rig};
 use super::wire::batch;
 
 const GRANTED: &str = "[principals.app]\nadmin = ['t']\nmonitor = true";
@@ -52,6 +52,20 @@ fn a_reload_reaches_open_connections_of_every_protocol() {
         let again = app.create_stream("t").await.unwrap();
         commit(&app, |new| new.append(again, "x")).await.unwrap();
     });
+}
+
+#[test]
+fn a_pull_of_the_api_outlasts_a_reload_that_keeps_its_user() {
+    let rig = Rig::start(Login::Password, GRANTED, &["app"]);
+    let (login, socket) =
+        (authorization(Some(("app", PASSWORD))), || rig.tls(rig.node.api(), None));
+    let post = |route, body| tests::api::post(socket(), route, &login, body).0;
+    tests::wait_until(|| post("create-stream", r#"{"name": "t"}"#) == 200);
+    let (_, mut lines) =
+        tests::api::open(socket(), "pull", &login, r#"{"streams": ["t"], "follow": true}"#);
+    run(async { assert_eq!(reload(&rig, &rig.client("node").await, GRANTED).await, "[]") });
+    assert_eq!(post("append", r#"{"appends": [{"stream": "t", "value": "later"}]}"#), 200);
+    assert!(lines.any(|line| line["records"][0]["value"] == "later"));
 }
 
 /// Returns the reload's errors.
