@@ -21,6 +21,7 @@ pub(super) struct Stored {
     /// A copy of the table, and the last version in it.
     rows: RefCell<BTreeMap<Bytes, Bytes>>,
     copied: Cell<Version>,
+    copy_checkpoint: Cell<Version>,
     pub(super) files: super::served::Files,
 }
 
@@ -60,10 +61,11 @@ impl Application {
 
     /// Applies a few batches to the copy. Now and then it starts over, which needs the snapshot.
     pub(super) async fn copy_table(&self, open: &Connection) -> Result<()> {
-        let (Stored { rows, copied, .. }, name) = (&*self.stored, format!("copy-{}", self.node));
+        let (Stored { rows, copied, copy_checkpoint, .. }, name) =
+            (&*self.stored, format!("copy-{}", self.node));
         let mut options = SubscribeOptions::new().prefix("tab").watermarks(self.ticks(20));
         if copied.get() == Version::ZERO || self.below(3) == 0 {
-            drop((copied.take(), rows.take()));
+            drop((copied.take(), copy_checkpoint.take(), rows.take()));
             open.db.unsubscribe(&name, &[open.table.stream()]).await?;
             self.pause(100).await;
         } else if self.below(2) == 0 {
@@ -72,7 +74,11 @@ impl Application {
         let mut subscription = open.db.subscribe_with(&name, &[], options).await?;
         for _ in 0..self.below(30) {
             let batch = self.or_cancel(subscription.next_batch()).await.transpose()?;
-            let Some(batch) = batch.filter(|batch| batch.version > copied.get()) else { continue };
+            let Some(batch) = batch else { continue };
+            assert!(batch.version > copy_checkpoint.get(), "{} is delivered again", batch.version);
+            if batch.version <= copied.get() {
+                continue;
+            }
             copied.set(batch.version);
             for found in batch.records {
                 match found.record.op {
@@ -91,6 +97,7 @@ impl Application {
             }
             if self.below(5) == 0 {
                 subscription.checkpoint(batch.version).await?;
+                copy_checkpoint.set(batch.version);
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::*;
 
 #[test]
-fn snapshots_come_in_commit_order_and_again_until_their_end_is_checkpointed() {
+fn snapshots_come_in_commit_order_and_resume_after_a_checkpoint() {
     with_node(async |node, db| {
         let (left, right) = (db.table("left").await.unwrap(), db.table("right").await.unwrap());
         let events = db.stream("events").await.unwrap();
@@ -34,7 +34,9 @@ fn snapshots_come_in_commit_order_and_again_until_their_end_is_checkpointed() {
         let mut first = subscribe(Start::Oldest).await;
         let (batches, within) = read(&mut first, 2).await;
         assert_eq!(batches, "(1) (2)");
+        let rival = subscribe(Start::Oldest).await;
         first.checkpoint(within).await.unwrap();
+        assert_eq!(code(rival.checkpoint(rival.position()).await), Code::CursorMoved);
         let applied = db.wait_applied("c", &streams[..1], first.whole_after());
         assert!(timeout(Duration::from_millis(300), applied).await.is_err());
         assert!(
@@ -43,7 +45,7 @@ fn snapshots_come_in_commit_order_and_again_until_their_end_is_checkpointed() {
         put(&db, &left, "a", "4").await;
         compact();
 
-        assert_eq!(read(&mut subscribe(Start::Oldest).await, 3).await.0, "(1) (3333) 4");
+        assert_eq!(read(&mut subscribe(Start::Oldest).await, 2).await.0, "(3333) 4");
         let mut resumed = subscribe(Start::After(within)).await;
         assert_eq!(read(&mut resumed, 1).await, ("(3333)".to_owned(), resumed.whole_after()));
         resumed.checkpoint(resumed.whole_after()).await.unwrap();

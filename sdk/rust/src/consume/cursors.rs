@@ -5,8 +5,9 @@
 //! later change of these cursors or floors (I13).
 //!
 //! A consumer that starts from a stream's snapshot has its cursor at the snapshot's end, and a second one
-//! before the snapshot's chunks. That *snapshot cursor* retains them, and tells a restarted consumer to
-//! read them again. The first checkpoint at or after the snapshot's end drops it.
+//! before the snapshot's chunks. That *snapshot cursor* retains them, and holds the checkpoint until one
+//! reaches the snapshot's end. Released clients refuse a longer cursor, so the checkpoint is in `lease_ms`:
+//! 0 for none, or the version with the highest bit set, which is a lease that never expires.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -21,8 +22,34 @@ use super::follower::Starts;
 use crate::{Code, Database, Result, StreamId, Version, WallTime, lock};
 
 type Ledger = BTreeMap<StreamId, Retention>;
-/// See [`Snapshot::position`](client::snapshot::Snapshot::position).
-pub(super) type SnapshotCursor = (StreamId, Version);
+
+const CHECKPOINT_BIT: u64 = 1 << 63;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SnapshotCursor {
+    /// See [`Snapshot::position`](client::snapshot::Snapshot::position).
+    pub(super) position: (StreamId, Version),
+    /// The snapshot's records through this version are not delivered again.
+    pub(super) checkpoint: Version,
+}
+
+impl SnapshotCursor {
+    pub(super) const fn new(position: (StreamId, Version)) -> Self {
+        Self { position, checkpoint: Version::ZERO }
+    }
+
+    const fn decode(store: StreamId, cursor: &Cursor) -> Self {
+        Self {
+            position: (store, cursor.through),
+            checkpoint: Version(cursor.lease_ms.saturating_sub(CHECKPOINT_BIT)),
+        }
+    }
+
+    const fn encode(self) -> Cursor {
+        let lease_ms = if self.checkpoint.0 == 0 { 0 } else { CHECKPOINT_BIT | self.checkpoint.0 };
+        Cursor { through: self.position.1, lease_ms, expiry: Expiry::Hold, renewed: WallTime(0) }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Positions {
@@ -34,14 +61,27 @@ impl Positions {
     /// Moves the starts that are not after `version` to it.
     pub(super) fn skip_through(&mut self, version: Version) {
         self.snapshots.retain(|stream, _| self.starts[stream] > version);
+        self.snapshots.values_mut().for_each(|of| of.checkpoint = version.max(of.checkpoint));
         self.starts.values_mut().for_each(|start| *start = version.max(*start));
+    }
+
+    /// For each stream, the last version that is not delivered, from its snapshot or otherwise.
+    pub(super) fn checkpoints(&self) -> Starts {
+        let mut checkpoints = self.starts.clone();
+        checkpoints.extend(self.snapshots.iter().map(|(stream, of)| (*stream, of.checkpoint)));
+        checkpoints
     }
 
     /// The ids, starts and snapshots of the streams that are not read from their creation.
     pub(super) fn numbers(&self) -> Vec<u64> {
         let later = self.starts.iter().filter(|(_, start)| **start > Version::ZERO);
-        let snapshot = |stream| self.snapshots.get(stream).map_or(0, |(_, after)| after.0);
-        later.flat_map(|(stream, start)| [stream.0, start.0, snapshot(stream)]).collect()
+        let snapshot = |stream| {
+            self.snapshots.get(stream).map_or([0; 2], |of| [of.position.1.0, of.checkpoint.0])
+        };
+        later
+            .flat_map(|(stream, start)| [[stream.0, start.0], snapshot(stream)])
+            .flatten()
+            .collect()
     }
 }
 
@@ -153,16 +193,28 @@ impl Cursors {
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention, stored| {
             let old = *retention.cursors.get(&self.name).ok_or_else(|| self.unknown(stream))?;
-            if self.own_writes().is_some_and(|own| own.is_foreign(stream, old.through)) {
+            let checkpoint = stored.snapshot.map_or(old.through, |of| of.checkpoint);
+            if self.own_writes().is_some_and(|own| own.is_foreign(stream, checkpoint)) {
                 let detail = format!(
-                    "another consumer named {:?} has moved the cursor to {} in {stream}",
-                    self.name, old.through
+                    "another consumer named {:?} has moved the cursor to {checkpoint} in {stream}",
+                    self.name
                 );
                 return Err(Error::new(Code::CursorMoved, detail));
             }
             let new = Cursor { through: through.max(old.through), renewed: WallTime(0), ..old };
-            let snapshot = stored.snapshot.filter(|_| through < old.through);
-            // Dropping a snapshot cursor must conflict with a successor that has opened the snapshot.
+            let snapshot = stored
+                .snapshot
+                .filter(|_| through < old.through)
+                .map(|of| SnapshotCursor { checkpoint: through.max(of.checkpoint), ..of });
+            // A pull of the API starts its snapshots over if their cursors have changed.
+            if self.writes.is_none() && snapshot.is_some() {
+                let detail = format!(
+                    "{through} is partial: the snapshot of {stream} ends at {}",
+                    old.through
+                );
+                return Err(Error::new(Code::Malformed, detail));
+            }
+            // Changing a snapshot cursor must conflict with a successor that has opened the snapshot.
             let is_needed =
                 through > old.through || old.lease_ms > 0 || snapshot != stored.snapshot;
             let change = is_needed.then(|| Change::cursor(stream, &self.name, new));
@@ -215,14 +267,16 @@ impl Cursors {
                 positions.starts.insert(stream, through);
                 new_count += usize::from(stored.position.is_none() && change.is_some());
                 positions.snapshots.extend(snapshot.map(|snapshot| (stream, snapshot)));
-                let of_snapshot = match snapshot {
+                let of_snapshot = match (snapshot, stored.snapshot) {
                     _ if snapshot == stored.snapshot => None,
-                    Some((store, after)) => {
-                        Some(self.begin(store, ledger.entry(store).or_default(), after)?)
+                    (Some(new), Some(old)) if new.position == old.position => {
+                        Some(Change::cursor(new.position.0, &self.name, new.encode()))
                     }
-                    None => {
-                        stored.snapshot.map(|(store, _)| Change::drop_cursor(store, &self.name))
+                    (Some(new @ SnapshotCursor { position: (store, after), .. }), _) => {
+                        self.check_start(store, ledger.entry(store).or_default(), after)?;
+                        Some(Change::begin_cursor(store, &self.name, new.encode()))
                     }
+                    (None, old) => old.map(|old| Change::drop_cursor(old.position.0, &self.name)),
                 };
                 for change in change.into_iter().chain(of_snapshot) {
                     transaction.record(StreamId::RETENTION, &change.to_record());
@@ -241,10 +295,11 @@ impl Cursors {
                     Some(own) => vec![Arc::clone(own)],
                     None => self.db.0.subscriptions.named(&self.name),
                 };
-                writes.iter().for_each(|own| own.begin(&positions.starts));
+                let checkpoints = positions.checkpoints();
+                writes.iter().for_each(|own| own.begin(&checkpoints));
                 let outcome = session.commit(transaction).await;
                 if !matches!(outcome, Err(Error::Unknown(_))) {
-                    writes.iter().for_each(|own| own.end(&positions.starts, outcome.is_ok()));
+                    writes.iter().for_each(|own| own.end(&checkpoints, outcome.is_ok()));
                 }
                 outcome?;
             }
@@ -257,7 +312,8 @@ impl Cursors {
         // Before the ledger, which then has the cursor of each stream that was added.
         let (streams, session) = (lock(&self.streams).clone(), &self.db.0.session);
         let ledger = Ledger::from_iter(session.list_retention().await?);
-        let position = |id: &StreamId| Some(ledger.get(id)?.cursors.get(&self.name)?.through);
+        let cursor = |id: &StreamId| ledger.get(id)?.cursors.get(&self.name);
+        let position = |id: &StreamId| Some(cursor(id)?.through);
         let mut all = BTreeMap::from_iter(
             streams.iter().map(|id| (*id, Stored { position: position(id), snapshot: None })),
         );
@@ -268,7 +324,8 @@ impl Cursors {
                 Vec::from_iter(streams.into_iter().map(|id| catalog.snapshot_stream(id)))
             });
             for (store, stored) in stores.await?.into_iter().zip(all.values_mut()) {
-                stored.snapshot = store.and_then(|store| Some((store, position(&store)?)));
+                stored.snapshot =
+                    store.and_then(|store| Some(SnapshotCursor::decode(store, cursor(&store)?)));
             }
         }
         Ok((ledger, all))
@@ -280,6 +337,22 @@ impl Cursors {
         retention: &Retention,
         through: Version,
     ) -> Result<Change, Error> {
+        self.check_start(stream, retention, through)?;
+        let old = retention.cursors.get(&self.name);
+        let (lease_ms, expiry) = old.map_or((0, Expiry::Hold), |old| (old.lease_ms, old.expiry));
+        Ok(Change::begin_cursor(
+            stream,
+            &self.name,
+            Cursor { through, lease_ms, expiry, renewed: WallTime(0) },
+        ))
+    }
+
+    fn check_start(
+        &self,
+        stream: StreamId,
+        retention: &Retention,
+        through: Version,
+    ) -> Result<(), Error> {
         let (floor, old) = (retention.floor, retention.cursors.get(&self.name));
         if through < floor {
             let detail =
@@ -294,11 +367,23 @@ impl Cursors {
                 format!("{stream} has reached its limit of {CURSORS_OF_STREAM_MAX} cursors");
             return Err(Error::new(Code::LimitExceeded, detail));
         }
-        let (lease_ms, expiry) = old.map_or((0, Expiry::Hold), |old| (old.lease_ms, old.expiry));
-        Ok(Change::begin_cursor(
-            stream,
-            &self.name,
-            Cursor { through, lease_ms, expiry, renewed: WallTime(0) },
-        ))
+        Ok(())
+    }
+}
+
+#[test]
+fn the_format_of_a_snapshot_cursor_is_frozen() {
+    for (checkpoint, lease_ms) in [(0, 0), (7, 0x8000_0000_0000_0007)] {
+        let cursor = SnapshotCursor {
+            position: (StreamId(17), Version(9)),
+            checkpoint: Version(checkpoint),
+        };
+        let stored =
+            Cursor { through: Version(9), lease_ms, expiry: Expiry::Hold, renewed: WallTime(0) };
+        assert_eq!(
+            (cursor.encode(), SnapshotCursor::decode(StreamId(17), &stored)),
+            (stored, cursor)
+        );
+        assert_eq!(stored.overdue_ms(WallTime(u64::MAX)), None);
     }
 }

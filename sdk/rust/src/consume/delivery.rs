@@ -55,7 +55,7 @@ impl Delivery {
 
     async fn next(&mut self) -> Result<Batch> {
         if let Some(positions) = self.positions.take() {
-            self.snapshots = Snapshots::open(&self.cursors.db, &positions, self.last.0).await?;
+            self.snapshots = Snapshots::open(&self.cursors.db, &positions).await?;
         }
         if let Some(version) = self.snapshots.next_version() {
             let mut batch = self.next_through(version).await?;

@@ -62,6 +62,7 @@ async fn of_compacted(
     {
         return Ok(latest
             .position()
+            .map(SnapshotCursor::new)
             .map_or(Oldest::Unreadable, |cursor| Oldest::Snapshot(latest.through, cursor)));
     }
     let state = session.describe_at(vec![id], session.read_version().await?).await?.remove(0);

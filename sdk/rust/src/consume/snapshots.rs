@@ -19,14 +19,15 @@ struct Remainder {
 }
 
 impl Snapshots {
-    /// Starts with the records after a version.
-    pub(super) async fn open(db: &Database, positions: &Positions, after: Version) -> Result<Self> {
+    /// Each starts after its checkpoint.
+    pub(super) async fn open(db: &Database, positions: &Positions) -> Result<Self> {
         let mut all = Self::default();
         for (stream, snapshot) in &positions.snapshots {
             let chunks =
-                Chunks::open(&db.0.session, *stream, positions.starts[stream], *snapshot).await?;
+                Chunks::open(&db.0.session, *stream, positions.starts[stream], snapshot.position)
+                    .await?;
             let mut rest = Remainder { chunks, runs: VecDeque::new() };
-            while rest.pop_through(after).await?.is_some() {}
+            while rest.pop_through(snapshot.checkpoint).await?.is_some() {}
             all.insert(rest);
         }
         Ok(all)

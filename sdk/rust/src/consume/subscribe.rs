@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cursors::{Cursors, Positions, Stored};
+use super::cursors::{Cursors, Positions, SnapshotCursor, Stored};
 use super::delivery::Delivery;
 use super::follower::{Resolved, resolve};
 use super::oldest::{self, Oldest};
@@ -123,8 +123,7 @@ impl Database {
 
         let whole_after = positions.starts.values().copied().max().unwrap_or(given);
         positions.starts.extend(listed_at.map(|version| (StreamId::CATALOG, version)));
-        let lowest = positions.starts.values().copied().min();
-        let after = lowest.filter(|_| positions.snapshots.is_empty()).unwrap_or(given);
+        let after = positions.checkpoints().into_values().min().unwrap_or(given);
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let batches = Delivery::start(cursors.clone(), positions, after, prefix, watermarks);
@@ -173,7 +172,11 @@ async fn open_cursors(
         let opened =
             cursors.open_each(|id, Stored { position, snapshot }| match (start, position) {
                 (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
-                    (end, snapshot)
+                    let moved = |of: SnapshotCursor| match earlier {
+                        EarlierCursors::Keep if of.checkpoint < version => of,
+                        _ => SnapshotCursor { checkpoint: version, ..of },
+                    };
+                    (end, snapshot.map(moved))
                 }
                 (Start::After(version), Some(position)) if earlier == EarlierCursors::Keep => {
                     (position.min(version), snapshot)

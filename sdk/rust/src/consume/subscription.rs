@@ -124,7 +124,7 @@ impl Subscription {
 
     /// Records durably that everything through `version` is applied and may be deleted. Fails with
     /// [`Code::FutureVersion`] if that version has not been delivered, and with [`Code::CursorMoved`] if
-    /// another consumer has advanced the cursor. A snapshot is checkpointed only as a whole.
+    /// another consumer has advanced the cursor.
     pub async fn checkpoint(&self, version: Version) -> Result<()> {
         self.checkpointer.checkpoint(version).await
     }
