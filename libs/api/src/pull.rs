@@ -1,6 +1,7 @@
 //! Pull: a subscription's batches as responses of bounded size, with tokens to resume from.
 //!
-//! A token has a version, and the highest id and the number of its streams, which reveal a deletion.
+//! A token has a version and the id of its log. It has the highest id of its streams, deleted ones included,
+//! and the number of the others, which reveal a later deletion.
 //! While the pull is partial, it also has a hash of where its streams started: the pull is then opened as at
 //! first, and skips what it has delivered.
 
@@ -8,6 +9,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use common::catalog::Kind;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::{
@@ -32,6 +34,10 @@ struct Pull {
     caller: Arc<dyn Caller>,
     subscription: Subscription,
     names: BTreeMap<StreamId, String>,
+    /// Zero while the cluster has no stream.
+    log_id: u64,
+    /// Under the prefix, when the pull was opened.
+    highest_deleted: u64,
     starts_hash: u64,
     last: Version,
     /// The version that is being sent, with its commit time and the rest of its records.
@@ -43,6 +49,7 @@ struct Pull {
 #[derive(Clone, Copy)]
 struct Token {
     version: Version,
+    log_id: u64,
     highest_id: u64,
     stream_count: u64,
     starts_hash: Option<u64>,
@@ -57,6 +64,12 @@ impl Gateway {
         let consumer = Some(request.consumer.as_str()).filter(|name| !name.is_empty());
         authorize(&*caller, &request, consumer)?;
         let token = parse_token(&request.resume_token)?;
+        let log_id = read_log_id(&self.db).await?;
+        if token.is_some_and(|token| ![0, log_id].contains(&token.log_id)) {
+            return Err(malformed("resume_token is from another cluster"));
+        }
+        // Before the listing, which then has all other streams with lower ids.
+        let highest_deleted = self.highest_deleted(&request).await?;
         let start = match (token, request.after, request.newest) {
             (_, Some(_), true) => return Err(malformed("after cannot be combined with newest")),
             (Some(Token { version, starts_hash: None, .. }), ..) => Start::After(version),
@@ -76,7 +89,10 @@ impl Gateway {
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
         let count_through =
             |id| subscription.streams().iter().filter(|of| of.id().0 <= id).count() as u64;
-        if token.is_some_and(|token| count_through(token.highest_id) != token.stream_count) {
+        if let Some(token) = token
+            && (count_through(token.highest_id) != token.stream_count
+                || self.highest_deleted(&request).await? > token.highest_id)
+        {
             let detail =
                 "resume_token is of other streams: one was deleted, or deleted and created again";
             return Err(Error::new(Code::UnknownStream, detail));
@@ -97,6 +113,8 @@ impl Gateway {
             caller,
             subscription,
             names: BTreeMap::new(),
+            log_id,
+            highest_deleted,
             starts_hash,
             last: if request.follow { Version::MAX } else { latest },
             version,
@@ -108,6 +126,20 @@ impl Gateway {
             Ok(pull.next().await?.map(|response| (response, pull)))
         });
         Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+    }
+
+    async fn highest_deleted(&self, request: &PullRequest) -> Result<u64> {
+        let Some(prefix) = &request.prefix else { return Ok(0) };
+        let find = || {
+            let prefix = prefix.clone();
+            self.db.session().catalog(move |catalog| {
+                let matching = catalog.deleted().filter(|(name, id)| {
+                    name.starts_with(&prefix) && catalog.deleted_kind(*id) != Some(Kind::Internal)
+                });
+                matching.fold(0, |highest, (_, id)| id.0.max(highest))
+            })
+        };
+        self.db.retrying(find).await
     }
 }
 
@@ -122,6 +154,9 @@ impl Pull {
             if batch.version > self.last {
                 self.version = self.last;
                 return self.respond(added).map(Some);
+            }
+            if self.log_id == 0 {
+                self.log_id = read_log_id(&self.db).await?;
             }
             for (id, name) in batch.created {
                 added.push(v1::Stream { id: id.0, ..describe(&self.db.find(&name).await?) });
@@ -157,10 +192,12 @@ impl Pull {
         let partial = self.version < self.subscription.whole_after();
         let (highest_id, count) =
             (self.names.keys().next_back().map_or(0, |id| id.0), self.names.len());
+        let whole =
+            format!("{version}.{}.{}.{count}", self.log_id, highest_id.max(self.highest_deleted));
         let resume_token = match (more, partial) {
             (true, _) => String::new(),
-            (false, true) => format!("{version}.{highest_id}.{count}.{}", self.starts_hash),
-            (false, false) => format!("{version}.{highest_id}.{count}"),
+            (false, true) => format!("{whole}.{}", self.starts_hash),
+            (false, false) => whole,
         };
         Ok(PullResponse {
             version,
@@ -172,6 +209,10 @@ impl Pull {
             added,
         })
     }
+}
+
+async fn read_log_id(db: &Database) -> Result<u64> {
+    Ok(db.retrying(|| db.session().log_id()).await?.unwrap_or(0))
 }
 
 fn authorize(caller: &dyn Caller, request: &PullRequest, consumer: Option<&str>) -> Result<()> {
@@ -186,11 +227,12 @@ fn authorize(caller: &dyn Caller, request: &PullRequest, consumer: Option<&str>)
 }
 
 fn parse_token(token: &str) -> Result<Option<Token>> {
-    let numbers: Option<Vec<u64>> = token.splitn(4, '.').map(|part| part.parse().ok()).collect();
+    let numbers: Option<Vec<u64>> = token.splitn(5, '.').map(|part| part.parse().ok()).collect();
     match numbers.as_deref() {
         _ if token.is_empty() => Ok(None),
-        Some(&[version, highest_id, stream_count, ref hash @ ..]) => Ok(Some(Token {
+        Some(&[version, log_id, highest_id, stream_count, ref hash @ ..]) => Ok(Some(Token {
             version: Version(version),
+            log_id,
             highest_id,
             stream_count,
             starts_hash: hash.first().copied(),

@@ -54,6 +54,14 @@ fn a_commit_fails_only_if_its_reads_have_changed() {
                 call(node, "read", again)["results"][0]["rows"].get(0).map(|row| &row["value"]),
                 Some(&json!("new"))
             );
+            let (version, ranges) = (&read["version"], &read["results"][0]["ranges"]);
+            let late = json!({"version": version, "ranges": ranges, "reads": [{"table": "t", "key": key}]});
+            let late = call(node, "read", late);
+            if commits {
+                assert_eq!(late["results"][0]["rows"][0]["value"], "new");
+            } else {
+                assert_eq!(late["error"]["code"], "too_old");
+            }
             let request = json!({
                 "read_version": read["version"],
                 "ranges": read["results"][0]["ranges"],
@@ -84,10 +92,38 @@ fn a_pull_resumes_from_each_token_but_not_in_another_table() {
         for (index, response) in all.iter().enumerate() {
             assert_eq!(values(&resume(response)), values(&all[index + 1..]));
         }
+        let unread = || values(&pull(node, json!({"streams": ["t"], "consumer": "c"})));
+        assert_eq!(unread(), values(&all));
+        let partial = json!({"streams": ["t"], "consumer": "c", "version": all[2]["version"]});
+        assert_eq!(call(node, "advance-cursor", partial)["error"]["code"], "malformed");
+        assert_eq!(unread(), values(&all));
+        call(node, "delete-cursor", json!({"streams": ["t"], "consumer": "c"}));
+
         call(node, "delete-stream", json!({"name": "t"}));
         db.table("t").await.unwrap();
         assert_eq!(resume(all.last().unwrap())[0]["error"]["code"], "unknown_stream");
     });
+}
+
+#[test]
+fn a_token_is_refused_by_another_cluster_and_after_the_deletion_of_an_unseen_stream() {
+    let resume = |node: &Node, token: &Value| {
+        pull(node, json!({"prefix": "", "resume_token": token})).remove(0)
+    };
+    let mut token = Value::Null;
+    with_table(async |node, db, _| {
+        let create_and_delete = async || {
+            let stream = db.stream("brief").await?;
+            db.append(&stream, "x").await?;
+            db.delete(&stream).await
+        };
+        create_and_delete().await.unwrap();
+        token = resume(node, &json!(""))["resume_token"].take();
+        assert_eq!(resume(node, &token)["resume_token"], token);
+        create_and_delete().await.unwrap();
+        assert_eq!(resume(node, &token)["error"]["code"], "unknown_stream");
+    });
+    with_table(async |node, _, _| assert_eq!(resume(node, &token)["error"]["code"], "malformed"));
 }
 
 #[test]
