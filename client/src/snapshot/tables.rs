@@ -73,6 +73,19 @@ impl TableCompactor {
         ages: &VersionAges,
         reader_offset: impl Fn(StreamId) -> Option<Offset>,
     ) -> Result<Vec<(StreamId, Error)>, Error> {
+        self.pass_deferring(handle, ages, reader_offset, |_, _, _| Ok(false)).await
+    }
+
+    /// Like [`TableCompactor::pass_for_readers`], but offers each compaction to `defer` with its input bytes.
+    /// That returns whether it runs elsewhere, or how it has failed there.
+    #[doc(hidden)]
+    pub async fn pass_deferring(
+        &mut self,
+        handle: &SessionHandle,
+        ages: &VersionAges,
+        reader_offset: impl Fn(StreamId) -> Option<Offset>,
+        mut defer: impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
+    ) -> Result<Vec<(StreamId, Error)>, Error> {
         let tables: Vec<StreamId> =
             handle.catalog(|catalog: &Catalog| catalog.tables().collect()).await?;
         self.tables.retain(|table, _| tables.binary_search(table).is_ok());
@@ -89,8 +102,9 @@ impl TableCompactor {
                 progress.reader_offset = reader_offset(state.stream);
                 if progress.passes_to_skip > 0 {
                     progress.passes_to_skip -= 1;
-                } else if let Err(error) =
-                    progress.advance(handle, &state, &settings, self.dirty_bytes_min).await
+                } else if let Err(error) = progress
+                    .advance(handle, &state, &settings, self.dirty_bytes_min, &mut defer)
+                    .await
                 {
                     progress.failures = DOUBLINGS_MAX.min(progress.failures + 1);
                     progress.passes_to_skip = (1 << progress.failures) - 1;
@@ -109,6 +123,7 @@ impl Progress {
         state: &StreamState,
         settings: &Compaction,
         dirty_bytes_min: u64,
+        defer: &mut impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let table = state.stream;
         let is_due = |snapshot: &Snapshot| {
@@ -124,6 +139,10 @@ impl Progress {
             let mut settings = settings.clone();
             if self.reader_offset.is_some_and(|offset| offset < marked) {
                 settings.tombstones_through = Version::ZERO;
+            }
+            let bytes = self.snapshot.bytes + bytes_from(state, self.snapshot.end_offset);
+            if defer(table, bytes, &settings)? {
+                return Ok(());
             }
             self.snapshot = compact(handle, table, &settings).await?.unwrap_or_default();
         } else if trim_through > state.trimmed_through {

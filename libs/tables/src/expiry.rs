@@ -7,21 +7,36 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use client::{Transaction, conflict_key};
-use common::StreamId;
 use common::ages::VersionAges;
 use common::catalog::{Catalog, expiry_name};
 use common::message::{Row, RowQuery};
+use common::{Knobs, StreamId};
 use millrace_client::{Code, Database, Error, Result, Table};
 
 /// A table is scanned so many times within the age at which its rows expire.
 const SCANS_PER_AGE: u32 = 4;
 const PAGE_ROWS_MAX: u64 = 4096;
+/// Of one table in one pass, so that a large table does not delay the others.
+const PASS_PAGES_MAX: u32 = 16;
 /// A page that conflicts more often is left to the next scan.
 const ATTEMPTS_MAX: u32 = 8;
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// When each table's last scan began.
 #[derive(Debug, Default)]
-pub struct Expirer(BTreeMap<StreamId, Duration>);
+pub struct Expirer {
+    /// By the stream of the table's setting.
+    scans: BTreeMap<StreamId, Progress>,
+    /// When the scans that have failed are tried again.
+    retry_at: BTreeMap<StreamId, Duration>,
+    has_more: bool,
+}
+
+#[derive(Debug)]
+struct Progress {
+    began: Duration,
+    /// `None` once the scan has ended.
+    rest: Option<RowQuery>,
+}
 
 struct Scan<'a> {
     db: &'a Database,
@@ -32,7 +47,7 @@ struct Scan<'a> {
 }
 
 impl Expirer {
-    /// Scans the tables that are due, and returns those that failed.
+    /// Scans the next part of the tables that are due, and returns those that failed.
     pub async fn pass(
         &mut self,
         db: &Database,
@@ -45,33 +60,49 @@ impl Expirer {
             BTreeMap::from_iter(catalog.tables().filter_map(entry))
         };
         let (tables, mut failed) = (db.session().catalog(list).await?, Vec::new());
-        self.0.retain(|setting, _| tables.contains_key(setting));
+        self.scans.retain(|setting, _| tables.contains_key(setting));
+        self.retry_at.retain(|_, at| *at > db.clock().now());
         for (setting, (id, name)) in tables {
+            if self.retry_at.contains_key(&setting) {
+                continue;
+            }
             let scanned = async {
                 let (table, now) = (db.existing_table(&name).await?, db.clock().now());
                 let Some(age) = db.row_expiry(&table).await? else { return Ok(()) };
-                let is_due =
-                    self.0.get(&setting).is_none_or(|last| now >= *last + age / SCANS_PER_AGE);
-                if is_due && table.stream().id() == id {
-                    Scan { db, table, setting, ages }.run().await?;
-                    self.0.insert(setting, now);
+                let start = || Progress { began: now, rest: Some(all_rows(db.knobs())) };
+                let progress = self.scans.entry(setting).or_insert_with(start);
+                if progress.rest.is_none() && now >= progress.began + age / SCANS_PER_AGE {
+                    *progress = start();
+                }
+                if table.stream().id() == id {
+                    Scan { db, table, setting, ages }.run(&mut progress.rest).await?;
+                    self.has_more |= progress.rest.is_some();
                 }
                 Ok(())
             };
-            failed.extend(scanned.await.err().map(|error| (name, error)));
+            if let Err(error) = scanned.await {
+                self.retry_at.insert(setting, db.clock().now() + RETRY_DELAY);
+                failed.push((name, error));
+            }
             db.forget_table(id);
         }
         Ok(failed)
     }
+
+    /// Whether a pass since the last call has left a scan unfinished.
+    pub fn take_has_more(&mut self) -> bool {
+        core::mem::take(&mut self.has_more)
+    }
 }
 
 impl Scan<'_> {
-    async fn run(&self) -> Result<()> {
-        let (knobs, mut query) = (self.db.knobs(), RowQuery::range(Bytes::new(), None));
-        query.rows_max = PAGE_ROWS_MAX.min(knobs.transaction_ranges_max / 4).max(1);
-        query.bytes_max = knobs.transaction_bytes_max / 16;
-        while let Some(last) = self.delete_in_page(&query).await? {
-            query.continue_after(&last);
+    async fn run(&self, rest: &mut Option<RowQuery>) -> Result<()> {
+        for _ in 0..PASS_PAGES_MAX {
+            let Some(query) = rest else { break };
+            match self.delete_in_page(query).await? {
+                Some(last) => query.continue_after(&last),
+                None => *rest = None,
+            }
         }
         Ok(())
     }
@@ -104,4 +135,11 @@ impl Scan<'_> {
         }
         Ok(last)
     }
+}
+
+fn all_rows(knobs: &Knobs) -> RowQuery {
+    let mut query = RowQuery::range(Bytes::new(), None);
+    query.rows_max = PAGE_ROWS_MAX.min(knobs.transaction_ranges_max / 4).max(1);
+    query.bytes_max = knobs.transaction_bytes_max / 16;
+    query
 }

@@ -1,32 +1,51 @@
 //! Compacts tables and expires their rows on the node that enforces retention. None of these delays another.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Client;
-use client::snapshot::TableCompactor;
-use common::Offset;
+use client::snapshot::{self, Compaction, TableCompactor};
+use client::{Client, Error};
 use common::ages::VersionAges;
 use common::catalog::Catalog;
+use common::{Offset, StreamId};
+use futures_util::FutureExt;
 use millrace_client::{Database, Limits};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinHandle;
 
 use super::groups::Groups;
 
 /// Opening a busy table reads its snapshot and the writes of about this long.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// A compaction that reads more takes about a second or longer.
+const LARGE_BYTES: u64 = 16 << 20;
+/// These take minutes, and have a queue of their own: a small table can be large after a burst of writes.
+const HUGE_BYTES: u64 = 256 << 20;
 /// Memory for the table that is being scanned for expired rows.
 const EXPIRY_TABLE_BYTES_MAX: usize = 64 << 20;
 
 /// The measured ages, while this node enforces retention.
 pub(super) type Duty = Option<Arc<VersionAges>>;
 
+/// These run beside the passes, so that small tables do not wait for them.
+#[derive(Default)]
+struct LargeCompactions {
+    tasks: BTreeMap<StreamId, JoinHandle<Result<(), Error>>>,
+    /// One large and one huge at a time, which bounds the memory for keys.
+    running: [Rc<Mutex<()>>; 2],
+}
+
 pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Receiver<Duty>) {
+    let mut large = LargeCompactions::default();
     let (mut compactor, mut knew_groups) = (TableCompactor::default(), true);
     loop {
         tokio::time::sleep(PASS_INTERVAL).await;
-        let Some(ages) = duty.borrow().clone() else { continue };
+        let Some(ages) = duty.borrow().clone() else {
+            large.cancel();
+            continue;
+        };
         // The retention pass reports an unavailable cluster.
         let has_tables = |catalog: &Catalog| catalog.tables().next().is_some();
         let Ok(true) = client.handle().catalog(has_tables).await else { continue };
@@ -37,7 +56,13 @@ pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Rec
         }
         let offset =
             |table| lowest.as_ref().map_or(Some(Offset::ZERO), |of| of.get(&table).copied());
-        let failed = compactor.pass_for_readers(client.handle(), &ages, offset).await;
+        let defer = |table, bytes, settings: &Compaction| {
+            let (client, settings) = (client.clone(), settings.clone());
+            large.offer(table, bytes, async move {
+                snapshot::compact(client.handle(), table, &settings).await.map(drop)
+            })
+        };
+        let failed = compactor.pass_deferring(client.handle(), &ages, offset, defer).await;
         for (table, error) in failed.unwrap_or_default() {
             tracing::warn!(code = "compaction_failed", stream = %table, "{error}");
         }
@@ -49,10 +74,69 @@ pub(super) async fn expire(client: Client, mut duty: watch::Receiver<Duty>) {
     let (mut expirer, mut limits) = (tables::Expirer::default(), Limits::default());
     limits.table_bytes_max = EXPIRY_TABLE_BYTES_MAX;
     let Ok(db) = Database::on_client(client, limits).await else { return };
-    while duty.changed().await.is_ok() {
+    while expirer.take_has_more() || duty.changed().await.is_ok() {
         let Some(ages) = duty.borrow().clone() else { continue };
         for (table, error) in expirer.pass(&db, &ages).await.unwrap_or_default() {
             tracing::warn!(code = "expiry_failed", table, "{error}");
         }
+    }
+}
+
+impl LargeCompactions {
+    /// Returns whether the table is compacted here, or the error of its last compaction.
+    fn offer(
+        &mut self,
+        table: StreamId,
+        bytes: u64,
+        compaction: impl Future<Output = Result<(), Error>> + 'static,
+    ) -> Result<bool, Error> {
+        if let Some(task) = self.tasks.get_mut(&table) {
+            if let Some(ended) = task.now_or_never() {
+                self.tasks.remove(&table);
+                ended.expect("a compaction does not panic")?;
+            }
+            // The next pass sees whether the table is still due.
+            return Ok(true);
+        }
+        if bytes > LARGE_BYTES {
+            let running = self.running[usize::from(bytes > HUGE_BYTES)].clone();
+            let task = tokio::task::spawn_local(async move {
+                let _only = running.lock().await;
+                compaction.await
+            });
+            self.tasks.insert(table, task);
+        }
+        Ok(bytes > LARGE_BYTES)
+    }
+
+    /// They would conflict with those of the node that has taken over.
+    fn cancel(&mut self) {
+        std::mem::take(&mut self.tasks).values().for_each(JoinHandle::abort);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn large_compactions_take_turns_and_report_their_errors() {
+        let test = async {
+            let (mut large, [first, second, small]) =
+                (LargeCompactions::default(), [17, 18, 19].map(StreamId));
+            let (end, ended) = tokio::sync::oneshot::channel();
+            let error = Error::new(common::Code::DiskFull, "");
+            assert_eq!(large.offer(first, u64::MAX, async { ended.await.unwrap() }), Ok(true));
+            assert_eq!(large.offer(second, u64::MAX, ready(Err(error.clone()))), Ok(true));
+            tokio::task::yield_now().await;
+            assert_eq!(large.offer(small, LARGE_BYTES, pending()), Ok(false));
+            assert_eq!(large.offer(second, 0, pending()), Ok(true));
+            end.send(Ok(())).unwrap();
+            drop(large.running[1].lock().await);
+            assert_eq!(large.offer(second, 0, pending()), Err(error));
+        };
+        tokio::task::LocalSet::new().run_until(test).await;
     }
 }
