@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use client::PullFrom;
 use client::async_client::Client;
@@ -32,11 +31,9 @@ pub(super) struct Selection {
 /// `GET /api/commit`.
 pub(super) async fn show(
     State(page): State<Arc<Page>>,
-    headers: HeaderMap,
     grants: Option<Extension<Arc<Grants>>>,
     query: Result<Query<Selection>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
-    page.exposure.check(&headers)?;
     let (Query(selection), streams_max) = (query?, page.cluster.1.knobs.pull_streams_max as usize);
     Ok(Json(page.read(|client| read(client, selection, grants.map(|of| of.0), streams_max)).await?))
 }

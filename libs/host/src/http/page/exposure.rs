@@ -3,11 +3,13 @@
 //! `--http` is often open to a whole monitoring network, so by default only the node's own host may.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use axum::extract::{Request, State};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 
-use super::Failure;
+use super::{Failure, Page};
 
 /// Headers by which a reverse proxy shows that the request comes from elsewhere.
 const PROXY_HEADERS: [&str; 5] =
@@ -21,8 +23,16 @@ pub(crate) enum Exposure {
     Nobody(&'static str),
 }
 
+/// Guards the routes that show contents.
+pub(super) async fn admit(
+    State(page): State<Arc<Page>>,
+    request: Request,
+) -> Result<Request, Failure> {
+    page.exposure.check(request.headers()).map(|()| request)
+}
+
 impl Exposure {
-    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Failure> {
+    fn check(&self, headers: &HeaderMap) -> Result<(), Failure> {
         let why = match self {
             Self::Nobody(why) => why,
             Self::LocalRequests if !names_loopback(headers) => {

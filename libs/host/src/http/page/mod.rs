@@ -75,6 +75,14 @@ impl Page {
         let file = |kind: &'static str, text: &'static str| {
             get(move || std::future::ready(([(header::CONTENT_TYPE, kind)], text)))
         };
+        let contents = Router::new()
+            .route("/api/records", get(records::list))
+            .route("/api/rows", get(rows::list))
+            .route("/api/commit", get(commit::show))
+            .route_layer(axum::middleware::map_request_with_state(
+                Arc::clone(self),
+                exposure::admit,
+            ));
         Router::new()
             .route("/", file("text/html; charset=utf-8", include_str!("index.html")))
             .route("/page.css", file("text/css; charset=utf-8", include_str!("page.css")))
@@ -83,9 +91,7 @@ impl Page {
             .route("/api/overview", get(overview))
             .route("/api/streams", get(streams::list))
             .route("/api/consumers", get(streams::consumers))
-            .route("/api/records", get(records::list))
-            .route("/api/rows", get(rows::list))
-            .route("/api/commit", get(commit::show))
+            .merge(contents)
             .layer(axum::middleware::map_response(add_security_headers))
             .with_state(Arc::clone(self))
     }

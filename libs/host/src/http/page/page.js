@@ -221,9 +221,11 @@ function showSelection() {
 function showRecords({ stream, kind, records, first_offset, next_offset }) {
   const [first, end] = records.length ? [records.at(-1).offset, records[0].offset + 1] : [next_offset, next_offset];
   const isLatest = !["offset", "version", "time_ms"].some((key) => key in selection());
+  // Fewer records fit a page if they are large.
+  const step = ((isLatest || end < next_offset) && records.length) || PAGE_RECORDS;
   fill(
     "links",
-    first > first_offset ? link("Older", { stream, offset: Math.max(first_offset, first - PAGE_RECORDS) }) : "",
+    first > first_offset ? link("Older", { stream, offset: Math.max(first_offset, first - step) }) : "",
     end < next_offset ? link("Newer", { stream, offset: end }) : "",
     isLatest ? "" : link("Latest", { stream }),
     kind === "table" ? link("Rows", { view: "rows", stream }) : "",

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::HeaderMap;
 use cli_support::escape;
 use client::async_client::Client;
 use client::{PullFrom, RecordRun};
@@ -37,10 +36,8 @@ pub(super) struct Selection {
 /// `GET /api/records`.
 pub(super) async fn list(
     State(page): State<Arc<Page>>,
-    headers: HeaderMap,
     query: Result<Query<Selection>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
-    page.exposure.check(&headers)?;
     let Query(selection) = query?;
     Ok(Json(page.read(|client| read(client, selection)).await?))
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::HeaderMap;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use client::async_client::Client;
 use common::Code;
@@ -32,10 +31,8 @@ pub(super) struct Selection {
 /// `GET /api/rows`.
 pub(super) async fn list(
     State(page): State<Arc<Page>>,
-    headers: HeaderMap,
     query: Result<Query<Selection>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
-    page.exposure.check(&headers)?;
     let Query(selection) = query?;
     Ok(Json(page.read(|client| read(client, selection)).await?))
 }
