@@ -304,6 +304,13 @@ mod tests {
     }
 
     #[test]
+    fn the_reserve_of_the_log_stays_free() {
+        let directory = tempfile::tempdir().unwrap();
+        let refused = DiskStore::new(directory.path(), u64::MAX).open(TABLE).err();
+        assert_eq!(refused.map(|error| error.code()), Some(Code::DiskFull));
+    }
+
+    #[test]
     fn a_flipped_bit_in_any_byte_changes_no_result() {
         let directory = tempfile::tempdir().unwrap();
         let store = DiskStore::new(directory.path(), 0);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use common::message::{ReadRows, RowQuery};
 use common::register::{RegisterOp, RegisterOutcome};
 use common::{Code, StreamId, Version};
 use millrace::register::FileRegister;
@@ -119,6 +120,32 @@ fn a_stream_is_trimmed_through_its_hole_and_keeps_its_offsets() {
         });
         assert_eq!(error.unwrap_err().code(), Code::Trimmed);
     }
+}
+
+#[test]
+fn a_table_with_a_hole_is_not_served() {
+    let root = tempfile::tempdir().unwrap();
+    let directory = root.path().join("node");
+    for key in ["first", "second", "third"] {
+        let node = Node::start(&directory, TINY_FILES);
+        if key == "first" {
+            node.cli(&["table", "create", "t"]);
+        }
+        node.cli(&["table", "put", "t", key, ""]);
+        node.stop();
+    }
+    assert!(corrupt(&directory, "second"));
+    let (_, node) = salvage(&directory);
+    let rows = run(async {
+        let client = node.client().await;
+        let read = ReadRows::new(
+            StreamId::FIRST_USER,
+            client.read_version().await?,
+            RowQuery::key(b"first"),
+        );
+        client.handle().read_rows(read).await
+    });
+    assert_eq!(rows.unwrap_err().code(), Code::Unsupported);
 }
 
 #[test]

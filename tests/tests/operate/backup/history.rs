@@ -7,6 +7,7 @@ use backup::{ErrorKind, S3Options, Store};
 use bytes::Buf;
 use client::Transaction;
 use common::catalog::Fork;
+use common::message::{ReadRows, RowQuery};
 use common::record::Record;
 use common::{Code, IdempotencyId, StreamId, Version};
 use kafka::message;
@@ -82,6 +83,12 @@ fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
         let orders = db.stream("orders").await.unwrap();
         let refusal = db.subscribe("engine", &[&orders], Start::After(lost)).await.unwrap_err();
         assert_eq!(refusal.code(), Code::AbandonedVersion);
+        let read =
+            ReadRows::new(db.table("t").await.unwrap().stream().id(), lost, RowQuery::key(b"k"));
+        assert_eq!(
+            client.handle().read_rows(read).await.unwrap_err().code(),
+            Code::AbandonedVersion
+        );
         let at = |offset| PullOptions::new().offset(Offset(offset));
         let refusal = db.pull(&[&orders], at(3)).await.unwrap_err();
         assert_eq!(refusal.code(), Code::AbandonedVersion);
