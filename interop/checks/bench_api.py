@@ -1,6 +1,7 @@
 """Measures conditional transactions over gRPC beside etcd's Txn."""
 
 import json
+import os
 import shutil
 
 from interop.api.programs import go_program
@@ -23,13 +24,19 @@ def check(context: Context) -> str:
         for callers in CALLERS:
             # Each system goes first once.
             for system, server, address in systems[number:] + systems[:number]:
-                before = cpu_seconds(server)
+                before, client_before = cpu_seconds(server), children_cpu_seconds()
                 options = ("-system", system, "-address", address, "-callers", callers, "-duration", duration)
                 figures = json.loads(run(*program, *options))
                 cpu_us = (cpu_seconds(server) - before) * 1e6 / figures["calls"]
+                figures["client_cpu_us"] = (children_cpu_seconds() - client_before) * 1e6 / figures["calls"]
                 report_figures(system=system, callers=callers, cpu_us=cpu_us, etcd=version, **figures)
                 print(f"     {system}, {callers} callers: {figures['rate']:,.0f} a second", flush=True)
     return f"beside etcd {version}"
+
+
+def children_cpu_seconds() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 def start_etcd(context: Context) -> tuple[Server, str]:

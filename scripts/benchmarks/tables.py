@@ -81,14 +81,14 @@ def get(results: list[Json]) -> Rows:
 
 def api(results: list[Json]) -> Rows:
     titles = {"millrace": "Millrace", "millrace-id": "Millrace, `request_id`", "etcd": "etcd {etcd}"}
-    yield "callers | system | per second | times etcd | p50 ms | p99 ms | server CPU, µs"
+    yield "callers | system | per second | times etcd | p50 ms | p99 ms | server CPU, µs | client CPU, µs"
     for callers in sorted({run["callers"] for run in results}):
         level = [run for run in results if run["callers"] == callers]
         peer = [run["rate"] for run in level if run["system"] == "etcd"]
         for system, title in titles.items():
             runs = [run for run in level if run["system"] == system]
             ratios = [run["rate"] / rate for run, rate in zip(runs, peer, strict=True) if system != "etcd"]
-            fields = ("rate", "p50_ms", "p99_ms", "cpu_us")
+            fields = ("rate", "p50_ms", "p99_ms", "cpu_us", "client_cpu_us")
             rate, *rest = (number(median(run[field] for run in runs)) for field in fields)
             yield " | ".join([str(callers), title.format(**runs[0]), rate, spread(ratios), *rest])
 
