@@ -93,7 +93,15 @@ func (tx *Tx) read(query *pb.Query) (*pb.QueryResult, error) {
 	if tx.err != nil {
 		return nil, tx.err
 	}
-	response, err := tx.client.Read(tx.ctx, &pb.ReadRequest{Version: tx.version, Reads: []*pb.Query{query}})
+	request := &pb.ReadRequest{Version: tx.version, Reads: []*pb.Query{query}}
+	response, err := tx.client.Read(tx.ctx, request)
+	if Code(err) == "too_old" && len(tx.request.Ranges) > 0 {
+		// The node reads at a later version if these are unchanged. After any refusal, the body runs again.
+		request.Ranges = tx.request.Ranges
+		if later, failure := tx.client.Read(tx.ctx, request); failure == nil || tx.ctx.Err() != nil {
+			response, err = later, failure
+		}
+	}
 	if err != nil {
 		tx.err = err
 		return nil, err

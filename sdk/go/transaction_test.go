@@ -79,6 +79,33 @@ func TestATooOldReadRunsTheBodyAgain(t *testing.T) {
 	equal(t, storedEvents(t, client), []string{"0", "1"})
 }
 
+func TestATooOldReadContinuesUnlessEarlierReadsHaveChanged(t *testing.T) {
+	_, client := setUp(t)
+	for changed, want := range map[string]int{"later": 1, "earlier": 2} {
+		runs, prefix := 0, changed+"/"
+		succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+			runs++
+			must(tx.Scan(&pb.Query{Table: table, Prefix: []byte(prefix + "earlier")}))
+			if runs == 1 {
+				// A table that replaces another cannot be read at earlier versions.
+				must(client.CreateTable(t.Context(), changed))
+				succeeds(t, client.DeleteStream(t.Context(), changed))
+				must(client.CreateTable(t.Context(), changed))
+				write := &pb.Write{Table: table, Key: []byte(prefix + changed), Value: []byte("new")}
+				must(client.Transact(t.Context(), &pb.TransactRequest{Writes: []*pb.Write{write}}))
+			}
+			if _, _, err := tx.Get(changed, nil); err != nil {
+				return fails(t, err, "too_old")
+			}
+			equal(t, runs, want)
+			equal(t, len(must(tx.Scan(&pb.Query{Table: table, Prefix: []byte(prefix)}))), 1)
+			tx.Append(event("done"))
+			return nil
+		}))
+	}
+	equal(t, storedEvents(t, client), []string{"done", "done"})
+}
+
 func TestAFailedAttemptWritesNothing(t *testing.T) {
 	_, client := setUp(t)
 	own := errors.New("the body's own error")

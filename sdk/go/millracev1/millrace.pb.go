@@ -130,8 +130,11 @@ func (x *AppendRequest) GetAppends() []*Event {
 type ReadRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Default: a version that includes every acknowledged commit. An old one may fail with `too_old`.
-	Version       *uint64  `protobuf:"varint,1,opt,name=version,proto3,oneof" json:"version,omitempty"`
-	Reads         []*Query `protobuf:"bytes,2,rep,name=reads,proto3" json:"reads,omitempty"`
+	Version *uint64  `protobuf:"varint,1,opt,name=version,proto3,oneof" json:"version,omitempty"`
+	Reads   []*Query `protobuf:"bytes,2,rep,name=reads,proto3" json:"reads,omitempty"`
+	// To continue after `too_old`: the `ranges` of all results so far. If they are unchanged since `version`,
+	// this reads at the latest version, which the transaction then has. Otherwise it fails with `too_old`.
+	Ranges        []*ReadRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -176,6 +179,13 @@ func (x *ReadRequest) GetVersion() uint64 {
 func (x *ReadRequest) GetReads() []*Query {
 	if x != nil {
 		return x.Reads
+	}
+	return nil
+}
+
+func (x *ReadRequest) GetRanges() []*ReadRange {
+	if x != nil {
+		return x.Ranges
 	}
 	return nil
 }
@@ -2096,10 +2106,11 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\rAppendRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12,\n" +
-	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"b\n" +
+	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\x92\x01\n" +
 	"\vReadRequest\x12\x1d\n" +
 	"\aversion\x18\x01 \x01(\x04H\x00R\aversion\x88\x01\x01\x12(\n" +
-	"\x05reads\x18\x02 \x03(\v2\x12.millrace.v1.QueryR\x05readsB\n" +
+	"\x05reads\x18\x02 \x03(\v2\x12.millrace.v1.QueryR\x05reads\x12.\n" +
+	"\x06ranges\x18\x03 \x03(\v2\x16.millrace.v1.ReadRangeR\x06rangesB\n" +
 	"\n" +
 	"\b_version\"\\\n" +
 	"\fReadResponse\x12\x18\n" +
@@ -2340,55 +2351,56 @@ var file_millrace_v1_millrace_proto_goTypes = []any{
 var file_millrace_v1_millrace_proto_depIdxs = []int32{
 	13, // 0: millrace.v1.AppendRequest.appends:type_name -> millrace.v1.Event
 	7,  // 1: millrace.v1.ReadRequest.reads:type_name -> millrace.v1.Query
-	8,  // 2: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
-	10, // 3: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
-	12, // 4: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
-	13, // 5: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
-	11, // 6: millrace.v1.TransactRequest.conditions:type_name -> millrace.v1.Condition
-	7,  // 7: millrace.v1.TransactRequest.reads:type_name -> millrace.v1.Query
-	12, // 8: millrace.v1.TransactRequest.writes:type_name -> millrace.v1.Write
-	13, // 9: millrace.v1.TransactRequest.appends:type_name -> millrace.v1.Event
-	15, // 10: millrace.v1.WriteResponse.offsets:type_name -> millrace.v1.StreamOffset
-	8,  // 11: millrace.v1.WriteResponse.results:type_name -> millrace.v1.QueryResult
-	9,  // 12: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
-	10, // 13: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
-	14, // 14: millrace.v1.Event.headers:type_name -> millrace.v1.Header
-	18, // 15: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
-	24, // 16: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
-	0,  // 17: millrace.v1.Record.op:type_name -> millrace.v1.Op
-	14, // 18: millrace.v1.Record.headers:type_name -> millrace.v1.Header
-	24, // 19: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
-	26, // 20: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
-	24, // 21: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
-	1,  // 22: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
-	2,  // 23: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
-	4,  // 24: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
-	5,  // 25: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
-	16, // 26: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
-	19, // 27: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
-	20, // 28: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
-	21, // 29: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
-	22, // 30: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
-	23, // 31: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
-	27, // 32: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
-	23, // 33: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
-	6,  // 34: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
-	3,  // 35: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
-	6,  // 36: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
-	6,  // 37: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
-	17, // 38: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
-	29, // 39: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
-	29, // 40: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
-	24, // 41: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
-	29, // 42: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
-	25, // 43: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
-	28, // 44: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
-	29, // 45: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
-	34, // [34:46] is the sub-list for method output_type
-	22, // [22:34] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	10, // 2: millrace.v1.ReadRequest.ranges:type_name -> millrace.v1.ReadRange
+	8,  // 3: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
+	10, // 4: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
+	12, // 5: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
+	13, // 6: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
+	11, // 7: millrace.v1.TransactRequest.conditions:type_name -> millrace.v1.Condition
+	7,  // 8: millrace.v1.TransactRequest.reads:type_name -> millrace.v1.Query
+	12, // 9: millrace.v1.TransactRequest.writes:type_name -> millrace.v1.Write
+	13, // 10: millrace.v1.TransactRequest.appends:type_name -> millrace.v1.Event
+	15, // 11: millrace.v1.WriteResponse.offsets:type_name -> millrace.v1.StreamOffset
+	8,  // 12: millrace.v1.WriteResponse.results:type_name -> millrace.v1.QueryResult
+	9,  // 13: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
+	10, // 14: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
+	14, // 15: millrace.v1.Event.headers:type_name -> millrace.v1.Header
+	18, // 16: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
+	24, // 17: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
+	0,  // 18: millrace.v1.Record.op:type_name -> millrace.v1.Op
+	14, // 19: millrace.v1.Record.headers:type_name -> millrace.v1.Header
+	24, // 20: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
+	26, // 21: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
+	24, // 22: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
+	1,  // 23: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
+	2,  // 24: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
+	4,  // 25: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
+	5,  // 26: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
+	16, // 27: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
+	19, // 28: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
+	20, // 29: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
+	21, // 30: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
+	22, // 31: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
+	23, // 32: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
+	27, // 33: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
+	23, // 34: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
+	6,  // 35: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
+	3,  // 36: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
+	6,  // 37: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
+	6,  // 38: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
+	17, // 39: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
+	29, // 40: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
+	29, // 41: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
+	24, // 42: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
+	29, // 43: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
+	25, // 44: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
+	28, // 45: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
+	29, // 46: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
+	35, // [35:47] is the sub-list for method output_type
+	23, // [23:35] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_millrace_v1_millrace_proto_init() }

@@ -17,6 +17,7 @@ import millrace.v1.MillraceGrpc;
 import millrace.v1.Query;
 import millrace.v1.QueryResult;
 import millrace.v1.ReadRequest;
+import millrace.v1.ReadResponse;
 import millrace.v1.Row;
 import millrace.v1.TransactRequest;
 import millrace.v1.Write;
@@ -137,10 +138,28 @@ public final class Transaction {
         if (hasRead) {
             request.setVersion(commit.getReadVersion());
         }
-        var response = nodes.read(MillraceGrpc.getReadMethod(), request.build(), retries);
+        var response = readOrRefresh(request);
         hasRead = true;
         commit.setReadVersion(response.getVersion()).addAllRanges(response.getResults(0).getRangesList());
         return response.getResults(0);
+    }
+
+    /** Given the earlier ranges, the node reads at a later version if they are unchanged. */
+    private ReadResponse readOrRefresh(ReadRequest.Builder request) {
+        try {
+            return nodes.read(MillraceGrpc.getReadMethod(), request.build(), retries);
+        } catch (MillraceException error) {
+            if (error.code().equals("too_old") && commit.getRangesCount() > 0) {
+                request.addAllRanges(commit.getRangesList());
+                try {
+                    return nodes.read(MillraceGrpc.getReadMethod(), request.build(), retries);
+                } catch (MillraceException refusal) {
+                    // Even after a permanent error, such as too many ranges, a new attempt may succeed.
+                    error.addSuppressed(refusal);
+                }
+            }
+            throw error;
+        }
     }
 
     private NavigableMap<ByteString, Write> writesOf(String table) {

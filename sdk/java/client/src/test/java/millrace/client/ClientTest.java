@@ -22,6 +22,7 @@ import java.util.NavigableMap;
 import java.util.Optional;
 import java.util.Random;
 import java.util.TreeMap;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import millrace.v1.AppendRequest;
@@ -68,6 +69,28 @@ class ClientTest {
         assertEquals(List.of("none", "other"), seen);
         assertEquals(List.of(List.of("other")), versions(client, "counted"));
         assertThrows(IllegalStateException.class, () -> ended.put("counter", "n", "late"));
+    }
+
+    @Test
+    void aTooOldReadContinuesUnlessEarlierReadsHaveChanged() {
+        client.createTable("long");
+        Map.of("later", 1, "earlier", 2).forEach((changed, expectedRuns) -> {
+            var runs = new AtomicInteger();
+            write(tx -> {
+                tx.get("long", "earlier");
+                if (runs.incrementAndGet() == 1) {
+                    // A table that replaces another cannot be read at earlier versions.
+                    client.createTable(changed);
+                    client.deleteStream(changed);
+                    client.createTable(changed);
+                    write(other -> other.put("long", changed, "new"));
+                }
+                tx.get(changed, "k");
+                assertEquals(expectedRuns, runs.get());
+                tx.put(changed, "k", tx.get("long", changed).orElseThrow());
+            });
+            assertEquals(Optional.of("new"), client.run(tx -> tx.get(changed, "k")));
+        });
     }
 
     @Test
