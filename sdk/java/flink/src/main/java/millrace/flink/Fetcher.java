@@ -3,6 +3,7 @@ package millrace.flink;
 import java.util.ArrayDeque;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
+import millrace.client.MillraceException;
 import millrace.client.Pull;
 import millrace.v1.PullResponse;
 
@@ -44,6 +45,10 @@ final class Fetcher {
         }
         notifyAll();
         return version;
+    }
+
+    synchronized boolean hasFailedWith(String code) {
+        return failure instanceof MillraceException error && error.code().equals(code);
     }
 
     void close() {

@@ -45,7 +45,8 @@ public final class MillraceTableFactory implements DynamicTableSourceFactory, Dy
         var table = FactoryUtil.createTableFactoryHelper(this, context);
         var format = table.discoverDecodingFormat(DeserializationFormatFactory.class, FactoryUtil.FORMAT);
         table.validateExcept("key.");
-        return new SqlSource(options(context), format, context.getPhysicalRowDataType());
+        int[] key = context.getPrimaryKeyIndexes();
+        return new SqlSource(options(context), format, context.getPhysicalRowDataType(), key);
     }
 
     @Override

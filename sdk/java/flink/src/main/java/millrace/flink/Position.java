@@ -14,15 +14,17 @@ import org.apache.flink.core.io.SimpleVersionedSerializer;
 import org.apache.flink.core.memory.DataInputDeserializer;
 import org.apache.flink.core.memory.DataOutputSerializer;
 
-/** The source's state: its request, the last version that it has emitted, and the ids of its streams. */
+/** The source's state: its request with the resume token, the token's version, and its streams' ids. */
 record Position(PullRequest request, long version, long watermarkMs, Map<String, Long> streams)
         implements SourceSplit {
     /** A removed stream keeps its name, so that the rows of a new stream cannot mix with its rows. */
     static final long REMOVED_ID = -1;
+    /** A removed stream that the job has never read. It left no rows, so its name can be used again. */
+    static final long REMOVED_UNREAD_ID = -2;
 
     static Set<String> withoutRemoved(Map<String, Long> streams) {
         var names = new TreeSet<>(streams.keySet());
-        names.removeIf(name -> streams.get(name) == REMOVED_ID);
+        names.removeIf(name -> streams.get(name) < 0);
         return names;
     }
 

@@ -35,7 +35,8 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     private final Map<String, Long> streams = new HashMap<>();
     private Fetcher fetcher;
     private boolean hasResponse;
-    private long version = -1;
+    private boolean isTokenRefused;
+    private long version;
     private long watermarkMs = -1;
 
     PullReader(Configuration options) {
@@ -63,8 +64,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         String now = selection(request.build());
         // An added stream would lack its earlier rows, and a removed one would keep them.
         checkState(before.equals(now), "the restored source read %s, and cannot change to %s", before, now);
-        // Unlike a resume token, a version can continue without a deleted stream.
-        request.clearNewest().setAfter(restored.version());
+        request.setResumeToken(restored.request().getResumeToken());
         version = restored.version();
         watermarkMs = restored.watermarkMs();
         streams.putAll(restored.streams());
@@ -78,6 +78,13 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     @Override
     public InputStatus pollNext(ReaderOutput<LogRecord> output) throws InterruptedException {
         if (!fetcher.available().isDone()) {
+            return InputStatus.NOTHING_AVAILABLE;
+        }
+        if (hasPosition() && !hasResponse && !isTokenRefused && fetcher.hasFailedWith("unknown_stream")) {
+            // The node has accepted the token's cluster. This pull emits nothing unless removeMissing agrees.
+            isTokenRefused = true;
+            var withoutToken = request.clone().clearResumeToken().clearNewest().setAfter(version);
+            fetcher = new Fetcher(client.pull(withoutToken.build()));
             return InputStatus.NOTHING_AVAILABLE;
         }
         var response = fetcher.take();
@@ -97,6 +104,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
             response = Objects.requireNonNull(fetcher.take(), "the pull ended inside a snapshot");
             emit(response, output);
         }
+        request.setResumeToken(response.getResumeToken());
         version = response.getVersion();
         advanceWatermark(response, output);
         return InputStatus.MORE_AVAILABLE;
@@ -144,12 +152,14 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         if (cursors != null && request.getConsumer().isEmpty()) {
             cursors.checkUnused(found);
         }
-        if (options.get(NEEDS_HISTORY) && options.get(START) == MillraceOptions.Start.OLDEST) {
+        if (options.get(NEEDS_HISTORY)) {
+            String advice = "so the format would retract rows that this job has not read. Declare a PRIMARY "
+                    + "KEY, and set table.exec.source.cdc-events-duplicate and scan.accept-partial-rows";
+            checkState(options.get(START) == MillraceOptions.Start.OLDEST,
+                    "scan.start (%s) skips records, %s", options.get(START), advice);
             for (var stream : found) {
                 checkState(client.describeStream(stream.getName()).getFirstOffset() == 0,
-                        "%s is compacted or trimmed, so its format would retract rows that this job has not "
-                        + "read. Declare a PRIMARY KEY, and set table.exec.source.cdc-events-duplicate and "
-                        + "scan.accept-partial-rows", stream.getName());
+                        "%s is compacted or trimmed, %s", stream.getName(), advice);
             }
         }
     }
@@ -161,15 +171,26 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         checkState(options.get(REMOVED).containsAll(missing),
                 "the streams %s were deleted, with any records after v%s. To continue without them, restore "
                 + "the job with their names in scan.removed-streams", missing, version);
+        // The state keeps each name, so an option that stays set does not excuse later deletions.
+        boolean hasConsent = !missing.isEmpty() || !streams.keySet().containsAll(options.get(REMOVED));
+        addStreams(found);
+        checkState(hasConsent || !isTokenRefused,
+                "a stream under scan.prefix was created and deleted after v%s. To continue without its "
+                + "records, restore the job with a name added to scan.removed-streams", version);
         missing.forEach(name -> streams.put(name, Position.REMOVED_ID));
+        options.get(REMOVED).forEach(name -> streams.putIfAbsent(name, Position.REMOVED_UNREAD_ID));
+    }
+
+    private void addStreams(List<Stream> added) {
+        for (var stream : added) {
+            Long id = streams.put(stream.getName(), stream.getId());
+            checkState(id == null || id == Position.REMOVED_UNREAD_ID || id == stream.getId(),
+                    "%s was deleted and created again: start the job without its state", stream.getName());
+        }
     }
 
     private void emit(PullResponse response, ReaderOutput<LogRecord> output) {
-        for (var stream : response.getAddedList()) {
-            Long id = streams.put(stream.getName(), stream.getId());
-            checkState(id == null || id == stream.getId(),
-                    "%s was deleted and created again: start the job without its state", stream.getName());
-        }
+        addStreams(response.getAddedList());
         long timeMs = Math.max(response.getCommitTimeUs() / 1000, watermarkMs + 1);
         for (var record : response.getRecordsList()) {
             output.collect(LogRecord.of(record, response.getVersion(), timeMs), timeMs);
@@ -192,7 +213,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     }
 
     private boolean hasPosition() {
-        return version >= 0;
+        return !request.getResumeToken().isEmpty();
     }
 
     private static String selection(PullRequest request) {

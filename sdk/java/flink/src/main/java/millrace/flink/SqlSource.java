@@ -7,6 +7,7 @@ import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
 
 import java.io.IOException;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
@@ -40,12 +41,15 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
     private final Configuration options;
     private final DecodingFormat<DeserializationSchema<RowData>> format;
     private final DataType physicalType;
+    private final int[] key;
     private DataType producedType;
     private MetadataColumn[] metadata = {};
 
-    SqlSource(Configuration options, DecodingFormat<DeserializationSchema<RowData>> format, DataType type) {
+    SqlSource(Configuration options, DecodingFormat<DeserializationSchema<RowData>> format, DataType type,
+            int[] key) {
         this.options = options;
         this.format = format;
+        this.key = key;
         physicalType = type;
         producedType = type;
     }
@@ -58,7 +62,11 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     @Override
     public ScanRuntimeProvider getScanRuntimeProvider(ScanContext context) {
-        var decode = new Decode(format.createRuntimeDecoder(context, physicalType), metadata);
+        var types = physicalType.getLogicalType().getChildren();
+        var keyFields = Arrays.stream(key)
+                .mapToObj(i -> RowData.createFieldGetter(types.get(i).copy(true), i))
+                .toArray(RowData.FieldGetter[]::new);
+        var decode = new Decode(format.createRuntimeDecoder(context, physicalType), metadata, keyFields);
         TypeInformation<RowData> type = context.createTypeInformation(producedType);
         return new DataStreamScanProvider() {
             @Override
@@ -102,7 +110,7 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     @Override
     public DynamicTableSource copy() {
-        var copy = new SqlSource(options, format, physicalType);
+        var copy = new SqlSource(options, format, physicalType, key);
         copy.metadata = metadata;
         copy.producedType = producedType;
         return copy;
@@ -129,8 +137,12 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
         private final DeserializationSchema<RowData> decoder;
         private final MetadataColumn[] metadata;
+        private final RowData.FieldGetter[] keyFields;
+        // No checkpoint falls between the two rows of an update.
+        private transient Object[] keyBefore;
 
-        Decode(DeserializationSchema<RowData> decoder, MetadataColumn[] metadata) {
+        Decode(DeserializationSchema<RowData> decoder, MetadataColumn[] metadata, RowData.FieldGetter[] key) {
+            keyFields = key;
             this.decoder = decoder;
             this.metadata = metadata;
         }
@@ -155,8 +167,23 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
             }
             for (var row : rows) {
                 var kind = change.kind() == RowKind.INSERT ? row.getRowKind() : change.kind();
+                if (keyFields.length > 0) {
+                    checkKey(kind, row, change.row());
+                }
                 out.collect(new JoinedRowData(kind, row, columns));
             }
+            if (rows.isEmpty()) {
+                keyBefore = null;
+            }
+        }
+
+        /** With a key, Flink may drop the old row of an update, and a sink would keep that row. */
+        private void checkKey(RowKind kind, RowData row, LogRecord record) {
+            Object[] key = Arrays.stream(keyFields).map(field -> field.getFieldOrNull(row)).toArray();
+            boolean isUpdate = kind == RowKind.UPDATE_AFTER && keyBefore != null;
+            record.check(!isUpdate || Arrays.deepEquals(keyBefore, key),
+                    "the update changes the PRIMARY KEY: declare the columns of the record's key, or none");
+            keyBefore = kind == RowKind.UPDATE_BEFORE ? key : null;
         }
     }
 }

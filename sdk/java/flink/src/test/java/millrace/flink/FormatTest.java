@@ -26,10 +26,11 @@ class FormatTest extends ConnectorTestBase {
 
     @Test
     void positionFormat1IsFrozen() throws IOException {
-        String frozen = "00000006" + "0a0161120162" + "0000000000000007" + "0000000000000008"
-                + "0001610000000000000009" + "000162ffffffffffffffff";
-        var request = PullRequest.newBuilder().addStreams("a").setPrefix("b").build();
-        var position = new Position(request, 7, 8, Map.of("a", 9L, "b", Position.REMOVED_ID));
+        String frozen = "00000009" + "0a0161120162320174" + "0000000000000007" + "0000000000000008"
+                + "0001610000000000000009" + "000162ffffffffffffffff" + "000163fffffffffffffffe";
+        var request = PullRequest.newBuilder().addStreams("a").setPrefix("b").setResumeToken("t").build();
+        var ids = Map.of("a", 9L, "b", Position.REMOVED_ID, "c", Position.REMOVED_UNREAD_ID);
+        var position = new Position(request, 7, 8, ids);
         var serializer = new Position.Serializer();
         assertEquals(frozen, HEX.formatHex(serializer.serialize(position)));
         assertEquals(position, serializer.deserialize(1, HEX.parseHex(frozen)));

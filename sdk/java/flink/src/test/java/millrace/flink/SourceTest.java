@@ -5,13 +5,16 @@ import static millrace.flink.MillraceOptions.ADDRESSES;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.BooleanSupplier;
+import millrace.client.Node;
 import org.apache.flink.api.common.eventtime.Watermark;
 import org.apache.flink.api.connector.source.ReaderOutput;
 import org.apache.flink.api.connector.source.SourceOutput;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 
 /** The reader at each point where Flink could take a checkpoint. */
 class SourceTest extends ConnectorTestBase {
@@ -87,6 +90,39 @@ class SourceTest extends ConnectorTestBase {
     }
 
     @Test
+    void aStreamThatWasCreatedAndDeletedNeedsNewConsentEachTime() throws Exception {
+        String prefix = "scan.prefix=brief.";
+        String removed = "scan.removed-streams=brief.0;brief.kept";
+        commit(event("brief.kept", null, "a"));
+        var state = checkpointAfter(List.of("a"), List.of(), prefix, removed);
+        for (String name : List.of("brief.1", "brief.2")) {
+            commit(event(name, null, "lost"), event("brief.kept", null, "half"));
+            client.deleteStream(name);
+            var before = state;
+            String stale = removed;
+            assertFails("created and deleted", () -> first(before, prefix));
+            assertFails("created and deleted", () -> first(before, prefix, stale));
+            removed += ";" + name;
+            state = checkpointAfter(List.of("half"), before, prefix, removed, "scan.start=newest");
+        }
+        commit(event("brief.1", null, "new"));
+        assertEquals(List.of("new"), first(state, prefix));
+    }
+
+    @Test
+    void anotherClusterIsRefusedEvenWithConsent(@TempDir Path directory) throws Exception {
+        String prefix = "scan.prefix=own.";
+        commit(event("own.a", null, "a"));
+        var state = checkpointAfter(List.of("a"), List.of(), prefix);
+        try (var other = new Node(directory)) {
+            other.cli("stream", "create", "own.b");
+            String address = "addresses=" + other.address();
+            assertFails("another cluster", () -> first(state, prefix, address));
+            assertFails("another cluster", () -> first(state, prefix, address, "scan.removed-streams=own.a"));
+        }
+    }
+
+    @Test
     void aNamedStreamCanBeRemovedButNotAdded() throws Exception {
         String removed = "scan.removed-streams=gone";
         commit(event("gone", null, "a"), event("kept", null, "a"));
@@ -112,7 +148,9 @@ class SourceTest extends ConnectorTestBase {
     }
 
     private static PullReader reader(List<Position> state, String... options) {
-        var reader = new PullReader(settings(options).set(ADDRESSES, List.of(node.address())));
+        var all = settings().set(ADDRESSES, List.of(node.address()));
+        all.addAll(settings(options));
+        var reader = new PullReader(all);
         try {
             if (!state.isEmpty()) {
                 reader.addSplits(state);

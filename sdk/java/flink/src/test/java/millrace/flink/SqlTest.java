@@ -87,6 +87,20 @@ class SqlTest extends ConnectorTestBase {
         var flink = flink();
         table(flink, "envelopes", "a INT", TO_END, "format=debezium-json");
         assertEquals("+I[1] -U[1] +U[2] -D[2]", select(flink, "envelopes"));
+        for (String start : List.of("newest", "cursor")) {
+            String late = "envelopes /*+ OPTIONS('scan.consumer'='late', 'scan.start'='" + start + "') */";
+            assertFails("skips records", () -> discard(flink, late));
+        }
+    }
+
+    @Test
+    void anUpdateCannotChangeThePrimaryKey() {
+        commit(event("renamed", "1", "{'k':'x','a':1}"), event("renamed", "1", "{'k':'x','a':2}"));
+        var flink = flink();
+        table(flink, "renamed", "`offset` BIGINT METADATA, k STRING PRIMARY KEY NOT ENFORCED, a INT", TO_END);
+        assertEquals("+I[0, x, 1] -U[0, x, 1] +U[1, x, 2]", select(flink, "renamed"));
+        commit(event("renamed", "1", "{'k':'y','a':2}"));
+        assertFails("record 2 of renamed: the update changes", () -> discard(flink, "renamed"));
     }
 
     @Test
