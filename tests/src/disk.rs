@@ -119,7 +119,7 @@ pub fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
 /// # Panics
 /// When it can't be copied.
 pub fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
+    fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {

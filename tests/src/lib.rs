@@ -24,6 +24,7 @@ mod child;
 mod cluster;
 mod cutter;
 mod disk;
+pub mod faulty_s3;
 pub mod history;
 mod network;
 mod node;

@@ -1,28 +1,25 @@
-//! Takes a backup. It only reads, so it holds no data back, and a trim can overtake it at any time.
+//! Copies the log. It only reads, so it holds no data back, and a trim can overtake it at any time.
 //!
 //! Each round notes all trims, *then* takes a read version, and copies through that version. Whatever allowed
 //! a trim (a floor, a snapshot, rewritten cursors, a deletion) was committed before it, so the backup holds
 //! that too. A pull that fails with `trimmed` starts another round, which keeps what was copied, records the
 //! missed records as a gap, and moves to a later version.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use client::Client;
 use common::catalog::Catalog;
 use common::message::StreamState;
 use common::packed::is_zstd;
 use common::{Code, Offset, StreamId, Version};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ring::rand::{SystemRandom, generate};
 
-use crate::manifest::{DATA, FORMAT, ZSTD_FORMAT};
+use crate::manifest::ZSTD_FORMAT;
 use crate::merge::Merge;
 use crate::restore::restore_count;
 use crate::source::Source;
-use crate::store::Creation;
 use crate::upload::Uploader;
-use crate::{Batch, Chain, Error, ErrorKind, Gap, Manifest, Result, Store, chain};
+use crate::{Batch, Error, ErrorKind, Gap, Manifest, Result};
 
 /// Consecutive rounds that may end no closer to their version than an earlier one did.
 const STALLED_ROUNDS_MAX: u32 = 64;
@@ -36,96 +33,23 @@ const SYSTEM_STREAMS: [(&str, StreamId); 4] = [
     ("(audit)", StreamId::AUDIT),
 ];
 
-/// Adds a backup to `store`. It includes every commit that was acknowledged before this call.
-///
-/// # Errors
-/// See [`ErrorKind`]. `timeout` limits each wait for the cluster. Earlier backups stay as they are.
-pub async fn back_up(client: &Client, store: &Store, timeout: Duration) -> Result<Manifest> {
-    let (manifest, mut committed_folders) = continue_chain(store).await?;
-    let mut capture = Capture {
-        source: Source::new(client, timeout),
-        uploader: Uploader::new(store, &manifest),
-        position: Version(manifest.after),
-        open_gaps: BTreeMap::new(),
-        manifest,
-    };
-    let captured = capture.run().await;
-    let Capture { manifest, uploader, .. } = capture;
-    uploader.abandon().await;
-    let conflict = || {
-        let name = store.locate(&Manifest::name(manifest.number));
-        ErrorKind::Conflict.with(format!("a concurrent backup has written {name}"))
-    };
-    let error = match captured {
-        Ok(()) if chain::commit(store, &manifest).await? == Creation::Created => {
-            committed_folders.insert(manifest.folder());
-            if let Err(error) = delete_abandoned(store, manifest.number, &committed_folders).await {
-                tracing::warn!("objects of interrupted backups remain: {error}");
-            }
-            return Ok(manifest);
-        }
-        Ok(()) => conflict(),
-        // The winner deletes this backup's folder, which can fail an upload.
-        Err(error) if error.kind() == Some(ErrorKind::Store) => {
-            match store.read(&Manifest::name(manifest.number), u64::MAX).await {
-                Ok(_) => conflict(),
-                Err(_) => error,
-            }
-        }
-        Err(error) => error,
-    };
-    // The next backup deletes whatever remains.
-    let _ = store.delete_folder(&manifest.folder()).await;
-    Err(error)
-}
-
-/// Checks that the earlier backups have all their objects. Returns the start of the next manifest, and
-/// their folders.
-async fn continue_chain(store: &Store) -> Result<(Manifest, BTreeSet<String>)> {
-    let mut chain = Chain::open_for_writing(store).await?;
-    let sizes = store.list(DATA).await?;
-    let (mut last, mut folders) = (Manifest::default(), BTreeSet::new());
-    while let Some(manifest) = chain.next().await? {
-        for (index, object) in manifest.objects.iter().enumerate() {
-            let name = manifest.object_name(index);
-            let size = *sizes.get(&name).ok_or_else(|| Error::missing(&store.locate(&name)))?;
-            if size != object.bytes {
-                let what = format!("it has {size} bytes instead of {}", object.bytes);
-                return Err(Error::damaged(&store.locate(&name), what));
-            }
-        }
-        folders.insert(manifest.folder());
-        last = manifest;
-    }
-    let random = generate(&SystemRandom::new()).expect("the system has random numbers");
-    let next = Manifest {
-        format: FORMAT,
-        number: last.number + 1,
-        previous: chain.hash,
-        // JSON readers that use doubles keep 53 bits.
-        attempt: u64::from_le_bytes(random.expose()) >> 11,
-        after: last.version,
-        restores: last.restores,
-        streams: last.streams,
-        ..Manifest::default()
-    };
-    Ok((next, folders))
-}
-
-/// Deletes the objects of attempts that can no longer commit, because their number is taken.
-async fn delete_abandoned(store: &Store, last: u64, committed: &BTreeSet<String>) -> Result<()> {
-    for folder in store.folders(DATA).await? {
-        let is_decided = Manifest::number_of_folder(&folder).is_some_and(|number| number <= last);
-        if is_decided && !committed.contains(&folder) {
-            store.delete_folder(&folder).await?;
-        }
-    }
-    Ok(())
+/// Copies what `manifest` lacks, and returns it complete. It may be the progress of an earlier attempt.
+pub(crate) async fn capture(
+    source: Source<'_>,
+    uploader: &mut Uploader,
+    mut manifest: Manifest,
+) -> Result<Manifest> {
+    let gaps = manifest.gaps.iter().enumerate();
+    let open_gaps = gaps.map(|(index, gap)| (StreamId(gap.stream), index)).collect();
+    let position = Version(manifest.position.take().unwrap_or(manifest.after));
+    let mut capture = Capture { source, uploader, manifest, position, open_gaps };
+    capture.run().await?;
+    Ok(capture.manifest)
 }
 
 struct Capture<'a> {
     source: Source<'a>,
-    uploader: Uploader,
+    uploader: &'a mut Uploader,
     manifest: Manifest,
     /// Everything through here is copied or in a gap.
     position: Version,
@@ -135,7 +59,7 @@ struct Capture<'a> {
 
 impl Capture<'_> {
     async fn run(&mut self) -> Result<()> {
-        if self.manifest.number > 1 {
+        if self.manifest.number > 1 || self.position > Version::ZERO {
             self.check_history().await?;
         }
         let (mut lag_min, mut stalled, mut pulls_ids_apart) = (u64::MAX, 0, false);
@@ -166,7 +90,9 @@ impl Capture<'_> {
 
     /// Checks that the cluster has the last block of each stream where the previous backup has it.
     async fn check_history(&mut self) -> Result<()> {
-        let (after, now) = (self.position, self.source.read_version().await?);
+        // The trims in an attempt's progress are those of its version.
+        let after = self.position.max(Version(self.manifest.version));
+        let now = self.source.read_version().await?;
         if now < after {
             return Err(Error::diverged(format!(
                 "the last backup is at {after}, the cluster at {now}"
@@ -180,6 +106,14 @@ impl Capture<'_> {
         let known = &self.manifest.streams;
         let streams: Vec<_> = known.keys().map(|id| StreamId(*id)).collect();
         let states = self.source.describe(&streams, now).await?;
+        // A progress may have a trim without the snapshot that allowed it, which a copied cluster lacks.
+        let lacks_trim = |state: &StreamState| {
+            state.stream != StreamId::IDS
+                && state.trimmed_through.0 < known[&state.stream.0].trimmed_through
+        };
+        if self.position.0 > self.manifest.after && states.iter().any(lacks_trim) {
+            return Err(Error::diverged("the cluster lacks a trim of the interrupted backup"));
+        }
         let source = &self.source;
         let compare = |state: StreamState| async move {
             let (stream, known) = (state.stream, &known[&state.stream.0]);
@@ -285,6 +219,7 @@ impl Capture<'_> {
                     self.uploader.push(batch).await?;
                 }
                 self.position = merge.position;
+                self.uploader.note_progress(&self.manifest, self.position).await?;
             }
         }
         Ok(())
@@ -294,7 +229,7 @@ impl Capture<'_> {
     fn count(&mut self, batch: &Batch) -> Result<()> {
         for (entry, body) in &batch.blocks {
             if is_zstd(body) {
-                self.manifest.format = ZSTD_FORMAT;
+                self.manifest.format = self.manifest.format.max(ZSTD_FORMAT);
             }
             let known = self.manifest.streams.entry(entry.stream.0).or_default();
             if entry.base_offset.0 != known.next_offset {

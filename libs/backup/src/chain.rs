@@ -1,4 +1,6 @@
 //! The chain of manifests in a store, and the object `latest`, which shows that none is missing at its end.
+//!
+//! It starts with the highest base, or with backup 1 if it was never pruned.
 
 use std::ops::RangeInclusive;
 
@@ -6,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use serde::Deserialize;
 
-use crate::manifest::{MANIFEST_BYTES_MAX, MANIFESTS, without_bom};
+use crate::manifest::{DATA, MANIFEST_BYTES_MAX, MANIFESTS, without_bom};
 use crate::store::Creation;
 use crate::{Error, ErrorKind, Manifest, Result, Store};
 
@@ -17,6 +19,8 @@ const MANIFESTS_IN_FLIGHT_MAX: usize = 4;
 /// Reads the manifests in order, and checks that each follows the one before.
 pub struct Chain {
     store: Store,
+    /// As they were when it was opened.
+    pub(crate) numbers: RangeInclusive<u64>,
     manifests: BoxStream<'static, Result<(Manifest, String)>>,
     /// Reported after the last manifest, so that a restore to an earlier version does not need `latest`.
     latest_error: Option<Error>,
@@ -55,6 +59,7 @@ impl Chain {
             }
             _ => {}
         }
+        store.protect(MANIFESTS)?;
         for _ in 0..2 {
             if store.write_new(LATEST, latest(*numbers.end()).into()).await? == Creation::Exists {
                 return Ok(Self::new(store, numbers, None));
@@ -66,20 +71,32 @@ impl Chain {
         )))
     }
 
+    /// Reads the same manifests again, whatever a prune has added since.
+    pub(crate) fn restart(&self) -> Self {
+        Self::new(&self.store, self.numbers.clone(), None)
+    }
+
     fn new(store: &Store, numbers: RangeInclusive<u64>, latest_error: Option<Error>) -> Self {
-        let source = store.clone();
+        let (source, first) = (store.clone(), *numbers.start());
         let read = move |number| {
-            let (store, name) = (source.clone(), Manifest::name(number));
-            async move {
-                Manifest::decode(
-                    &store.locate(&name),
-                    &store.read(&name, MANIFEST_BYTES_MAX).await?,
-                )
-            }
+            let (store, name) = (source.clone(), name_in(first, number));
+            async move { Manifest::read(&store, &name).await }
         };
-        let manifests = stream::iter(numbers).map(read).buffered(MANIFESTS_IN_FLIGHT_MAX).boxed();
+        let manifests =
+            stream::iter(numbers.clone()).map(read).buffered(MANIFESTS_IN_FLIGHT_MAX).boxed();
         let (store, hash) = (store.clone(), String::new());
-        Self { store, manifests, latest_error, number: 0, version: 0, hash }
+        Self { store, numbers, manifests, latest_error, number: first - 1, version: 0, hash }
+    }
+
+    /// The highest number of a later backup that has data but no manifest. It is running, was interrupted, or
+    /// has lost its manifest.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn incomplete(self) -> Result<Option<u64>> {
+        let folders = self.store.folders(DATA).await?;
+        let highest = folders.iter().filter_map(|folder| Manifest::number_of_folder(folder)).max();
+        Ok(highest.filter(|number| number > self.numbers.end()))
     }
 
     /// The next manifest.
@@ -87,26 +104,57 @@ impl Chain {
     /// # Errors
     /// If it is missing or damaged, or belongs to another chain.
     pub async fn next(&mut self) -> Result<Option<Manifest>> {
-        let Some((manifest, hash)) = self.manifests.next().await.transpose()? else {
+        let next = self.manifests.next().await.transpose();
+        let Some((manifest, hash)) = self.explain(next).await? else {
             return self.latest_error.take().map_or(Ok(None), Err);
         };
-        let object = self.store.locate(&Manifest::name(self.number + 1));
-        if manifest.number != self.number + 1 {
-            return Err(Error::damaged(&object, format!("it holds backup {}", manifest.number)));
+        let name = name_in(*self.numbers.start(), self.number + 1);
+        let object = self.store.locate(&name);
+        if manifest.position.is_some() {
+            return Err(Error::damaged(&object, "it is the progress of an unfinished backup"));
+        }
+        if manifest.own_name() != name {
+            return Err(Error::damaged(&object, format!("it holds {}", manifest.own_name())));
         }
         if manifest.previous != self.hash || manifest.after != self.version {
-            let previous = Manifest::name(self.number);
+            let previous = name_in(*self.numbers.start(), self.number);
             let what = format!("it does not follow {previous}; one of them is from another chain");
             return Err(Error::damaged(&object, what));
         }
+        let hash = manifest.replaces.clone().unwrap_or(hash);
         (self.number, self.version, self.hash) = (manifest.number, manifest.version, hash);
         Ok(Some(manifest))
+    }
+
+    /// An object that a prune has deleted meanwhile is no sign of damage.
+    pub(crate) async fn explain<T>(&mut self, result: Result<T>) -> Result<T> {
+        match result {
+            Err(error)
+                if error.kind() == Some(ErrorKind::Missing)
+                    && listed(&self.store).await?.start() > self.numbers.start() =>
+            {
+                Err(ErrorKind::Conflict.with("a concurrent prune has replaced the oldest backups"))
+            }
+            result => result,
+        }
     }
 }
 
 /// Adds a backup whose objects are durable. `Exists` means that another backup has taken its number.
 pub(crate) async fn commit(store: &Store, manifest: &Manifest) -> Result<Creation> {
-    let (name, bytes) = (Manifest::name(manifest.number), manifest.encode());
+    // A prune may have deleted the manifest that had this number.
+    if create(store, manifest).await? == Creation::Exists
+        || *listed(store).await?.start() > manifest.number
+    {
+        return Ok(Creation::Exists);
+    }
+    store.write(LATEST, latest(manifest.number).into()).await?;
+    Ok(Creation::Created)
+}
+
+/// Writes a manifest, unless another one has its name.
+pub(crate) async fn create(store: &Store, manifest: &Manifest) -> Result<Creation> {
+    let (name, bytes) = (manifest.own_name(), manifest.encode());
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         let what = format!("{name} has {} bytes; the limit is {MANIFEST_BYTES_MAX}", bytes.len());
         return Err(ErrorKind::Store.with(what));
@@ -117,7 +165,6 @@ pub(crate) async fn commit(store: &Store, manifest: &Manifest) -> Result<Creatio
     {
         return Ok(Creation::Exists);
     }
-    store.write(LATEST, latest(manifest.number).into()).await?;
     Ok(Creation::Created)
 }
 
@@ -127,13 +174,25 @@ async fn survey(store: &Store) -> Result<(RangeInclusive<u64>, Option<Error>)> {
     if matches!(&latest, Err(error) if !is_about_content(error)) {
         return latest.map(|count| (1..=count, None));
     }
-    let listed = store.list(MANIFESTS).await?;
-    let listed = listed.keys().filter_map(|name| Manifest::number_of(name)).max().unwrap_or(0);
+    let (first, listed) = listed(store).await?.into_inner();
     if latest.is_err() && listed > 0 {
         // The first backup may have run between the two requests.
         latest = read_latest(store).await;
     }
-    Ok((1..=listed.max(*latest.as_ref().unwrap_or(&0)), latest.err()))
+    Ok((first..=listed.max(*latest.as_ref().unwrap_or(&0)), latest.err()))
+}
+
+/// From the chain's start to the highest manifest.
+async fn listed(store: &Store) -> Result<RangeInclusive<u64>> {
+    let names = store.list(MANIFESTS).await?;
+    let numbers = || names.keys().filter_map(|name| Manifest::number_of(name));
+    let bases = numbers().filter(|number| names.contains_key(&Manifest::base_name(*number)));
+    Ok(bases.fold(1, u64::max)..=numbers().fold(0, u64::max))
+}
+
+/// In a chain that starts at `first`.
+fn name_in(first: u64, number: u64) -> String {
+    if number == first && first > 1 { Manifest::base_name(number) } else { Manifest::name(number) }
 }
 
 async fn read_latest(store: &Store) -> Result<u64> {

@@ -34,11 +34,11 @@ pub enum ErrorKind {
     UnknownFormat,
     /// The cluster's history does not continue the last backup.
     Diverged,
-    /// A concurrent backup finished first.
+    /// A concurrent backup or prune finished first.
     Conflict,
     /// Trims keep overtaking the backup.
     Overtaken,
-    /// The version to restore is after the last backup.
+    /// The version to restore is after the last backup, or pruned.
     Version,
     /// Records of the version to restore were trimmed before they were copied.
     Gap,
@@ -92,4 +92,8 @@ impl Error {
             "{what}. The target holds backups of another cluster or history; use a new target"
         ))
     }
+}
+
+pub(crate) fn invalid(what: impl ToString) -> Error {
+    ErrorKind::Location.with(what.to_string())
 }

@@ -1,13 +1,14 @@
 //! The manifest of one backup: JSON, wrapped with the SHA-256 of its text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::{StreamId, Version};
+use ring::rand::{SystemRandom, generate};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, Store};
 
 /// Streams whose gaps do not prevent a restore.
 pub(crate) const EXPIRING: [StreamId; 2] = [StreamId::IDS, StreamId::AUDIT];
@@ -16,12 +17,16 @@ pub(crate) const EXPIRING: [StreamId; 2] = [StreamId::IDS, StreamId::AUDIT];
 pub(crate) const FORMAT: u32 = 1;
 /// The format of a manifest whose objects have zstd blocks. 0.2.0 would restore them, and fail to read them.
 pub(crate) const ZSTD_FORMAT: u32 = 2;
+/// The format of a base, of progress, and of a manifest with objects of earlier attempts.
+pub(crate) const LATEST_FORMAT: u32 = 3;
 /// Enough for about a million streams, or 30 TB in one backup.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// Versions, offsets, epochs and stream ids stay below this, so that sums cannot overflow.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 62;
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const DATA: &str = "data";
+/// Apart, because a concurrent backup deletes the folders in [`DATA`] that it does not know.
+pub(crate) const BASE_DATA: &str = "bases";
 
 /// What one backup adds to the chain.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -51,6 +56,12 @@ pub struct Manifest {
     /// Records that were trimmed before they could be copied.
     pub gaps: Vec<Gap>,
     pub(crate) objects: Vec<Object>,
+    /// In a base, which has all backups through its number: the hash of that backup's manifest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<String>,
+    /// In the progress of an unfinished backup: everything through here is copied or in a gap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) position: Option<u64>,
 }
 
 /// A stream at the backup's version.
@@ -85,6 +96,9 @@ pub(crate) struct Object {
     pub(crate) bytes: u64,
     pub(crate) crc32c: u32,
     pub(crate) first_version: u64,
+    /// Set if an earlier attempt has written it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attempt: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -106,6 +120,22 @@ impl Manifest {
         self.objects.iter().map(|object| object.bytes).fold(0, u64::saturating_add)
     }
 
+    /// The part of [`Manifest::bytes`] that interrupted attempts had uploaded.
+    #[must_use]
+    pub fn resumed_bytes(&self) -> u64 {
+        self.objects
+            .iter()
+            .filter(|object| object.attempt.is_some())
+            .map(|object| object.bytes)
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Whether a prune has merged the earlier backups into this one.
+    #[must_use]
+    pub const fn is_base(&self) -> bool {
+        self.replaces.is_some()
+    }
+
     /// The gaps, except those of idempotency ids and audit records, which expire anyway.
     pub fn record_gaps(&self) -> impl Iterator<Item = &Gap> {
         self.gaps.iter().filter(|gap| !EXPIRING.contains(&StreamId(gap.stream)))
@@ -115,6 +145,9 @@ impl Manifest {
     /// [`Manifest::version`].
     #[must_use]
     pub fn complete_through(&self) -> Version {
+        if self.is_base() {
+            return Version(self.after);
+        }
         Version(self.record_gaps().map(|gap| gap.after).min().unwrap_or(self.version))
     }
 
@@ -128,25 +161,46 @@ impl Manifest {
         format!("{MANIFESTS}/{number:010}.json")
     }
 
-    /// The inverse of [`Manifest::name`].
-    pub(crate) fn number_of(name: &str) -> Option<u64> {
-        let number = name.rsplit_once('/')?.1.strip_suffix(".json")?.parse().ok()?;
-        (Self::name(number) == name).then_some(number)
+    pub(crate) fn base_name(number: u64) -> String {
+        format!("{MANIFESTS}/{number:010}.base.json")
     }
 
+    pub(crate) fn own_name(&self) -> String {
+        if self.is_base() { Self::base_name(self.number) } else { Self::name(self.number) }
+    }
+
+    /// The inverse of [`Manifest::name`] and [`Manifest::base_name`].
+    pub(crate) fn number_of(name: &str) -> Option<u64> {
+        let number = name.rsplit_once('/')?.1.split_once('.')?.0.parse().ok()?;
+        (Self::name(number) == name || Self::base_name(number) == name).then_some(number)
+    }
+
+    /// Of its own attempt.
     pub(crate) fn folder(&self) -> String {
-        folder(self.number, self.attempt)
+        self.folder_of(None)
+    }
+
+    /// Those that have its objects.
+    pub(crate) fn folders(&self) -> BTreeSet<String> {
+        self.objects.iter().map(|object| self.folder_of(object.attempt)).collect()
     }
 
     /// The backup number in the name of a [`Manifest::folder`].
     pub(crate) fn number_of_folder(name: &str) -> Option<u64> {
-        let (number, attempt) = name.rsplit_once('/')?.1.split_once('-')?;
+        let (parent, rest) = name.split_once('/')?;
+        let (number, attempt) = rest.split_once('-')?;
         let (number, attempt) = (number.parse().ok()?, u64::from_str_radix(attempt, 16).ok()?);
-        (folder(number, attempt) == name).then_some(number)
+        (folder(parent, number, attempt) == name).then_some(number)
     }
 
+    /// Also of an object that is not listed yet.
     pub(crate) fn object_name(&self, index: usize) -> String {
-        format!("{}/{index:08}", self.folder())
+        format!("{}/{index:08}", self.folder_of(self.objects.get(index).and_then(|of| of.attempt)))
+    }
+
+    pub(crate) fn has_object(&self, name: &str) -> bool {
+        let index = name.rsplit_once('/').and_then(|(_, index)| index.parse().ok());
+        index.is_some_and(|index| index < self.objects.len() && self.object_name(index) == name)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -154,8 +208,12 @@ impl Manifest {
         format!("{{\"sha256\":\"{}\",\"manifest\":{text}}}\n", sha256(&text)).into()
     }
 
-    /// Returns the manifest and its hash. `object` names it in errors.
-    pub(crate) fn decode(object: &str, bytes: &[u8]) -> Result<(Self, String)> {
+    /// Returns the manifest and its hash.
+    pub(crate) async fn read(store: &Store, name: &str) -> Result<(Self, String)> {
+        Self::decode(&store.locate(name), &store.read(name, MANIFEST_BYTES_MAX).await?)
+    }
+
+    fn decode(object: &str, bytes: &[u8]) -> Result<(Self, String)> {
         let damaged = |error| Error::damaged(object, error);
         let envelope: Envelope<'_> = serde_json::from_slice(without_bom(bytes)).map_err(damaged)?;
         let (text, hash) = (envelope.manifest.get(), sha256(envelope.manifest.get()));
@@ -163,9 +221,9 @@ impl Manifest {
             return Err(Error::damaged(object, "the content does not match its SHA-256"));
         }
         let Format { format } = serde_json::from_str(text).map_err(damaged)?;
-        if ![FORMAT, ZSTD_FORMAT].contains(&format) {
+        if !(FORMAT..=LATEST_FORMAT).contains(&format) {
             let what = format!(
-                "{object} has format {format}; this build reads formats {FORMAT} and {ZSTD_FORMAT}"
+                "{object} has format {format}; this build reads formats {FORMAT} to {LATEST_FORMAT}"
             );
             return Err(ErrorKind::UnknownFormat.with(what));
         }
@@ -174,6 +232,11 @@ impl Manifest {
             return Err(Error::damaged(object, "a version, offset or epoch is out of range"));
         }
         Ok((manifest, hash))
+    }
+
+    fn folder_of(&self, attempt: Option<u64>) -> String {
+        let parent = if self.is_base() { BASE_DATA } else { DATA };
+        folder(parent, self.number, attempt.unwrap_or(self.attempt))
     }
 
     fn is_in_range(&self) -> bool {
@@ -193,8 +256,14 @@ pub(crate) fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
-fn folder(number: u64, attempt: u64) -> String {
-    format!("{DATA}/{number:010}-{attempt:016x}")
+pub(crate) fn random_attempt() -> u64 {
+    let random = generate(&SystemRandom::new()).expect("the system has random numbers");
+    // JSON readers that use doubles keep 53 bits.
+    u64::from_le_bytes(random.expose()) >> 11
+}
+
+fn folder(parent: &str, number: u64, attempt: u64) -> String {
+    format!("{parent}/{number:010}-{attempt:016x}")
 }
 
 fn sha256(text: &str) -> String {

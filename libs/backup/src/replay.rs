@@ -20,7 +20,7 @@ pub async fn verify(store: &Store, mut verified: impl FnMut(&Manifest)) -> Resul
     let (mut chain, mut replay) = (Chain::open(store).await?, Replay::new(store, Version::MAX));
     while let Some(manifest) = chain.next().await? {
         replay.begin(manifest);
-        while replay.next().await?.is_some() {}
+        while chain.explain(replay.next().await).await?.is_some() {}
         verified(&replay.manifest);
     }
     Ok(())
@@ -124,7 +124,7 @@ impl Replay {
             let listed = self.manifest.streams.get(&stream).map_or(0, |it| it.next_offset);
             if found != listed {
                 let what = format!("{} ends at o{found} instead of o{listed}", StreamId(stream));
-                let name = Manifest::name(self.manifest.number);
+                let name = self.manifest.own_name();
                 return Err(Error::damaged(&self.store.locate(&name), what));
             }
         }

@@ -54,7 +54,7 @@ pub struct Trim {
     pub through: Version,
     /// The first offset that is left.
     pub first_offset: Offset,
-    /// The version of the last trimmed block, or `through` if no backup has that block.
+    /// The version of the last trimmed block, or an upper bound if no backup has that block.
     pub last_trimmed: Version,
 }
 
@@ -85,10 +85,18 @@ impl Restore {
     /// # Errors
     /// See [`ErrorKind`].
     pub async fn open(store: &Store, version: Option<Version>, accept_loss: bool) -> Result<Self> {
-        let (previous, target, newest) = find(store, version).await?;
+        let mut chain = Chain::open(store).await?;
+        let (previous, target, newest) = find(&mut chain, version).await?;
         let version = version.unwrap_or(Version(target.version));
         let is_between = version.0 < target.version;
         let cut = if is_between { cut_streams(&target, version) } else { BTreeMap::new() };
+        if is_between && target.is_base() {
+            let what = format!(
+                "cannot restore {version}: the backups before v{} are pruned",
+                target.version
+            );
+            return Err(ErrorKind::Version.with(what));
+        }
         if !cut.is_empty() && !accept_loss {
             return Err(gap_error(&target, version));
         }
@@ -106,7 +114,7 @@ impl Restore {
             trims,
             records: 0,
             bytes: 0,
-            chain: Chain::open(store).await?,
+            chain: chain.restart(),
             replay: Replay::new(store, version),
             next_offsets: BTreeMap::new(),
             catalog: Catalog::default(),
@@ -140,7 +148,7 @@ impl Restore {
     /// Names an object that is missing or damaged.
     pub async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
         while self.fork.is_some() {
-            if let Some(mut batches) = self.replay.next().await? {
+            if let Some(mut batches) = self.chain.explain(self.replay.next().await).await? {
                 batches.retain(|batch| batch.version <= self.point.version);
                 batches.iter_mut().try_for_each(|batch| self.select(batch))?;
                 batches.retain(|batch| !batch.blocks.is_empty());
@@ -154,6 +162,13 @@ impl Restore {
             }
             let missing = || Error::missing(&Manifest::name(self.point.backup));
             self.replay.begin(self.chain.next().await?.ok_or_else(missing)?);
+            for gap in &self.replay.manifest.gaps {
+                if let Some(trim) = self.trims.get_mut(&StreamId(gap.stream))
+                    && trim.first_offset.0 == gap.end_offset
+                {
+                    trim.last_trimmed = trim.last_trimmed.min(Version(gap.through));
+                }
+            }
         }
         Ok(None)
     }
@@ -227,8 +242,10 @@ pub(crate) fn restore_count(catalog: &Catalog) -> u64 {
 }
 
 /// The backup before the one with `version`, that backup, and the newest readable one.
-async fn find(store: &Store, version: Option<Version>) -> Result<(Manifest, Manifest, Manifest)> {
-    let mut chain = Chain::open(store).await?;
+async fn find(
+    chain: &mut Chain,
+    version: Option<Version>,
+) -> Result<(Manifest, Manifest, Manifest)> {
     let (mut previous, mut target) = (Manifest::default(), Manifest::default());
     while let Some(manifest) = chain.next().await? {
         previous = std::mem::replace(&mut target, manifest);

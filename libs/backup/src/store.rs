@@ -1,41 +1,37 @@
 //! A directory or an S3 prefix, as a flat set of named objects.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
-use crate::{Error, ErrorKind, Result};
+use crate::error::invalid;
+use crate::s3::{self, Bucket};
+use crate::{Error, ErrorKind, Result, S3Options};
 
-/// Long enough for four objects in flight on a link of 1 Mbit/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// S3 settings beyond the `AWS_*` environment variables.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct S3Options {
-    /// The URL of a server other than AWS.
-    pub endpoint: Option<String>,
-    /// The bucket's region.
-    pub region: Option<String>,
-    /// Without an access key, ask the host's metadata service or identity provider for one.
-    pub instance_credentials: bool,
-}
+/// The limit of S3 for one request.
+const DELETES_MAX: usize = 1000;
 
 /// Where backups are kept. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
     location: String,
-    directory: Option<PathBuf>,
+    kind: Kind,
+}
+
+#[derive(Clone, Debug)]
+enum Kind {
+    Directory(PathBuf),
+    S3(Bucket),
 }
 
 /// The outcome of a conditional write.
@@ -64,8 +60,11 @@ impl Store {
     /// # Errors
     /// If the location or the S3 settings are invalid.
     pub fn open(location: &str, s3: &S3Options) -> Result<Self> {
-        let (objects, directory): (Arc<dyn ObjectStore>, _) = match location.split_once("://") {
-            Some(("s3", rest)) => (open_s3(rest, s3)?, None),
+        let (objects, kind): (Arc<dyn ObjectStore>, _) = match location.split_once("://") {
+            Some(("s3", rest)) => {
+                let bucket = Bucket::open(rest, s3)?;
+                (bucket.objects.clone(), Kind::S3(bucket))
+            }
             _ if is_url(location) => {
                 let what = format!("{location:?} is neither a directory nor s3://BUCKET/PREFIX");
                 return Err(ErrorKind::Location.with(what));
@@ -75,10 +74,10 @@ impl Store {
             }
             _ => {
                 let files = LocalFileSystem::new_with_prefix(location).map_err(invalid)?;
-                (Arc::new(files.with_fsync(true)), Some(location.into()))
+                (Arc::new(files.with_fsync(true)), Kind::Directory(location.into()))
             }
         };
-        Ok(Self { objects, location: location.trim_end_matches('/').to_owned(), directory })
+        Ok(Self { objects, location: location.trim_end_matches('/').to_owned(), kind })
     }
 
     /// The object's path or URL, for messages.
@@ -86,136 +85,176 @@ impl Store {
         format!("{}/{name}", self.location)
     }
 
-    /// Reads an object, unless it is larger than `bytes_max`.
-    pub(crate) async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes> {
-        let failed = |error| match error {
-            object_store::Error::NotFound { .. } => Error::missing(&self.locate(name)),
-            error => self.failed(name, &error),
-        };
-        let found = self.objects.get(&Path::from(name)).await.map_err(failed)?;
-        if found.meta.size > bytes_max {
-            let what =
-                format!("it has {} bytes; at most {bytes_max} are expected", found.meta.size);
-            return Err(Error::damaged(&self.locate(name), what));
+    /// For cleaning up, which must not wait out an outage.
+    pub(crate) fn without_retries(&self) -> Self {
+        let mut store = self.clone();
+        if let Kind::S3(bucket) = &mut store.kind {
+            bucket.retry_timeout = Duration::ZERO;
         }
-        found.bytes().await.map_err(failed)
+        store
     }
 
-    /// Replaces an object atomically and durably.
-    pub(crate) async fn write(&self, name: &str, payload: PutPayload) -> Result<()> {
-        let written = self.objects.put(&Path::from(name), payload).await;
-        written.map(drop).map_err(|error| self.failed(name, &error))
-    }
-
-    /// Like [`Store::write`], but never replaces an object.
-    pub(crate) async fn write_new(&self, name: &str, bytes: Bytes) -> Result<Creation> {
-        match self.objects.put_opts(&Path::from(name), bytes.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(Creation::Created),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(Creation::Exists),
-            Err(error) => Err(self.failed(name, &error)),
-        }
-    }
-
-    /// The names and sizes of the objects under a folder.
-    pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
-        let listed = self.objects.list(Some(&Path::from(folder)));
-        let listed = listed.map_ok(|object| (object.location.to_string(), object.size));
-        listed.try_collect().await.map_err(|error| self.failed(folder, &error))
-    }
-
-    /// The names of the folders directly under a folder.
-    pub(crate) async fn folders(&self, parent: &str) -> Result<Vec<String>> {
-        let listed = self.objects.list_with_delimiter(Some(&Path::from(parent))).await;
-        let listed = listed.map_err(|error| self.failed(parent, &error))?;
-        Ok(listed.common_prefixes.iter().map(Path::to_string).collect())
-    }
-
-    pub(crate) async fn delete_folder(&self, folder: &str) -> Result<()> {
-        if let Some(directory) = &self.directory {
-            // A listing omits the temporary files of a killed process.
-            return match std::fs::remove_dir_all(directory.join(folder)) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(ErrorKind::Store.with(format!("{}: {error}", self.locate(folder))))
-                }
-                _ => Ok(()),
-            };
-        }
-        for name in self.list(folder).await?.keys() {
-            let deleted = self.objects.delete(&Path::from(name.as_str())).await;
-            deleted.map_err(|error| self.failed(name, &error))?;
+    /// Creates a folder that other users cannot enter. `object_store` creates its files with the umask.
+    pub(crate) fn protect(&self, folder: &str) -> Result<()> {
+        let Kind::Directory(directory) = &self.kind else { return Ok(()) };
+        let path = directory.join(folder);
+        common::durable::create_dir_all(&path).map_err(|error| self.failed_io(folder, &error))?;
+        if let Err(error) = restrict(&path, directory) {
+            tracing::warn!(
+                code = "backup_store",
+                "other users can read {}: {error}",
+                path.display()
+            );
         }
         Ok(())
     }
 
-    fn failed(&self, name: &str, error: &object_store::Error) -> Error {
-        let kind = match error {
-            object_store::Error::PermissionDenied { .. }
-            | object_store::Error::Unauthenticated { .. } => ErrorKind::Credentials,
-            _ => ErrorKind::Store,
-        };
-        kind.with(format!("{}: {error}", self.locate(name)))
+    /// Reads an object, unless it is larger than `bytes_max`.
+    pub(crate) async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes> {
+        self.request(name, || async {
+            let found = match self.objects.get(&Path::from(name)).await {
+                Err(object_store::Error::NotFound { .. }) => {
+                    return Ok(Err(Error::missing(&self.locate(name))));
+                }
+                found => found?,
+            };
+            if found.meta.size > bytes_max {
+                let what =
+                    format!("it has {} bytes; at most {bytes_max} are expected", found.meta.size);
+                return Ok(Err(Error::damaged(&self.locate(name), what)));
+            }
+            found.bytes().await.map(Ok)
+        })
+        .await?
     }
-}
 
-fn open_s3(bucket_and_prefix: &str, options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
-    let (bucket, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    if bucket.is_empty() || !bucket.bytes().all(is_allowed) {
-        return Err(invalid("the bucket in s3://BUCKET/PREFIX must consist of A-Za-z0-9._-"));
+    /// Replaces an object atomically and durably.
+    pub(crate) async fn write(&self, name: &str, payload: PutPayload) -> Result<()> {
+        self.request(name, || self.put(name, &payload, PutMode::Overwrite)).await
     }
-    let prefix = Path::parse(prefix).map_err(invalid)?;
-    let timeout = format!("{}s", REQUEST_TIMEOUT.as_secs());
-    let mut builder = AmazonS3Builder::from_env()
-        .with_bucket_name(bucket)
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout);
-    if let Some(region) = &options.region {
-        builder = builder.with_region(region);
-    }
-    let setting = |key| builder.get_config_value(&key);
-    check_credentials(setting, options)?;
-    let endpoint = options.endpoint.clone().or_else(|| setting(AmazonS3ConfigKey::S3Endpoint));
-    if let Some(endpoint) = endpoint.or_else(|| setting(AmazonS3ConfigKey::Endpoint)) {
-        let url = reqwest::Url::parse(&endpoint).ok();
-        let Some(url) = url.filter(|url| matches!(url.scheme(), "http" | "https")) else {
-            return Err(invalid(format!("the S3 endpoint {endpoint:?} is not an http(s):// URL")));
-        };
-        builder = builder
-            .with_allow_http(url.scheme() == "http")
-            .with_config(AmazonS3ConfigKey::S3Endpoint, url);
-    }
-    // Fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    Ok(Arc::new(PrefixStore::new(builder.build().map_err(invalid)?, prefix)))
-}
 
-/// Without a key, `object_store` would ask the cloud's metadata address.
-fn check_credentials(
-    setting: impl Fn(AmazonS3ConfigKey) -> Option<String>,
-    options: &S3Options,
-) -> Result<()> {
-    let keys = [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::SecretAccessKey];
-    let has_key = keys.iter().all(|key| setting(*key).is_some_and(|value| !value.is_empty()));
-    if !has_key && !options.instance_credentials {
-        let what =
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --s3-instance-credentials";
-        return Err(ErrorKind::Credentials.with(what));
+    /// Like [`Store::write`], but never replaces an object. A retried request can find its own.
+    pub(crate) async fn write_new(&self, name: &str, bytes: Bytes) -> Result<Creation> {
+        let payload = PutPayload::from(bytes);
+        self.request(name, || async {
+            match self.put(name, &payload, PutMode::Create).await {
+                // A 409 only means that another request was in progress.
+                Err(error @ object_store::Error::AlreadyExists { .. })
+                    if s3::status(&error) != Some(409) =>
+                {
+                    Ok(Creation::Exists)
+                }
+                result => result.map(|()| Creation::Created),
+            }
+        })
+        .await
     }
-    // `object_store` panics on a value that does not fit an HTTP header, such as one from a CRLF file.
-    for key in keys.into_iter().chain([AmazonS3ConfigKey::Token, AmazonS3ConfigKey::Region]) {
-        if setting(key).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-            let name = key.as_ref().to_ascii_uppercase();
-            let what = format!("{name} has a space, a line break or a non-ASCII character");
-            return Err(ErrorKind::Credentials.with(what));
+
+    /// The names and sizes of the objects under a folder.
+    pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
+        self.request(folder, || {
+            let listed = self.objects.list(Some(&Path::from(folder)));
+            listed.map_ok(|object| (object.location.to_string(), object.size)).try_collect()
+        })
+        .await
+    }
+
+    /// The names of the folders directly under a folder.
+    pub(crate) async fn folders(&self, parent: &str) -> Result<Vec<String>> {
+        let path = Path::from(parent);
+        let listed = self.request(parent, || self.objects.list_with_delimiter(Some(&path))).await?;
+        Ok(listed.common_prefixes.iter().map(Path::to_string).collect())
+    }
+
+    /// Deletes the objects of a folder, except those whose names `keep` accepts.
+    pub(crate) async fn delete_in(&self, folder: &str, keep: impl Fn(&str) -> bool) -> Result<()> {
+        if let Kind::Directory(directory) = &self.kind {
+            let deleted =
+                delete_files(&directory.join(folder), |file| keep(&format!("{folder}/{file}")));
+            return ignore_missing(deleted).map_err(|error| self.failed_io(folder, &error));
+        }
+        let names = self.list(folder).await?.into_keys().filter(|name| !keep(name));
+        for some in Vec::from_iter(names.map(Path::from)).chunks(DELETES_MAX) {
+            let paths = || stream::iter(some.to_vec()).map(Ok).boxed();
+            self.request(folder, || self.objects.delete_stream(paths()).try_collect::<Vec<_>>())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn put(
+        &self,
+        name: &str,
+        payload: &PutPayload,
+        mode: PutMode,
+    ) -> object_store::Result<()> {
+        match &self.kind {
+            Kind::S3(bucket) => bucket.put(&Path::from(name), payload, &mode).await,
+            Kind::Directory(directory) => {
+                self.objects.put_opts(&Path::from(name), payload.clone(), mode.into()).await?;
+                // `protect` warns about a file system without modes.
+                for path in directory.join(name).ancestors().take(name.split('/').count()) {
+                    let _ = restrict(path, directory);
+                }
+                Ok(())
+            }
         }
     }
-    Ok(())
+
+    async fn request<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        name: &str,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
+        let result = match &self.kind {
+            Kind::Directory(_) => request().await,
+            Kind::S3(bucket) => bucket.retry(request).await,
+        };
+        result.map_err(|error| {
+            let is_denied = matches!(s3::status(&error), Some(401 | 403));
+            let kind = if is_denied { ErrorKind::Credentials } else { ErrorKind::Store };
+            kind.with(format!("{}: {}", self.locate(name), s3::describe(&error)))
+        })
+    }
+
+    fn failed_io(&self, name: &str, error: &io::Error) -> Error {
+        ErrorKind::Store.with(format!("{}: {error}", self.locate(name)))
+    }
+}
+
+/// Closes an entry of `target` to other users. What root creates goes to the target's owner.
+fn restrict(path: &std::path::Path, target: &std::path::Path) -> io::Result<()> {
+    let (entry, target) = (fs::metadata(path)?, fs::metadata(target)?);
+    if entry.uid() == 0 && target.uid() != 0 {
+        let _not_root = lchown(path, Some(target.uid()), Some(target.gid()));
+    }
+    let mode = entry.mode();
+    if mode & 0o007 == 0 {
+        return Ok(());
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode & !0o007))
+}
+
+/// A listing of `object_store` would omit the temporary files of a killed process.
+fn delete_files(folder: &std::path::Path, keep: impl Fn(&str) -> bool) -> io::Result<()> {
+    let mut is_empty = true;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if keep(&entry.file_name().to_string_lossy()) {
+            is_empty = false;
+        } else {
+            ignore_missing(fs::remove_file(entry.path()))?;
+        }
+    }
+    if is_empty { fs::remove_dir(folder) } else { Ok(()) }
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// A mistyped URL must not become a local directory.
 fn is_url(location: &str) -> bool {
     location.contains("://") || location.starts_with("s3:")
-}
-
-fn invalid(what: impl ToString) -> Error {
-    ErrorKind::Location.with(what.to_string())
 }

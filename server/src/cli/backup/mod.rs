@@ -2,10 +2,11 @@
 
 mod restore;
 
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use backup::{Chain, ErrorKind, Manifest, S3Options, Store};
+use backup::{Chain, ErrorKind, Manifest, Pruned, S3Options, Store};
 use clap::{Args, Subcommand};
 use cli_support::process::peak_rss_bytes;
 use serde_json::{Value, json};
@@ -52,6 +53,15 @@ enum BackupVerb {
     /// Reads all backups and checks their checksums and offsets. Needs no cluster.
     #[command(after_help = "Example:\n  millrace backup verify ./backups")]
     Verify(SourceArgs),
+    /// Removes the oldest backups, and the records that only they need. Needs no cluster.
+    #[command(after_help = "Example:\n  millrace backup prune ./backups --keep 14")]
+    Prune {
+        #[command(flatten)]
+        source: SourceArgs,
+        /// How many of the newest backups stay. The oldest of them is rewritten as a full backup.
+        #[arg(long, value_name = "COUNT")]
+        keep: NonZeroU64,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -73,6 +83,9 @@ struct S3Args {
     /// Uses the role of this instance, task or pod if AWS_ACCESS_KEY_ID is not set.
     #[arg(long)]
     s3_instance_credentials: bool,
+    /// Seconds for which a failed request is retried (default: 900).
+    #[arg(long, value_name = "SECONDS")]
+    s3_retry_seconds: Option<u64>,
 }
 
 pub(super) fn run(args: &BackupArgs, output: Output) -> Result<Exit> {
@@ -80,11 +93,15 @@ pub(super) fn run(args: &BackupArgs, output: Output) -> Result<Exit> {
         match (&args.verb, &args.target) {
             (None, Some(target)) => back_up(args, target, output).await,
             (Some(_), _) if args.s3 != S3Args::default() => {
-                Err(Failure::usage("give the --s3 options after `list` or `verify`").into())
+                Err(Failure::usage("give the --s3 options after `list`, `verify` or `prune`")
+                    .into())
             }
             (Some(BackupVerb::List(source)), None) => list(&source.open()?, output).await,
             (Some(BackupVerb::Verify(source)), None) => verify(&source.open()?, output).await,
-            _ => Err(Failure::usage("give either a target, or `list` or `verify`").into()),
+            (Some(BackupVerb::Prune { source, keep }), None) => {
+                prune(&source.open()?, *keep, output).await
+            }
+            _ => Err(Failure::usage("give either a target, or `list`, `verify` or `prune`").into()),
         }
     });
     result.map(|()| Exit::Done).map_err(with_exit_code)
@@ -106,7 +123,7 @@ async fn list(store: &Store, output: Output) -> Result<()> {
     while let Some(manifest) = chain.next().await? {
         output.print(&json(&manifest), || text(&manifest))?;
     }
-    Ok(())
+    warn_of_incomplete(store).await.map(drop)
 }
 
 async fn verify(store: &Store, output: Output) -> Result<()> {
@@ -114,7 +131,33 @@ async fn verify(store: &Store, output: Output) -> Result<()> {
         // The exit code must tell the result even if nobody reads stdout.
         let _ = output.print(&json(manifest), || format!("verified {}", text(manifest)));
     };
-    Ok(backup::verify(store, report).await?)
+    backup::verify(store, report).await?;
+    warn_of_incomplete(store).await.map(drop)
+}
+
+async fn prune(store: &Store, keep: NonZeroU64, output: Output) -> Result<()> {
+    let began = Instant::now();
+    let Pruned { oldest, removed_count, freed_bytes, .. } = backup::prune(store, keep).await?;
+    let json =
+        json!({"removed": removed_count, "freed_bytes": freed_bytes, "oldest": json(&oldest)});
+    output.print(&with_costs(json, began), || {
+        format!(
+            "removed {removed_count} backups and {freed_bytes} bytes; the oldest is {}",
+            text(&oldest)
+        )
+    })
+}
+
+async fn warn_of_incomplete(store: &Store) -> Result<Option<u64>> {
+    let incomplete = Chain::open(store).await?.incomplete().await?;
+    if let Some(number) = incomplete {
+        tracing::warn!(
+            code = "backup_incomplete",
+            "backup {number} has data but no manifest, and cannot be restored: it is running, was \
+            interrupted, or its manifest is lost"
+        );
+    }
+    Ok(incomplete)
 }
 
 impl SourceArgs {
@@ -129,6 +172,7 @@ impl S3Args {
         options.endpoint.clone_from(&self.s3_endpoint);
         options.region.clone_from(&self.s3_region);
         options.instance_credentials = self.s3_instance_credentials;
+        options.retry_timeout = self.s3_retry_seconds.map(Duration::from_secs);
         options
     }
 }
@@ -141,12 +185,14 @@ fn json(manifest: &Manifest) -> Value {
     };
     json!({
         "backup": manifest.number,
+        "is_base": manifest.is_base(),
         "after": manifest.after,
         "version": manifest.version,
         "complete_through": manifest.complete_through().0,
         "time_us": manifest.time_us,
         "records": manifest.records,
         "bytes": manifest.bytes(),
+        "resumed_bytes": manifest.resumed_bytes(),
         "gaps": Vec::from_iter(manifest.record_gaps().map(gap)),
     })
 }
@@ -161,6 +207,12 @@ fn text(manifest: &Manifest) -> String {
         records, {} bytes",
         manifest.bytes()
     );
+    if manifest.is_base() {
+        return text + "; earlier versions are pruned";
+    }
+    if manifest.resumed_bytes() > 0 {
+        text += &format!(", {} of them from an interrupted attempt", manifest.resumed_bytes());
+    }
     for gap in manifest.record_gaps().take(GAPS_SHOWN_MAX) {
         let (name, start, end) =
             (manifest.stream_name(gap.stream), gap.start_offset, gap.end_offset);

@@ -20,7 +20,7 @@ use logserver::salvage::{RestoredLog, Target};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{SourceArgs, with_costs, with_exit_code};
+use super::{SourceArgs, warn_of_incomplete, with_costs, with_exit_code};
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Output;
@@ -51,10 +51,11 @@ pub(crate) struct RestoreArgs {
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
     let (began, directory) = (Instant::now(), &args.dir);
     let _lock = claim(directory)?;
-    let restore = block_on(restore(args)).map_err(with_exit_code).inspect_err(|_| {
-        // Frees the space. The marker stays, so that no empty node starts here.
-        let _ = clear(directory);
-    })?;
+    let (restore, incomplete) =
+        block_on(restore(args)).map_err(with_exit_code).inspect_err(|_| {
+            // Frees the space. The marker stays, so that no empty node starts here.
+            let _ = clear(directory);
+        })?;
     let marker = directory.join(RESTORE_MARKER);
     fs::remove_file(&marker).and_then(|()| sync_parent(&marker)).context("restore_failed")?;
 
@@ -65,6 +66,7 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
         "version": version.0,
         "records": records,
         "bytes": bytes,
+        "incomplete_backup": incomplete,
         "cut": Vec::from_iter(cut.iter().map(|(stream, cut)| {
             json!({"stream": stream.0, "name": cut.name, "through": cut.through.0})
         })),
@@ -81,9 +83,11 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-async fn restore(args: &RestoreArgs) -> Result<Restore> {
-    let mut restore =
-        Restore::open(&args.source.open()?, args.to_version, args.accept_loss).await?;
+/// Also returns the number of a later backup that is incomplete.
+async fn restore(args: &RestoreArgs) -> Result<(Restore, Option<u64>)> {
+    let store = args.source.open()?;
+    let incomplete = warn_of_incomplete(&store).await?;
+    let mut restore = Restore::open(&store, args.to_version, args.accept_loss).await?;
     let now = crate::host::wall();
     restore.abandon_until(now);
     if !args.reuse_kafka_offsets {
@@ -98,7 +102,7 @@ async fn restore(args: &RestoreArgs) -> Result<Restore> {
     replace(&RegisterOptions::default(), &args.dir, state.encode())
         .await
         .context("restore_failed")?;
-    Ok(restore)
+    Ok((restore, incomplete))
 }
 
 /// Returns the last version of the new log.

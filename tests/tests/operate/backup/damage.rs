@@ -47,6 +47,19 @@ fn a_backup_of_format_1_is_restored() {
     assert_eq!(values(&pull(&node, "clicks")), ["1"]);
 }
 
+/// It has a base for backups 1 and 2, the resumed backup 3, and the progress of backup 4.
+#[test]
+fn a_backup_of_format_3_is_restored() {
+    let scratch = Scratch::with_fixture(3);
+    let backups = scratch.verify().with_code(0).json();
+    assert!(backups[0]["is_base"] == true && backups[1]["resumed_bytes"] != 0, "{backups:?}");
+    assert_eq!(
+        values(&pull(&scratch.restore("base", Some(version_of(&backups[0]))), "orders")),
+        ["b"]
+    );
+    assert_eq!(values(&pull(&scratch.restore("end", None), "orders")), ["b", "c", "d"]);
+}
+
 #[test]
 fn a_damaged_missing_or_swapped_object_is_refused_by_name() {
     let scratch = Scratch::with_fixture(1);
@@ -75,6 +88,27 @@ fn a_damaged_missing_or_swapped_object_is_refused_by_name() {
 }
 
 #[test]
+fn data_without_its_manifest_is_reported() {
+    let scratch = Scratch::with_fixture(1);
+    assert_eq!(scratch.verify().stderr, "");
+    fs::remove_file(&objects(&scratch)[1]).unwrap();
+    fs::write(scratch.path("backups/latest"), r#"{"backup":1}"#).unwrap();
+    let restored = scratch.try_restore("new", &[]);
+    assert_eq!(restored.one_json()["incomplete_backup"], 2);
+    for ended in [restored, scratch.verify(), millrace(&["backup", "list", &scratch.target()])] {
+        assert!(ended.with_code(0).stderr.contains("backup 2 has data but no manifest"));
+    }
+    // No interruption leaves two backups without a manifest, so their data must stay.
+    fs::remove_dir_all(scratch.path("backups/manifests")).unwrap();
+    fs::remove_file(scratch.path("backups/latest")).unwrap();
+    assert_refused(
+        scratch.start("new", &[]).try_cli(&["backup", &scratch.target()]),
+        5,
+        &["backup_missing"],
+    );
+}
+
+#[test]
 fn a_chain_with_a_missing_object_is_not_extended() {
     let scratch = Scratch::with_fixture(1);
     let object = &objects(&scratch)[2];
@@ -92,9 +126,9 @@ fn manifests_may_have_a_byte_order_mark_and_crlf_but_no_newer_format() {
         fs::write(object, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
     }
     let _ = scratch.verify().with_code(0);
-    let hash = "17c50fa9f5f8e8b6b4db7455674eaa799d028604d71876ba3da542ff32ad2934";
-    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":3}}}}"#)).unwrap();
-    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 3"]);
+    let hash = "dc1ccbe5a0bda3c96c8adffe89874abe5fecdbab457ebf237fc681991983e370";
+    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":4}}}}"#)).unwrap();
+    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 4"]);
 }
 
 #[test]

@@ -4,7 +4,11 @@ mod damage;
 mod disaster;
 mod history;
 mod kafka_offsets;
+mod prune;
+mod resume;
 mod s3;
+#[cfg(feature = "s3")]
+mod s3_faults;
 mod trims;
 
 use std::path::{Path, PathBuf};
@@ -12,6 +16,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use client::{Client, Transaction};
+use common::catalog::Kind;
 use common::{StreamId, Version};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -59,6 +64,10 @@ impl Scratch {
         millrace(&["backup", "verify", &self.target(), "-o", "json"])
     }
 
+    fn prune(&self, keep: u64) -> Ended {
+        millrace(&["backup", "prune", &self.target(), &format!("--keep={keep}"), "-o", "json"])
+    }
+
     fn try_restore(&self, name: &str, options: &[&str]) -> Ended {
         let command = ["restore", &self.target(), "--dir", &self.text(name), "-o", "json"];
         millrace(&[&command, options].concat())
@@ -87,6 +96,14 @@ async fn append(client: &Client, stream: StreamId, value: &str) -> Version {
     let mut transaction = Transaction::new();
     transaction.append(stream, value.to_owned());
     client.commit(transaction).await.unwrap().position.version
+}
+
+/// Appends so many megabytes to the stream `large`, which it creates if need be.
+async fn append_large(client: &Client, megabytes: usize) {
+    let stream = client.handle().ensure_of_kind("large".to_owned(), Kind::Plain).await.unwrap();
+    for _ in 0..5 * megabytes {
+        append(client, stream, &"x".repeat(200_000)).await;
+    }
 }
 
 /// Every retained record of a stream, with its position, offset and commit time.

@@ -8,13 +8,14 @@ use tests::{Ended, binary};
 
 use super::assert_refused;
 
-/// Runs `millrace` without the host's AWS and proxy settings.
-fn millrace(endpoint: &str, key: (&str, &str), args: &[&str]) -> Ended {
+/// Runs `millrace` without the host's AWS and proxy settings, and without CA certificates.
+pub(super) fn millrace(endpoint: &str, key: (&str, &str), args: &[&str]) -> Ended {
     let variables = [("AWS_ACCESS_KEY_ID", key.0), ("AWS_SECRET_ACCESS_KEY", key.1)];
     let output = Command::new(binary())
         .env_clear()
         .envs(variables.into_iter().filter(|(_, value)| !value.is_empty()))
         .envs([("AWS_ENDPOINT_URL", endpoint), ("AWS_METADATA_ENDPOINT", endpoint)])
+        .env("SSL_CERT_FILE", "/dev/null")
         .args(args)
         .args(["-o", "json"])
         .output()
@@ -35,12 +36,20 @@ fn without_a_usable_key_no_request_is_sent() {
     assert_eq!(server.accept().unwrap_err().kind(), WouldBlock);
 }
 
+#[test]
+fn https_without_ca_certificates_names_the_package() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("https://{}", server.local_addr().unwrap());
+    let ended = millrace(&endpoint, ("key", "secret"), &["backup", "list", "s3://bucket"]);
+    assert_refused(ended, 2, &["backup_location", "ca-certificates"]);
+}
+
 #[cfg(feature = "s3")]
 #[test]
 fn backups_in_a_real_server_are_verified_and_restored() {
     use tests::{RegisterServer, S3_KEY, run};
 
-    use super::{Scratch, append, pull};
+    use super::{Scratch, append_large, pull};
 
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let (endpoint, target) = (server.url_at(server.port()), "s3://backups/a b/orders");
@@ -51,14 +60,8 @@ fn backups_in_a_real_server_are_verified_and_restored() {
     node.cli(&["stream", "create", "orders"]);
     node.cli(&["append", "orders", "first"]);
     let _ = back_up().with_code(0);
-    run(async {
-        let client = node.client().await;
-        let large = client.find_stream("large").await.unwrap().unwrap();
-        // More than one object.
-        for _ in 0..45 {
-            append(&client, large, &"x".repeat(200_000)).await;
-        }
-    });
+    // More than one object.
+    run(async { append_large(&node.client().await, 9).await });
     node.cli(&["append", "orders", "second"]);
 
     let racing =
