@@ -255,18 +255,6 @@ impl View {
     /// # Errors
     /// As for [`View::value`].
     pub fn rows(&self, stream: StreamId, query: &RowQuery, at: Version) -> Result<Rows, Error> {
-        if query.is_key() {
-            self.check_version(at)?;
-            let found = self
-                .values
-                .get(&Key::new(stream, &query.begin))
-                .and_then(|history| value_at(history, at));
-            return query.take(
-                found
-                    .map(|(position, value)| Ok(Row::new(query.begin.clone(), value, position)))
-                    .into_iter(),
-            );
-        }
         let rows = self.range(stream, &query.begin, query.end.as_deref(), at)?.map(Ok);
         if query.is_reverse { query.take(rows.rev()) } else { query.take(rows) }
     }
@@ -333,10 +321,8 @@ fn value_bytes(key: &Key, value: Option<&Bytes>) -> usize {
 }
 
 fn value_at(history: &[(Position, Option<Bytes>)], at: Version) -> Option<(Position, Bytes)> {
-    // Most reads are of the newest value, and a hot key has a long history.
-    let newest = history.last().filter(|(of, _)| of.version <= at);
     let (position, value) =
-        newest.or_else(|| history[..history.partition_point(|(of, _)| of.version <= at)].last())?;
+        history[..history.partition_point(|(of, _)| of.version <= at)].last()?;
     Some((*position, value.clone()?))
 }
 

@@ -103,8 +103,7 @@ async fn serve(socket: Box<dyn Socket>, connection: Arc<Connection>) -> io::Resu
     let shared = connection.clone();
     let service = service_fn(move |request| {
         let connection = shared.clone();
-        // Boxed, because hyper moves it several times.
-        Box::pin(async move { Ok::<_, Infallible>(connection.handle(request).await) })
+        async move { Ok::<_, Infallible>(connection.handle(request).await) }
     });
     let mut served = std::pin::pin!(builder.serve_connection(TokioIo::new(socket), service));
     if let Ok(result) = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, &mut served).await {
