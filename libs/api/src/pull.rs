@@ -1,7 +1,7 @@
 //! Pull: a subscription's batches as responses of bounded size, with tokens to resume from.
 //!
-//! A token has a version and the id of its log. It has the highest id of its streams, deleted ones included,
-//! and the number of the others, which reveal a later deletion.
+//! A token has a version and the id of its log. Two more numbers reveal a later deletion: the highest id of
+//! its streams, deleted ones included, and the count of those that exist.
 //! While the pull is partial, it also has a hash of where its streams started: the pull is then opened as at
 //! first, and skips what it has delivered.
 
@@ -89,6 +89,7 @@ impl Gateway {
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
         let count_through =
             |id| subscription.streams().iter().filter(|of| of.id().0 <= id).count() as u64;
+        // Read again, because a stream may have been deleted just before the listing.
         if let Some(token) = token
             && (count_through(token.highest_id) != token.stream_count
                 || self.highest_deleted(&request).await? > token.highest_id)

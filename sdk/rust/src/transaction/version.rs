@@ -48,17 +48,15 @@ impl Transaction {
         table: &Table,
         query: &RowQuery,
     ) -> Result<(Rows, Version)> {
-        let (mut version, mut if_too_old) = (self.version_for(table).await?, IfTooOld::Fail);
-        loop {
-            match self.rows_at(table, query, version, if_too_old).await {
-                Err(error) if error.code() == Code::TooOld && if_too_old == IfTooOld::Fail => {}
-                rows => return Ok((self.keep_error(rows)?, version)),
-            }
-            let Attempt { db, deadline, .. } = &*self.attempt;
-            let advanced =
-                db.until(*deadline, "a fresh read version", Box::pin(self.advance(version)));
-            (version, if_too_old) = (self.keep_error(advanced.await.flatten())?, IfTooOld::Load);
+        let version = self.version_for(table).await?;
+        match self.rows_at(table, query, version, IfTooOld::Fail).await {
+            Err(error) if error.code() == Code::TooOld => {}
+            rows => return Ok((self.keep_error(rows)?, version)),
         }
+        let Attempt { db, deadline, .. } = &*self.attempt;
+        let advanced = db.until(*deadline, "a fresh read version", Box::pin(self.advance(version)));
+        let version = self.keep_error(advanced.await.flatten())?;
+        Ok((self.keep_error(self.rows_at(table, query, version, IfTooOld::Load).await)?, version))
     }
 
     pub(super) async fn rows_at(
