@@ -31,7 +31,7 @@ pub async fn back_up(client: &Client, store: &Store, timeout: Duration) -> Resul
     }
     let (next, committed) = continue_chain(store, &mut chain, &sizes).await?;
     match chain.incomplete().await? {
-        // That backup began after the next one was complete, so no interruption explains it.
+        // A backup starts only after the previous manifest exists. This fails if that manifest is lost.
         Some(number) if number > next.number => {
             drop(Manifest::read(store, &next.own_name()).await?)
         }
@@ -62,7 +62,7 @@ async fn continue_chain(
 ) -> Result<(Manifest, BTreeSet<String>)> {
     let (mut last, mut folders) = (Manifest::default(), BTreeSet::new());
     while let Some(manifest) = chain.next().await? {
-        chain.explain(check_sizes(store, &manifest, sizes)).await?;
+        chain.conflict_if_pruned(check_sizes(store, &manifest, sizes)).await?;
         folders.append(&mut manifest.folders());
         last = manifest;
     }

@@ -105,7 +105,7 @@ impl Chain {
     /// If it is missing or damaged, or belongs to another chain.
     pub async fn next(&mut self) -> Result<Option<Manifest>> {
         let next = self.manifests.next().await.transpose();
-        let Some((manifest, hash)) = self.explain(next).await? else {
+        let Some((manifest, hash)) = self.conflict_if_pruned(next).await? else {
             return self.latest_error.take().map_or(Ok(None), Err);
         };
         let name = name_in(*self.numbers.start(), self.number + 1);
@@ -127,7 +127,7 @@ impl Chain {
     }
 
     /// An object that a prune has deleted meanwhile is no sign of damage.
-    pub(crate) async fn explain<T>(&mut self, result: Result<T>) -> Result<T> {
+    pub(crate) async fn conflict_if_pruned<T>(&mut self, result: Result<T>) -> Result<T> {
         match result {
             Err(error)
                 if error.kind() == Some(ErrorKind::Missing)

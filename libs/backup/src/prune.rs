@@ -12,7 +12,7 @@ use crate::manifest::{BASE_DATA, DATA, LATEST_FORMAT, MANIFESTS, random_attempt}
 use crate::replay::Replay;
 use crate::store::Creation;
 use crate::upload::Uploader;
-use crate::{Chain, ErrorKind, Gap, Manifest, Result, Store, chain};
+use crate::{Batch, Chain, ErrorKind, Gap, Manifest, Result, Store, chain};
 
 /// The result of [`prune`].
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ async fn write_base(store: &Store, mut chain: Chain, mut base: Manifest) -> Resu
     let mut uploader = Uploader::new(store, &base);
     let filled = fill(store, &mut chain, &mut uploader, &mut base).await;
     uploader.abandon().await;
-    let error = match chain.explain(filled).await {
+    let error = match chain.conflict_if_pruned(filled).await {
         Ok(()) if chain::create(store, &base).await? == Creation::Created => return Ok(base),
         Ok(()) => ErrorKind::Conflict
             .with(format!("a concurrent prune has written {}", store.locate(&base.own_name()))),
@@ -121,19 +121,7 @@ async fn fill(
         replay.begin(manifest);
         while let Some(batches) = replay.next().await? {
             for mut batch in batches {
-                for (entry, _) in &batch.blocks {
-                    let end = entry.base_offset.0 + u64::from(entry.record_count);
-                    narrow_gap(&mut base.gaps, entry.stream.0, end, batch.version.0);
-                }
-                let trimmed_through = |id| base.streams.get(&id).map_or(0, |of| of.trimmed_through);
-                batch.blocks.retain(|(entry, _)| batch.version.0 > trimmed_through(entry.stream.0));
-                for (entry, body) in &mut batch.blocks {
-                    // A slice would keep its whole object in memory.
-                    *body = Bytes::copy_from_slice(body);
-                    if !entry.stream.is_system() {
-                        base.records += u64::from(entry.record_count);
-                    }
-                }
+                drop_trimmed(&mut batch, base);
                 if !batch.blocks.is_empty() {
                     uploader.push(batch).await?;
                 }
@@ -142,6 +130,23 @@ async fn fill(
     }
     base.objects = uploader.finish().await?;
     verify(store, base).await
+}
+
+/// Also updates the base's gaps and record count.
+fn drop_trimmed(batch: &mut Batch, base: &mut Manifest) {
+    for (entry, _) in &batch.blocks {
+        let end = entry.base_offset.0 + u64::from(entry.record_count);
+        narrow_gap(&mut base.gaps, entry.stream.0, end, batch.version.0);
+    }
+    let trimmed_through = |id| base.streams.get(&id).map_or(0, |of| of.trimmed_through);
+    batch.blocks.retain(|(entry, _)| batch.version.0 > trimmed_through(entry.stream.0));
+    for (entry, body) in &mut batch.blocks {
+        // A slice would keep its whole object in memory.
+        *body = Bytes::copy_from_slice(body);
+        if !entry.stream.is_system() {
+            base.records += u64::from(entry.record_count);
+        }
+    }
 }
 
 /// The record before `end_offset` has at most this version, so a reader from there has missed nothing.

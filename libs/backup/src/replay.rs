@@ -20,7 +20,7 @@ pub async fn verify(store: &Store, mut verified: impl FnMut(&Manifest)) -> Resul
     let (mut chain, mut replay) = (Chain::open(store).await?, Replay::new(store, Version::MAX));
     while let Some(manifest) = chain.next().await? {
         replay.begin(manifest);
-        while chain.explain(replay.next().await).await?.is_some() {}
+        while chain.conflict_if_pruned(replay.next().await).await?.is_some() {}
         verified(&replay.manifest);
     }
     Ok(())

@@ -148,7 +148,9 @@ impl Restore {
     /// Names an object that is missing or damaged.
     pub async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
         while self.fork.is_some() {
-            if let Some(mut batches) = self.chain.explain(self.replay.next().await).await? {
+            if let Some(mut batches) =
+                self.chain.conflict_if_pruned(self.replay.next().await).await?
+            {
                 batches.retain(|batch| batch.version <= self.point.version);
                 batches.iter_mut().try_for_each(|batch| self.select(batch))?;
                 batches.retain(|batch| !batch.blocks.is_empty());

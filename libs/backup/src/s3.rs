@@ -61,7 +61,7 @@ pub(crate) struct Bucket {
     with_checksums: Arc<dyn ObjectStore>,
     refuses_checksums: Arc<AtomicBool>,
     /// Whether `retry_timeout` applies: it was given, or the server has responded.
-    is_patient: Arc<AtomicBool>,
+    uses_full_timeout: Arc<AtomicBool>,
 }
 
 impl Bucket {
@@ -80,7 +80,7 @@ impl Bucket {
             retry_timeout: options.retry_timeout.unwrap_or(DEFAULT_RETRY_TIMEOUT),
             with_checksums: build(builder.with_checksum_algorithm(Checksum::SHA256), &prefix)?,
             refuses_checksums: Arc::default(),
-            is_patient: Arc::new(options.retry_timeout.is_some().into()),
+            uses_full_timeout: Arc::new(options.retry_timeout.is_some().into()),
         })
     }
 
@@ -118,11 +118,11 @@ impl Bucket {
         let (mut failing_since, mut pause) = (None, PAUSE_MIN);
         loop {
             let result = request().await;
-            self.is_patient.fetch_or(
+            self.uses_full_timeout.fetch_or(
                 result.as_ref().err().is_none_or(|error| status(error).is_some()),
                 Relaxed,
             );
-            let timeout = if self.is_patient.load(Relaxed) {
+            let timeout = if self.uses_full_timeout.load(Relaxed) {
                 self.retry_timeout
             } else {
                 self.retry_timeout.min(FIRST_RESPONSE_TIMEOUT)
