@@ -9,7 +9,6 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use common::catalog::Kind;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::{
@@ -81,8 +80,12 @@ impl Gateway {
         // Without `follow`, a watermark finds the end.
         let ms =
             if request.follow { request.watermark_ms.unwrap_or(DEFAULT_WATERMARK_MS) } else { 0 };
-        let options =
-            SubscribeOptions::new().start(start).watermarks(Duration::from_millis(ms.into()));
+        // A token reveals every deletion since it was issued.
+        let skipped = token.map_or(Version(request.skip_deleted_through), |_| Version::MAX);
+        let options = SubscribeOptions::new()
+            .start(start)
+            .watermarks(Duration::from_millis(ms.into()))
+            .skip_deleted_through(skipped);
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let streams = self.db.find_all(&request.streams).await?;
         let (subscription, starts) =
@@ -131,16 +134,7 @@ impl Gateway {
 
     async fn highest_deleted(&self, request: &PullRequest) -> Result<u64> {
         let Some(prefix) = &request.prefix else { return Ok(0) };
-        let find = || {
-            let prefix = prefix.clone();
-            self.db.session().catalog(move |catalog| {
-                let matching = catalog.deleted().filter(|(name, id)| {
-                    name.starts_with(&prefix) && catalog.deleted_kind(*id) != Some(Kind::Internal)
-                });
-                matching.fold(0, |highest, (_, id)| id.0.max(highest))
-            })
-        };
-        self.db.retrying(find).await
+        Ok(self.db.deleted_with_prefix(prefix).await?.last().map_or(0, |(_, id)| id.0))
     }
 }
 

@@ -1198,9 +1198,12 @@ type PullRequest struct {
 	// Waits for new records instead of ending at the latest version.
 	Follow bool `protobuf:"varint,7,opt,name=follow,proto3" json:"follow,omitempty"`
 	// After this long without records, a response has only the latest version. Default: 1,000.
-	WatermarkMs   *uint32 `protobuf:"varint,8,opt,name=watermark_ms,json=watermarkMs,proto3,oneof" json:"watermark_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WatermarkMs *uint32 `protobuf:"varint,8,opt,name=watermark_ms,json=watermarkMs,proto3,oneof" json:"watermark_ms,omitempty"`
+	// Accepts that deleted streams under `prefix` have lost their records through this version. Otherwise a
+	// pull that `after` or its cursors start before such a record fails with `unknown_stream`.
+	SkipDeletedThrough uint64 `protobuf:"varint,9,opt,name=skip_deleted_through,json=skipDeletedThrough,proto3" json:"skip_deleted_through,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PullRequest) Reset() {
@@ -1285,6 +1288,13 @@ func (x *PullRequest) GetFollow() bool {
 func (x *PullRequest) GetWatermarkMs() uint32 {
 	if x != nil && x.WatermarkMs != nil {
 		return *x.WatermarkMs
+	}
+	return 0
+}
+
+func (x *PullRequest) GetSkipDeletedThrough() uint64 {
+	if x != nil {
+		return x.SkipDeletedThrough
 	}
 	return 0
 }
@@ -2209,7 +2219,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\x9c\x02\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xce\x02\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -2218,7 +2228,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x06newest\x18\x05 \x01(\bR\x06newest\x12!\n" +
 	"\fresume_token\x18\x06 \x01(\tR\vresumeToken\x12\x16\n" +
 	"\x06follow\x18\a \x01(\bR\x06follow\x12&\n" +
-	"\fwatermark_ms\x18\b \x01(\rH\x02R\vwatermarkMs\x88\x01\x01B\t\n" +
+	"\fwatermark_ms\x18\b \x01(\rH\x02R\vwatermarkMs\x88\x01\x01\x120\n" +
+	"\x14skip_deleted_through\x18\t \x01(\x04R\x12skipDeletedThroughB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
 	"\r_watermark_ms\"\xf9\x01\n" +

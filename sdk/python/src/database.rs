@@ -167,10 +167,12 @@ impl Database {
         start: Start,
         prefix: Option<String>,
         watermarks: Option<Timeout>,
+        skip_deleted_through: u64,
     ) -> Result<Call> {
-        let options = prefix
-            .into_iter()
-            .fold(SubscribeOptions::new().start(start.into()), SubscribeOptions::prefix);
+        let options = SubscribeOptions::new()
+            .start(start.into())
+            .skip_deleted_through(Version(skip_deleted_through));
+        let options = prefix.into_iter().fold(options, SubscribeOptions::prefix);
         let options = watermarks
             .into_iter()
             .fold(options, |options, Timeout(interval)| options.watermarks(interval));

@@ -42,6 +42,18 @@ def test_a_subscription_by_prefix_has_snapshots_new_streams_and_watermarks(db, n
     assert [found.name for found in db.streams_with_prefix("shop.")] == ["shop.orders", "shop.stock"]
 
 
+def test_a_subscription_by_prefix_skips_a_deleted_stream_only_on_request(db):
+    kept, gone = db.stream("day.1"), db.stream("day.2")
+    read = db.append(kept, "read").version
+    lost = db.append(gone, "lost").version
+    db.append(kept, "next")
+    db.delete(gone)
+    with pytest.raises(millrace.Error, match=f"skip_deleted_through to {lost}"):
+        db.subscribe("days", prefix="day.", after=read)
+    with db.subscribe("days", prefix="day.", after=read, skip_deleted_through=lost) as days:
+        assert values([days.next_batch()]) == [b"next"]
+
+
 def test_a_batch_has_a_whole_transaction(db, stream, table):
     def body(tx):
         tx.append(stream, b"\xff", key="k", event_time=NOON, headers=[("h", "1"), ("h", "2")])

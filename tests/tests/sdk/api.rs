@@ -127,6 +127,23 @@ fn a_token_is_refused_by_another_cluster_and_after_the_deletion_of_an_unseen_str
 }
 
 #[test]
+fn a_pull_from_cursors_skips_a_deleted_stream_only_on_request() {
+    with_table(async |node, db, _| {
+        let (kept, gone) = (db.stream("d.1").await.unwrap(), db.stream("d.2").await.unwrap());
+        let read = db.append(&kept, "read").await.unwrap().version;
+        pull(node, json!({"prefix": "d.", "consumer": "c", "after": read.0}));
+        let lost = db.append(&gone, "lost").await.unwrap().version;
+        db.append(&kept, "next").await.unwrap();
+        db.delete(&gone).await.unwrap();
+        let resume = |skipped: u64| {
+            pull(node, json!({"prefix": "d.", "consumer": "c", "skip_deleted_through": skipped}))
+        };
+        assert_eq!(resume(0)[0]["error"]["code"], "unknown_stream");
+        assert_eq!(values(&resume(lost.0)), ["next"]);
+    });
+}
+
+#[test]
 fn only_advancing_moves_a_cursor() {
     with_table(async |node, _, _| {
         let append =

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use common::StreamId;
 use common::catalog::{Catalog, StreamDefinition};
-use millrace_client::{Offset, Retention, Start, SubscribeOptions, Subscription, Version};
+use millrace_client::{
+    Offset, Retention, RunOptions, Start, SubscribeOptions, Subscription, Transaction, Version,
+};
 use tokio::time::timeout;
 
 use super::*;
@@ -93,6 +95,51 @@ fn a_prefix_adds_new_streams_whole_whether_or_not_the_consumer_runs() {
         db.trim(&short, Offset(1)).await.unwrap();
         assert_eq!(code(engine.next_batch().await), Code::Trimmed);
         assert_eq!(code(subscribe(Start::Oldest).await), Code::Trimmed);
+    });
+}
+
+#[test]
+fn a_prefix_resumes_past_the_unread_records_of_a_deleted_stream_only_on_request() {
+    with_node(async |node, db| {
+        let options = || SubscribeOptions::new().prefix("day.");
+        let (kept, old) = (db.stream("day.1").await.unwrap(), db.stream("day.2").await.unwrap());
+        db.retain(&kept, Retention::Forever).await.unwrap();
+        db.append(&old, "1").await.unwrap();
+        let mut engine = db.subscribe_with("c", &[], options()).await.unwrap();
+        let checkpoint = read(&mut engine, 1).await.1;
+        engine.checkpoint(checkpoint).await.unwrap();
+        drop(engine);
+        db.delete(&old).await.unwrap();
+        // It had read all of that stream. This also gives a new stream a cursor at zero.
+        db.stream("day.3").await.unwrap();
+        drop(db.subscribe_with("c", &[], options()).await.unwrap());
+
+        let unseen = db.stream("day.4").await.unwrap();
+        let both = async |tx: Transaction| tx.append(&kept, "2").and(tx.append(&unseen, "x"));
+        let lost = db.run_with(RunOptions::new(), both).await.unwrap().version;
+        db.delete(&unseen).await.unwrap();
+        let client = node.client().await;
+        let purged = async {
+            while client.describe_streams([unseen.id()]).await.unwrap()[0].first_offset < Offset(1)
+            {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(HANG, purged).await.unwrap();
+        let too_early = options().skip_deleted_through(lost.minus_saturating(1));
+        for refused in [options(), options().start(Start::After(checkpoint)), too_early] {
+            let error = db.subscribe_with("c", &[], refused).await.unwrap_err();
+            assert_eq!(error.code(), Code::UnknownStream);
+            assert!(error.detail().ends_with(&format!("skip_deleted_through to {}", lost.0)));
+        }
+        drop(db.subscribe_with("new", &[], options()).await.unwrap());
+
+        let accepted = options().skip_deleted_through(lost);
+        let mut engine = db.subscribe_with("c", &[], accepted).await.unwrap();
+        assert_eq!(read(&mut engine, 1).await, ("2".to_owned(), lost));
+        engine.checkpoint(lost).await.unwrap();
+        drop(engine);
+        drop(db.subscribe_with("c", &[], options()).await.unwrap());
     });
 }
 

@@ -280,6 +280,9 @@ pub struct PullRequest {
     #[prost(uint32, optional, tag = "8")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watermark_ms: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "9")]
+    #[serde(with = "crate::json")]
+    pub skip_deleted_through: u64,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -92,6 +92,13 @@ pub(super) struct Stored {
     pub(super) snapshot: Option<SnapshotCursor>,
 }
 
+impl Stored {
+    /// The last version that is not delivered again.
+    pub(super) fn checkpoint(self) -> Option<Version> {
+        self.snapshot.map(|of| of.checkpoint).or(self.position)
+    }
+}
+
 /// A stream's cursors after a commit, and the change of the one on the stream itself.
 struct Target {
     through: Version,
@@ -193,7 +200,7 @@ impl Cursors {
     pub(super) async fn advance(&self, through: Version) -> Result<()> {
         let advanced = self.change(|stream, retention, stored| {
             let old = *retention.cursors.get(&self.name).ok_or_else(|| self.unknown(stream))?;
-            let checkpoint = stored.snapshot.map_or(old.through, |of| of.checkpoint);
+            let checkpoint = stored.checkpoint().unwrap_or(old.through);
             if self.own_writes().is_some_and(|own| own.is_foreign(stream, checkpoint)) {
                 let detail = format!(
                     "another consumer named {:?} has moved the cursor to {checkpoint} in {stream}",

@@ -20,6 +20,7 @@ pub struct SubscribeOptions {
     start: Start,
     prefix: Option<String>,
     watermarks: Option<Duration>,
+    skip_deleted_through: Version,
 }
 
 /// What a start after a version does to cursors before that version.
@@ -88,7 +89,7 @@ impl Database {
         options: SubscribeOptions,
         earlier: EarlierCursors,
     ) -> Result<(Subscription, Vec<u64>)> {
-        let SubscribeOptions { start, prefix, watermarks } = options;
+        let SubscribeOptions { start, prefix, watermarks, skip_deleted_through } = options;
         let given = start.given();
         if prefix.is_some() && start == Start::Newest {
             let detail = "a prefix cannot start at the newest version, because a restart would skip the \
@@ -115,6 +116,11 @@ impl Database {
         cursors.check_count(usize::from(prefix.is_some()))?;
         if let Start::After(version) = start {
             cursors.check_not_replaced(version).await?;
+        }
+        if let Some(prefix) = &prefix
+            && let Some(after) = resume_position(&cursors, start).await?
+        {
+            self.check_deleted(prefix, after.max(skip_deleted_through)).await?;
         }
         let mut positions =
             open_cursors(&cursors, start, earlier, resolved.latest, &matching).await?;
@@ -150,11 +156,27 @@ impl SubscribeOptions {
         Self { prefix: Some(prefix.into()), ..self }
     }
 
+    /// Accepts that deleted streams under the prefix have lost their records through `version`. Otherwise a
+    /// subscription that resumes before such a record fails with [`Code::UnknownStream`].
+    pub fn skip_deleted_through(self, version: Version) -> Self {
+        Self { skip_deleted_through: version, ..self }
+    }
+
     /// After this long without records, but at least 10 ms, delivers an empty batch with the latest version.
     /// It has the previous batch's commit time.
     pub fn watermarks(self, interval: Duration) -> Self {
         Self { watermarks: Some(interval.max(WATERMARK_INTERVAL_MIN)), ..self }
     }
+}
+
+/// The last version that the consumer has applied. `None` for a new consumer.
+async fn resume_position(cursors: &Cursors, start: Start) -> Result<Option<Version>> {
+    let mut positions = vec![start.given()];
+    if !matches!(start, Start::After(_)) {
+        positions.extend(cursors.stored().await?.into_values().filter_map(Stored::checkpoint));
+    }
+    // The cursor of a stream that was created since the last checkpoint may be at zero.
+    Ok(positions.into_iter().filter(|position| *position > Version::ZERO).min())
 }
 
 /// Starts over while trims and compactions overtake the oldest records that it has found.

@@ -154,14 +154,18 @@ class Database(Runner, Closing):
         after: int | None = None,
         prefix: str | None = None,
         watermarks: float | None = None,
+        skip_deleted_through: int = 0,
     ) -> Subscription:
         """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none.
 
         `prefix` adds the streams and tables whose names start with it, also those that are created later.
         After `watermarks` seconds without records, an empty batch reports the latest version.
+        A deleted stream under the prefix is an error if it had unread records after `skip_deleted_through`.
         """
         sources, position = stream_list(streams), start_position(start, after)
-        opening = self._handle.subscribe(consumer, sources, position, prefix, watermarks)
+        opening = self._handle.subscribe(
+            consumer, sources, position, prefix, watermarks, skip_deleted_through
+        )
         reader, checkpointer, found, whole_after = await wait(opening)
         return Subscription(reader, checkpointer, Decoder(found), whole_after)
 

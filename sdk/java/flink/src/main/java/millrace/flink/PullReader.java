@@ -83,7 +83,8 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         if (hasPosition() && !hasResponse && !isTokenRefused && fetcher.hasFailedWith("unknown_stream")) {
             // The node has accepted the token's cluster. This pull emits nothing unless removeMissing agrees.
             isTokenRefused = true;
-            var withoutToken = request.clone().clearResumeToken().clearNewest().setAfter(version);
+            var withoutToken = request.clone().clearResumeToken().clearNewest().setAfter(version)
+                    .setSkipDeletedThrough(Long.MAX_VALUE);
             fetcher = new Fetcher(client.pull(withoutToken.build()));
             return InputStatus.NOTHING_AVAILABLE;
         }
