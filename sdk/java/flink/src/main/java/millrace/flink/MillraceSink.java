@@ -4,7 +4,9 @@ import static millrace.flink.MillraceOptions.COMMIT_BYTES_MAX;
 import static millrace.flink.MillraceOptions.SINK_NAME;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
+import org.apache.flink.api.common.functions.RichMapFunction;
 import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.api.java.tuple.Tuple2;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.MemorySize;
 import org.apache.flink.streaming.api.datastream.DataStream;
@@ -18,7 +20,7 @@ public final class MillraceSink {
 
     private MillraceSink() {}
 
-    /** Creates missing streams and tables. All mutations of one key must come from one subtask. */
+    /** Creates missing streams and tables. The job fails if mutations of one key come from two subtasks. */
     public static DataStreamSink<Void> write(DataStream<Mutation> mutations, Configuration options) {
         MillraceOptions.checkConnection(options);
         String name = options.getOptional(SINK_NAME).orElse("");
@@ -26,9 +28,20 @@ public final class MillraceSink {
         var commitBytes = options.get(COMMIT_BYTES_MAX);
         checkArgument(commitBytes.compareTo(COMMIT_BYTES_LIMIT) <= 0,
                 "sink.commit-bytes-max (%s) must be at most %s", commitBytes, COMMIT_BYTES_LIMIT);
+        var labelled = mutations.map(new AddSubtask(), Types.TUPLE(Types.INT, mutations.getType()))
+                .name("Add subtask").setParallelism(mutations.getParallelism());
         // The id ties the state to the name, and makes Flink refuse two sinks of one name.
-        return mutations.transform("Millrace " + name, Types.VOID, new SinkOperator(options.clone()))
+        return labelled.transform("Millrace " + name, Types.VOID, new SinkOperator(options.clone()))
                 .forceNonParallel().uid("millrace-sink-" + name)
                 .sinkTo(new DiscardingSink<>()).setParallelism(1);
+    }
+
+    private static final class AddSubtask extends RichMapFunction<Mutation, Tuple2<Integer, Mutation>> {
+        private static final long serialVersionUID = 1;
+
+        @Override
+        public Tuple2<Integer, Mutation> map(Mutation mutation) {
+            return Tuple2.of(getRuntimeContext().getTaskInfo().getIndexOfThisSubtask(), mutation);
+        }
     }
 }

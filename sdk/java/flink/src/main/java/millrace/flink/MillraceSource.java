@@ -10,6 +10,7 @@ import static org.apache.flink.util.Preconditions.checkArgument;
 
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
 import org.apache.flink.api.common.functions.OpenContext;
+import org.apache.flink.api.common.functions.Partitioner;
 import org.apache.flink.api.common.functions.RichMapFunction;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.streaming.api.datastream.DataStream;
@@ -21,9 +22,11 @@ import org.apache.flink.streaming.api.operators.StreamingRuntimeContext;
 public final class MillraceSource {
     private MillraceSource() {}
 
-    /** The records as they are stored, in commit order. */
+    /** The records as they are stored, in commit order. A parallel operator gets whole streams. */
     public static DataStream<LogRecord> records(StreamExecutionEnvironment flink, Configuration options) {
-        return pull(flink, options, false);
+        // By default Flink would spread the changes of one row over the subtasks.
+        Partitioner<String> byName = (name, count) -> Math.floorMod(name.hashCode(), count);
+        return pull(flink, options, false).partitionCustom(byName, LogRecord::stream);
     }
 
     /** Inserts and retractions of whole rows, in order for each stream. It keeps the rows in keyed state. */
@@ -34,7 +37,7 @@ public final class MillraceSource {
         return identify(changes, "rows", options);
     }
 
-    private static DataStream<LogRecord> pull(
+    static DataStream<LogRecord> pull(
             StreamExecutionEnvironment flink, Configuration options, boolean needsOrder) {
         MillraceOptions.checkConnection(options);
         checkArgument(!options.get(STREAMS).isEmpty() || options.contains(PREFIX),

@@ -20,18 +20,20 @@ final class SinkBuffer {
     private static final int ITEM_OVERHEAD_BYTES = 200;
 
     private final long commitBytesMax;
-    private final Map<Key, Write> writes = new LinkedHashMap<>();
+    private final Map<Key, Sent> writes = new LinkedHashMap<>();
     private final List<Event> events = new ArrayList<>();
     private long encodedBytes;
 
     private record Key(String table, ByteString key) {}
 
+    private record Sent(Write write, int subtask) {}
+
     SinkBuffer(long commitBytesMax) {
         this.commitBytesMax = commitBytesMax;
     }
 
-    void add(Mutation mutation) {
-        int size = mutation.key() == null ? addEvent(mutation) : addWrite(mutation);
+    void add(Mutation mutation, int subtask) {
+        int size = mutation.key() == null ? addEvent(mutation) : addWrite(mutation, subtask);
         checkArgument(size <= commitBytesMax, "a row for %s (%s bytes) exceeds sink.commit-bytes-max (%s)",
                 mutation.stream(), size, commitBytesMax);
         encodedBytes += size;
@@ -44,7 +46,8 @@ final class SinkBuffer {
     /** Empties the buffer into transactions within the limits. */
     List<TransactRequest.Builder> drain() {
         var requests = new Requests();
-        writes.values().forEach(write -> requests.reserve(write.getSerializedSize()).addWrites(write));
+        writes.values().stream().map(Sent::write)
+                .forEach(write -> requests.reserve(write.getSerializedSize()).addWrites(write));
         events.forEach(event -> requests.reserve(event.getSerializedSize()).addAppends(event));
         writes.clear();
         events.clear();
@@ -59,15 +62,21 @@ final class SinkBuffer {
         return event.getSerializedSize();
     }
 
-    private int addWrite(Mutation mutation) {
+    private int addWrite(Mutation mutation, int subtask) {
         var key = ByteString.copyFrom(mutation.key());
         checkArgument(key.size() <= KEY_BYTES_MAX,
                 "a key for %s (%s bytes) exceeds %s bytes", mutation.stream(), key.size(), KEY_BYTES_MAX);
         var row = Write.newBuilder().setTable(mutation.stream()).setKey(key);
         byte[] value = mutation.value();
         var write = (value == null ? row.setDelete(true) : row.setValue(ByteString.copyFrom(value))).build();
-        var replaced = writes.put(new Key(mutation.stream(), key), write);
-        encodedBytes -= replaced == null ? 0 : replaced.getSerializedSize();
+        var replaced = writes.put(new Key(mutation.stream(), key), new Sent(write, subtask));
+        if (replaced != null) {
+            // Checkpoints are aligned, so only writes within one of them can overtake each other.
+            checkArgument(replaced.subtask == subtask, "one key of %s comes from the subtasks %s and %s, so "
+                    + "its writes have no order: call keyBy before each parallel operator",
+                    mutation.stream(), replaced.subtask, subtask);
+            encodedBytes -= replaced.write.getSerializedSize();
+        }
         return write.getSerializedSize();
     }
 

@@ -13,6 +13,7 @@ import millrace.client.MillraceException;
 import millrace.v1.Stream;
 import org.apache.flink.api.common.state.ListState;
 import org.apache.flink.api.common.state.ListStateDescriptor;
+import org.apache.flink.api.java.tuple.Tuple2;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.state.StateInitializationContext;
 import org.apache.flink.runtime.state.StateSnapshotContext;
@@ -22,7 +23,7 @@ import org.apache.flink.streaming.runtime.streamrecord.StreamRecord;
 
 /** Keeps its input in each checkpoint, and commits it once that is complete or restored. */
 final class SinkOperator extends AbstractStreamOperator<Void>
-        implements OneInputStreamOperator<Mutation, Void> {
+        implements OneInputStreamOperator<Tuple2<Integer, Mutation>, Void> {
     private static final long serialVersionUID = 1;
 
     private final Configuration options;
@@ -55,10 +56,10 @@ final class SinkOperator extends AbstractStreamOperator<Void>
     }
 
     @Override
-    public void processElement(StreamRecord<Mutation> element) {
-        var mutation = element.getValue();
+    public void processElement(StreamRecord<Tuple2<Integer, Mutation>> element) {
+        var mutation = element.getValue().f1;
         prepare(mutation.stream(), mutation.key() != null);
-        buffer.add(mutation);
+        buffer.add(mutation, element.getValue().f0);
         if (buffer.bytes() + committer.pendingBytes() > bufferBytesMax) {
             // Waiting would also hold back the checkpoint that frees the memory.
             throw new IllegalStateException("the uncommitted output exceeds sink.buffer-bytes-max ("

@@ -127,7 +127,8 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     /** A format such as debezium-json has the old rows itself, and its tombstones add nothing. */
     private DataStream<Change> envelopes(StreamExecutionEnvironment flink) {
-        return MillraceSource.records(flink, options.clone().set(NEEDS_HISTORY, !options.get(ACCEPT_PARTIAL)))
+        var withHistory = options.clone().set(NEEDS_HISTORY, !options.get(ACCEPT_PARTIAL));
+        return MillraceSource.pull(flink, withHistory, false)
                 .filter(record -> record.op() != LogRecord.Op.DELETE).forceNonParallel()
                 .keyBy(LogRecord::stream).flatMap(new FoldRows(List.of(FoldRows.ALL_STREAMS), false));
     }

@@ -50,9 +50,9 @@ class FormatTest extends ConnectorTestBase {
         assertEquals(Optional.of("id"), client.run(tx -> tx.get("progress", "name")));
 
         var buffer = new SinkBuffer(100);
-        buffer.add(Mutation.put("t", bytes("k"), bytes("v")));
-        buffer.add(Mutation.delete("t", bytes("d")));
-        buffer.add(Mutation.append("s", bytes("e")));
+        buffer.add(Mutation.put("t", bytes("k"), bytes("v")), 0);
+        buffer.add(Mutation.delete("t", bytes("d")), 0);
+        buffer.add(Mutation.append("s", bytes("e")), 0);
         committer.add(1, buffer.drain().get(0));
         var state = committer.snapshot().stream().map(HEX::formatHex).toList();
         String randomId = state.get(2);

@@ -7,7 +7,11 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.function.UnaryOperator;
 import java.util.stream.IntStream;
+import millrace.v1.Event;
+import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.junit.jupiter.api.Test;
 
 /** The commit protocol, with crashes at chosen points. Request ids play no part in it. */
@@ -37,9 +41,9 @@ class SinkTest extends ConnectorTestBase {
         var expected = new ArrayList<>(IntStream.range(0, 100_000).mapToObj(String::valueOf).toList());
         List.of("x", "y").forEach(letter -> expected.add(letter.repeat(9 << 20)));
         var buffer = new SinkBuffer(MillraceOptions.COMMIT_BYTES_MAX.defaultValue().getBytes());
-        expected.forEach(value -> buffer.add(Mutation.append("steps", value.getBytes(UTF_8))));
+        expected.forEach(value -> buffer.add(Mutation.append("steps", value.getBytes(UTF_8)), 0));
         // The last step fails until this stream exists.
-        buffer.add(Mutation.append("late", new byte[0]));
+        buffer.add(Mutation.append("late", new byte[0]), 0);
         var steps = buffer.drain();
         assertEquals(List.of(99_999, 2, 2), steps.stream().map(step -> step.getAppendsCount()).toList());
         var zombie = restore("steps", List.of());
@@ -71,16 +75,37 @@ class SinkTest extends ConnectorTestBase {
         var buffer = new SinkBuffer(20 << 20);
         client.createTable("t");
         for (int n = 0; n < 100_000; n++) {
-            buffer.add(Mutation.put("t", "%0190d".formatted(n).getBytes(UTF_8), new byte[10]));
+            buffer.add(Mutation.put("t", "%0190d".formatted(n).getBytes(UTF_8), new byte[10]), 0);
         }
-        buffer.add(Mutation.put("t", new byte[10_231], new byte[0]));
-        buffer.add(Mutation.put("t", new byte[0], new byte[0]));
+        buffer.add(Mutation.put("t", new byte[10_231], new byte[0]), 0);
+        buffer.add(Mutation.put("t", new byte[0], new byte[0]), 0);
         var committer = restore("largest", List.of());
         buffer.drain().forEach(request -> committer.add(1, request));
         committer.commitUpTo(1);
         assertEquals(100_002, client.describeStream("t").getNextOffset());
-        assertFails("10231 bytes", () -> buffer.add(Mutation.delete("t", new byte[10_232])));
-        assertFails("sink.commit-bytes-max", () -> buffer.add(Mutation.append("s", new byte[20 << 20])));
+        assertFails("10231 bytes", () -> buffer.add(Mutation.delete("t", new byte[10_232]), 0));
+        assertFails("sink.commit-bytes-max", () -> buffer.add(Mutation.append("s", new byte[20 << 20]), 0));
+    }
+
+    @Test
+    void aParallelOperatorKeepsTheOrderOfARowOrTheJobFails() throws Exception {
+        commit(IntStream.range(0, 1000).mapToObj(n -> event("changes", "k", "" + n)).toArray(Event[]::new));
+        copyInParallel("ordered", records -> records);
+        assertEquals(List.of("999"), values("ordered"));
+        assertFails("call keyBy", () -> copyInParallel("spread", DataStream::rebalance));
+        assertEquals(List.of(), values("spread"));
+    }
+
+    private static void copyInParallel(String table, UnaryOperator<DataStream<LogRecord>> partition)
+            throws Exception {
+        var flink = new StreamExecutionEnvironment(settings("execution.target=local",
+                "execution.attached=true", "parallelism.default=4", "restart-strategy.type=none",
+                "execution.checkpointing.interval=1s"));
+        var options = settings(
+                "addresses=" + node.address(), "streams=changes", "scan.bounded=true", "sink.name=" + table);
+        var records = partition.apply(MillraceSource.records(flink, options));
+        MillraceSink.write(records.map(row -> Mutation.put(table, row.key(), row.value())), options);
+        flink.execute();
     }
 
     private static Committer restore(String name, List<byte[]> state) throws IOException {
@@ -94,7 +119,7 @@ class SinkTest extends ConnectorTestBase {
     private static List<byte[]> checkpoint(Committer committer, long id, String stream, String... values) {
         // Two events fit a transaction.
         var buffer = new SinkBuffer(25);
-        List.of(values).forEach(value -> buffer.add(Mutation.append(stream, value.getBytes(UTF_8))));
+        List.of(values).forEach(value -> buffer.add(Mutation.append(stream, value.getBytes(UTF_8)), 0));
         buffer.drain().forEach(request -> committer.add(id, request));
         return committer.snapshot();
     }
