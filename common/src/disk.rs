@@ -73,6 +73,12 @@ impl File {
         matches!(self, Self::Segment(_) | Self::Condensed(_) | Self::Recondensed(_))
     }
 
+    /// Whether it is a history file. Those have the names of compacted segments.
+    #[must_use]
+    pub const fn is_history(&self) -> bool {
+        matches!(self, Self::Condensed(id) | Self::Recondensed(id) if id.is_history())
+    }
+
     /// The inverse of [`File::name`]; `None` for a foreign file.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {

@@ -241,7 +241,7 @@ knobs! {
     stall_ms = 5000, 1000 => 8000;
     /// Time that a recovery waits for optional nodes that are not known to have failed.
     finding_ms = 200, 20 => 1000;
-    /// Downtime after which a standby node replaces a log server; 0 disables replacement.
+    /// Downtime after which a log server's streams move to a standby or to the others; 0 disables that.
     replace_after_ms = 600_000, 700 => 15_000;
 
     ["Client"]

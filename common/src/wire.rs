@@ -29,7 +29,7 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 7;
+pub const PROTOCOL: u16 = 8;
 /// The highest version that a client announces.
 pub const CLIENT_PROTOCOL: u16 = 7;
 /// The first version whose peers can read zstd blocks.
@@ -61,6 +61,8 @@ const PROTOCOL_4_FIRST_NUMBER: u16 = 120;
 const PROTOCOL_6_FIRST_NUMBER: u16 = 130;
 /// Message types from this number on belong to protocol 7.
 const PROTOCOL_7_FIRST_NUMBER: u16 = 140;
+/// Message types from this number on belong to protocol 8.
+const PROTOCOL_8_FIRST_NUMBER: u16 = 150;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -90,6 +92,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_8_FIRST_NUMBER.. => 8,
         PROTOCOL_7_FIRST_NUMBER.. => 7,
         PROTOCOL_6_FIRST_NUMBER.. => 6,
         PROTOCOL_4_FIRST_NUMBER.. => 4,

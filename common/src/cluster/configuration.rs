@@ -1,19 +1,19 @@
 //! The part of a cluster's configuration that can change while it serves. The register keeps it, and each
 //! epoch's plan repeats it.
 //!
-//! A log is written in version order, so a log server cannot add the history of a stream to its existing log.
-//! A [`PlacementChange`] therefore *prepares* every slot that gains streams: its log is built from scratch,
-//! with the streams of both placements. Clients see only the old placement until an epoch switches.
+//! Clients see only the old placement until an epoch switches to the target of a [`PlacementChange`].
 //!
 //! ```text
-//! new log server        copies its future streams ------------------------.
-//! existing, gains       absent: rebuilds its log, returns (one at a time) --+--> switch --> logs drop the
-//! existing, gains none  serves throughout --------------------------------'               streams they lost
+//! new slot, *prepared*    builds a log of its future streams ----------.
+//! *receiver*              serves, and copies the streams that it gains --+--> switch --> logs drop the
+//! any other slot          serves --------------------------------------'               streams they lost
 //! ```
 //!
+//! A leader of 0.2.0 prepares receivers too, by rebuilding their logs one at a time.
+//!
 //! # Invariants
-//! - I18: a log server answers for a stream only if its log has held the stream without a gap. A log whose
-//!   last epoch is below [`Configuration::obsolete_before`] is discarded before it catches up.
+//! - I18: a log server answers for a stream only if it has the stream without a gap. A log whose last epoch
+//!   is below [`Configuration::obsolete_before`] is discarded before it catches up.
 
 use bytes::Bytes;
 use rkyv::rancor::{Error, Source};
@@ -65,7 +65,7 @@ pub struct PlacementChange {
     pub is_spread: bool,
     /// Slots that also hold their streams of `target`, and from which epoch on.
     pub prepared: Vec<(SlotId, Epoch)>,
-    /// Whether a rebuild may leave streams with a single replica.
+    /// Whether a rebuild by 0.2.0 may leave streams with a single replica.
     pub allows_single_replica: bool,
 }
 
@@ -148,6 +148,14 @@ impl Configuration {
             && self.change.as_ref().is_some_and(|change| change.target.holds(slot_id, stream))
     }
 
+    /// The slots of `current` that gain streams in the change in progress, and are not prepared.
+    pub fn receivers<'a>(&'a self, current: &'a Placement) -> impl Iterator<Item = SlotId> + 'a {
+        current.slot_ids().filter(|slot_id| {
+            let gains = |change: &PlacementChange| current.gains(*slot_id, &change.target);
+            self.change.as_ref().is_some_and(gains) && !self.is_prepared(*slot_id)
+        })
+    }
+
     /// The epoch below which a log of `node` is of no use for `slot_id` (I18).
     #[must_use]
     pub fn obsolete_before(&self, node: NodeId, slot_id: SlotId) -> Epoch {
@@ -179,9 +187,11 @@ impl Configuration {
     /// # Panics
     /// Without a change in progress.
     pub fn complete_change(&mut self, current: &Placement, epoch: Epoch) {
+        let mut changed = Vec::from_iter(self.receivers(current));
         let change = self.change.take().expect("a change is in progress");
-        let left = current.slot_ids().filter(|slot_id| !change.target.contains(*slot_id));
-        for (slot_id, since) in left.map(|slot_id| (slot_id, epoch)).chain(change.prepared) {
+        changed.extend(current.slot_ids().filter(|slot_id| !change.target.contains(*slot_id)));
+        let changed = changed.into_iter().map(|slot_id| (slot_id, epoch));
+        for (slot_id, since) in changed.chain(change.prepared) {
             self.note_rebuilt(slot_id, since);
         }
         (self.domains, self.is_spread) = (change.target.shared_domains(), change.is_spread);

@@ -97,6 +97,14 @@ impl Placement {
         (1..=self.domain_count()).contains(&usize::from(self.replication))
     }
 
+    /// A hash that tells placements apart. Log servers store it, so it must not change.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.slots.iter().fold(u64::from(self.replication) << 8, |hash, slot| {
+            weight(StreamId(hash ^ u64::from(slot.domain.0)), slot.seat)
+        })
+    }
+
     /// Whether `slot_id` holds `stream`.
     #[must_use]
     pub fn holds(&self, slot_id: SlotId, stream: StreamId) -> bool {

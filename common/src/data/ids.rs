@@ -104,6 +104,17 @@ number! {
     SegmentId, "g"
 }
 
+impl SegmentId {
+    /// Ids from here on belong to history files, which hold older blocks of streams that have moved to a log.
+    pub const FIRST_HISTORY: Self = Self(1 << 62);
+
+    /// Whether it is the id of a history file.
+    #[must_use]
+    pub const fn is_history(self) -> bool {
+        self.0 >= Self::FIRST_HISTORY.0
+    }
+}
+
 impl StreamId {
     /// The system stream of idempotency ids: one record for each transaction that carried one.
     pub const IDS: Self = Self(0);

@@ -157,6 +157,11 @@ bugs! {
     ScanUnindexed "F02" "A restarted log server leaves scanned frames out of the time index." ["workload"],
     TableWritesUndeclared "A01" "A proxy adds no write ranges for the records of a table." ["I17"],
     VerdictAltered "V01" "A proxy records the opposite verdicts for one batch in twenty." ["I19"],
+    MovedWithoutTrims "H01" "A log server that gains streams misses their later trims." ["I13"],
+    MovedIdsUnread "H02" "A log server that gains the id stream does not read it." ["I16" "O5"],
+    HistorySkipped "H03" "A log server answers without its history files." ["I12" "O11" "I18" "workload"],
+    SwitchUnfinished "H04" "A log server begins a switch without the last versions of its new streams."
+        ["I12" "I18" "O11"],
 }
 
 /// The set of active injected bugs.

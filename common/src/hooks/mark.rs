@@ -223,8 +223,8 @@ marks! {
     SeatInherited "leader.seat_inherited" Uncommon,
     /// An epoch that switches to another placement is in the register.
     PlacementChanged "leader.placement_changed" Common,
-    /// A log server was left out in order to rebuild its log for another placement.
-    RebuildPlanned "leader.rebuild_planned" Uncommon,
+    /// Not hit: only a leader of 0.2.0 rebuilds a log for another placement.
+    RebuildPlanned "leader.rebuild_planned" Rare,
     /// A planned rebuild was called off, because the other replicas were not enough.
     RebuildWithdrawn "leader.rebuild_withdrawn" Rare,
     /// A log server that stayed slow or full was left out.
@@ -293,4 +293,20 @@ marks! {
     AppendBatchSplit "client.append_batch_split" Uncommon,
     /// A proxy's job returned after its epoch had ended.
     ProxyJobOutdated "node.proxy_job_outdated" Uncommon,
+    /// A log server wrote a history file of streams that move to it.
+    HistoryFileWritten "logserver.history_file_written" Common,
+    /// A log server added the streams that it had copied to its log, at a switch.
+    HistoryAttached "logserver.history_attached" Common,
+    /// A log server took those streams out again, because the switch was not published.
+    HistoryDetached "logserver.history_detached" Uncommon,
+    /// A response came from a history file.
+    HistoryRead "logserver.history_read" Common,
+    /// A history file was scanned, because its footer was damaged.
+    HistoryFileScanned "logserver.history_file_scanned" Rare,
+    /// A log server freed the streams that were moving to it, because its disk was full.
+    MoveGivenUp "logserver.move_given_up" Uncommon,
+    /// The streams of a lost log server began to move to the remaining ones.
+    HealingBegan "leader.healing_began" Common,
+    /// That change was cancelled, because the log server returned.
+    HealingCancelled "leader.healing_cancelled" Uncommon,
 }

@@ -74,4 +74,5 @@ carries_configuration!(super::Serve, plan.seats);
 carries_configuration!(super::CatchUp, plan.seats);
 carries_configuration!(super::Copy, seats);
 carries_configuration!(super::SizedCopy, copy.seats);
+carries_configuration!(super::MoveCopy, sized.copy.seats);
 carries_configuration!(super::ClusterView, seats);

@@ -10,6 +10,8 @@
 //! client  --Locate, FindId--> log --Located, IdFound--> client
 //! leader  --CatchUp--> absent log server      --CaughtUp--> leader
 //! absent  --Copy, SizedCopy--> log server     --Copied--> absent
+//! leader  --MovePoll--> log server            --MoveReport--> leader
+//! log     --MoveCopy--> log server            --Copied--> log
 //! log     --FetchBlock--> log server          --FetchedBlock--> log
 //! leader  --Beat, HandOver--> candidate
 //! proxy   --Stalled, Degraded--> leader
@@ -37,6 +39,7 @@ mod copy;
 mod damage;
 mod downgrade;
 mod link;
+mod moves;
 mod pipeline;
 mod recovery;
 mod repair;
@@ -55,6 +58,7 @@ pub use configure::{Configure, Degraded, DegradedReason};
 pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy, SizedCopy};
 pub use damage::{LockSource, LogDamaged};
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
+pub use moves::{MoveCopy, MovePoll, MoveReport};
 pub use pipeline::{
     Announce, Confirm, Confirmed, Durable, LogState, Push, PushAck, PushBlock, Resolve,
     ResolveTransaction, Resolved, Settle, Settlement, Verdict, VersionReply, VersionRequest,
@@ -255,6 +259,9 @@ messages! {
     130 AppendBatch Commit boxed,
     140 ReadRows Pull boxed,
     141 Rows Pull,
+    150 MovePoll Control boxed,
+    151 MoveReport Control boxed,
+    152 MoveCopy Pull boxed,
 }
 
 impl Message {

@@ -114,6 +114,27 @@ impl EpochPlan {
         Placement::of(&self.seats, &self.placed(), self.replication)
     }
 
+    /// The placement that this epoch replaces, if it is a switch.
+    #[must_use]
+    pub fn previous_placement(&self) -> Option<Placement> {
+        let previous = self.seats.configuration().previous.as_ref()?;
+        let whole = previous.whole.iter().map(|server| server.node);
+        let slots = whole.chain(previous.others.iter().copied()).map(|node| {
+            let seat = self.seats.slot_of(node);
+            (seat, previous.domains.iter().find(|slot| slot.seat == seat).map(|slot| slot.domain))
+        });
+        Some(Placement::new(slots, previous.replication))
+    }
+
+    /// Whether this epoch is a switch in which `node` adds streams to its existing log.
+    #[must_use]
+    pub fn is_receiver(&self, node: NodeId) -> bool {
+        let (configuration, slot) = (self.seats.configuration(), self.seats.slot_of(node));
+        configuration.previous.is_some()
+            && self.returning.contains(&node)
+            && configuration.obsolete_before(node, slot) == self.epoch
+    }
+
     /// Whether `node` copies streams in order to become a log server at the switch.
     #[must_use]
     pub fn is_being_added(&self, node: NodeId) -> bool {

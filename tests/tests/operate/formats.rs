@@ -1,9 +1,10 @@
-//! Stored bytes of register formats 5 and 6, and of protocols 3 and 4.
+//! Stored bytes of register formats 5 and 6, and of protocols 3, 4 and 8.
 
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
 use common::membership::{SlotId, SlotMap};
 use common::message::{
-    CommitProbe, Configure, Copy, Degraded, DegradedReason, NodeHeartbeat, PullProbe, SizedCopy,
+    CommitProbe, Configure, Copy, Degraded, DegradedReason, MoveCopy, MovePoll, MoveReport,
+    NodeHeartbeat, PullProbe, SizedCopy,
 };
 use common::placement::Placement;
 use common::register::RegisterState;
@@ -14,6 +15,7 @@ const REGISTER: &[u8] = include_bytes!("../../data/formats/register-5");
 const FRAMES: &[u8] = include_bytes!("../../data/formats/protocol-3");
 const REGISTER_6: &[u8] = include_bytes!("../../data/formats/register-6");
 const FRAMES_4: &[u8] = include_bytes!("../../data/formats/protocol-4");
+const FRAMES_8: &[u8] = include_bytes!("../../data/formats/protocol-8");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -74,6 +76,19 @@ fn the_frames_of_protocol_4_are_frozen() {
         copy.into(),
     ];
     assert_eq!(frames(messages, 4), FRAMES_4);
+}
+
+#[test]
+fn the_frames_of_protocol_8_and_the_fingerprints_of_placements_are_frozen() {
+    let target = configuration().change.unwrap().target;
+    let mut report = MoveReport::new(target.fingerprint(), vec![(SlotId(2), 300)], 40);
+    (report.room_bytes, report.is_near) = (5000, true);
+    let messages = [
+        MovePoll::new(target, true).into(),
+        report.into(),
+        MoveCopy::new(SizedCopy::new(copy(slots_with_minimum()), 4096)).into(),
+    ];
+    assert_eq!(frames(messages, 8), FRAMES_8);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.
