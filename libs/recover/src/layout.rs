@@ -182,8 +182,9 @@ impl Layout {
             }
             for (id, first) in &log.streams {
                 let (stream, holders) = (StreamId(*id), self.holders(StreamId(*id)));
-                let is_extra =
-                    self.has_extra_streams || configuration.will_hold(seats.slot_of(node), stream);
+                let target = configuration.change.as_ref().map(|change| &change.target);
+                let is_extra = self.has_extra_streams
+                    || target.is_some_and(|target| target.holds(seats.slot_of(node), stream));
                 if !(holders.contains(&node) || (is_extra && may_have_extra)) {
                     return refuse(format!("{node} holds {stream}"));
                 }

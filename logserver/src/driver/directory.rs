@@ -455,7 +455,9 @@ impl Directory {
             };
         // Only segments may skip the zeros. Other files get small writes for as long as the node runs.
         let is_segment = matches!(file, File::Spare(_));
-        if !is_allocated || !is_segment || self.zero_fill.is_wanted() {
+        let is_wanted = !is_segment || self.zero_fill.is_wanted();
+        // A history file is written once, as a whole.
+        if !is_allocated || (is_wanted && !file.is_history()) {
             write_zeros(&fd, bytes, |written| {
                 self.zeros_bytes.fetch_add(written, Ordering::Relaxed);
             })?;

@@ -6,11 +6,11 @@
 //! ```text
 //! meta-0: generation 6        meta-1: generation 7        the next write: generation 8 to meta-0
 //!
-//! slot = head (80) | epoch starts (16 each) | trims (32 each) | ends (16 each) | manifest | zeros to a page
+//! slot = head (80) | epoch starts (16 each) | trims (32 each) | ends (16 each) | manifest | history | zeros
 //! off size field                             trim
 //!   0   4  magic           "MRMT"            off size field
 //!   4   4  checksum        over 8..end         0   8  stream
-//!   8   2  format version  1 or 2              8   8  through          version, inclusive
+//!   8   2  format version  1 to 3              8   8  through          version, inclusive
 //!  10   2  clean           1 = shut down      16   8  first offset     that is left
 //!  12   4  length          0 in format 1      24   8  last gone        version <= through
 //!  16   8  generation
@@ -21,11 +21,12 @@
 //!  48   4  epoch starts    count              8   8  last sequence
 //!  52   4  trims           count
 //!  56   4  ends            count
-//!  60  20  zero
+//!  60   4  history         length
+//!  64  16  zero
 //! ```
 //!
-//! Format 1 has no manifest. Every later format keeps the first 16 bytes, so that a build can tell a newer
-//! slot from a damaged one.
+//! Format 1 has no manifest, and only format 3 has a history. Every later format keeps the first 16 bytes, so
+//! that a build can tell a newer slot from a damaged one.
 //!
 //! A write replaces the older slot, so a torn write cannot damage the newer one, and the newest intact slot
 //! has the last durable state. These actions depend on the meta:
@@ -43,6 +44,7 @@ use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::flaw::{Flaw, check, read, seal};
+use super::history::HistoryList;
 use super::manifest::Manifest;
 use super::segment::{EpochStart, RawEpochStart};
 
@@ -50,6 +52,8 @@ use super::segment::{EpochStart, RawEpochStart};
 pub const FORMAT: u16 = 1;
 /// The format version of a slot with a manifest, which log servers write.
 pub const FORMAT_WITH_MANIFEST: u16 = 2;
+/// The format version of a slot that lists history files. It is written only while there are any.
+pub const FORMAT_WITH_HISTORY: u16 = 3;
 
 /// The `through` of a stream that has moved to other log servers. Such an entry does not say how far the
 /// stream is trimmed, and must not be copied to another log.
@@ -164,20 +168,29 @@ impl Meta {
     /// Panics if a list is not ascending or the generation is 0.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_as(FORMAT, &[])
+        self.encode_as(FORMAT, &[], &[])
     }
 
     /// Like [`Meta::encode`], but in format 2, with a manifest.
     #[must_use]
     pub fn encode_with(&self, manifest: &Manifest) -> Bytes {
-        self.encode_as(FORMAT_WITH_MANIFEST, &manifest.encode())
+        self.encode_as(FORMAT_WITH_MANIFEST, &manifest.encode(), &[])
     }
 
-    fn encode_as(&self, format: u16, manifest: &[u8]) -> Bytes {
+    /// Like [`Meta::encode_with`], but in format 3 if there is a history.
+    pub(crate) fn encode_all(&self, manifest: &Manifest, history: &HistoryList) -> Bytes {
+        if history.is_empty() {
+            return self.encode_with(manifest);
+        }
+        self.encode_as(FORMAT_WITH_HISTORY, &manifest.encode(), &history.encode())
+    }
+
+    fn encode_as(&self, format: u16, manifest: &[u8], history: &[u8]) -> Bytes {
         assert_eq!(self.contradiction(), None, "{self:?}");
         let count = |len: usize| U32::from(u32::try_from(len).expect("below the limit of streams"));
-        let bare =
-            bare_bytes(self.epochs.len(), self.trims.len(), self.ends.len()) + manifest.len();
+        let bare = bare_bytes(self.epochs.len(), self.trims.len(), self.ends.len())
+            + manifest.len()
+            + history.len();
         let raw = RawMeta {
             magic: MAGIC,
             checksum: U32::ZERO,
@@ -191,7 +204,8 @@ impl Meta {
             epoch_start_count: count(self.epochs.len()),
             trim_count: count(self.trims.len()),
             end_count: count(self.ends.len()),
-            reserved: [0; 20],
+            history_bytes: count(history.len()),
+            reserved: [0; 16],
         };
         let mut bytes = Vec::with_capacity(padded(bare as u64) as usize);
         bytes.extend_from_slice(raw.as_bytes());
@@ -205,6 +219,7 @@ impl Meta {
             bytes.extend_from_slice(RawEnd::from(end).as_bytes());
         }
         bytes.extend_from_slice(manifest);
+        bytes.extend_from_slice(history);
         assert_eq!(bytes.len(), bare, "generation {} has the length it claims", self.generation);
         seal(&mut bytes);
         bytes.resize(padded(bare as u64) as usize, 0);
@@ -224,6 +239,13 @@ impl Meta {
     /// # Errors
     /// As [`Meta::decode`].
     pub fn decode_with_manifest(bytes: &[u8]) -> Result<(Self, Option<Manifest>), MetaError> {
+        Self::decode_all(bytes).map(|(meta, manifest, _)| (meta, manifest))
+    }
+
+    /// Decodes a slot with its manifest and its history.
+    pub(crate) fn decode_all(
+        bytes: &[u8],
+    ) -> Result<(Self, Option<Manifest>, HistoryList), MetaError> {
         let Some(raw) = read::<RawMeta>(bytes) else {
             return Err(Flaw::Short { have: bytes.len(), need: HEAD_BYTES }.into());
         };
@@ -231,13 +253,22 @@ impl Meta {
         // Without the magic word the counts mean nothing.
         let ends = raw.end_count.get() as usize;
         let bare = if raw.magic == MAGIC { bare_bytes(starts, trims, ends) } else { bytes.len() };
+        let mut history = HistoryList::default();
         let manifest = if raw.magic != MAGIC || raw.format.get() == FORMAT || raw.length.get() == 0
         {
             check(bytes, bare, MAGIC, FORMAT)?;
             None
         } else {
-            let length = (raw.length.get() as usize).max(HEAD_BYTES);
-            check(bytes, length, MAGIC, FORMAT_WITH_MANIFEST)?;
+            let mut length = (raw.length.get() as usize).max(HEAD_BYTES);
+            if raw.format.get() == FORMAT_WITH_HISTORY {
+                check(bytes, length, MAGIC, FORMAT_WITH_HISTORY)?;
+                let start = length.saturating_sub(raw.history_bytes.get() as usize);
+                history = HistoryList::decode(&bytes[start..length])
+                    .ok_or(MetaError::Contradiction { what: "the history" })?;
+                length = start;
+            } else {
+                check(bytes, length, MAGIC, FORMAT_WITH_MANIFEST)?;
+            }
             let manifest = bytes.get(bare..length).and_then(Manifest::decode);
             Some(manifest.ok_or(MetaError::Contradiction { what: "the manifest" })?)
         };
@@ -271,7 +302,7 @@ impl Meta {
         };
         match meta.contradiction() {
             Some(what) => Err(MetaError::Contradiction { what }),
-            None => Ok((meta, manifest)),
+            None => Ok((meta, manifest, history)),
         }
     }
 
@@ -309,6 +340,13 @@ pub fn choose(slot0: &[u8], slot1: &[u8]) -> MetaChoice {
     }
 }
 
+/// The manifest and the history of the slot that [`choose`] has found.
+pub(crate) fn extensions_of(meta: &Meta, slots: [&[u8]; 2]) -> (Option<Manifest>, HistoryList) {
+    let mut decoded = slots.into_iter().filter_map(|slot| Meta::decode_all(slot).ok());
+    let found = decoded.find(|(of, ..)| of == meta);
+    found.map(|(_, manifest, history)| (manifest, history)).unwrap_or_default()
+}
+
 const fn bare_bytes(epoch_start_count: usize, trim_count: usize, end_count: usize) -> usize {
     let lists = epoch_start_count * EPOCH_START_BYTES + trim_count * TRIM_BYTES;
     HEAD_BYTES + lists + end_count * END_BYTES
@@ -329,7 +367,8 @@ struct RawMeta {
     epoch_start_count: U32,
     trim_count: U32,
     end_count: U32,
-    reserved: [u8; 20],
+    history_bytes: U32,
+    reserved: [u8; 16],
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]

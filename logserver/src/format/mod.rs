@@ -18,6 +18,7 @@
 //! - `time_index`, `zones`: the event times and commit times of those blocks
 //! - [`meta`]: the state that is kept outside the log: lock, epochs and trims
 //! - [`manifest`], [`witness`]: which frames the log must have
+//! - `history`, `trims`: the files with the older blocks of streams that have moved here, and what is live
 //! - [`scan`]: reads a segment and distinguishes a clean end, a torn tail and corruption
 //! - [`inspect`]: offline reports and checks for operators
 //! - `flaw`: the prefix that all structures share; `window`: the scanner's buffer; `sample`: test segments
@@ -30,6 +31,7 @@
 pub mod contents;
 mod flaw;
 pub mod frame;
+pub(crate) mod history;
 pub mod inspect;
 pub mod manifest;
 pub mod meta;
@@ -39,6 +41,7 @@ pub(crate) mod sample;
 pub mod scan;
 pub mod segment;
 pub(crate) mod time_index;
+pub(crate) mod trims;
 mod window;
 pub mod witness;
 pub(crate) mod zones;

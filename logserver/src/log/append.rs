@@ -56,6 +56,14 @@ pub(super) struct Flight {
     bytes: u64,
 }
 
+impl AcceptedBlock {
+    /// Its entry in a frame's block table.
+    pub(crate) const fn entry(&self, base_offset: Offset) -> BlockEntry {
+        let PushBlock { stream, record_count, bytes, checksum } = self.block;
+        BlockEntry { stream, base_offset, record_count, bytes, checksum }
+    }
+}
+
 impl Accepted {
     /// The body of a stream's block, in one piece.
     pub(crate) fn body(&self, stream: StreamId) -> Option<Bytes> {
@@ -69,16 +77,7 @@ impl Accepted {
     }
 
     fn entries(&self) -> Vec<BlockEntry> {
-        let pairs = self.blocks.iter().zip(&self.bases);
-        pairs
-            .map(|(AcceptedBlock { block, .. }, base)| BlockEntry {
-                stream: block.stream,
-                base_offset: *base,
-                record_count: block.record_count,
-                bytes: block.bytes,
-                checksum: block.checksum,
-            })
-            .collect()
+        self.blocks.iter().zip(&self.bases).map(|(block, base)| block.entry(*base)).collect()
     }
 }
 

@@ -122,6 +122,7 @@ impl Log {
         let kept = damaged.prefix.map_or(SegmentId::ZERO, |prefix| prefix.last_segment);
         cx.mark(if kept == SegmentId::ZERO { Mark::LogDiscarded } else { Mark::LogTruncated });
         let is_removed = |file: &File| match file {
+            _ if file.is_history() => damaged.prefix.is_none(),
             File::Segment(id) | File::Condensed(id) | File::Recondensed(id) => *id > kept,
             // Segment ids will be used again, and a spare may hold old frames under one of them.
             File::Spare(_) => true,

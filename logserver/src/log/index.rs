@@ -15,6 +15,8 @@
 //! A stream's offsets have no gaps, across all epochs (I12): each block starts where the previous one ends,
 //! and the first starts at the trim's first offset. `next_offset` also counts the records that are accepted
 //! but have no location on disk yet.
+//!
+//! A stream that has moved here is in two indexes, and its real trim is in the other one: see `history`.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -243,6 +245,18 @@ impl Index {
         self.newest_trim = self.newest_trim.max(trim.through);
     }
 
+    /// Starts a stream anew after `start`. It must have no live block.
+    pub(crate) fn reset(&mut self, start: &StreamTrim) {
+        self.remove(start.stream);
+        self.restore_trim(start);
+    }
+
+    /// Forgets a stream, which must have no live block.
+    pub(crate) fn remove(&mut self, stream: StreamId) {
+        let entry = self.streams.remove(&stream).unwrap_or_default();
+        assert_eq!(entry.last_through(Version::MAX), None, "{stream} has live blocks");
+    }
+
     /// Removes the blocks of `summary` from memory, and counts them as indexed on disk. Those that are not
     /// trimmed must be the stream's first in memory. Returns their estimated bytes.
     pub(crate) fn file(&mut self, segment: SegmentId, summary: &StreamSummary) -> u64 {
@@ -286,30 +300,22 @@ impl Index {
         gone
     }
 
-    /// Replaces a segment's summaries after a compaction. Returns the numbers of its live streams and bytes.
-    pub(crate) fn list_anew(
-        &mut self,
-        old: impl Iterator<Item = StreamSummary>,
-        new: impl Iterator<Item = StreamSummary>,
-    ) -> (u64, u64) {
+    /// Replaces a segment's live summaries after a compaction. Returns the live bytes of the new ones.
+    pub(crate) fn list_anew(&mut self, old: &[StreamSummary], new: &[StreamSummary]) -> u64 {
         for summary in old {
             let entry = self.streams.get_mut(&summary.stream).expect("a listed stream is known");
-            if summary.last > entry.trimmed_through {
-                entry.on_disk.bytes -= summary.bytes_from(entry.trimmed_offset);
-                self.on_disk_count -= summary.entries.len() as u64;
-            }
+            entry.on_disk.bytes -= summary.bytes_from(entry.trimmed_offset);
+            self.on_disk_count -= summary.entries.len() as u64;
         }
-        let (mut streams, mut bytes) = (0, 0);
+        let mut bytes = 0;
         for summary in new {
             let entry = self.streams.get_mut(&summary.stream).expect("a listed stream is known");
-            if summary.last > entry.trimmed_through {
-                let live = summary.bytes_from(entry.trimmed_offset);
-                entry.on_disk.bytes += live;
-                self.on_disk_count += summary.entries.len() as u64;
-                (streams, bytes) = (streams + 1, bytes + live);
-            }
+            let live = summary.bytes_from(entry.trimmed_offset);
+            entry.on_disk.bytes += live;
+            self.on_disk_count += summary.entries.len() as u64;
+            bytes += live;
         }
-        (streams, bytes)
+        bytes
     }
 
     /// The first offset that remains after a trim through `through`. The stream must have no block above

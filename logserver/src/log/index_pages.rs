@@ -23,7 +23,7 @@ use common::{Cx, Mark, SegmentId};
 use super::disk_index::{Found, Missing};
 use super::index::BlockRef;
 use super::segments::SegmentIndex;
-use super::{Log, LogEvent, Purpose};
+use super::{Edition, Log, LogEvent, Purpose};
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, PageOwner, check_index_page, page_entry};
 
 /// The most runs of one lookup that are in flight at once.
@@ -34,6 +34,15 @@ const GAP_PAGES_MAX: u32 = 4;
 /// Identifies a lookup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct LookupId(u64);
+
+/// An index page that a lookup keeps until it ends.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct HeldPage {
+    pub(super) segment: SegmentId,
+    pub(super) edition: Edition,
+    pub(super) number: u32,
+    pub(super) page: Bytes,
+}
 
 /// The cache of index pages, which evicts in insertion order, and the running lookups.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +60,7 @@ struct Running {
     /// The runs that are not submitted yet.
     runs: VecDeque<Range<u32>>,
     in_flight: usize,
-    pages: Vec<(u32, Bytes)>,
+    pages: Vec<HeldPage>,
     /// The first error.
     damage: Option<String>,
 }
@@ -62,13 +71,7 @@ impl IndexPages {
     }
 
     /// Caches all pages of a lookup, and evicts older pages to make room.
-    pub(super) fn keep(
-        &mut self,
-        id: LookupId,
-        segment: SegmentId,
-        pages: Vec<(u32, Bytes)>,
-        bytes_max: u64,
-    ) {
+    pub(super) fn keep(&mut self, id: LookupId, pages: Vec<HeldPage>, bytes_max: u64) {
         let room = (bytes_max / PAGE_BYTES) as usize;
         while !self.order.is_empty() && self.cached.len() + pages.len() > room {
             let (by, index_page) = self.order.pop_front().expect("it is not empty");
@@ -76,7 +79,7 @@ impl IndexPages {
                 self.cached.remove(&index_page);
             }
         }
-        for (number, page) in pages {
+        for HeldPage { segment, number, page, .. } in pages {
             assert_eq!(page.len() as u64, PAGE_BYTES, "index page {number} of {segment} is a page");
             self.cached.insert((segment, number), (id, page));
             self.order.push_back((id, (segment, number)));
@@ -107,25 +110,29 @@ impl IndexPages {
 }
 
 impl Log {
-    /// Succeeds if these index pages of `segment` are all in memory. Otherwise returns the missing ones.
-    pub(super) fn need(
-        &self,
-        segment: SegmentId,
-        index_pages: impl Iterator<Item = Range<u32>>,
-    ) -> Found<()> {
-        let segment_index = self.segments[&segment]
-            .segment_index
-            .as_ref()
-            .expect("a segment indexed on disk is sealed");
-        if segment_index.index_pages.is_some() {
-            return Ok(());
-        }
-        let mut missing = Missing { segment, index_pages: Vec::new(), present: Vec::new() };
-        for index_page in index_pages.flatten().collect::<BTreeSet<u32>>() {
-            match (self.index_pages.page(segment, index_page), missing.index_pages.last_mut()) {
-                (Some(page), _) => missing.present.push((index_page, page.clone())),
-                (None, Some(last)) if last.end == index_page => last.end += 1,
-                (None, _) => missing.index_pages.push(index_page..index_page + 1),
+    /// Succeeds if these index pages are all in memory. Otherwise returns those that the first incomplete
+    /// segment lacks.
+    pub(super) fn need(&self, wanted: impl Iterator<Item = (SegmentId, Range<u32>)>) -> Found<()> {
+        let is_on_disk = |(segment, _): &(SegmentId, _)| {
+            let segment_index = self.segments[segment].segment_index.as_ref();
+            segment_index.expect("a segment indexed on disk is sealed").index_pages.is_none()
+        };
+        let wanted = wanted.filter(is_on_disk);
+        let wanted = wanted.flat_map(|(segment, pages)| pages.map(move |page| (segment, page)));
+        let mut missing =
+            Missing { segment: SegmentId::ZERO, index_pages: Vec::new(), present: Vec::new() };
+        for (segment, number) in BTreeSet::from_iter(wanted) {
+            match (self.index_pages.page(segment, number), missing.index_pages.last_mut()) {
+                (Some(page), _) => {
+                    let (edition, page) = (self.segments[&segment].edition, page.clone());
+                    missing.present.push(HeldPage { segment, edition, number, page });
+                }
+                (None, Some(_)) if segment != missing.segment => {}
+                (None, Some(last)) if last.end == number => last.end += 1,
+                (None, _) => {
+                    missing.segment = segment;
+                    missing.index_pages.push(number..number + 1);
+                }
             }
         }
         if missing.index_pages.is_empty() { Ok(()) } else { Err(missing) }
@@ -237,7 +244,7 @@ impl Log {
     ) {
         let owner = self.page_owner(self.index_pages.running[&id].segment);
         let running = self.index_pages.running.get_mut(&id).expect("the reading is running");
-        let segment = running.segment;
+        let (segment, edition) = (running.segment, self.segments[&running.segment].edition);
         running.in_flight -= 1;
         let read = result.map_err(|error| error.to_string()).and_then(|bytes| {
             for (place, index_page) in index_pages.clone().enumerate() {
@@ -246,7 +253,8 @@ impl Log {
                     bytes.get(at..at + PAGE_BYTES as usize).ok_or("the file is too short")?;
                 check_index_page(page, owner, index_page)
                     .map_err(|error| format!("index page {index_page}: {error}"))?;
-                running.pages.push((index_page, bytes.slice(at..at + PAGE_BYTES as usize)));
+                let page = bytes.slice(at..at + PAGE_BYTES as usize);
+                running.pages.push(HeldPage { segment, edition, number: index_page, page });
             }
             Ok(())
         });
@@ -274,11 +282,12 @@ impl Log {
 
     /// Ends a lookup: caches the pages if they were intact, and reports `result` to the role.
     pub(super) fn end_lookup(&mut self, cx: &Cx<'_>, id: LookupId, result: Result<(), String>) {
-        let running = self.index_pages.running.remove(&id).expect("the reading is running");
+        let mut running = self.index_pages.running.remove(&id).expect("the reading is running");
         assert_eq!(running.in_flight, 0, "{id:?} still reads");
         if result.is_ok() && running.damage.is_none() {
-            let bytes_max = cx.knobs.index_bytes_max;
-            self.index_pages.keep(id, running.segment, running.pages, bytes_max);
+            // Another segment of the query may have been compacted meanwhile.
+            running.pages.retain(|held| self.has_edition(held.segment, held.edition));
+            self.index_pages.keep(id, running.pages, cx.knobs.index_bytes_max);
         }
         let segment = running.segment;
         self.events.push(LogEvent::LookedUp { id, segment, result });
@@ -286,12 +295,12 @@ impl Log {
 
     /// The approximate memory use of all indexes, in bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
-        let segment_indexes =
-            self.segments.values().filter_map(|segment| segment.segment_index.as_ref());
+        let segments = || self.segments.starting_at(SegmentId::ZERO).map(|(_, segment)| segment);
+        let segment_indexes = segments().filter_map(|segment| segment.segment_index.as_ref());
         let listed: usize =
             segment_indexes.map(|segment_index| segment_index.contents.memory_bytes()).sum();
         let resident = self.index.resident_count() * size_of::<BlockRef>() as u64;
-        let times: usize = self.segments.values().map(|segment| segment.times.memory_bytes()).sum();
+        let times: usize = segments().map(|segment| segment.times.memory_bytes()).sum();
         (listed + times) as u64 + resident + self.index_pages.bytes()
     }
 }

@@ -23,6 +23,7 @@ use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, 
 
 use super::disk_index::Found;
 use super::{Log, Purpose};
+use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
@@ -41,6 +42,7 @@ pub(super) struct MetaSlots {
     ends: BTreeMap<SegmentId, Sequence>,
     clean_shutdown: Option<Sequence>,
     pub(super) manifest: Manifest,
+    pub(super) history: HistoryList,
     /// The ticket of the latest change.
     ticket: u64,
     /// The ticket of the latest change that a recovery waits for.
@@ -79,15 +81,17 @@ impl MetaSlots {
             persisted: 0,
             durable: 0,
             manifest: Manifest::default(),
+            history: HistoryList::default(),
             ticket: 0,
             urgent_ticket: 0,
         }
     }
 
     /// Restores the state that opening found on disk.
-    pub(super) fn restore(meta: &Meta, manifest: Manifest) -> Self {
+    pub(super) fn restore(meta: &Meta, manifest: Manifest, history: HistoryList) -> Self {
         Self {
             manifest,
+            history,
             durable: meta.generation,
             locked: meta.locked,
             epochs: meta.epochs.clone(),
@@ -195,14 +199,21 @@ impl MetaSlots {
         if old.through == RELEASED && self.trims.contains_key(&trim.stream) {
             return self.touch(false);
         }
-        let is_further = old.through <= trim.through;
-        let (first, second) = if is_further { (old, trim) } else { (trim, old) };
-        assert!(
-            first.first_offset <= second.first_offset && trim.last_gone <= trim.through,
-            "I13: was trimmed as {old:?}, now {trim:?}"
-        );
-        self.trims.insert(trim.stream, second);
+        // For a stream with a history, `old` is its log start.
+        if let Some(history) = self.history.streams.get_mut(&trim.stream) {
+            if trim.through < old.through {
+                history.trim = further(history.trim, trim);
+                return self.touch(false);
+            }
+            self.history.streams.remove(&trim.stream);
+        }
+        self.trims.insert(trim.stream, further(old, trim));
         self.touch(false)
+    }
+
+    /// Sets where the log of a stream with a history starts. Unlike a trim, that may go back.
+    pub(super) fn set_log_start(&mut self, start: StreamTrim) {
+        self.trims.insert(start.stream, start);
     }
 
     /// The last frame of segment `id`, if it was recorded because the next segment was recycled.
@@ -290,8 +301,18 @@ impl MetaSlots {
                 .collect(),
             clean_shutdown: self.clean_shutdown,
         };
-        (File::Meta(meta.slot()), meta.encode_with(&self.manifest))
+        (File::Meta(meta.slot()), meta.encode_all(&self.manifest, &self.history))
     }
+}
+
+/// The further one of two trims of a stream.
+fn further(old: StreamTrim, new: StreamTrim) -> StreamTrim {
+    let (first, second) = if old.through <= new.through { (old, new) } else { (new, old) };
+    assert!(
+        first.first_offset <= second.first_offset && new.last_gone <= new.through,
+        "I13: was trimmed as {old:?}, now {new:?}"
+    );
+    second
 }
 
 /// Corrects a trim from an earlier build, which stored the first offset in the field of `last_gone` too. If
@@ -347,7 +368,10 @@ impl Log {
         through: Version,
         first_offset: Offset,
     ) -> u64 {
-        let last_gone = self.index.last_gone_after_trim(stream, through, first_offset);
+        let is_in_history =
+            self.history_of(stream).is_some() && through < self.index.trimmed_through(stream);
+        let index = if is_in_history { &self.history.index } else { &self.index };
+        let last_gone = index.last_gone_after_trim(stream, through, first_offset);
         self.meta.trim(StreamTrim { stream, through, first_offset, last_gone })
     }
 

@@ -15,6 +15,8 @@
 //! - [`disk_index`], [`index_pages`]: the locations of older blocks, from the index pages of sealed segments
 //! - [`reindex`] rebuilds damaged index pages, and [`compact`] rewrites a segment with few live blocks; both
 //!   read its frames through [`walk`]
+//! - [`history`]: the older blocks of streams that have moved here; [`inbound`] stores them during the move,
+//!   and shares [`builder`] with compaction
 //! - [`times`]: which blocks a time-bounded pull can skip
 //! - [`meta`]: locks, epochs and trims, persisted beside the log; `trim` applies a persisted trim
 //! - [`open`]: reads and checks the directory at start
@@ -31,9 +33,12 @@
 //! A failed write or barrier halts the log, so that no version is announced as durable after it.
 
 mod append;
+mod builder;
 mod compact;
 mod discard;
 pub(crate) mod disk_index;
+mod history;
+mod inbound;
 pub(crate) mod index;
 mod index_pages;
 mod meta;
@@ -41,6 +46,7 @@ mod open;
 mod read;
 mod reindex;
 mod repair;
+mod segment_map;
 mod segments;
 mod tail;
 pub(crate) mod times;
@@ -49,6 +55,7 @@ mod walk;
 mod witness;
 
 pub(crate) use append::{Accepted, AcceptedBlock};
+pub(crate) use inbound::Certainty;
 pub(crate) use index_pages::LookupId;
 pub use open::{LogSummary, open_read_only};
 pub(crate) use read::{ReadFailure, ReadId, is_near, read_bytes};
@@ -68,9 +75,12 @@ use common::{
 };
 
 use crate::format::contents::StreamSummary;
+use crate::format::segment::Footer;
 use append::Flight;
 use compact::{CompactOp, Compactor};
 use discard::{Closing, Damaged};
+use history::History;
+use inbound::{Inbound, InboundOp};
 use index::Index;
 use index_pages::IndexPages;
 use meta::MetaSlots;
@@ -78,8 +88,9 @@ use open::Opening;
 use read::Reads;
 use reindex::FailedReindexes;
 use repair::{RepairOp, RepairsOnDisk};
+use segment_map::SegmentMap;
+use segments::Files;
 pub use segments::least_bytes;
-use segments::{Files, Segment};
 use tail::Tail;
 use walk::{WalkId, Walks};
 use witness::WitnessFile;
@@ -182,6 +193,10 @@ enum Purpose {
     Compact(CompactOp),
     /// The rebuilt index pages of a segment.
     Reindexed(SegmentId),
+    /// A step of writing a history file.
+    Inbound(InboundOp),
+    /// A listing, for the free space.
+    FreeSpace,
 }
 
 impl Purpose {
@@ -190,7 +205,11 @@ impl Purpose {
     const fn is_read(&self) -> bool {
         matches!(
             self,
-            Self::Read { .. } | Self::IndexPages { .. } | Self::Walk { .. } | Self::Times { .. }
+            Self::Read { .. }
+                | Self::IndexPages { .. }
+                | Self::Walk { .. }
+                | Self::Times { .. }
+                | Self::FreeSpace
         )
     }
 }
@@ -207,6 +226,20 @@ struct Tip {
     known_committed: Version,
 }
 
+impl Tip {
+    /// The last frame of a sealed segment.
+    const fn of(footer: &Footer) -> Self {
+        Self {
+            sequence: footer.last_sequence,
+            hash: footer.last_hash,
+            epoch: footer.last_epoch,
+            version: footer.last_version,
+            commit_time: footer.last_commit_time,
+            known_committed: footer.last_known_committed,
+        }
+    }
+}
+
 /// The log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
@@ -215,7 +248,7 @@ pub(crate) struct Log {
     ops: BTreeMap<DiskOpId, Purpose>,
     next_op: u64,
 
-    segments: BTreeMap<SegmentId, Segment>,
+    segments: SegmentMap,
     /// A segment may have become recyclable since the last check.
     may_recycle: bool,
     /// More segments can be recycled once the pending renames and removals complete.
@@ -237,6 +270,8 @@ pub(crate) struct Log {
     known_committed: Version,
 
     index: Index,
+    history: History,
+    inbound: Inbound,
     /// The last segment that is indexed on disk, and its last version.
     on_disk: (SegmentId, Version),
     index_pages: IndexPages,
@@ -260,7 +295,7 @@ impl Log {
             phase: Phase::Closed,
             ops: BTreeMap::new(),
             next_op: 1,
-            segments: BTreeMap::new(),
+            segments: SegmentMap::default(),
             may_recycle: true,
             recycles_later: false,
             active: None,
@@ -274,6 +309,8 @@ impl Log {
             durable: Version::ZERO,
             known_committed: Version::ZERO,
             index: Index::default(),
+            history: History::default(),
+            inbound: Inbound::default(),
             on_disk: <_>::default(),
             index_pages: IndexPages::default(),
             failed_reindexes: FailedReindexes::default(),
@@ -327,6 +364,8 @@ impl Log {
                 self.handle_walked(cx, id, bytes, result.map(data));
             }
             (Purpose::Compact(op), result) => self.handle_compacted(cx, op, result),
+            (Purpose::Inbound(op), result) => self.handle_inbound_written(cx, op, result),
+            (Purpose::FreeSpace, result) => result.iter().for_each(|of| self.files.note_free(of)),
             (Purpose::Reindexed(segment), Ok(_)) => self.unpin_segment(segment),
             (Purpose::Flush, Err(_)) if cx.has_bug(InjectedBug::IgnoreSyncError) => {
                 self.handle_flushed(cx);
@@ -366,7 +405,9 @@ impl Log {
         self.index_sealed(cx);
         self.swap_compacted(cx);
         self.prepare_segments(cx);
+        self.yield_inbound_space(cx);
         self.recycle(cx);
+        self.remove_history_files(cx);
         self.write_meta(cx);
         self.schedule_witness(cx);
         self.stop(cx);
@@ -432,6 +473,7 @@ impl Log {
             | Purpose::Trailer(_)
             | Purpose::Repair { .. }
             | Purpose::Reindexed(_)
+            | Purpose::Inbound(InboundOp::Write)
             | Purpose::Compact(CompactOp::Write) => "fsync_failed",
             _ => "write_failed",
         };
@@ -521,7 +563,7 @@ impl Log {
         let oldest = if self.leaving_count() > 0 {
             Some(Epoch::ZERO)
         } else {
-            self.segments.values().next().map(|segment| segment.epoch_before)
+            self.segments.log.values().next().map(|segment| segment.epoch_before)
         };
         self.meta.begin_epoch(epoch, recovery_version, oldest);
         self.drop_above(recovery_version);
@@ -551,8 +593,8 @@ impl Log {
             self.on_disk.1
         );
         let segments = &mut self.segments;
-        self.index.drop_above(version, |id| segments::release(segments, id));
-        for segment in segments.values_mut() {
+        self.index.drop_above(version, |id| segments.release(id));
+        for segment in segments.log.values_mut() {
             segment.end = segment.end.min(version);
         }
         self.may_recycle = true;
@@ -579,7 +621,7 @@ impl Log {
             return;
         }
         if let Some(active) = self.active {
-            let last = self.segments.keys().next_back();
+            let last = self.segments.log.keys().next_back();
             assert_eq!(last, Some(&active), "the active segment is the last one");
         }
     }
@@ -587,7 +629,8 @@ impl Log {
     /// Asserts the invariants of the in-memory index, and each segment's count of live streams.
     pub(crate) fn check_index(&self) {
         self.index.check();
-        for (id, segment) in &self.segments {
+        self.check_history();
+        for (id, segment) in &self.segments.log {
             let is_listed =
                 |summary: &StreamSummary| summary.last > self.index.trimmed_through(summary.stream);
             let has_blocks = |stream: &StreamId| {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use common::disk::{DiskOp, Lane, PAGE_BYTES};
 use common::{Cx, Mark, Payload, SegmentId, Sequence, Time};
 
-use super::index_pages::LookupId;
+use super::index_pages::{HeldPage, LookupId};
 use super::walk::Goal;
 use super::{Log, Purpose};
 use crate::format::contents::{Contents, PageEntry, encode_index_pages};
@@ -97,13 +97,14 @@ impl Log {
             return;
         }
         let pages = encode_index_pages(self.page_owner(segment), &entries);
-        let page = |index_page: u32| {
-            let at = index_page as usize * PAGE_BYTES as usize;
-            (index_page, pages.slice(at..at + PAGE_BYTES as usize))
+        let page = |number: u32| {
+            let at = number as usize * PAGE_BYTES as usize;
+            let page = pages.slice(at..at + PAGE_BYTES as usize);
+            HeldPage { segment, edition: holder.edition, number, page }
         };
         let all = (0..segment_index.contents.page_count()).map(page).collect();
         let offset = segment_index.index_pages_at;
-        self.index_pages.keep(waiting[0], segment, all, cx.knobs.index_bytes_max);
+        self.index_pages.keep(waiting[0], all, cx.knobs.index_bytes_max);
         waiting.into_iter().for_each(|id| self.end_lookup(cx, id, Ok(())));
         let op = DiskOp::Write {
             file: self.segments[&segment].file(segment),

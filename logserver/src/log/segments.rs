@@ -17,7 +17,7 @@
 //! when it has all its spares.
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,7 +33,8 @@ use super::{Edition, Log, LogEvent, Phase, Purpose, SPARES, Tip};
 use crate::format::contents::{Contents, encode_index_pages};
 use crate::format::frame::head_bytes;
 use crate::format::segment::{
-    EpochStart, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, footer_bytes_max, trailer_offset,
+    EpochStart, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, Trailer, footer_bytes_max,
+    trailer_offset,
 };
 use crate::format::time_index::TimeIndex;
 use crate::format::zones::Zones;
@@ -62,7 +63,7 @@ fn spares_wanted(knobs: &Knobs) -> u64 {
 
 /// The most segments that are recycled or removed at once. A trim may free thousands, and a lock must not
 /// wait for all of them.
-const LEAVING_MAX: usize = 8;
+pub(super) const LEAVING_MAX: usize = 8;
 
 /// A segment that holds frames, or the active one.
 #[derive(Clone, Debug)]
@@ -116,6 +117,14 @@ pub(super) struct SegmentIndex {
     pub(super) index_pages_at: u64,
     /// The index pages, until they are durable.
     pub(super) index_pages: Option<Bytes>,
+}
+
+impl SegmentIndex {
+    /// The index of a segment whose footer was read from disk.
+    pub(super) fn stored(footer: &Footer, trailer: &Trailer) -> Self {
+        let index_pages_at = footer.index_pages_offset(trailer.footer_offset);
+        Self { contents: footer.contents.clone(), index_pages_at, index_pages: None }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -186,9 +195,10 @@ impl Files {
         }
     }
 
-    /// Records the free space that a file creation reported.
+    /// Records the free space that a file creation or a listing reported.
     pub(super) fn note_free(&mut self, output: &DiskOutput) {
-        if let DiskOutput::Created { free_bytes } = output {
+        if let DiskOutput::Created { free_bytes } | DiskOutput::Listing { free_bytes, .. } = output
+        {
             self.free_bytes = *free_bytes;
         }
     }
@@ -320,13 +330,6 @@ pub(crate) fn fits_segment(file_bytes: u64, blocks: usize, bytes: u64) -> bool {
     Segment::new(file_bytes, &Tip::default()).has_room(padded(frame), blocks)
 }
 
-/// Records that one stream has lost its last live block in segment `id`.
-pub(super) fn release(segments: &mut BTreeMap<SegmentId, Segment>, id: SegmentId) {
-    let segment = segments.get_mut(&id).expect("a block lies in a segment");
-    assert!(segment.live_streams > 0, "{id} has no stream to release");
-    segment.live_streams -= 1;
-}
-
 impl Log {
     /// Makes the next segment the active one. Returns `false` if none is ready, or if `may_roll` forbids it.
     pub(super) fn roll(&mut self, cx: &mut Cx<'_>) -> bool {
@@ -350,7 +353,7 @@ impl Log {
         let mut segment = Segment::new(cx.knobs.segment_bytes, &self.tip);
         segment.times = Times::Building(Zones::new(cx.knobs.segment_bytes));
         segment.end = self.end_before();
-        self.segments.insert(id, segment);
+        self.segments.log.insert(id, segment);
         self.active = Some(id);
         true
     }
@@ -365,7 +368,7 @@ impl Log {
         let committed = self.known_committed.min(self.durable);
         let is_next =
             |id: &SegmentId, of: &Segment| Some(*id) != self.active && of.end <= committed;
-        let settled = self.segments.range(from..).take_while(|(id, of)| is_next(id, of));
+        let settled = self.segments.log.range(from..).take_while(|(id, of)| is_next(id, of));
         let unsealed = settled.filter(|(_, of)| of.seal == Seal::Unsealed);
         let unsealed: Vec<SegmentId> = unsealed.map(|(id, _)| *id).collect();
         for id in unsealed {
@@ -375,7 +378,7 @@ impl Log {
 
     /// The newest segment's last version that no epoch has dropped. A new, empty segment has the same `end`.
     pub(super) fn end_before(&self) -> Version {
-        self.segments.values().next_back().map_or(Version::ZERO, |last| last.end)
+        self.segments.log.values().next_back().map_or(Version::ZERO, |last| last.end)
     }
 
     /// Builds a segment's summaries and index pages from the in-memory index.
@@ -450,7 +453,7 @@ impl Log {
 
     /// Switches sealed segments to their index on disk, in order, once their blocks have left the tail.
     pub(super) fn index_sealed(&mut self, cx: &mut Cx<'_>) {
-        while let Some((id, segment)) = self.segments.range(self.on_disk.0.plus(1)..).next() {
+        while let Some((id, segment)) = self.segments.log.range(self.on_disk.0.plus(1)..).next() {
             // Compaction needs a segment to be indexed on disk, and a full log gets no new blocks that would
             // push the old ones out of the tail.
             if segment.seal == Seal::Sealed && self.files.state == LogState::Full {
@@ -541,6 +544,21 @@ impl Log {
         }
     }
 
+    /// Starts to read the free space, which is otherwise known only from the last file creation.
+    pub(crate) fn measure_space(&mut self, cx: &mut Cx<'_>) {
+        if !self.ops.values().any(|purpose| matches!(purpose, Purpose::FreeSpace)) {
+            self.request(cx, Lane::Background, Purpose::FreeSpace, DiskOp::List);
+        }
+    }
+
+    /// The free space that the log can spare for streams that move here.
+    pub(crate) fn room_bytes(&self, cx: &Cx<'_>) -> u64 {
+        match self.files.state {
+            LogState::Full => 0,
+            _ => self.files.free_bytes.saturating_sub(SPARES_KEPT * cx.knobs.segment_bytes),
+        }
+    }
+
     /// Allows another attempt to create a spare.
     pub(crate) fn handle_spares_timer(&mut self, _cx: &mut Cx<'_>) {
         self.files.is_waiting = false;
@@ -568,10 +586,11 @@ impl Log {
             return;
         }
         self.may_recycle = false;
+        self.retire_history();
         // Keep the segment of the newest durable frame, because the chain continues from it after a restart.
         // A flush in flight may have started a later segment, but that flush may be torn.
         let durable = self.durable_sequence;
-        let mut from_last = self.segments.iter().rev();
+        let mut from_last = self.segments.log.iter().rev();
         let newest = from_last.find(|(_, segment)| segment.first_sequence <= durable);
         let Some((newest, _)) = newest else { return };
         let newest = *newest;
@@ -584,6 +603,7 @@ impl Log {
         };
         let mut gone: BTreeSet<SegmentId> = self
             .segments
+            .log
             .iter()
             .filter(|(id, segment)| **id < newest && goes(segment))
             .map(|(id, _)| *id)
@@ -602,8 +622,8 @@ impl Log {
         }
         // Before creating a gap, persist where the segment before it ends. Opening needs that end if the
         // segment's footer is lost.
-        let stays = |id: SegmentId| self.segments.contains_key(&id) && !gone.contains(&id);
-        let ends = self.segments.range(..newest);
+        let stays = |id: SegmentId| self.segments.log.contains_key(&id) && !gone.contains(&id);
+        let ends = self.segments.log.range(..newest);
         let ends = ends.filter(|(id, _)| stays(**id) && !stays(id.plus(1)));
         let ends = ends.map(|(id, segment)| (*id, segment.last.sequence)).collect();
         let recycled = self.gaps(stays);
@@ -614,7 +634,7 @@ impl Log {
             return;
         }
         for id in gone {
-            let segment = self.segments.remove(&id).expect("it was just found");
+            let segment = self.segments.log.remove(&id).expect("it was just found");
             cx.mark(Mark::SegmentRecycled);
             let listed = segment
                 .segment_index
@@ -631,7 +651,7 @@ impl Log {
     /// The ranges of frames that are missing before and between the segments that `stays` selects.
     pub(super) fn gaps(&self, stays: impl Fn(SegmentId) -> bool) -> Vec<Range<Sequence>> {
         let (mut gaps, mut next) = (Vec::new(), Sequence(1));
-        for (_, segment) in self.segments.iter().filter(|(id, _)| stays(**id)) {
+        for (_, segment) in self.segments.log.iter().filter(|(id, _)| stays(**id)) {
             if next < segment.first_sequence {
                 gaps.push(next..segment.first_sequence);
             }

@@ -10,6 +10,7 @@ use common::{Cx, Note, SegmentId, StreamId, TimeRange, Version};
 use super::disk_index::LOOKUPS_MAX;
 use super::{Log, Purpose};
 use crate::format::Flaw;
+use crate::format::history::Series;
 use crate::format::segment::{SegmentError, trailer_offset};
 use crate::format::time_index::TimeIndex;
 use crate::format::zones::{ZoneRow, Zones};
@@ -31,16 +32,51 @@ pub(crate) struct Candidates {
     pub(crate) through: Version,
 }
 
+impl Candidates {
+    /// The candidates of two sets of streams together.
+    fn join(mut self, mut other: Self) -> Self {
+        if other.start() < self.start() {
+            core::mem::swap(&mut self, &mut other);
+        }
+        if other.start() > self.start() || other.streams.is_empty() || self.streams.is_empty() {
+            return Self { through: self.through.min(other.start()), ..self };
+        }
+        self.streams.append(&mut other.streams);
+        self.streams.sort_unstable();
+        Self { through: self.through.min(other.through), ..self }
+    }
+
+    /// There is no match through this version.
+    const fn start(&self) -> Version {
+        if self.streams.is_empty() { self.through } else { self.after }
+    }
+}
+
 impl Log {
-    /// The next versions above `after` that may have records in the range, within one segment.
+    /// The next versions above `after` that may have records in the range, within one segment of each series.
     pub(crate) fn candidates(
         &self,
+        streams: &[StreamId],
+        after: Version,
+        range: TimeRange,
+    ) -> Candidates {
+        let each = self
+            .by_series(streams, after)
+            .map(|(series, streams)| self.candidates_in(series, &streams, after, range));
+        let none = Candidates { streams: Vec::new(), after, through: Version::MAX };
+        each.reduce(Candidates::join).unwrap_or(none)
+    }
+
+    fn candidates_in(
+        &self,
+        series: Series,
         streams: &[StreamId],
         mut after: Version,
         range: TimeRange,
     ) -> Candidates {
-        let on_disk = self.indexed_segments_after(after).map(|(_, segment, _)| segment);
-        let recent = self.segments.range(self.on_disk.0.plus(1)..).map(|(_, segment)| segment);
+        let on_disk = self.indexed_segments_after(series, after).map(|(_, segment, _)| segment);
+        let recent = self.segments.log.range(self.on_disk.0.plus(1)..).map(|(_, segment)| segment);
+        let recent = recent.take_while(|_| series == Series::LOG);
         let mut lookups = 0;
         for segment in on_disk.chain(recent) {
             if segment.end <= after {
@@ -66,16 +102,18 @@ impl Log {
                 return Candidates { streams: Vec::new(), after, through: after };
             }
         }
-        Candidates { streams: Vec::new(), after, through: Version::MAX }
+        // After their history, the streams continue in the log.
+        let through = if series == Series::LOG { Version::MAX } else { after };
+        Candidates { streams: Vec::new(), after, through }
     }
 
     /// Loads, one by one, the stored time indexes of the segments after `after`.
     pub(crate) fn load_times(&mut self, cx: &mut Cx<'_>, after: SegmentId) {
-        let next = self.segments.range(after.plus(1)..).find(|(id, segment)| {
-            matches!(segment.times, Times::Unknown) && self.times_extent(**id).1 > 0
+        let next = self.segments.starting_at(after.plus(1)).find(|(id, segment)| {
+            matches!(segment.times, Times::Unknown) && self.times_extent(*id).1 > 0
         });
         if let Some((id, _)) = next {
-            self.read_times(cx, *id, PAGE_BYTES);
+            self.read_times(cx, id, PAGE_BYTES);
         }
     }
 

@@ -2,7 +2,8 @@
 
 use common::{Offset, StreamId, Version};
 
-use super::{Log, segments};
+use super::Log;
+use crate::format::history::Series;
 
 impl Log {
     /// Removes the blocks of `stream` at or below `through`, so that it starts at `first_offset`. The trim
@@ -16,37 +17,55 @@ impl Log {
         through: Version,
         first_offset: Offset,
     ) -> bool {
-        let before = self.index.trimmed_through(stream);
-        if through <= before {
+        if through <= self.trimmed_through(stream) {
             return false;
         }
-        let old_first =
-            self.index.stream(stream).map_or(Offset::ZERO, |entry| entry.first_offset());
+        let has_history = self.history_of(stream).is_some();
+        if has_history && through < self.index.trimmed_through(stream) {
+            self.trim_series(self.history.series[&stream], stream, through, first_offset);
+            return true;
+        }
+        if has_history {
+            self.forget_history(stream);
+        }
+        self.trim_series(Series::LOG, stream, through, first_offset);
+        true
+    }
+
+    /// Trims the part of a stream that is in one series.
+    pub(super) fn trim_series(
+        &mut self,
+        series: Series,
+        stream: StreamId,
+        through: Version,
+        first_offset: Offset,
+    ) {
+        let entry = self.index_of(series).stream(stream);
+        let old_first = entry.map_or(Offset::ZERO, |entry| entry.first_offset());
         // The last of these summaries may be trimmed only in part.
-        let summaries = self.summaries_after(stream, before);
+        let summaries = self.summaries_in(series, stream, Version::ZERO);
         let summaries: Vec<_> = summaries
             .take_while(|(_, _, summary)| summary.base_offset < first_offset)
             .map(|(id, _, summary)| (id, summary))
             .collect();
+        let index = if series == Series::LOG { &mut self.index } else { &mut self.history.index };
         for (id, summary) in summaries {
-            let gone = self.index.trim_on_disk(&summary, old_first, first_offset);
+            let gone = index.trim_on_disk(&summary, old_first, first_offset);
             self.segments.get_mut(&id).expect("a segment indexed on disk is there").live_bytes -=
                 gone;
             if summary.last <= through {
-                segments::release(&mut self.segments, id);
+                self.segments.release(id);
             }
         }
         self.may_recycle = true;
-        let segments = &mut self.segments;
-        self.index.trim(stream, through, first_offset, |id| segments::release(segments, id));
-        let found = self.index.stream(stream).map(|entry| entry.first_offset());
+        index.trim(stream, through, first_offset, |id| self.segments.release(id));
+        let found = index.stream(stream).map(|entry| entry.first_offset());
         assert_eq!(found, Some(first_offset), "I12: {stream} is trimmed through {through}");
-        true
     }
 
-    /// How many segments the log has.
+    /// How many segments and history files the log has.
     pub(crate) fn segment_count(&self) -> usize {
-        self.segments.len()
+        self.segments.log.len() + self.segments.history.len()
     }
 
     /// How many spares are ready, including the next segment.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES};
 use common::{Cx, SegmentId, Sequence};
 
-use super::compact::Compacting;
+use super::builder::SegmentBuilder;
 use super::reindex::Reindex;
 use super::{Log, Purpose};
 use crate::format::scan::{ScanStart, ScannedFrame, Scanner};
@@ -43,7 +43,7 @@ struct Walk {
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
     Reindex(Reindex),
-    Compact(Compacting),
+    Compact(SegmentBuilder),
 }
 
 impl Walks {
@@ -127,25 +127,27 @@ impl Log {
             self.walks.running.remove(&id).expect("it was just looked at");
         match goal {
             Goal::Reindex(reindex) => self.end_reindex(cx, segment, reindex, last),
-            Goal::Compact(compacting) => self.end_compact(cx, segment, compacting),
+            Goal::Compact(builder) => self.end_compact(cx, segment, builder),
         }
     }
 
     fn take_walked(&mut self, id: WalkId, frame: &ScannedFrame) {
+        let (segment, header) = (self.walks.running[&id].segment, &frame.header);
+        let blocks = frame.entries.iter().copied().zip(&frame.bodies);
+        let live =
+            blocks.filter(|(entry, _)| header.version > self.live_after(segment, entry.stream));
+        let live = Vec::from_iter(live);
         let walk = self.walks.running.get_mut(&id).expect("its frames are being read");
-        assert!(walk.last < frame.header.sequence, "{} after {}", frame.header.sequence, walk.last);
-        walk.last = frame.header.sequence;
-        if self.meta.is_dropped(frame.header.epoch, frame.header.version) {
+        assert!(walk.last < header.sequence, "{} after {}", header.sequence, walk.last);
+        walk.last = header.sequence;
+        if !segment.is_history() && self.meta.is_dropped(header.epoch, header.version) {
             return;
         }
-        let holder = &self.segments[&walk.segment];
+        let holder = &self.segments[&segment];
         let contents = &holder.segment_index.as_ref().expect("a sealed segment is listed").contents;
         match &mut walk.goal {
             Goal::Reindex(reindex) => reindex.take(contents, frame),
-            Goal::Compact(compacting) => {
-                let index = &self.index;
-                compacting.take(frame, |stream, version| version > index.trimmed_through(stream));
-            }
+            Goal::Compact(builder) => builder.push(header, live.into_iter()),
         }
     }
 }

@@ -22,6 +22,7 @@ use common::{
 use super::LogServer;
 use super::push::{CheckedPush, Pusher};
 use super::repair::follower::Follower;
+use super::repair::moves::Switch;
 use crate::log::Log;
 
 /// An epoch that was recruited here.
@@ -337,6 +338,18 @@ impl LogServer {
             return;
         }
         let Some(mut takeover) = self.takeover.take() else { return };
+        if let (Aim::Recruit(plan), None) = (&takeover.aim, takeover.ticket)
+            && plan.is_receiver(cx.me.node)
+        {
+            match self.progress_switch(cx, plan) {
+                Switch::Copying => return self.takeover = Some(takeover),
+                Switch::Impossible => {
+                    let detail = "the streams that move here are not copied";
+                    return self.refuse_role(cx, plan.leader, plan.epoch, Code::NotHere, detail);
+                }
+                Switch::Complete => {}
+            }
+        }
         let ticket = match takeover.ticket {
             Some(ticket) => ticket,
             None => self.persist_takeover(cx, &takeover),
@@ -348,7 +361,9 @@ impl LogServer {
         }
         match takeover.aim {
             Aim::Lock(lock) => self.answer_lock(cx, takeover.epoch, lock, &takeover.askers),
-            Aim::Recruit(plan) if plan.returning.contains(&cx.me.node) => {
+            Aim::Recruit(plan)
+                if plan.returning.contains(&cx.me.node) && !plan.is_receiver(cx.me.node) =>
+            {
                 self.begin_return(cx, plan, takeover.askers);
             }
             Aim::Recruit(plan) => self.begin_generation(cx, plan, &takeover.askers),
@@ -361,11 +376,11 @@ impl LogServer {
         };
         // A returning server begins the epoch at its last certain version (see `catch_up`), and copies the
         // rest.
-        self.follower = None;
+        (self.follower, self.moves.copier) = (None, None);
         let is_returning = plan.returning.contains(&cx.me.node);
         let begin = match self.locked_end(plan.epoch) {
             _ if !is_returning => plan.recovery_version,
-            // A prepared log server at a placement switch. It lacks only trims.
+            // A receiver or a prepared log server at a placement switch.
             Some(end) if end >= plan.recovery_version => plan.recovery_version,
             // A member of the last generation that ends below RV.
             Some(end) => {
@@ -382,6 +397,10 @@ impl LogServer {
         self.log.note_skipped(plan, plan.recovery_version);
         if self.begin_own_epoch(takeover.epoch, begin) {
             cx.mark(Mark::TailDropped);
+        }
+        self.settle_switch(cx, plan);
+        if plan.is_receiver(cx.me.node) {
+            self.attach_history(cx, plan);
         }
         self.log.persist_lock(takeover.epoch)
     }

@@ -18,6 +18,7 @@ use common::{Code, Cx, Endpoint, Epoch, Note, Peer, Refusal, SegmentId, StreamId
 
 use super::ids::Asked;
 use super::pull::READING_MAX;
+use super::repair::follower::Selection;
 use super::{LogServer, request_of};
 use crate::log::LookupId;
 use crate::log::disk_index::Missing;
@@ -168,7 +169,15 @@ impl LogServer {
         let (to, request) = match then {
             Then::Hear { from, epoch, message } => match *message {
                 Message::SizedCopy(sized) => {
-                    return self.copy_damaged(cx, from, epoch, &sized.copy);
+                    return self.copy_damaged(cx, from, epoch, (&sized.copy, Selection::Assigned));
+                }
+                Message::MoveCopy(asked) => {
+                    return self.copy_damaged(
+                        cx,
+                        from,
+                        epoch,
+                        (&asked.sized.copy, Selection::Gained),
+                    );
                 }
                 Message::FetchBlock(fetch) => return Self::fetch_damaged(cx, from, epoch, fetch),
                 message => (from, request_of(&message)),

@@ -6,7 +6,8 @@
 //! leader      Lock, Recruit, Serve     epoch              which epoch may write here
 //! leader      CatchUp                  repair::catch_up   an absent server copies missed versions
 //! leader      CatchUp                  repair::rebuild    a damaged or obsolete log discards data first
-//! log server  Copy, SizedCopy          repair::copy       serves another server's catch-up
+//! leader      MovePoll                 repair::moves      copies the streams that move here
+//! log server  Copy, MoveCopy           repair::copy       serves another server's catch-up or move
 //! log server  FetchBlock               repair::block      repairs a corrupt block from another replica
 //! log server  Described                repair::trim_sync  adopts other replicas' trims after a restart
 //! client      Pull                     pull               whole versions through the served limit, filtered
@@ -58,7 +59,7 @@ pub use status::{LogStatus, Standing};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use common::message::{Lock, LogState, Message, Refused};
+use common::message::{Lock, LogState, Message, Refused, SizedCopy};
 use common::{
     Code, Cx, Endpoint, Epoch, Event, Mark, NodeId, Note, Refusal, RequestId, Role, SegmentId,
     Timer, Version,
@@ -71,7 +72,8 @@ use lookup::IndexLookups;
 use pull::Pulls;
 use repair::block::Repairs;
 use repair::copy::Copies;
-use repair::follower::Follower;
+use repair::follower::{Follower, Selection};
+use repair::moves::Moves;
 use repair::rebuild::Rebuild;
 use repair::scrub::Scrub;
 use repair::trim_sync::TrimSync;
@@ -82,7 +84,7 @@ use trim::Trims;
 const PULLS: Timer = Timer(1);
 /// The deadline of a waiting `FindId`.
 const FINDS: Timer = Timer(2);
-/// Catch-up or rebuild: follows up on unanswered requests, or begins the next round.
+/// Catch-up, rebuild or move: follows up on unanswered requests, or begins the next round.
 const COPIES: Timer = Timer(3);
 /// Block repair: a response is overdue, a retry is due, or a held pull times out.
 const REPAIRS: Timer = Timer(4);
@@ -132,6 +134,7 @@ pub struct LogServer {
     rebuild: Option<Rebuild>,
     /// `None` while placement has never changed.
     share: Option<Share>,
+    moves: Moves,
     trim_sync: TrimSync,
     copies: Copies,
     repairs: Repairs,
@@ -162,6 +165,7 @@ impl LogServer {
             unreadable: None,
             rebuild: None,
             share: None,
+            moves: Moves::default(),
             trim_sync: TrimSync::default(),
             copies: Copies::default(),
             repairs: Repairs::default(),
@@ -202,6 +206,7 @@ impl LogServer {
             Event::Timer(WITNESS) => self.log.handle_witness_timer(cx),
             Event::Timer(TRIM_SYNC) => self.handle_trim_sync_timer(cx),
             Event::Timer(COPIES) if self.rebuild.is_some() => self.progress_rebuild(cx),
+            Event::Timer(COPIES) if self.moves.copier.is_some() => self.ask_for_history(cx),
             Event::Timer(COPIES) => self.handle_copies_timer(cx),
             Event::Timer(REPAIRS) => self.handle_repairs_timer(cx),
             Event::Timer(SCRUB) => self.handle_scrub_timer(cx),
@@ -233,6 +238,7 @@ impl LogServer {
         self.progress_takeover(cx);
         self.progress_follower(cx);
         self.progress_trims(cx);
+        self.progress_move(cx);
         self.handle_limit(cx, before);
         self.progress_repairs(cx);
         self.log.pump(cx);
@@ -315,9 +321,23 @@ impl LogServer {
             Message::Confirm(confirm) => self.handle_confirm(cx, from, epoch, confirm),
             Message::Lock(lock) => self.handle_lock(cx, from, epoch, lock),
             Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, *catch_up),
-            Message::Copy(copy) => self.handle_copy(cx, from, epoch, &copy, u64::MAX),
-            Message::SizedCopy(sized) => {
-                self.handle_copy(cx, from, epoch, &sized.copy, sized.bytes_max)
+            Message::Copy(copy) => {
+                self.handle_copy(cx, from, epoch, (&copy, Selection::Assigned), u64::MAX)
+            }
+            Message::SizedCopy(sized) => self.handle_copy(
+                cx,
+                from,
+                epoch,
+                (&sized.copy, Selection::Assigned),
+                sized.bytes_max,
+            ),
+            Message::MoveCopy(asked) => {
+                let SizedCopy { copy, bytes_max, .. } = &asked.sized;
+                self.handle_copy(cx, from, epoch, (copy, Selection::Gained), *bytes_max)
+            }
+            Message::MovePoll(poll) => self.handle_move_poll(cx, from, epoch, &poll),
+            Message::Copied(copied) if self.moves.copier.is_some() => {
+                self.handle_history_copied(cx, from, epoch, *copied)
             }
             Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
             Message::Copied(copied) if self.rebuild.is_some() => {

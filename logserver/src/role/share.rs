@@ -19,6 +19,8 @@ pub(super) struct Share {
     changed_in: Epoch,
     slot: SlotId,
     placement: Placement,
+    /// At a switch that adds streams to this log. They are complete only once the epoch has begun here.
+    previous: Option<Placement>,
 }
 
 impl LogServer {
@@ -35,6 +37,7 @@ impl LogServer {
             changed_in,
             slot: plan.seats.slot_of(cx.me.node),
             placement: plan.placement(),
+            previous: plan.previous_placement().filter(|_| plan.is_receiver(cx.me.node)),
         });
         if is_new && self.share.is_some() {
             self.refuse_moved_pulls(cx);
@@ -43,8 +46,13 @@ impl LogServer {
 
     /// Refuses streams that are not assigned to this server.
     pub(super) fn check_assigned(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
-        let Some(Share { slot, placement, epoch, .. }) = &self.share else { return Ok(()) };
-        match streams.iter().find(|stream| !placement.holds(*slot, **stream)) {
+        let Some(Share { slot, placement, previous, epoch, .. }) = &self.share else {
+            return Ok(());
+        };
+        let previous = previous.as_ref().filter(|_| self.epoch() < *epoch);
+        let holds =
+            |stream| [placement].into_iter().chain(previous).all(|of| of.holds(*slot, stream));
+        match streams.iter().find(|stream| !holds(**stream)) {
             Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),
             None => Ok(()),
         }
@@ -55,10 +63,14 @@ impl LogServer {
         self.share.as_ref().is_some_and(|share| epoch < share.changed_in)
     }
 
-    /// Frees the space of the streams that the published `plan` does not assign to this server. A stale plan
-    /// does no harm: a later plan that assigns such a stream here makes this log obsolete, so it is rebuilt.
+    /// Frees the space of the streams that the published `plan` does not assign to this server. A plan from
+    /// before the log's epoch is ignored, because that epoch may have added streams.
     pub(super) fn release_streams(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         let configuration = plan.seats.configuration();
+        if plan.epoch < self.log.epoch() {
+            return;
+        }
+        self.end_other_move(cx, plan);
         if !plan.seats.is_configured() {
             return;
         }
@@ -79,7 +91,7 @@ impl LogServer {
             .collect();
         for state in &released {
             cx.mark(Mark::StreamReleased);
-            self.adopt_trim(state);
+            self.moves.release_ticket = self.adopt_trim(state);
         }
     }
 }

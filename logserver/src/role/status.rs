@@ -122,6 +122,7 @@ impl LogServer {
             ));
         }
         waits.extend(self.follower.as_ref().map(Follower::waits));
+        waits.extend(self.moves.copier.as_ref().map(|copier| copier.follower.waits()));
         if self.log.state() == LogState::Full {
             waits.push("new commits wait for a trim, or for more room on the disk".to_owned());
         }

@@ -192,7 +192,7 @@ impl LogServer {
     ) {
         let Some((to, request)) = asker else { return };
         // No trim is recorded for an unknown stream, because a client could name any number of those.
-        let entry = self.log.index().stream(stream);
+        let entry = self.log.oldest_part(stream);
         let through = entry.map_or(Version::ZERO, |entry| entry.trimmed_through().max(through));
         let first_offset = entry.map_or(Offset::ZERO, |entry| entry.first_offset());
         cx.send(to, self.epoch(), Trimmed { request, through, first_offset });
@@ -223,12 +223,20 @@ impl LogServer {
         if self.generation.is_none() && from.role != Role::LogServer {
             return Err((Code::Recovering, "this log server is in no epoch".to_owned()));
         }
+        // A history reaches the RV of its switch, which counts as committed only once that epoch serves (I11).
+        let is_ahead = |stream: &StreamId| {
+            let last = self.log.history_of(*stream).and_then(|history| history.last_on_disk());
+            last.is_some_and(|(version, _)| version > self.served_limit())
+        };
+        if from.role != Role::LogServer && streams.iter().any(is_ahead) {
+            return Err((Code::Recovering, "streams have just moved here".to_owned()));
+        }
         self.check_assigned(streams)
     }
 
     /// The state of a stream, ignoring the versions above `limit`.
     fn state_of(&self, stream: StreamId, limit: Version) -> StreamState {
-        let Some(entry) = self.log.index().stream(stream) else {
+        let Some(entry) = self.log.oldest_part(stream) else {
             return StreamState {
                 stream,
                 first_offset: Offset::ZERO,
@@ -238,15 +246,16 @@ impl LogServer {
                 bytes: 0,
             };
         };
-        let last = entry.last_through(limit);
-        let hidden: u64 = entry.after(limit).map(|block| u64::from(block.bytes)).sum();
+        let last = self.log.last_block(stream, limit);
+        let hidden = self.log.index().stream(stream).into_iter().flat_map(|of| of.after(limit));
+        let hidden: u64 = hidden.map(|block| u64::from(block.bytes)).sum();
         StreamState {
             stream,
             first_offset: entry.first_offset(),
             next_offset: last.map_or(entry.first_offset(), |(_, end_offset)| end_offset),
             trimmed_through: entry.trimmed_through(),
             last_version: last.map_or(entry.last_gone(), |(version, _)| version),
-            bytes: entry.bytes() - hidden,
+            bytes: self.log.stream_bytes(stream) - hidden,
         }
     }
 
@@ -262,7 +271,7 @@ impl LogServer {
                 return self.suspend_request(cx, missing, (from, self.epoch()), locate);
             }
         };
-        let entry = self.log.index().stream(stream);
+        let entry = self.log.oldest_part(stream);
         let trimmed = entry.map_or(Version::ZERO, |entry| entry.trimmed_through());
         let first_offset = entry.map_or(Offset::ZERO, |entry| entry.first_offset());
         let through = last.map_or(trimmed, |(version, _)| version);

@@ -9,6 +9,7 @@ use common::{StreamId, Version};
 use super::Survey;
 use super::segment::SegmentFile;
 use crate::format::contents::PageEntry;
+use crate::format::history::Series;
 
 /// The blocks of one version. A body is `None` if no replica has it intact.
 pub(super) type Blocks = BTreeMap<StreamId, (PageEntry, Option<Bytes>)>;
@@ -19,6 +20,7 @@ pub(super) struct Merge<'a> {
     after: Version,
 }
 
+/// Reads the segments of a log, or one series of its history files.
 struct Reader<'a> {
     log: &'a Survey,
     files: slice::Iter<'a, SegmentFile>,
@@ -29,7 +31,7 @@ struct Reader<'a> {
 
 impl<'a> Merge<'a> {
     pub(super) fn new(logs: &[&'a Survey]) -> Self {
-        let reader = |log: &&'a Survey| {
+        let readers = |log: &'a Survey| {
             // A log that missed a published epoch does not know which of its last frames were dropped.
             let mut others = logs.iter().filter(|other| other.node != log.node);
             let is_stale = others.any(|other| other.published > log.epoch());
@@ -38,9 +40,15 @@ impl<'a> Merge<'a> {
                 None if is_stale => log.known_committed,
                 None => log.last,
             };
-            Reader { log, files: log.files.iter(), through, versions: BTreeMap::new() }
+            let series = log.files.chunk_by(|a, b| Series::of(a.id) == Series::of(b.id));
+            series.map(move |files| Reader {
+                log,
+                files: files.iter(),
+                through,
+                versions: BTreeMap::new(),
+            })
         };
-        Self { readers: logs.iter().map(reader).collect(), after: Version::ZERO }
+        Self { readers: logs.iter().copied().flat_map(readers).collect(), after: Version::ZERO }
     }
 
     pub(super) fn next_version(&mut self) -> io::Result<Option<(Version, Blocks)>> {
@@ -72,7 +80,8 @@ impl Reader<'_> {
                 let version = block.version;
                 let is_in_range = after < version && version <= self.through;
                 let is_void = self.log.is_dropped(epoch, version)
-                    || self.log.released.binary_search(&block.stream).is_ok();
+                    || self.log.released.binary_search(&block.stream).is_ok()
+                    || self.log.meta_trims.is_superseded(file.id, block.stream, version);
                 if is_in_range && block.record_count > 0 && !is_void {
                     let blocks = self.versions.entry(version).or_default();
                     blocks.entry(block.stream).or_insert_with(|| (*block, segment.body(block)));

@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 4 << 30;
 #[derive(Clone, Debug)]
 pub(super) struct SegmentFile {
     path: PathBuf,
-    id: SegmentId,
+    pub(super) id: SegmentId,
     pub(super) header: Option<SegmentHeader>,
     pub(super) is_compacted: bool,
     /// The first frame of the next segment with an intact header. Frames from there on are a truncated torn
@@ -41,7 +41,7 @@ pub(super) struct Segment {
     indexed: Vec<PageEntry>,
 }
 
-/// The segments of a directory, ascending.
+/// The segments and history files of a directory, ascending.
 pub(super) fn list(directory: &Path, node: NodeId) -> io::Result<Vec<SegmentFile>> {
     let mut newest = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
@@ -58,7 +58,7 @@ pub(super) fn list(directory: &Path, node: NodeId) -> io::Result<Vec<SegmentFile
         let header = SegmentHeader::decode(&read_start(&path, PAGE_BYTES)?).ok();
         let header = header.filter(|header| header.belongs(node, id).is_ok());
         files.push(SegmentFile { path, id, header, is_compacted: file != File::Segment(id), end });
-        end = header.map_or(end, |header| header.first_sequence);
+        end = header.filter(|_| !id.is_history()).map_or(end, |header| header.first_sequence);
     }
     files.reverse();
     Ok(files)
@@ -100,11 +100,12 @@ impl SegmentFile {
 }
 
 impl Segment {
-    /// The blocks of the frames, each with its epoch, then those of the index. The latter get `Epoch::MAX`,
-    /// because indexed blocks are committed and no later epoch can have dropped them.
+    /// The blocks of the frames, each with its epoch, then those of the index. The latter, and all blocks of a
+    /// history file, get `Epoch::MAX`: they are committed, and no later epoch can have dropped them.
     pub(super) fn blocks(&self) -> impl Iterator<Item = (Epoch, &PageEntry)> {
         let framed = self.frames.iter().flat_map(|(header, blocks)| {
-            blocks.iter().flatten().map(|block| (header.epoch, block))
+            let epoch = if header.segment.is_history() { Epoch::MAX } else { header.epoch };
+            blocks.iter().flatten().map(move |block| (epoch, block))
         });
         framed.chain(self.indexed.iter().map(|block| (Epoch::MAX, block)))
     }

@@ -1,16 +1,18 @@
 //! Reads a whole log directory, even one that does not open, and collects its epochs, versions, trims and
 //! damage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
 use common::disk::{File, PAGE_BYTES};
-use common::{Epoch, Halt, NodeId, Offset, Sequence, StreamId, Version, WallTime};
+use common::{Epoch, Halt, NodeId, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
 
 use super::segment::{self, Segment, SegmentFile, read_file};
+use crate::format::history::Series;
 use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, RELEASED, StreamTrim};
+use crate::format::trims::Trims;
 use crate::format::witness::Witness;
 use crate::open_read_only;
 
@@ -53,7 +55,9 @@ pub struct Survey {
     pub(super) commit_time: WallTime,
     pub(super) segment_bytes: u64,
     pub(super) files: Vec<SegmentFile>,
+    /// Without those of released streams, and those above the boundary.
     pub(super) trims: Vec<StreamTrim>,
+    pub(super) meta_trims: Trims,
     /// Streams that have moved to other logs. Their remaining blocks in this log are ignored.
     pub released: Vec<StreamId>,
     /// The last version and end offset of each stream according to the footers.
@@ -64,6 +68,7 @@ pub struct Survey {
 #[derive(Default)]
 struct Walk {
     manifest: Manifest,
+    history_files: Vec<SegmentId>,
     sequence: Sequence,
     version: Version,
     first_versions: BTreeMap<Epoch, Version>,
@@ -85,12 +90,16 @@ impl Survey {
         if !path.try_exists()? {
             return Ok(survey);
         }
-        let mut walk = Walk { manifest: survey.read_meta(path)?, ..Walk::default() };
-        let files = segment::list(path, node)?;
-        for file in &files {
+        let mut walk = survey.read_meta(path)?;
+        let mut files = segment::list(path, node)?;
+        let is_listed = |id| !survey.has_meta || walk.history_files.binary_search(&id).is_ok();
+        files.retain(|file| !file.id.is_history() || is_listed(file.id));
+        let (segments, history) = files.split_at(files.partition_point(|of| !of.id.is_history()));
+        survey.take_history(&walk, history)?;
+        for file in segments {
             let segment = file.read(node)?;
             survey.take_frames(&mut walk, file, &segment);
-            survey.take_footer(&mut walk, &segment);
+            survey.take_footer(&mut walk, file, &segment);
             survey.take_committed(&mut walk);
         }
         survey.files = files;
@@ -124,15 +133,20 @@ impl Survey {
         self.starts.range(epoch..).any(|(later, start)| *later > epoch && *start < version)
     }
 
-    fn read_meta(&mut self, path: &Path) -> io::Result<Manifest> {
+    fn read_meta(&mut self, path: &Path) -> io::Result<Walk> {
         let mut slots = Vec::new();
         for slot in [File::Meta(0), File::Meta(1)] {
-            slots.extend(Meta::decode_with_manifest(&read_file(&path.join(slot.name()))?));
+            slots.extend(Meta::decode_all(&read_file(&path.join(slot.name()))?));
         }
-        let mut manifest = Manifest::default();
-        if let Some((meta, found)) = slots.into_iter().max_by_key(|(meta, _)| meta.generation) {
+        let (mut manifest, mut history_files) = (Manifest::default(), Vec::new());
+        if let Some((meta, found, history)) =
+            slots.into_iter().max_by_key(|(meta, ..)| meta.generation)
+        {
             manifest = found.unwrap_or_default();
-            (self.has_meta, self.locked, self.trims) = (true, meta.locked, meta.trims);
+            (self.has_meta, self.locked) = (true, meta.locked);
+            self.meta_trims = Trims::new(&meta, &history);
+            self.trims = self.meta_trims.iter().copied().collect();
+            history_files = history.files.into_keys().collect();
             let released = self.trims.extract_if(.., |trim| trim.through == RELEASED);
             self.released = released.map(|trim| trim.stream).collect();
             self.starts.extend(meta.epochs.iter().map(|of| (of.epoch, of.previous_version)));
@@ -143,7 +157,40 @@ impl Survey {
             manifest.witness = manifest.witness.max(witness);
             self.highest = self.highest.max(witness.version);
         }
-        Ok(manifest)
+        Ok(Walk { manifest, history_files, ..Walk::default() })
+    }
+
+    /// History files have no chain, so damage makes all versions of their series suspect.
+    fn take_history(&mut self, walk: &Walk, files: &[SegmentFile]) -> io::Result<()> {
+        let mut intact = Vec::new();
+        for file in files {
+            let segment = file.read(self.node)?;
+            for (_, block) in segment.blocks() {
+                if !self.meta_trims.is_superseded(file.id, block.stream, block.version) {
+                    let first = self.streams.entry(block.stream).or_insert(block.version);
+                    *first = block.version.min(*first);
+                    self.highest = self.highest.max(block.version);
+                }
+            }
+            if segment.footer.is_some() && segment.frames.iter().all(|(_, blocks)| blocks.is_some())
+            {
+                intact.push(file.id);
+            }
+        }
+        let damaged = walk.history_files.iter().filter(|id| intact.binary_search(id).is_err());
+        let damaged = BTreeSet::from_iter(damaged.map(|id| Series::of(*id)));
+        let mut suspect = None;
+        for (series, start) in self.meta_trims.log_starts() {
+            self.highest = self.highest.max(start.through);
+            if start.first_offset > Offset::ZERO {
+                self.sealed_ends.insert(start.stream, (start.last_gone, start.first_offset));
+                self.last_committed.insert(start.stream, start.last_gone);
+                self.streams.entry(start.stream).or_insert(Version::MAX);
+            }
+            suspect = suspect.max(damaged.contains(series).then_some(start.through));
+        }
+        self.unreadable.extend(suspect.map(|through| (Version::ZERO, through)));
+        Ok(())
     }
 
     fn take_frames(&mut self, walk: &mut Walk, file: &SegmentFile, segment: &Segment) {
@@ -180,7 +227,8 @@ impl Survey {
             }
         }
         for (epoch, block) in segment.blocks() {
-            if !self.is_dropped(epoch, block.version) {
+            let is_superseded = self.meta_trims.is_superseded(file.id, block.stream, block.version);
+            if !self.is_dropped(epoch, block.version) && !is_superseded {
                 self.streams.entry(block.stream).or_insert(block.version);
                 walk.uncommitted.push((epoch, block.version, block.stream));
             }
@@ -190,13 +238,15 @@ impl Survey {
         }
     }
 
-    fn take_footer(&mut self, walk: &mut Walk, segment: &Segment) {
+    fn take_footer(&mut self, walk: &mut Walk, file: &SegmentFile, segment: &Segment) {
         let Some(footer) = &segment.footer else { return };
         (walk.sequence, walk.version) = (footer.last_sequence, footer.last_version);
         self.highest = self.highest.max(footer.last_version);
         self.locked = self.locked.max(footer.last_epoch);
         self.known_committed = self.known_committed.max(footer.end);
         let summaries = footer.contents.summaries();
+        let summaries =
+            summaries.filter(|of| !self.meta_trims.is_superseded(file.id, of.stream, of.last));
         self.sealed_ends.extend(summaries.map(|of| (of.stream, (of.last, of.end_offset))));
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! inspect  the meta, the segments, and how much of each is still live
-//! frames   every valid frame, in log order
+//! frames   every valid frame: those of history files, then those of the log in order
 //! streams  totals for each stream
 //! records  every record of one stream, or of all streams
 //! verify   runs all checks and lists the problems
@@ -25,6 +25,7 @@ use common::{Epoch, NodeId, Offset, Position, SegmentId, Sequence, StreamId, Ver
 use super::meta::{Meta, MetaChoice};
 use super::scan::{ScanEnd, ScannedFrame};
 use super::segment::{SegmentError, SegmentHeader};
+use super::trims::Trims;
 pub use streams::{StreamReport, streams};
 pub use verify::{Finding, FindingKind, verify};
 pub use walk::Seal;
@@ -37,7 +38,7 @@ pub struct Report {
     pub node: Option<NodeId>,
     /// The meta slots.
     pub meta: MetaChoice,
-    /// The segments in the order of the log.
+    /// The history files, and then the segments in the order of the log.
     pub segments: Vec<SegmentReport>,
     /// The names and lengths in bytes of the preallocated segment files.
     pub spares: Vec<(String, u64)>,
@@ -118,7 +119,7 @@ impl SegmentReport {
 }
 
 impl FrameTotals {
-    fn add(&mut self, frame: &ScannedFrame, meta: Option<&Meta>) {
+    fn add(&mut self, frame: &ScannedFrame, trims: &Trims) {
         let header = &frame.header;
         self.sequences = widen(self.sequences, header.sequence);
         self.versions = widen(self.versions, header.version);
@@ -130,7 +131,7 @@ impl FrameTotals {
             self.block_count += 1;
             self.record_count += u64::from(entry.record_count);
             self.body_bytes += u64::from(entry.bytes);
-            if !is_trimmed(meta, entry.stream, header.version) {
+            if trims.is_live(header.segment, entry.stream, header.version) {
                 self.live_bytes += u64::from(entry.bytes);
             }
         }
@@ -140,12 +141,6 @@ impl FrameTotals {
 /// Extends a pair (first, last) with a new last value.
 fn widen<T: Copy>(span: Option<(T, T)>, last: T) -> Option<(T, T)> {
     Some((span.map_or(last, |(first, _)| first), last))
-}
-
-fn is_trimmed(meta: Option<&Meta>, stream: StreamId, version: Version) -> bool {
-    let Some(meta) = meta else { return false };
-    let found = meta.trims.binary_search_by_key(&stream, |trim| trim.stream);
-    found.is_ok_and(|index| version <= meta.trims[index].through)
 }
 
 fn meta_of(directory: &Directory) -> Option<&Meta> {
@@ -168,9 +163,9 @@ pub fn inspect(path: &Path) -> io::Result<Report> {
         let mut end = None;
         if let Some(mut reader) = directory.read(file, tip)? {
             while let Some(frame) = reader.next_frame() {
-                frames.add(&frame, meta_of(&directory));
+                frames.add(&frame, &directory.trims);
             }
-            tip = Some(file.end(reader.tip));
+            tip = file.end(reader.tip);
             end = Some(reader.finish());
         }
         let SegmentFile { segment, file_bytes, header, seal, .. } = file.clone();
@@ -193,9 +188,16 @@ pub fn inspect(path: &Path) -> io::Result<Report> {
 pub fn frames(
     path: &Path,
     only: Option<SegmentId>,
+    visit: impl FnMut(SegmentId, &ScannedFrame) -> ControlFlow<()>,
+) -> io::Result<()> {
+    visit_frames(&Directory::open(path)?, only, visit)
+}
+
+fn visit_frames(
+    directory: &Directory,
+    only: Option<SegmentId>,
     mut visit: impl FnMut(SegmentId, &ScannedFrame) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    let directory = Directory::open(path)?;
     let mut tip = None;
     for file in &directory.segments {
         if only.is_some_and(|only| only != file.segment) {
@@ -207,7 +209,7 @@ pub fn frames(
                 return Ok(());
             }
         }
-        tip = Some(file.end(reader.tip));
+        tip = file.end(reader.tip);
     }
     Ok(())
 }
@@ -223,8 +225,8 @@ pub fn records(
     only: Option<StreamId>,
     mut visit: impl FnMut(RecordLine) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    let mut failed = None;
-    frames(path, None, |segment, frame| match lines(segment, frame, only) {
+    let (directory, mut failed) = (Directory::open(path)?, None);
+    visit_frames(&directory, None, |segment, frame| match lines(&directory.trims, frame, only) {
         Ok(lines) => lines.into_iter().try_for_each(&mut visit),
         Err((stream, error)) => {
             let at = format!("{} of {stream} in {segment}: {error}", frame.header.version);
@@ -236,13 +238,17 @@ pub fn records(
 }
 
 fn lines(
-    segment: SegmentId,
+    trims: &Trims,
     frame: &ScannedFrame,
     only: Option<StreamId>,
 ) -> Result<Vec<RecordLine>, (StreamId, RecordError)> {
-    let mut found = Vec::new();
+    let (mut found, segment) = (Vec::new(), frame.header.segment);
+    let is_wanted = |stream| {
+        only.is_none_or(|only| only == stream)
+            && !trims.is_superseded(segment, stream, frame.header.version)
+    };
     let blocks = frame.entries.iter().zip(&frame.bodies);
-    for (entry, body) in blocks.filter(|(entry, _)| only.is_none_or(|only| only == entry.stream)) {
+    for (entry, body) in blocks.filter(|(entry, _)| is_wanted(entry.stream)) {
         let mut offset = entry.base_offset;
         let of_stream = |error: RecordError| (entry.stream, error);
         for section in sections(body).map_err(of_stream)? {

@@ -10,7 +10,7 @@ use common::record::{decode_records, sections};
 use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
 use super::walk::Directory;
-use super::{frames, is_trimmed, meta_of, widen};
+use super::{visit_frames, widen};
 use crate::format::scan::ScannedFrame;
 
 /// The totals of one stream.
@@ -57,15 +57,18 @@ impl StreamReport {
 /// When the directory or a file in it can't be opened.
 pub fn streams(path: &Path) -> io::Result<BTreeMap<StreamId, StreamReport>> {
     let directory = Directory::open(path)?;
-    let meta = meta_of(&directory);
+    let trims = &directory.trims;
     let mut reports: BTreeMap<StreamId, StreamReport> = BTreeMap::new();
-    for trim in meta.iter().flat_map(|meta| &meta.trims) {
+    for trim in trims.iter() {
         reports.entry(trim.stream).or_default().trimmed_through = Some(trim.through);
     }
     let mut names = BTreeMap::new();
-    frames(path, None, |segment, frame| {
+    visit_frames(&directory, None, |segment, frame| {
         let header = &frame.header;
         for entry in &frame.entries {
+            if trims.is_superseded(segment, entry.stream, header.version) {
+                continue;
+            }
             let report = reports.entry(entry.stream).or_default();
             let bytes = u64::from(entry.bytes);
             report.segment_count +=
@@ -73,7 +76,7 @@ pub fn streams(path: &Path) -> io::Result<BTreeMap<StreamId, StreamReport>> {
             report.block_count += 1;
             report.record_count += u64::from(entry.record_count);
             report.body_bytes += bytes;
-            if !is_trimmed(meta, entry.stream, header.version) {
+            if trims.is_live(segment, entry.stream, header.version) {
                 report.live_bytes += bytes;
             }
             let end = Offset(entry.base_offset.0.saturating_add(u64::from(entry.record_count)));

@@ -258,7 +258,7 @@ impl<'a> Check<'a> {
         }
         let has_frames = footer.tip != start;
         if has_frames || file.header.is_ok() {
-            *tip = Some(file.end(reader.tip));
+            *tip = file.end(reader.tip);
         }
         let index_pages = match &file.seal {
             Seal::Sealed(footer) => reader.index_pages(file, footer),
@@ -330,7 +330,8 @@ impl<'a> Check<'a> {
             }
             self.blocks.entry(entry.stream).or_default().push(Block {
                 segment: file.segment,
-                epoch: header.epoch,
+                // No recovery drops a block of a history file.
+                epoch: if file.segment.is_history() { Epoch::MAX } else { header.epoch },
                 version: header.version,
                 base_offset: entry.base_offset,
                 record_count: entry.record_count,
@@ -389,15 +390,11 @@ impl<'a> Check<'a> {
     /// recovery.
     fn unlisted(&mut self) {
         for (segment, stream, version) in core::mem::take(&mut self.unlisted) {
-            let trims = meta_of(self.directory).map(|meta| meta.trims.as_slice());
-            let trims = trims.unwrap_or_default().iter();
-            let is_trimmed =
-                trims.clone().any(|trim| trim.stream == stream && version <= trim.through);
             let blocks = self.blocks.get(&stream).into_iter().flatten();
             let is_lost =
                 blocks.clone().any(|block| block.version == version && self.is_lost(block));
-            if !is_trimmed && !is_lost {
-                self.file = File::Segment(segment).name();
+            if self.directory.trims.is_live(segment, stream, version) && !is_lost {
+                self.file = self.name_of(segment);
                 self.find(FindingKind::Footer, format!("{version} of {stream} is not listed"));
             }
         }
@@ -405,14 +402,20 @@ impl<'a> Check<'a> {
 
     /// Checks that offsets have no gaps (I12), ignoring the blocks that a recovery has dropped.
     fn offsets(&mut self) {
-        let trims = meta_of(self.directory).map(|meta| meta.trims.as_slice()).unwrap_or_default();
+        let trims = &self.directory.trims;
         let blocks = core::mem::take(&mut self.blocks);
         for (stream, blocks) in blocks {
-            let trim = trims.iter().find(|trim| trim.stream == stream);
+            let trim = trims.get(stream);
             let mut before: Option<(Epoch, u64)> = None;
             let mut segment = SegmentId::ZERO;
             for block in blocks {
-                if self.corrupt.range(segment..block.segment).next().is_some() {
+                if trims.is_superseded(block.segment, stream, block.version) {
+                    continue;
+                }
+                // Opening the log checks that it starts where the history ends.
+                if segment > block.segment
+                    || self.corrupt.range(segment..block.segment).next().is_some()
+                {
                     before = None;
                 }
                 segment = block.segment;
@@ -424,7 +427,7 @@ impl<'a> Check<'a> {
                     before = None;
                     continue;
                 }
-                self.file = File::Segment(block.segment).name();
+                self.file = self.name_of(block.segment);
                 let base = block.base_offset.0;
                 let Block { epoch, version, .. } = block;
                 if let Some((last_epoch, next)) = before {
@@ -447,6 +450,13 @@ impl<'a> Check<'a> {
                 before = Some((epoch, base.saturating_add(u64::from(block.record_count))));
             }
         }
+    }
+
+    fn name_of(&self, segment: SegmentId) -> String {
+        let files = &self.directory.segments;
+        let key = |id: SegmentId| (!id.is_history(), id);
+        let found = files.binary_search_by_key(&key(segment), |file| key(file.segment));
+        files[found.expect("a block was read from it")].name.name()
     }
 
     /// Whether a recovery has dropped the block: a later epoch began below its version.

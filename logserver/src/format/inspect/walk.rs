@@ -13,12 +13,13 @@ use common::{Epoch, NodeId, SegmentId, Sequence, Version};
 
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, check_index_page, page_entry};
 use crate::format::frame::{FRAME_HEADER_BYTES, parse_header};
-use crate::format::meta::{MetaChoice, choose};
+use crate::format::meta::{MetaChoice, choose, extensions_of};
 use crate::format::scan::{ScanEnd, ScanStart, ScannedFrame, Scanner};
 use crate::format::segment::{
-    Footer, SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader, TRAILER_BYTES, Trailer,
-    trailer_offset,
+    CompactedEnd, Footer, SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader, TRAILER_BYTES,
+    Trailer, trailer_offset,
 };
+use crate::format::trims::Trims;
 
 /// How much is read at once.
 const READ_BYTES: u64 = 1 << 20;
@@ -30,9 +31,10 @@ const FILE_BYTES_MIN: u64 = SEGMENT_HEADER_BYTES + TRAILER_BYTES + PAGE_BYTES;
 pub(super) struct Directory {
     path: PathBuf,
     pub(super) meta: MetaChoice,
+    pub(super) trims: Trims,
     /// Whether `meta-0` is missing or all zeros.
     pub(super) is_slot_zero_blank: bool,
-    /// In the order of the log.
+    /// The history files, and then the segments in the order of the log.
     pub(super) segments: Vec<SegmentFile>,
     /// The names and lengths of the preallocated segment files.
     pub(super) spares: Vec<(String, u64)>,
@@ -59,10 +61,13 @@ impl SegmentFile {
         matches!(self.name, File::Condensed(_) | File::Recondensed(_))
     }
 
-    /// The tip that the next segment continues from, once this one has been read up to `tip`.
-    pub(super) fn end(&self, tip: Tip) -> Tip {
+    /// The tip that the next segment continues from, once this one has been read up to `tip`. Nothing
+    /// continues a history file.
+    pub(super) fn end(&self, tip: Tip) -> Option<Tip> {
         let compacted = self.header.as_ref().ok().and_then(|header| header.condensed);
-        compacted.map_or(tip, |end| Tip { sequence: end.sequence.plus(1), hash: end.hash, ..tip })
+        let after =
+            |end: CompactedEnd| Tip { sequence: end.sequence.plus(1), hash: end.hash, ..tip };
+        (!self.segment.is_history()).then(|| compacted.map_or(tip, after))
     }
 }
 
@@ -90,9 +95,16 @@ pub(super) struct Tip {
 impl Directory {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let (zero, one) = (slot(path, 0)?, slot(path, 1)?);
+        let meta = choose(&zero, &one);
+        let (mut trims, mut listed) = (Trims::default(), None);
+        if let MetaChoice::Found { meta, .. } = &meta {
+            let (_, history) = extensions_of(meta, [&zero, &one]);
+            (trims, listed) = (Trims::new(meta, &history), Some(history.files));
+        }
         let mut directory = Self {
             path: path.to_owned(),
-            meta: choose(&zero, &one),
+            meta,
+            trims,
             is_slot_zero_blank: zero.iter().all(|byte| *byte == 0),
             segments: vec![],
             spares: vec![],
@@ -112,7 +124,12 @@ impl Directory {
                     | File::Condensed(segment)
                     | File::Recondensed(segment)),
                 ) => {
-                    directory.add_segment(file, segment, bytes)?;
+                    // Other history files are being written or removed.
+                    if !file.is_history()
+                        || listed.as_ref().is_none_or(|of| of.contains_key(&segment))
+                    {
+                        directory.add_segment(file, segment, bytes)?;
+                    }
                 }
                 Some(File::Spare(_)) => directory.spares.push((name, bytes)),
                 Some(File::Meta(_)) => {}
@@ -120,7 +137,9 @@ impl Directory {
             }
         }
         // Keep one file per segment id: a compacted file supersedes the original.
-        directory.segments.sort_by_key(|file| (file.segment, Reverse(file.name)));
+        directory
+            .segments
+            .sort_by_key(|file| (!file.name.is_history(), file.segment, Reverse(file.name)));
         directory.segments.dedup_by_key(|file| file.segment);
         directory.spares.sort();
         directory.foreign.sort();
@@ -173,7 +192,7 @@ impl Directory {
         let end_of = |id| ends.iter().find(|end| end.segment == id).map(|end| end.last_sequence);
         // True while the loop is still in the preallocated segments at the end, which have no header yet.
         let mut is_after_log_end = true;
-        for file in self.segments.iter_mut().rev() {
+        for file in self.segments.iter_mut().rev().filter(|file| !file.segment.is_history()) {
             // A segment without a footer ends where the next one begins. If the next one has been recycled,
             // the meta records the end.
             let last = end_of(file.segment).or(later);

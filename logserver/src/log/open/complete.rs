@@ -75,7 +75,7 @@ impl Log {
             self.meta.manifest.is_recycled(gap.clone())
         } else {
             // Format 1 records only where a live segment ends before a gap.
-            let before = self.segments.last_key_value();
+            let before = self.segments.log.last_key_value();
             before.is_none_or(|(id, of)| of.live_streams == 0 || self.meta.end_of(*id).is_some())
         };
         if is_recycled {

@@ -72,7 +72,7 @@ impl Log {
             let found = self.opening().meta_slots[usize::from(slot)].clone();
             self.write_again(cx, File::Meta(slot), 0, found, OpenOp::Barrier);
         }
-        if let Some((id, segment)) = self.segments.last_key_value() {
+        if let Some((id, segment)) = self.segments.log.last_key_value() {
             let (id, end) = (*id, padded(segment.frames_end));
             let is_unsealed = segment.seal == Seal::Unsealed;
             let header = segment.header(self.node, id).encode();

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! List -> meta slots -> edges and footers, several at once -> each segment in order: footer, or scan
-//!      -> rewrite the data in doubt -> barriers -> footers and meta, durable -> open
+//!      -> each history file likewise -> rewrite the data in doubt -> barriers -> footers and meta, durable -> open
 //! ```
 //!
 //! - Each segment must continue the previous one in sequence and hash, unless segments between them were
@@ -18,6 +18,7 @@
 
 mod complete;
 mod doubt;
+mod history;
 mod offline;
 mod segments;
 
@@ -33,7 +34,7 @@ use self::doubt::InDoubt;
 use super::discard::{Damaged, Prefix};
 use super::{Edition, Log, LogEvent, Phase, Purpose, data};
 use crate::format::Flaw;
-use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose};
+use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose, extensions_of};
 use crate::format::scan::Scanner;
 use crate::format::segment::{SegmentHeader, Trailer};
 use crate::format::witness::Witness;
@@ -99,6 +100,7 @@ pub(super) struct Opening {
     /// The segment that is being read. All earlier ones are done.
     current: Option<SegmentId>,
     scan: Option<Scan>,
+    scanned_history: history::Scanned,
     torn_frames: u64,
     /// Segment files that are not part of the log, but hold a header or a torn frame with their own id.
     used: BTreeSet<SegmentId>,
@@ -135,6 +137,12 @@ struct Scan {
     fed: u64,
     /// Chunks that were read out of order, by file offset. `None` marks an unreadable one.
     early: BTreeMap<u64, (u64, Option<Bytes>)>,
+}
+
+impl Scan {
+    const fn new(scanner: Scanner) -> Self {
+        Self { scanner, next_offset: 0, fed: 0, early: BTreeMap::new() }
+    }
 }
 
 /// Why the log can't be opened.
@@ -291,7 +299,11 @@ impl Log {
     /// Records a segment file. Compacted files are listed after the originals, and supersede them. If both
     /// compacted files exist, either will do, because each has all live blocks.
     fn find_segment(&mut self, id: SegmentId, edition: Edition, file_bytes: u64) {
-        self.files.found_id(id);
+        if id.is_history() {
+            self.history.last_id = self.history.last_id.max(id);
+        } else {
+            self.files.found_id(id);
+        }
         let found = Found { file_bytes, edition, ..Found::default() };
         if let Some(old) = self.opening().found.insert(id, found) {
             self.opening().superseded.push(old.file(id));
@@ -317,12 +329,9 @@ impl Log {
                 return Err(Damage { reason: "foreign_log", detail });
             }
             MetaChoice::Found { meta, .. } => {
-                let mut decoded =
-                    slots.iter().filter_map(|slot| Meta::decode_with_manifest(slot).ok());
-                let manifest =
-                    decoded.find(|(of, _)| *of == meta).and_then(|(_, manifest)| manifest);
+                let (manifest, history) = extensions_of(&meta, [&slots[0], &slots[1]]);
                 self.opening().has_manifest = manifest.is_some();
-                self.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default());
+                self.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default(), history);
                 None
             }
             MetaChoice::Fresh | MetaChoice::FirstTorn { .. } if !has_segments => None,
@@ -362,8 +371,12 @@ impl Log {
             return corrupt(format!("{committed} was committed and the log ends at {last}"));
         }
         self.judge_end()?;
+        self.next_history_file(cx)
+    }
+
+    fn create_missing_files(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
         // These files grow by writes, so that an existing log opens at its quota.
-        let bytes = if self.segments.is_empty() { PAGE_BYTES } else { 0 };
+        let bytes = if self.segments.log.is_empty() { PAGE_BYTES } else { 0 };
         for (file, bytes) in [(File::Meta(0), bytes), (File::Meta(1), bytes), (File::WITNESS, 0)] {
             if !self.opening().files.contains_key(&file) {
                 self.ask(cx, OpenOp::CreateMeta, DiskOp::Create { file, bytes });
@@ -396,7 +409,7 @@ impl Log {
     pub(super) fn after_sync(&mut self, cx: &mut Cx<'_>) {
         let Phase::Opening(opening) = &self.phase else { return };
         let is_persisted = opening.ticket.is_some_and(|ticket| self.meta.persisted() >= ticket);
-        let is_sealing = self.segments.values().any(|segment| segment.seal == Seal::Sealing);
+        let is_sealing = self.segments.log.values().any(|segment| segment.seal == Seal::Sealing);
         if is_persisted && !is_sealing {
             self.finish_open(cx);
         }
@@ -407,7 +420,11 @@ impl Log {
         self.phase = Phase::Open;
         assert_eq!(self.durable, self.last, "what was found is durable");
         for (id, found) in &opening.found {
-            if self.segments.contains_key(id) {
+            if self.segments.get(id).is_some() {
+                continue;
+            }
+            if id.is_history() {
+                self.history.unused.push(found.file(*id));
                 continue;
             }
             // A used file must not become a spare. Its id is assigned again if no higher one remains, and if
@@ -435,7 +452,7 @@ impl Log {
         cx.note(Note::Opened {
             durable: self.durable,
             torn_frames: u32::try_from(opening.torn_frames).unwrap_or(u32::MAX),
-            segments: u32::try_from(self.segments.len()).unwrap_or(u32::MAX),
+            segments: u32::try_from(self.segment_count()).unwrap_or(u32::MAX),
         });
         self.events.push(LogEvent::Opened);
     }

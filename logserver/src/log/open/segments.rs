@@ -6,8 +6,6 @@
 //!                       `-----------------`----------> otherwise scan the frames, and check how they end
 //! ```
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use common::disk::{DiskError, PAGE_BYTES, padded};
 use common::{Cx, Epoch, InjectedBug, LogBug, Mark, Note, SegmentId, Sequence, StreamId};
@@ -127,13 +125,13 @@ impl Log {
     /// Restores segments from their footers until one has to be scanned, or all are done.
     pub(super) fn next_segment(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
         loop {
-            let last_segment = self.segments.keys().next_back().copied().unwrap_or_default();
+            let last_segment = self.segments.log.keys().next_back().copied().unwrap_or_default();
             let prefix =
                 Prefix { last_segment, tip: self.tip, known_committed: self.known_committed };
             let opening = self.opening();
             opening.prefix = Some(prefix);
             let after = opening.current.map_or(SegmentId::ZERO, |id| id);
-            let next = opening.found.range(after.plus(1)..).next();
+            let next = opening.found.range(after.plus(1)..SegmentId::FIRST_HISTORY).next();
             let Some((id, found)) = next.map(|(id, found)| (*id, found.clone())) else {
                 return self.after_segments(cx);
             };
@@ -196,7 +194,7 @@ impl Log {
             ));
         }
         let before = self.opening().found.contains_key(&id.minus_saturating(1));
-        if before && self.segments.contains_key(&id.minus_saturating(1)) {
+        if before && self.segments.log.contains_key(&id.minus_saturating(1)) {
             return corrupt(format!(
                 "segment {id} starts with {sequence}, {expected} was expected"
             ));
@@ -209,7 +207,7 @@ impl Log {
     }
 
     /// The footer of a segment, if it is intact and matches the segment, its trailer and the meta.
-    fn footer_of(&mut self, id: SegmentId, found: &Found) -> Judged<Option<Footer>> {
+    pub(super) fn footer_of(&mut self, id: SegmentId, found: &Found) -> Judged<Option<Footer>> {
         let (Some(trailer), Some(bytes)) = (found.trailer, &found.footer) else { return Ok(None) };
         let node = self.node;
         let footer = self.own(id, Footer::decode(bytes), |footer| footer.belongs(node, id))?;
@@ -248,20 +246,9 @@ impl Log {
         segment.seal = Seal::Sealed;
         segment.edition = found.edition;
         segment.end = footer.end;
-        segment.last = Tip {
-            sequence: footer.last_sequence,
-            hash: footer.last_hash,
-            epoch: footer.last_epoch,
-            version: footer.last_version,
-            commit_time: footer.last_commit_time,
-            known_committed: footer.last_known_committed,
-        };
+        segment.last = Tip::of(footer);
         let trailer = found.trailer.expect("it named the footer");
-        segment.segment_index = Some(SegmentIndex {
-            contents: footer.contents.clone(),
-            index_pages_at: footer.index_pages_offset(trailer.footer_offset),
-            index_pages: None,
-        });
+        segment.segment_index = Some(SegmentIndex::stored(footer, &trailer));
         let last = segment.last;
         if found.edition.has_gaps() {
             segment.kept_bytes = footer.contents.summaries().map(|summary| summary.bytes).sum();
@@ -276,7 +263,7 @@ impl Log {
                 Err(hole) => return self.missing(id, &hole),
             }
         }
-        self.segments.insert(id, segment);
+        self.segments.log.insert(id, segment);
         self.on_disk = (id, self.on_disk.1.max(footer.end));
         // Sealing proves that all its versions are committed. Its frames were written too early to record
         // that.
@@ -289,7 +276,7 @@ impl Log {
     /// they are committed too. Their footers are rewritten after all segments have been read.
     fn index_scanned(&mut self) {
         let scanned: Vec<SegmentId> =
-            self.segments.range(self.on_disk.0.plus(1)..).map(|(id, _)| *id).collect();
+            self.segments.log.range(self.on_disk.0.plus(1)..).map(|(id, _)| *id).collect();
         for id in scanned {
             self.build_index(id);
             self.file(id);
@@ -362,12 +349,7 @@ impl Log {
                 found.file_bytes, start.segment_bytes
             ));
         }
-        self.opening().scan = Some(Scan {
-            scanner: Scanner::new(start),
-            next_offset: 0,
-            fed: 0,
-            early: BTreeMap::new(),
-        });
+        self.opening().scan = Some(Scan::new(Scanner::new(start)));
         self.read_chunks(cx, id)
     }
 
@@ -377,7 +359,7 @@ impl Log {
         let end = self.meta.end_of(id);
         let opening = self.opening();
         let own = opening.found.get(&id).and_then(|found| found.header);
-        let mut later = opening.found.range(id.plus(1)..);
+        let mut later = opening.found.range(id.plus(1)..SegmentId::FIRST_HISTORY);
         let later = later.find_map(|(later, found)| Some((*later, found.header?)));
         match (own, later, end) {
             (_, Some((later, header)), _) if later == id.plus(1) => {
@@ -395,7 +377,7 @@ impl Log {
         }
     }
 
-    fn read_chunks(&mut self, cx: &mut Cx<'_>, id: SegmentId) -> Judged<()> {
+    pub(super) fn read_chunks(&mut self, cx: &mut Cx<'_>, id: SegmentId) -> Judged<()> {
         let file_bytes = self.opening().found[&id].file_bytes;
         loop {
             let opening = self.opening();
@@ -446,7 +428,11 @@ impl Log {
                 None => scan.scanner.hole(bytes),
             };
             for frame in frames {
-                self.restore_frame(cx, id, &frame)?;
+                if id.is_history() {
+                    self.take_history_frame(&frame);
+                } else {
+                    self.restore_frame(cx, id, &frame)?;
+                }
             }
         }
         self.read_chunks(cx, id)
@@ -455,7 +441,7 @@ impl Log {
     fn restore_frame(&mut self, cx: &Cx<'_>, id: SegmentId, frame: &ScannedFrame) -> Judged<()> {
         let header = &frame.header;
         let before = self.tip;
-        if !self.segments.contains_key(&id) {
+        if !self.segments.log.contains_key(&id) {
             let found = &self.opening().found[&id];
             let mut segment = Segment::new(found.file_bytes, &before);
             if let Some(header) = found.header {
@@ -471,7 +457,7 @@ impl Log {
             let first = found.header.map_or(header.sequence, |header| header.first_sequence);
             segment.first_sequence = first;
             segment.end = self.end_before();
-            self.segments.insert(id, segment);
+            self.segments.log.insert(id, segment);
             self.opening().in_doubt.clear();
         }
         let epoch_before = self.segments[&id].last_epoch();
@@ -506,7 +492,10 @@ impl Log {
 
     fn finish_scan(&mut self, cx: &mut Cx<'_>, id: SegmentId) -> Judged<()> {
         let scan = self.opening().scan.take().expect("a segment is being scanned");
-        let has_frames = self.segments.contains_key(&id);
+        if id.is_history() {
+            return self.finish_history_scan(cx, id);
+        }
+        let has_frames = self.segments.log.contains_key(&id);
         if has_frames {
             cx.mark(Mark::FooterMissing);
             self.warn_of_header(cx, id);
@@ -554,7 +543,7 @@ impl Log {
     /// was renamed, so it cannot have a torn tail.
     fn finish_compacted(&mut self, id: SegmentId, end: &ScanEnd) -> Judged<()> {
         let Found { header, last_frame, .. } = *self.listed(id);
-        let is_complete = self.segments.contains_key(&id)
+        let is_complete = self.segments.log.contains_key(&id)
             && header.is_some()
             && last_frame
                 .map_or(matches!(end, ScanEnd::Whole { .. }), |last| last == self.tip.sequence);
@@ -579,7 +568,7 @@ impl Log {
     }
 }
 
-const fn is_segment_length(bytes: u64) -> bool {
+pub(super) const fn is_segment_length(bytes: u64) -> bool {
     bytes >= 3 * PAGE_BYTES && bytes.is_multiple_of(PAGE_BYTES)
 }
 

@@ -326,7 +326,7 @@ impl LogServer {
         through: Version,
     ) {
         let scope = self.ids.scope_of(to, id);
-        let expired = self.ids.trimmed_through.max(self.log.index().trimmed_through(StreamId::IDS));
+        let expired = self.ids.trimmed_through.max(self.log.trimmed_through(StreamId::IDS));
         let (unread, evicted) = (self.ids.forgotten_through, self.ids.known.evicted_through(scope));
         if found.is_none() && scope.is_application && evicted > expired {
             let detail = format!(

@@ -119,11 +119,17 @@ impl LogServer {
         if cx.has_bug(InjectedBug::IdsLost) {
             return;
         }
-        let ids = self.log.index().stream(StreamId::IDS);
-        let last = ids.and_then(|stream| stream.last_through(self.log.last()));
-        self.ids.reload.after = self.log.index().trimmed_through(StreamId::IDS);
+        let last = self.log.last_block(StreamId::IDS, self.log.last());
+        self.ids.reload.after = self.log.trimmed_through(StreamId::IDS);
         self.ids.reload.through = last.map_or(Version::ZERO, |(version, _)| version);
         self.reload_more(cx);
+    }
+
+    /// Replaces the ids in memory, because the id stream has moved here.
+    pub(in crate::role) fn reload_anew(&mut self, cx: &mut Cx<'_>) {
+        assert!(!self.ids.is_reloading(), "one reload at a time");
+        self.ids.drop_above(Version::ZERO);
+        self.begin_reload(cx);
     }
 
     /// Reads the next blocks, or ends the reload if none are left.
@@ -131,7 +137,7 @@ impl LogServer {
         assert!(!matches!(self.ids.reload.step, Step::Reading(..)), "one read at a time");
         while let Some((after, through)) = self.ids.reload.left() {
             // Some blocks may have been trimmed meanwhile.
-            let after = after.max(self.log.index().trimmed_through(StreamId::IDS));
+            let after = after.max(self.log.trimmed_through(StreamId::IDS));
             let found = gather(&self.log, &[StreamId::IDS], after, through, cx.knobs.read_bytes);
             let mut found = match found {
                 Ok(found) => found,

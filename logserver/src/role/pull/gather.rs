@@ -39,6 +39,11 @@ impl Gathered {
         blocks.map(|place| read_bytes(before(place), &self.blocks[place].1)).sum()
     }
 
+    /// Whether a block is in a history file.
+    pub(in crate::role) fn has_history(&self) -> bool {
+        self.blocks.iter().any(|(_, block)| block.segment.is_history())
+    }
+
     /// Maps each block to its body in `read`.
     pub(in crate::role) fn bodies(&self, read: Vec<Bytes>) -> BTreeMap<(StreamId, Version), Bytes> {
         let keys = self.blocks.iter().map(|(stream, block)| (*stream, block.version));
@@ -155,14 +160,23 @@ pub(in crate::role) fn gather(
     limit: Version,
     bytes_max: u64,
 ) -> Found<Gathered> {
-    if let Some(Part { blocks, through }) = log.on_disk_after(streams, after, bytes_max)? {
+    let in_memory =
+        |stream: &StreamId| Some((*stream, log.index().stream(*stream)?.after(after).copied()));
+    let Some(Part { mut blocks, resident, through }) =
+        log.on_disk_after(streams, after, bytes_max)?
+    else {
+        return Ok(merge(streams.iter().filter_map(in_memory), after, limit, bytes_max));
+    };
+    if resident.is_empty() {
+        blocks.sort_by_key(|(stream, _)| *stream);
         return Ok(merge(blocks.into_iter(), after, through.min(limit), bytes_max));
     }
-    let blocks = streams.iter().filter_map(|stream| {
-        let blocks = log.index().stream(*stream)?.after(after).copied();
-        Some((*stream, blocks))
-    });
-    Ok(merge(blocks, after, limit, bytes_max))
+    let mut all = BTreeMap::<StreamId, Box<dyn Iterator<Item = BlockRef>>>::new();
+    all.extend(blocks.into_iter().map(|(stream, of)| (stream, Box::new(of) as _)));
+    all.extend(
+        resident.iter().filter_map(in_memory).map(|(stream, of)| (stream, Box::new(of) as _)),
+    );
+    Ok(merge(all.into_iter(), after, through.min(limit), bytes_max))
 }
 
 /// Like [`gather`], without the blocks that the time index excludes from the range.

@@ -31,8 +31,8 @@ use bytes::Bytes;
 use common::message::{Pull, Pulled, PulledBlock, Pulling};
 use common::packed::unpacked_bytes;
 use common::{
-    Code, Cx, Endpoint, InjectedBug, Mark, Note, Payload, Peer, RequestId, Role, StreamId, Time,
-    Version,
+    Code, Cx, Endpoint, InjectedBug, LogBug, Mark, Note, Payload, Peer, RequestId, Role, StreamId,
+    Time, Version,
 };
 
 use self::ahead::{Ahead, Read};
@@ -370,14 +370,13 @@ impl LogServer {
 
     pub(super) fn judge_trims(&self, pull: &Pull) -> Result<(), (Code, String)> {
         self.check_assigned(&pull.streams)?;
-        let index = self.log.index();
-        if pull.after >= index.newest_trim() {
+        if pull.after >= self.log.index().newest_trim() {
             return Ok(());
         }
         for stream in &pull.streams {
             // A trim may reach past the last record that it removed. A pull from between the two has missed
             // no record.
-            let Some(entry) = index.stream(*stream) else { continue };
+            let Some(entry) = self.log.oldest_part(*stream) else { continue };
             if pull.after < entry.last_gone() {
                 let trimmed = entry.trimmed_through();
                 return Err((Code::Trimmed, format!("{stream} is trimmed through {trimmed}")));
@@ -425,6 +424,9 @@ impl LogServer {
             Some(range) => gather_within(&self.log, streams, pull.after, limit, bytes_max, range)?,
             None => gather(&self.log, streams, pull.after, limit, bytes_max)?,
         };
+        if cx.knobs.plants.is_active_in_log(LogBug::HistorySkipped) && answer.has_history() {
+            answer = Gathered { through: answer.through, ..Gathered::default() };
+        }
         if cx.has_bug(InjectedBug::ThroughTooFar) {
             answer.through = limit.max(pull.after);
         }
@@ -459,6 +461,9 @@ impl LogServer {
             return self.pulls.enqueue(from, pull);
         }
         cx.mark(Mark::PullFromDisk);
+        if answer.has_history() {
+            cx.mark(Mark::HistoryRead);
+        }
         // The versions that do not fit are gathered again for the next pull.
         answer.split_off(self.pulls.pace.answer_room(cx));
         // Also read the blocks that are in the tail, which may evict them before the read completes.

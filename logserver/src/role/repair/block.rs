@@ -518,7 +518,7 @@ impl LogServer {
             block = other.copied().filter(|other| other.version <= self.served_limit()).or(block);
         }
         let Some(block) = block else {
-            let here = self.log.index().trimmed_through(stream);
+            let here = self.log.trimmed_through(stream);
             let trimmed_through =
                 if (version..RELEASED).contains(&here) { here } else { Version::ZERO };
             let none = FetchedBlock { number, version, trimmed_through, ..nothing() };

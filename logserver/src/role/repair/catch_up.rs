@@ -101,7 +101,7 @@ impl LogServer {
         if !self.log.is_flushed() || self.takeover.is_some() {
             return;
         }
-        self.generation = None;
+        (self.generation, self.moves.copier) = (None, None);
         // An emptied log that was locked before its node's removal has only that membership to discard.
         let was_removed = catch_up.present_in == Epoch::ZERO && self.log.member_of() > Epoch::ZERO;
         if (self.log.epoch() != Epoch::ZERO || was_removed) && self.is_obsolete(cx, plan) {
@@ -276,7 +276,8 @@ impl LogServer {
         let nodes = connectivity.links().map(|(node, _)| node);
         let unusable = nodes.filter(|node| !connectivity.can_use(cx.me.node, *node)).collect();
         let is_changed = core::mem::replace(&mut self.unusable, unusable) != self.unusable;
-        if is_changed && self.follower.as_ref().is_some_and(|follower| follower.is_asking) {
+        let follower = self.follower.as_ref().or(self.moves.copier.as_ref().map(|of| &of.follower));
+        if is_changed && follower.is_some_and(|follower| follower.is_asking) {
             cx.arm(COPIES, cx.now);
         }
     }
@@ -287,7 +288,9 @@ impl LogServer {
         from: Endpoint,
         reply: PullProbeReply,
     ) {
-        let follower = self.follower.as_mut().filter(|follower| !follower.is_over(self.locked));
+        let follower =
+            self.follower.as_mut().or(self.moves.copier.as_mut().map(|of| &mut of.follower));
+        let follower = follower.filter(|follower| !follower.is_over(self.locked));
         if let Some(follower) =
             self.rebuild.as_mut().map(|rebuild| &mut rebuild.reader).or(follower)
         {
@@ -322,7 +325,7 @@ impl LogServer {
             return ticket;
         }
         for trim in answers.iter().flat_map(|copied| &copied.trims) {
-            if self.log.index().trimmed_through(trim.stream) >= trim.through {
+            if self.log.trimmed_through(trim.stream) >= trim.through {
                 continue;
             }
             cx.mark(Mark::CatchUpTrim);
@@ -336,17 +339,11 @@ impl LogServer {
     fn take_copies(&mut self, cx: &mut Cx<'_>, answers: Vec<Copied>) {
         let follower = self.follower.as_mut().expect("it catches up");
         let epoch = self.log.epoch();
-        let through = answers.iter().map(|copied| copied.through).min().expect("somebody answered");
-        let through = match &follower.aim {
-            Aim::Live => through,
-            Aim::Return(plan, _) => through.min(plan.recovery_version),
-        };
-        assert!(through >= follower.at, "{through} was copied after {}", follower.at);
-        follower.at = through;
+        let through = follower.advance(&answers);
         let is_none = cx.has_bug(InjectedBug::TrimsNotAdopted);
         let trims = answers.iter().flat_map(|copied| &copied.trims).filter(|_| !is_none);
         for trim in trims {
-            if self.log.index().trimmed_through(trim.stream) < trim.through {
+            if self.log.trimmed_through(trim.stream) < trim.through {
                 let (stream, through) = (trim.stream, trim.through);
                 self.log.trim(stream, through, trim.first_offset);
                 cx.note(Note::Trimmed { stream, through, first_offset: trim.first_offset });
@@ -368,7 +365,7 @@ impl LogServer {
         mut blocks: Vec<(Offset, AcceptedBlock)>,
     ) -> bool {
         // This log may have adopted a trim from a source that is unavailable now. The other sources may lack
-        // that trim, and still send the trimmed blocks.
+        // that trim, and still send the trimmed blocks. Blocks in history files are skipped alike.
         blocks.retain(|(_, entry)| {
             let is_trimmed = version <= self.log.index().trimmed_through(entry.block.stream);
             if is_trimmed {
@@ -471,7 +468,7 @@ pub(super) fn is_asked_to_catch_up(plan: &EpochPlan, node: NodeId) -> bool {
 type Versions = BTreeMap<Version, (WallTime, Vec<(Offset, AcceptedBlock)>)>;
 
 /// Merges the responses' versions through `through`. The blocks of each version are sorted by stream.
-fn merge(answers: Vec<Copied>, through: Version) -> Versions {
+pub(super) fn merge(answers: Vec<Copied>, through: Version) -> Versions {
     let mut versions = Versions::new();
     for copied in answers {
         let bodies = cut(&copied).expect("it was cut when it came");

@@ -19,6 +19,7 @@ use common::message::{Copied, CopiedTrim, Copy, SizedCopy};
 use common::{Code, Cx, Endpoint, Epoch, InjectedBug, RequestId, StreamId, Version, placement};
 
 use super::block::Finder;
+use super::follower::Selection;
 use crate::format::meta::RELEASED;
 use crate::log::{ReadFailure, ReadId};
 use crate::role::LogServer;
@@ -62,16 +63,21 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copy: &Copy,
+        (copy, selection): (&Copy, Selection),
         bytes_max: u64,
     ) {
         // I18: this log may have stopped receiving streams that the requester expects here.
         if self.is_before_change(epoch) {
             return;
         }
-        let is_prepared = copy.seats.is_prepared(copy.node);
+        let is_expected = match selection {
+            Selection::Assigned => {
+                copy.others.contains(&copy.node) || copy.seats.is_prepared(copy.node)
+            }
+            Selection::Gained => copy.seats.configuration().change.is_some(),
+        };
         let is_sound = copy.whole.contains(&cx.me.node)
-            && (copy.others.contains(&copy.node) || is_prepared)
+            && is_expected
             && copy.seats.domain_count(copy.others.iter().copied()) < usize::from(copy.replication);
         if !is_sound {
             let detail = format!("{copy:?} is not for {}", cx.me.node);
@@ -87,7 +93,7 @@ impl LogServer {
         if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim || is_repeat {
             return;
         }
-        let streams = self.share(cx, copy);
+        let streams = self.share(cx, copy, selection);
         let all = cx.has_bug(InjectedBug::CopyUncommitted);
         let through = if all { self.log.durable() } else { copy.through };
         let limit = self.served_limit().max(through.min(self.log.durable()));
@@ -99,7 +105,7 @@ impl LogServer {
                     cx,
                     missing,
                     (from, epoch),
-                    SizedCopy::new(copy.clone(), bytes_max),
+                    selection.request(SizedCopy::new(copy.clone(), bytes_max)),
                 );
             }
         };
@@ -132,16 +138,20 @@ impl LogServer {
     }
 
     /// The requester's streams for which this server is the source, in ascending order.
-    fn share(&self, cx: &Cx<'_>, copy: &Copy) -> Vec<StreamId> {
+    fn share(&self, cx: &Cx<'_>, copy: &Copy, selection: Selection) -> Vec<StreamId> {
         let all: Vec<_> = copy.whole.iter().chain(&copy.others).copied().collect();
         let is_asked = |stream: StreamId| {
             let holders = placement::holders(stream, &copy.seats, &all, &[], copy.replication);
             let Copy { seats, whole, others, replication, .. } = copy;
             let first = placement::holders(stream, seats, whole, others, *replication);
             let count = if cx.has_bug(InjectedBug::CopyLess) { 1 } else { holders.len() };
-            (holders.iter().take(count).any(|place| all[*place] == copy.node)
-                || seats.configuration().will_hold(seats.slot_of(copy.node), stream))
-                && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
+            let holds = holders.iter().take(count).any(|place| all[*place] == copy.node);
+            let (configuration, slot) = (seats.configuration(), seats.slot_of(copy.node));
+            let is_selected = match (selection, &configuration.change) {
+                (Selection::Gained, Some(change)) => !holds && change.target.holds(slot, stream),
+                _ => holds || configuration.will_hold(slot, stream),
+            };
+            is_selected && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
         };
         let streams = self.log.index().streams().map(|(stream, _)| stream);
         streams.filter(|stream| is_asked(*stream)).collect()
@@ -150,7 +160,7 @@ impl LogServer {
     fn trims_of(&self, streams: &[StreamId], copy: &Copy) -> Vec<CopiedTrim> {
         let after = if copy.wants_all_trims { Version::ZERO } else { copy.after };
         let entries = streams.iter().filter_map(|stream| {
-            let entry = self.log.index().stream(*stream)?;
+            let entry = self.log.oldest_part(*stream)?;
             let (through, first_offset) = (entry.trimmed_through(), entry.first_offset());
             (through > after && through != RELEASED).then_some(CopiedTrim {
                 stream: *stream,
@@ -182,7 +192,7 @@ impl LogServer {
         cx: &mut Cx<'_>,
         to: Endpoint,
         epoch: Epoch,
-        copy: &Copy,
+        (copy, selection): (&Copy, Selection),
     ) {
         let copied = Copied {
             round: copy.round,
@@ -190,7 +200,7 @@ impl LogServer {
             through: copy.after,
             is_all: false,
             is_damaged: true,
-            trims: self.trims_of(&self.share(cx, copy), copy),
+            trims: self.trims_of(&self.share(cx, copy, selection), copy),
             versions: Vec::new(),
             blocks: Vec::new(),
             payload: common::Payload::new(),

@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use common::configuration::{PlacementChange, Sources};
 use common::membership::SlotMap;
-use common::message::{Copied, Copy, EpochPlan, PullProbe, PullProbeReply, SizedCopy};
+use common::message::{Copied, Copy, EpochPlan, MoveCopy, PullProbe, PullProbeReply, SizedCopy};
 use common::{
-    Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Payload, Role, StreamId, Time, Version,
-    placement,
+    Cx, Endpoint, Epoch, InjectedBug, Mark, Message, NodeId, Payload, Role, StreamId, Time,
+    Version, placement,
 };
 
 use crate::role::COPIES;
@@ -44,6 +44,15 @@ pub(in crate::role) enum Aim {
     Return(Box<EpochPlan>, Vec<Endpoint>),
 }
 
+/// The streams that a copy is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::role) enum Selection {
+    /// All that the requester holds, or is prepared to hold.
+    Assigned,
+    /// Those that the change of placement adds to them.
+    Gained,
+}
+
 /// The state of a catch-up.
 #[derive(Clone, Debug)]
 pub(in crate::role) struct Follower {
@@ -54,6 +63,7 @@ pub(in crate::role) struct Follower {
     /// The locked epoch when the catch-up began. A later lock ends it.
     began_under: Epoch,
     pub(super) aim: Aim,
+    selection: Selection,
     whole: Vec<Endpoint>,
     others: Vec<NodeId>,
     replication: u8,
@@ -115,17 +125,25 @@ impl Follower {
         at: Version,
         locked: Epoch,
     ) -> Self {
+        let follower =
+            Self { selection: Selection::Assigned, ..Self::of_move(plan, aim, at, locked) };
+        let Self { others, seats, .. } = &follower;
+        assert!(others.contains(&me) || seats.is_prepared(me), "{me} catches up among {others:?}");
+        follower
+    }
+
+    /// Copies only the streams that a change of placement gives to this server. The server is among its own
+    /// sources, and sends itself nothing.
+    pub(super) fn of_move(plan: &EpochPlan, aim: Aim, at: Version, locked: Epoch) -> Self {
         let (Sources { whole, others, replication, .. }, seats) = sources_of(plan);
-        assert!(
-            (others.contains(&me) || seats.is_prepared(me))
-                && seats.domain_count(others.iter().copied()) < usize::from(replication),
-            "{me} catches up among {others:?}"
-        );
+        let missing = seats.domain_count(others.iter().copied());
+        assert!(missing < usize::from(replication), "I9: {others:?} are no sources");
         Self {
             epoch: plan.epoch,
             published: plan.epoch,
             began_under: locked,
             aim,
+            selection: Selection::Gained,
             whole,
             others,
             replication,
@@ -238,6 +256,18 @@ impl Follower {
         Some(Round { answers: answers.into_values().collect(), damaged })
     }
 
+    /// Advances past a round that is being stored. Returns the new position.
+    pub(super) fn advance(&mut self, answers: &[Copied]) -> Version {
+        let through = answers.iter().map(|copied| copied.through).min().expect("somebody answered");
+        let through = match &self.aim {
+            Aim::Live => through,
+            Aim::Return(plan, _) => through.min(plan.recovery_version),
+        };
+        assert!(through >= self.at, "{through} was copied after {}", self.at);
+        self.at = through;
+        through
+    }
+
     /// Advances past a round without storing it. Returns when the throttle allows the next round.
     pub(in crate::role) fn skip(&mut self, answers: &[Copied]) -> Time {
         self.at = answers.iter().map(|copied| copied.through).min().unwrap_or(self.at);
@@ -266,7 +296,8 @@ impl Follower {
         let silent: Vec<String> =
             self.silent_sources().iter().map(|of| of.node.to_string()).collect();
         format!(
-            "catching up under {} at {}: {}",
+            "{} under {} at {}: {}",
+            if self.selection == Selection::Gained { "copying new streams" } else { "catching up" },
             self.epoch,
             self.at,
             if self.is_asking {
@@ -308,7 +339,8 @@ impl Follower {
             },
         };
         self.transfer.sent_at.insert(source.node, cx.now);
-        cx.send(source, self.epoch, SizedCopy::new(copy, self.transfer.bytes_max(cx)));
+        let sized = SizedCopy::new(copy, self.transfer.bytes_max(cx));
+        cx.send(source, self.epoch, self.selection.request(sized));
     }
 
     /// Keeps the blocks above the end of the round.
@@ -349,6 +381,15 @@ impl Follower {
             }
         }
         sources
+    }
+}
+
+impl Selection {
+    pub(super) fn request(self, sized: SizedCopy) -> Message {
+        match self {
+            Self::Assigned => sized.into(),
+            Self::Gained => MoveCopy::new(sized).into(),
+        }
     }
 }
 

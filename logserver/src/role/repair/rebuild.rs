@@ -21,6 +21,7 @@ use common::{Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Role, SegmentId
 
 use super::catch_up::{in_epoch, is_asked_to_catch_up};
 use super::follower::{Aim, Follower, Round};
+use crate::format::history::Series;
 use crate::role::{COPIES, LogServer, TIMER_COUNT};
 
 /// The dry run fails after this many consecutive rounds, `mend_retry_ms` apart, in which the sources cannot
@@ -85,6 +86,9 @@ impl LogServer {
 
     /// Records and reports that neither the index nor the frames of a segment of the open log can be read.
     pub(in crate::role) fn note_unreadable(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+        if self.log.is_inbound(Series::of(segment)) {
+            return self.log.end_inbound();
+        }
         self.unreadable = Some(self.unreadable().map_or(segment, |other| other.min(segment)));
         self.report_damage(cx);
     }

@@ -1,0 +1,210 @@
+//! Keeps the history of streams that have moved here: their blocks from before the move.
+//!
+//! The log holds its versions in order, so it cannot take older blocks. A stream that moves here therefore
+//! has a *log start*, and its blocks through that version are in history files (see `format::history`).
+//!
+//! ```text
+//!             trim          log start
+//! stream s17   | history files |  segments of the log, the tail
+//!              `history.index`    `index`, which takes the log start for the stream's trim
+//! ```
+//!
+//! A history file is read, scrubbed, repaired and compacted like a sealed segment. A stream loses its history
+//! when a trim reaches its log start. A file is removed once it has no live block, and the meta on disk no
+//! longer lists it.
+
+use std::collections::BTreeMap;
+
+use common::disk::File;
+use common::{Cx, Offset, SegmentId, StreamId, Version};
+
+use super::index::{Index, NotDense, Stream};
+use super::segments::{LEAVING_MAX, Seal, Segment, SegmentIndex};
+use super::{Edition, Log, Phase, Tip};
+use crate::format::history::{Series, StreamHistory};
+use crate::format::meta::RELEASED;
+
+/// The streams that have history files.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    /// Their real trims, and the totals of their history.
+    pub(super) index: Index,
+    pub(super) series: BTreeMap<StreamId, Series>,
+    /// No history file has a later version.
+    pub(super) newest: Version,
+    /// The highest id that a history file has had, or that a series has reserved.
+    pub(super) last_id: SegmentId,
+    /// Files that are not part of any history, and wait to be removed.
+    pub(super) unused: Vec<File>,
+}
+
+impl Segment {
+    /// A history file whose last frame is `last`.
+    pub(super) fn of_history(
+        file_bytes: u64,
+        frames_end: u64,
+        last: Tip,
+        segment_index: Option<SegmentIndex>,
+    ) -> Self {
+        Self {
+            frame_count: last.sequence.0,
+            has_header: true,
+            frames_end,
+            last,
+            end: last.version,
+            edition: Edition::COMPACTED,
+            seal: Seal::Sealed,
+            segment_index,
+            ..Self::new(file_bytes, &Tip::default())
+        }
+    }
+}
+
+impl Log {
+    /// The oldest part of a stream that this log has, which says how far the stream is trimmed.
+    pub(crate) fn oldest_part(&self, stream: StreamId) -> Option<&Stream> {
+        self.history_of(stream).or_else(|| self.index.stream(stream))
+    }
+
+    /// The version through which `stream` is trimmed; zero if it is untrimmed or unknown.
+    pub(crate) fn trimmed_through(&self, stream: StreamId) -> Version {
+        self.oldest_part(stream).map_or(Version::ZERO, Stream::trimmed_through)
+    }
+
+    /// The history of a stream, unless it is still being copied.
+    pub(crate) fn history_of(&self, stream: StreamId) -> Option<&Stream> {
+        self.history.index.stream(stream).filter(|_| self.index.trimmed_through(stream) != RELEASED)
+    }
+
+    /// The version and end offset of the stream's last live block through `limit`. Blocks that are indexed on
+    /// disk count whatever their version.
+    pub(crate) fn last_block(&self, stream: StreamId, limit: Version) -> Option<(Version, Offset)> {
+        let in_log = self.index.stream(stream)?.last_through(limit);
+        in_log.or_else(|| self.history_of(stream)?.last_on_disk())
+    }
+
+    /// The estimated bytes of a stream's live blocks, including a history that is still being copied.
+    pub(crate) fn stream_bytes(&self, stream: StreamId) -> u64 {
+        let parts = [&self.index, &self.history.index].map(|index| index.stream(stream));
+        parts.into_iter().flatten().map(Stream::bytes).sum()
+    }
+
+    /// The series that has the stream's first live block above `after`.
+    pub(super) fn series_after(&self, stream: StreamId, after: Version) -> Series {
+        let last = self.history_of(stream).and_then(Stream::last_on_disk);
+        match last {
+            Some((last, _)) if last > after => self.history.series[&stream],
+            _ => Series::LOG,
+        }
+    }
+
+    /// The stream's blocks in segment `id` are live above this version.
+    pub(super) fn live_after(&self, id: SegmentId, stream: StreamId) -> Version {
+        if !id.is_history() {
+            return self.index.trimmed_through(stream);
+        }
+        let is_its = self.history.series.get(&stream) == Some(&Series::of(id));
+        if is_its && self.segments.history.contains_key(&id) {
+            self.history.index.trimmed_through(stream)
+        } else {
+            Version::MAX
+        }
+    }
+
+    /// The index that counts the blocks of a series.
+    pub(super) fn index_of(&self, series: Series) -> &Index {
+        if series == Series::LOG { &self.index } else { &self.history.index }
+    }
+
+    /// Indexes a series anew, from the trims in the meta and the summaries of its files.
+    pub(super) fn index_series(&mut self, series: Series) -> Result<(), (SegmentId, NotDense)> {
+        let streams = self.meta.history.streams.values().filter(|of| of.series == series);
+        for StreamHistory { trim, .. } in streams {
+            self.history.series.insert(trim.stream, series);
+            self.history.index.reset(trim);
+        }
+        let files = self.segments.history.range(series.ids());
+        for id in Vec::from_iter(files.map(|(id, _)| *id)) {
+            self.index_history_file(id).map_err(|hole| (id, hole))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the summaries of the next file of a series to the index.
+    pub(super) fn index_history_file(&mut self, id: SegmentId) -> Result<(), NotDense> {
+        let file = self.segments.history.get_mut(&id).expect("the caller has added it");
+        let contents = &file.segment_index.as_ref().expect("a history file is sealed").contents;
+        (file.live_streams, file.live_bytes) = (0, 0);
+        file.kept_bytes = contents.summaries().map(|summary| summary.bytes).sum();
+        for summary in contents.summaries() {
+            if self.history.series.get(&summary.stream) == Some(&Series::of(id))
+                && let Some(bytes) = self.history.index.restore_summary(&summary)?
+            {
+                file.live_streams += 1;
+                file.live_bytes += bytes;
+            }
+        }
+        self.history.newest = self.history.newest.max(file.end);
+        self.may_recycle = true;
+        Ok(())
+    }
+
+    /// Frees all history of a stream. The caller removes it from the meta.
+    pub(super) fn forget_history(&mut self, stream: StreamId) {
+        let end = self.history.index.stream(stream).map_or(Offset::ZERO, Stream::next_offset);
+        self.trim_series(self.history.series[&stream], stream, Version::MAX, end);
+        self.history.series.remove(&stream);
+        self.history.index.remove(stream);
+    }
+
+    /// Takes the history files without a live block out of the meta.
+    pub(super) fn retire_history(&mut self) {
+        let empty = self.segments.history.iter().filter(|(_, file)| file.live_streams == 0);
+        for id in Vec::from_iter(empty.map(|(id, _)| *id)) {
+            self.retire_history_file(id);
+        }
+    }
+
+    pub(super) fn retire_history_file(&mut self, id: SegmentId) {
+        let mut file = self.segments.history.remove(&id).expect("the caller has found it");
+        (file.live_streams, file.live_bytes) = (0, 0);
+        self.meta.history.files.remove(&id);
+        self.segments.retired.insert(id, (self.meta.touch(false), file));
+    }
+
+    /// Removes the history files that neither the meta on disk nor a reader needs.
+    pub(super) fn remove_history_files(&mut self, cx: &mut Cx<'_>) {
+        let is_idle = self.segments.retired.is_empty() && self.history.unused.is_empty();
+        if is_idle || !matches!(self.phase, Phase::Open) {
+            return;
+        }
+        let persisted = self.meta.persisted();
+        let is_due =
+            |_: &_, (ticket, file): &mut (u64, Segment)| *ticket <= persisted && file.readers == 0;
+        let due = self.segments.retired.extract_if(.., is_due);
+        self.history.unused.extend(due.map(|(id, (_, file))| file.file(id)));
+        for _ in self.leaving_count()..LEAVING_MAX {
+            let Some(file) = self.history.unused.pop() else { break };
+            self.remove_segment(cx, file);
+        }
+    }
+
+    /// Asserts that each history ends where its stream's log starts, and each file's count of live streams.
+    pub(super) fn check_history(&self) {
+        self.history.index.check();
+        for (stream, history) in self.history.index.streams() {
+            let log = self.index.stream(stream).expect("a stream with history has a log start");
+            assert!(
+                log.trimmed_through() == RELEASED || log.first_offset() == history.next_offset(),
+                "I12: the history of {stream} ends at {}, and its log starts at {}",
+                history.next_offset(),
+                log.first_offset()
+            );
+        }
+        for (id, file) in &self.segments.history {
+            let summaries = file.segment_index.iter().flat_map(|of| of.contents.summaries());
+            let live = summaries.filter(|of| of.last > self.live_after(*id, of.stream)).count();
+            assert_eq!(live as u64, file.live_streams, "{id} counts its live streams");
+        }
+    }
+}

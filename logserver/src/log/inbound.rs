@@ -1,0 +1,393 @@
+//! Stores the streams that are moving to this log server, and attaches them to the log at the switch.
+//!
+//! ```text
+//! copied versions --> buffer --full--> history file, durable --> listed in the meta: a restart resumes there
+//!
+//! switch   the rest through RV --> files, not listed --attach--> one meta write lists them, starts the
+//!                                                                streams' logs at RV, and begins the epoch
+//! then     the epoch was published --> `end_inbound`      it was not --> `detach_inbound`
+//! ```
+//!
+//! Until it is attached, a stream counts as released, so nothing serves it. The versions that are copied at a
+//! switch are *uncertain*: if that epoch is abandoned, the next one may choose another recovery version (RV).
+//!
+//! # Invariants
+//! - I18: a log that has begun the epoch of a switch has its new streams through RV.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use common::disk::{DiskError, DiskOp, DiskOutput, Lane};
+use common::message::LogState;
+use common::{
+    Cx, Epoch, Mark, Note, Offset, Payload, SegmentId, Sequence, StreamId, Version, WallTime,
+};
+
+use super::builder::{Encoded, SegmentBuilder};
+use super::index::{NotDense, Stream};
+use super::segments::Segment;
+use super::times::Times;
+use super::{Edition, Log, Purpose, Tip};
+use crate::format::frame::{BlockEntry, FrameHeader};
+use crate::format::history::{InboundMove, Series, StreamHistory};
+use crate::format::meta::{RELEASED, StreamTrim};
+
+/// A history file is written when its frames reach `segment_bytes / FILE_SHARE`.
+const FILE_SHARE: u64 = 4;
+
+/// The part of an inbound move that is not in the meta.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inbound {
+    /// The files and the buffer are complete through this version.
+    pub(super) through: Version,
+    has_uncertain: bool,
+    buffer: Option<Buffer>,
+    writing: Option<Writing>,
+}
+
+/// The next history file.
+#[derive(Clone, Debug)]
+struct Buffer {
+    id: SegmentId,
+    builder: SegmentBuilder,
+    last: Tip,
+    /// The offset after each stream's last block here.
+    ends: BTreeMap<StreamId, Offset>,
+}
+
+#[derive(Clone, Debug)]
+struct Writing {
+    id: SegmentId,
+    /// `None` if the file is not wanted any more.
+    file: Option<Segment>,
+    /// Until the write is submitted.
+    data: Payload,
+}
+
+/// A disk request for a new history file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum InboundOp {
+    Create,
+    Write,
+}
+
+/// Whether a later recovery can drop copied versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Certainty {
+    Committed,
+    Uncertain,
+}
+
+impl Log {
+    pub(crate) const fn inbound(&self) -> Option<InboundMove> {
+        self.meta.history.inbound
+    }
+
+    /// Begins or resumes the move between two placements. Returns the version through which it is copied.
+    pub(crate) fn begin_inbound(&mut self, placements: (u64, u64)) -> Version {
+        // After a crash, files of a later move that the meta has not recorded may have taken the next ids.
+        let last = Series::of(self.history.last_id);
+        match self.inbound().filter(|of| of.placements == placements && of.series == last) {
+            Some(_) if self.inbound.has_uncertain => self.drop_uncertain(),
+            Some(_) => {}
+            None => {
+                self.end_inbound();
+                let series = last.next();
+                self.history.last_id = *series.ids().start();
+                let through = Version::ZERO;
+                self.meta.history.inbound =
+                    Some(InboundMove { series, placements, through, is_attached: false });
+            }
+        }
+        self.inbound.through
+    }
+
+    /// Whether a series belongs to a move that can start again without loss.
+    pub(crate) fn is_inbound(&self, series: Series) -> bool {
+        self.inbound().is_some_and(|of| of.series == series && !of.is_attached)
+    }
+
+    /// Whether a history file is being written. Nothing may be added meanwhile.
+    pub(crate) const fn is_writing_inbound(&self) -> bool {
+        self.inbound.writing.is_some()
+    }
+
+    /// The bytes of an inbound move that are only in memory.
+    pub(crate) fn inbound_buffer_bytes(&self) -> u64 {
+        self.inbound.buffer.as_ref().map_or(0, |buffer| buffer.builder.bytes())
+    }
+
+    /// Adopts another replica's trim of an inbound stream. If a crash loses it, it is copied again.
+    pub(crate) fn trim_inbound(
+        &mut self,
+        stream: StreamId,
+        through: Version,
+        first_offset: Offset,
+    ) {
+        let series = self.add_inbound_stream(stream);
+        if through <= self.history.index.trimmed_through(stream) {
+            return;
+        }
+        self.trim_series(series, stream, through, first_offset);
+        let last_gone = self.history.index.stream(stream).map_or(through, Stream::last_gone);
+        let trim = StreamTrim { stream, through, first_offset, last_gone };
+        self.meta.history.streams.insert(stream, StreamHistory { series, trim });
+        self.meta.touch(false);
+    }
+
+    /// Buffers the blocks of the next copied version, which ascend by stream.
+    pub(crate) fn push_inbound(
+        &mut self,
+        cx: &Cx<'_>,
+        version: Version,
+        commit_time: WallTime,
+        mut blocks: Vec<(BlockEntry, Bytes)>,
+    ) -> Result<(), NotDense> {
+        assert!(!self.is_writing_inbound(), "{version} is copied during a write");
+        assert!(version > self.inbound.through, "{version} after {}", self.inbound.through);
+        // The trim may come from a source that is unavailable now, so another one still sends these blocks.
+        blocks.retain(|(entry, _)| version > self.history.index.trimmed_through(entry.stream));
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        let mut buffer = self.inbound.buffer.take().unwrap_or_else(|| self.new_buffer(cx));
+        for (BlockEntry { stream, base_offset, record_count, .. }, _) in &blocks {
+            self.add_inbound_stream(*stream);
+            let stored =
+                self.history.index.stream(*stream).map_or(Offset::ZERO, Stream::next_offset);
+            let end = buffer.ends.entry(*stream).or_default();
+            let expected = stored.max(*end);
+            if *base_offset != expected {
+                return Err(NotDense { stream: *stream, version, expected, found: *base_offset });
+            }
+            *end = expected.plus(u64::from(*record_count));
+        }
+        let header = FrameHeader {
+            segment: buffer.id,
+            sequence: buffer.last.sequence.plus(1),
+            previous_hash: 0,
+            durable_sequence: Sequence::ZERO,
+            epoch: Epoch::ZERO,
+            previous_version: buffer.last.version,
+            version,
+            commit_time,
+            known_committed: Version::ZERO,
+            block_count: 0,
+            frame_bytes: 0,
+        };
+        buffer.builder.push(&header, blocks.iter().map(|(entry, body)| (*entry, body)));
+        buffer.last = Tip {
+            sequence: header.sequence,
+            hash: buffer.builder.last_hash,
+            version,
+            commit_time: commit_time.max(buffer.last.commit_time),
+            ..Tip::default()
+        };
+        self.inbound.buffer = Some(buffer);
+        Ok(())
+    }
+
+    /// Records that all blocks through `through` were pushed, and writes the buffer if it is full.
+    pub(crate) fn advance_inbound(&mut self, cx: &mut Cx<'_>, through: Version, copied: Certainty) {
+        self.inbound.through = through;
+        self.inbound.has_uncertain |= copied == Certainty::Uncertain;
+        if self.inbound_buffer_bytes() >= cx.knobs.segment_bytes / FILE_SHARE {
+            self.write_inbound(cx);
+        }
+    }
+
+    /// Starts to write the buffer, if it has a live block.
+    pub(crate) fn write_inbound(&mut self, cx: &mut Cx<'_>) {
+        let Some(Buffer { id, mut builder, last, .. }) = self.inbound.buffer.take() else { return };
+        let index = &self.history.index;
+        let contents = builder.list(|stream, version| version > index.trimmed_through(stream));
+        let contents = contents.expect("I12: the offsets were checked");
+        if contents.entry_count() == 0 {
+            return;
+        }
+        let Encoded { data, file_bytes, frames_end, segment_index, times } =
+            self.encode_segment(id, &Segment::of_history(0, 0, last, None), builder, contents);
+        let mut file = Segment::of_history(file_bytes, frames_end, last, Some(segment_index));
+        file.times = Times::Sealed(times);
+        // A crash leaves a file that the meta does not list, so it can have its final name at once.
+        let op = DiskOp::Create { file: file.file(id), bytes: file_bytes };
+        self.inbound.writing = Some(Writing { id, file: Some(file), data });
+        self.request(cx, Lane::Background, Purpose::Inbound(InboundOp::Create), op);
+    }
+
+    pub(super) fn handle_inbound_written(
+        &mut self,
+        cx: &mut Cx<'_>,
+        op: InboundOp,
+        result: Result<DiskOutput, DiskError>,
+    ) {
+        let mut writing = self.inbound.writing.take().expect("a history file is being written");
+        let (id, name) = (writing.id, Edition::COMPACTED.file(writing.id));
+        match (op, result, writing.file.is_some()) {
+            (InboundOp::Create, Err(DiskError::Full), true) => self.give_up_inbound(cx),
+            (InboundOp::Create, Err(DiskError::Full), false) => {}
+            (_, Err(error), _) => self.fail(cx, &Purpose::Inbound(op), &error),
+            (_, Ok(_), false) => self.history.unused.push(name),
+            (InboundOp::Create, Ok(output), true) => {
+                self.files.note_free(&output);
+                let data = core::mem::take(&mut writing.data);
+                self.inbound.writing = Some(writing);
+                let op = DiskOp::Write { file: name, offset: 0, data, durable: true };
+                self.request(cx, Lane::Background, Purpose::Inbound(InboundOp::Write), op);
+            }
+            (InboundOp::Write, Ok(_), true) => {
+                cx.mark(Mark::HistoryFileWritten);
+                self.segments.history.extend(writing.file.map(|file| (id, file)));
+                self.index_history_file(id).expect("I12: the offsets were checked");
+                if !self.inbound.has_uncertain {
+                    self.list_inbound_files();
+                    self.inbound_move().through = self.inbound.through;
+                    self.meta.touch(false);
+                }
+            }
+        }
+    }
+
+    /// Starts the log of each released stream that `is_assigned` selects at `recovery_version`. The epoch's
+    /// start must be persisted in the same write (I18).
+    pub(crate) fn attach_inbound(
+        &mut self,
+        recovery_version: Version,
+        is_assigned: impl Fn(StreamId) -> bool,
+    ) {
+        let Inbound { through, buffer, writing, .. } = &self.inbound;
+        assert!(
+            *through == recovery_version && buffer.is_none() && writing.is_none(),
+            "I18: the history through {through} is attached at {recovery_version}"
+        );
+        let released = self.index.streams().filter(|(_, of)| of.trimmed_through() == RELEASED);
+        for stream in Vec::from_iter(released.map(|(id, _)| id).filter(|id| is_assigned(*id))) {
+            self.add_inbound_stream(stream);
+            let history = self.history.index.stream(stream).expect("it was just added");
+            let start = StreamTrim {
+                stream,
+                through: recovery_version,
+                first_offset: history.next_offset(),
+                last_gone: history.last_on_disk().map_or(history.last_gone(), |(last, _)| last),
+            };
+            self.index.reset(&start);
+            self.meta.set_log_start(start);
+        }
+        self.list_inbound_files();
+        self.inbound_move().is_attached = true;
+        self.meta.touch(true);
+    }
+
+    /// Undoes [`Log::attach_inbound`], because its epoch was not published. The committed history stays.
+    pub(crate) fn detach_inbound(&mut self) {
+        for stream in self.inbound_streams() {
+            let end = self.index.stream(stream).map_or(Offset::ZERO, Stream::next_offset);
+            self.trim_series(Series::LOG, stream, RELEASED, end);
+            self.meta.set_log_start(released(stream, end));
+        }
+        self.inbound_move().is_attached = false;
+        self.drop_uncertain();
+        self.meta.touch(true);
+    }
+
+    /// Ends the inbound move, if there is one. Streams that are not attached lose their history.
+    pub(crate) fn end_inbound(&mut self) {
+        if self.inbound().is_none() {
+            return;
+        }
+        for stream in self.inbound_streams() {
+            if self.index.trimmed_through(stream) == RELEASED {
+                self.forget_history(stream);
+                self.meta.history.streams.remove(&stream);
+            }
+        }
+        self.meta.history.inbound = None;
+        self.restart_inbound_at(Version::ZERO);
+        self.meta.touch(false);
+    }
+
+    /// Commits need the space more than a move does.
+    pub(super) fn yield_inbound_space(&mut self, cx: &mut Cx<'_>) {
+        let is_full = self.files.state == LogState::Full;
+        if is_full && self.inbound().is_some_and(|of| !of.is_attached) {
+            self.give_up_inbound(cx);
+        }
+    }
+
+    fn give_up_inbound(&mut self, cx: &mut Cx<'_>) {
+        cx.mark(Mark::MoveGivenUp);
+        let detail =
+            "the disk is full, so the streams that were moving here are copied again later";
+        cx.note(Note::Warning { code: "move_restarted", detail: detail.to_owned() });
+        self.files.free_bytes = 0;
+        self.end_inbound();
+    }
+
+    /// Drops the buffer, and the files beyond the last committed one.
+    fn drop_uncertain(&mut self) {
+        let InboundMove { series, through, .. } = *self.inbound_move();
+        let later = self.segments.history.range(series.ids()).filter(|(_, of)| of.end > through);
+        let later = Vec::from_iter(later.map(|(id, _)| *id));
+        for stream in self.inbound_streams() {
+            self.forget_history(stream);
+        }
+        later.into_iter().for_each(|id| self.retire_history_file(id));
+        self.index_series(series).expect("I12: these files were indexed before");
+        self.restart_inbound_at(through);
+    }
+
+    fn restart_inbound_at(&mut self, through: Version) {
+        let writing = self.inbound.writing.take().map(|of| Writing { file: None, ..of });
+        self.inbound = Inbound { through, writing, ..Inbound::default() };
+    }
+
+    fn new_buffer(&mut self, cx: &Cx<'_>) -> Buffer {
+        let id = self.history.last_id.plus(1);
+        assert_eq!(Series::of(id), self.inbound_move().series, "the inbound series is the last");
+        self.history.last_id = id;
+        let builder = SegmentBuilder::new(cx.knobs.segment_bytes, 0);
+        Buffer { id, builder, last: Tip::default(), ends: BTreeMap::new() }
+    }
+
+    /// Gives a stream an empty history in the inbound series, unless it has one. Returns that series.
+    fn add_inbound_stream(&mut self, stream: StreamId) -> Series {
+        let series = self.inbound_move().series;
+        if self.history.series.get(&stream) == Some(&series) {
+            return series;
+        }
+        if self.index.stream(stream).is_none() {
+            self.index.reset(&released(stream, Offset::ZERO));
+            self.meta.set_log_start(released(stream, Offset::ZERO));
+        }
+        let start = self.index.trimmed_through(stream);
+        assert_eq!(start, RELEASED, "I18: {stream} moves to a log that holds it");
+        let (through, first_offset) = (Version::ZERO, Offset::ZERO);
+        let trim = StreamTrim { stream, through, first_offset, last_gone: through };
+        self.meta.history.streams.insert(stream, StreamHistory { series, trim });
+        self.history.series.insert(stream, series);
+        self.history.index.reset(&trim);
+        series
+    }
+
+    fn list_inbound_files(&mut self) {
+        let listed = self.meta.history.files.keys().next_back().copied().unwrap_or_default();
+        let series = self.inbound_move().series;
+        let files = self.segments.history.range(series.ids()).rev();
+        let new = files.take_while(|(id, _)| **id > listed);
+        self.meta.history.files.extend(new.map(|(id, file)| (*id, file.last.hash)));
+    }
+
+    fn inbound_streams(&self) -> Vec<StreamId> {
+        let series = self.inbound().map(|of| of.series);
+        let streams = self.history.series.iter().filter(|(_, of)| Some(**of) == series);
+        streams.map(|(stream, _)| *stream).collect()
+    }
+
+    const fn inbound_move(&mut self) -> &mut InboundMove {
+        self.meta.history.inbound.as_mut().expect("a move has begun")
+    }
+}
+
+const fn released(stream: StreamId, first_offset: Offset) -> StreamTrim {
+    StreamTrim { stream, through: RELEASED, first_offset, last_gone: RELEASED }
+}
