@@ -141,9 +141,11 @@ impl Atlas {
         let DiskOp::Write { file, offset, data, .. } = &request.op else { return };
         self.groups += 1;
         let frames = self.frames.entry(node).or_default();
-        if *offset == 0 {
+        if *offset == 0 && file.is_history() {
+            frames.retain(|(of, _), _| of != file);
+        } else if *offset == 0 {
             // A rebuilt log uses segment ids again.
-            frames.retain(|(of, _), _| of < file);
+            frames.retain(|(of, _), _| of < file || of.is_history());
         }
         let data = data.contiguous();
         for (version, at, bytes) in frames_in_write(&data) {
@@ -240,7 +242,8 @@ impl Atlas {
             frames.iter().filter(|(place, placed)| is_durable(**place, placed)).collect();
         // Behind damage an opening finds frames where pages begin. What is left of a torn group behind its
         // first frame proves nothing.
-        let starts_a_page = |((_, at), _): &&(&(File, u64), &Placed)| at % PAGE_BYTES == 0;
+        let starts_a_page =
+            |((file, at), _): &&(&(File, u64), &Placed)| at % PAGE_BYTES == 0 && !file.is_history();
         let (_, proof) = *durable.iter().rev().find(starts_a_page)?;
         let is_proven = |placed: &Placed| placed.group < proof.group;
         let unlisted: BTreeSet<File> = disk
@@ -277,7 +280,7 @@ impl Atlas {
     fn redundant(&self, node: NodeId, disk: &Disk, prng: &mut Prng) -> Option<Victim> {
         let frames = self.frames.get(&node)?;
         let files: BTreeSet<File> = frames.keys().map(|(file, _)| *file).collect();
-        let last = *files.last()?;
+        let last = *files.iter().rfind(|file| !file.is_history())?;
         let file = *files.iter().nth(prng.below(files.len() as u64) as usize)?;
         let has_lost_frames = disk
             .harmed()

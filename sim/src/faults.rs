@@ -11,6 +11,7 @@ use crate::world::Isolation;
 
 mod strike;
 
+pub(crate) use self::strike::can_replace;
 pub use self::strike::{Later, Struck, has_replacement, strike};
 #[doc(hidden)]
 pub use crate::released::faults::*;

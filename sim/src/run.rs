@@ -40,7 +40,6 @@ use self::bad_disks::{BEYOND_PROMISE, BadDisks};
 #[cfg(feature = "kafka")]
 pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
-pub(crate) use self::reconfigure::may_leave_one_replica;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
 use crate::clock::Moment;
@@ -353,7 +352,7 @@ impl Run {
             let last = run.world.register_state().generations.pop();
             let absent = last.map_or_else(Vec::new, |last| last.absent);
             let is_given_up = |node: &NodeId| {
-                run.world.lost() == Some(*node) && !faults::has_replacement(&run.world, *node)
+                run.world.lost() == Some(*node) && !faults::can_replace(&run.world, *node)
             };
             absent.iter().all(is_given_up)
         })?;

@@ -157,6 +157,7 @@ pub struct Node {
     watchers: BTreeSet<Endpoint>,
     /// The id scopes of the connected clients that have chosen idempotency ids.
     id_scopes: BTreeMap<Peer, IdScope>,
+    copied_bytes: u64,
     /// The cluster's name.
     cluster: String,
     /// The addresses of the nodes in the cluster configuration.
@@ -191,6 +192,7 @@ impl Node {
             outputs: Vec::new(),
             watchers: BTreeSet::new(),
             id_scopes: BTreeMap::new(),
+            copied_bytes: 0,
             cluster: String::new(),
             addresses: Vec::new(),
             joined: JoinedNodes::default(),

@@ -17,6 +17,12 @@ impl Node {
         self.id_scopes.insert(client, scope);
     }
 
+    /// The bytes of blocks that this node has received for catch-up, rebuilds and moves.
+    #[must_use]
+    pub const fn copied_bytes(&self) -> u64 {
+        self.copied_bytes
+    }
+
     pub(crate) fn drain_local(&mut self, s: &mut Surroundings<'_>) {
         for _ in 0..LOCAL_MESSAGES_MAX {
             let Some(envelope) = self.local.pop_front() else { return };
@@ -52,6 +58,9 @@ impl Node {
                     (&message, self.id_scopes.get(&from.peer()))
                 {
                     self.log_server.set_id_scope(from.peer(), *scope);
+                }
+                if let Message::Copied(copied) = &message {
+                    self.copied_bytes += copied.payload.len() as u64;
                 }
                 let event = Event::Message { from, epoch, message };
                 self.with_log_server(s, |log_server, cx| log_server.step(cx, event));

@@ -114,6 +114,9 @@ impl Node {
                 "log_servers": change.log_servers.iter().map(ToString::to_string).collect::<Vec<_>>(),
                 "replication": change.replication,
                 "progress": change.progress,
+                "bytes_total": change.copying.map(|copying| copying.bytes_total),
+                "bytes_left": change.copying.map(|copying| copying.bytes_left),
+                "seconds_left": change.copying.and_then(|copying| copying.seconds_left),
             })),
             "candidates": leader.candidates().iter().map(ToString::to_string).collect::<Vec<_>>(),
             "recoveries": status.recoveries.iter().map(|recovery| recovery_value(now, recovery))

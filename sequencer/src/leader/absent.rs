@@ -71,7 +71,7 @@ impl Leader {
     ) {
         let is_serving = matches!(self.phase, Phase::Serving);
         if is_serving && caught_up.is_near && self.is_being_added(from.node) {
-            return self.rebalance.note_near(from.peer());
+            return self.rebalance.set_near(from.peer(), true);
         }
         let Some(plan) = self.catch_up_plan() else { return };
         let is_absent = plan.absent.contains(&from.node);

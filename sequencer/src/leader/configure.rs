@@ -67,7 +67,6 @@ impl Leader {
         if wanted.concerns_placement() {
             let base = new.change.as_ref().filter(|_| !wanted.cancels);
             let change = self.plan_change(cx, membership, base, &current, wanted)?;
-            self.judge_rebuilds(&new, &current, &change)?;
             match &mut new.change {
                 _ if change.target == current => {
                     new.cancel_change(&current, epoch);
@@ -116,10 +115,7 @@ impl Leader {
                 format!("min_replicas ({minimum}) would stop writes while {absent} are absent");
             return Err(Refusal::new(Code::NodeNeeded, detail));
         }
-        match &new.change {
-            Some(change) if is_raised => self.judge_rebuilds(new, current, change),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// The placement of the last generation.
@@ -217,34 +213,6 @@ impl Leader {
             return Err(Refusal::new(Code::LimitExceeded, detail));
         }
         Ok(nodes)
-    }
-
-    /// Checks that the change's log rebuilds leave enough replicas. Each takes one away while it runs.
-    fn judge_rebuilds(
-        &self,
-        configuration: &Configuration,
-        current: &Placement,
-        change: &PlacementChange,
-    ) -> Result<(), Refusal> {
-        let rebuilt = current.slot_ids().filter(|slot| current.gains(*slot, &change.target));
-        let rebuilt: Vec<NodeId> = rebuilt.map(|slot| self.node_in(slot)).collect();
-        let replication = current.replication();
-        if rebuilt.is_empty() || configuration.rebuild_missing_max(change, replication) > 0 {
-            return Ok(());
-        }
-        let (left, remedy) = match replication {
-            1 => ("no replica", ""),
-            _ if change.missing_max(replication) > 0 => {
-                ("fewer than min_replicas replicas", "lower --min-replicas, or ")
-            }
-            _ => ("a single replica", "pass --allow-single-replica, or "),
-        };
-        let detail = format!(
-            "{} would rebuild their logs in turn, which leaves {left} of some streams at replication \
-             {replication}; {remedy}replace them with new nodes in the same command",
-            list("log servers", rebuilt.into_iter())
-        );
-        Err(Refusal::new(Code::NodeNeeded, detail))
     }
 }
 

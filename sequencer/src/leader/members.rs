@@ -43,7 +43,7 @@ pub(super) enum Change {
     },
     Join(Box<NodeCard>),
     Configure(Box<Reconfiguration>),
-    /// Cancels the rebuild of a slot.
+    /// Cancels the rebuild of a slot that a leader of 0.2.0 has begun.
     Unprepare(SlotId),
 }
 
@@ -224,6 +224,10 @@ impl Leader {
         if !self.changes.is_empty() {
             return self.recover(cx, "seat_given");
         }
+        self.heal(cx);
+        if !self.changes.is_empty() {
+            return self.recover(cx, "healing");
+        }
         let membership = &self.state.membership;
         let can_lead =
             |node: &NodeId| self.incarnations.contains_key(node) && !membership.is_leaving(*node);
@@ -244,6 +248,10 @@ impl Leader {
         limit_ms > 0 && self.silence(cx.now, node) > Duration::from_millis(limit_ms)
     }
 
+    pub(super) fn is_lost_replacement(&self, cx: &Cx<'_>, replacement: NodeId) -> bool {
+        self.state.membership.is_leaving(replacement) || self.is_overdue(cx, replacement)
+    }
+
     /// The log servers that are to be replaced: they are leaving, were silent for too long, or already have a
     /// replacement.
     fn slots_to_reassign(&self) -> Vec<NodeId> {
@@ -252,7 +260,7 @@ impl Leader {
         let passes = |node: &NodeId| {
             membership.is_leaving(*node)
                 || membership.seats.replacement(*node).is_some()
-                || self.overdue.contains(node)
+                || (self.overdue.contains(node) && !self.is_being_removed(*node))
         };
         // With replication 1, there is no other replica to copy from.
         self.placed().into_iter().filter(|node| replication > 1 && passes(node)).collect()
@@ -261,9 +269,7 @@ impl Leader {
     fn name_replacements(&mut self, cx: &mut Cx<'_>) {
         for of in self.slots_to_reassign() {
             let replacement = self.state.membership.seats.replacement(of);
-            let is_lost = replacement.is_some_and(|replacement| {
-                self.state.membership.is_leaving(replacement) || self.is_overdue(cx, replacement)
-            });
+            let is_lost = replacement.is_some_and(|of| self.is_lost_replacement(cx, of));
             if (replacement.is_some() && !is_lost) || self.changes.len() >= CHANGES_MAX {
                 continue;
             }
@@ -389,7 +395,15 @@ impl Leader {
     pub(super) fn seats_waiting(&self) -> Vec<String> {
         let membership = &self.state.membership;
         let waits = |of: NodeId| match membership.seats.replacement(of) {
-            None => format!("{of} needs a live standby node to replace it"),
+            None => {
+                let obstacle =
+                    self.healing.obstacle.as_ref().filter(|_| self.overdue.contains(&of));
+                let obstacle = obstacle.map(|obstacle| format!("; without one, {obstacle}"));
+                format!(
+                    "{of} needs a live standby node to replace it{}",
+                    obstacle.unwrap_or_default()
+                )
+            }
             Some(replacement) if self.plan_with_replacement(of).is_none() => {
                 format!(
                     "{replacement} is waiting to copy the streams of {of}: too many replicas are missing"

@@ -24,6 +24,7 @@
 //! | Recruited | node | Recruit | the nodes of the plan |
 //! | CommitReply | proxy | CommitRequest | the first proxy, through the normal path |
 //! | CaughtUp | log server | CatchUp | absent log servers, replacement nodes and log servers being added |
+//! | MoveReport | log server | MovePoll | all log servers, during or before a change of placement |
 //! | Join | a new node | Joined, Members | the new node once the register holds it; every node |
 //! | ChangeMember, Configure | operator | MemberChanged | the operator, once the register holds it |
 //! | Stalled | proxy | | a role of the epoch is alive but makes no progress |
@@ -44,12 +45,14 @@ mod configure;
 mod degraded;
 mod election;
 mod follow;
+mod heal;
 mod history;
 mod join;
 mod links;
 mod lock;
 mod members;
 mod minimum;
+mod moves;
 mod prove;
 mod rebalance;
 mod recovery_version;
@@ -75,6 +78,7 @@ use history::History;
 pub use history::Recovery;
 use lock::Distance;
 use members::Change;
+pub use moves::MoveProgress;
 use register::Published;
 use replicas::Replicas;
 pub use settings::ChangeStatus;
@@ -235,6 +239,8 @@ pub struct Leader {
     late_count: u32,
     returns: Returns,
     rebalance: rebalance::Rebalance,
+    moves: moves::Moves,
+    healing: heal::Healing,
     exclusions: degraded::Exclusions,
     /// Settings that were not in force when the last epoch began to serve.
     warnings: Vec<String>,
@@ -318,6 +324,8 @@ impl Leader {
             distance: Distance::default(),
             returns: Returns::default(),
             rebalance: rebalance::Rebalance::default(),
+            moves: moves::Moves::default(),
+            healing: heal::Healing::default(),
             exclusions: degraded::Exclusions::default(),
             warnings: Vec::new(),
             has_warned_of_minimum: false,
@@ -382,6 +390,7 @@ impl Leader {
             Message::Recruited(recruited) => self.handle_recruited(cx, from, recruited.role),
             Message::CommitReply(reply) => self.handle_proof(cx, reply),
             Message::CaughtUp(caught_up) => self.handle_caught_up(cx, from, caught_up),
+            Message::MoveReport(report) => self.handle_move_report(from, *report),
             Message::Stalled(_) => self.handle_stalled(cx, from),
             Message::Degraded(told) => self.handle_degraded(cx, from, told),
             Message::Serving(_) => self.handle_serving(cx, from),
@@ -425,6 +434,7 @@ impl Leader {
         self.links = links::Links::default();
         self.returns.take_ready();
         self.rebalance.forget_epoch();
+        self.moves.forget_epoch();
         self.plan = None;
         self.read_register(cx, None);
     }

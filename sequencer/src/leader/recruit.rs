@@ -25,7 +25,7 @@ impl Leader {
         let caught_up = ready.into_iter().filter(is_there).map(|(node, _)| node);
         let returning = caught_up.chain(start.lagging.iter().copied()).collect();
         let mut plan = self.plan_epoch(cx, &start, returning);
-        self.plan_step(cx, &mut plan, &start.whole);
+        self.switch_if_intended(&mut plan, &start.whole);
         if self.state.generations.is_empty() && cx.knobs.spread_replicas > 0 {
             self.spread_first_epoch(&mut plan);
         }

@@ -6,7 +6,7 @@ use common::placement::Placement;
 use common::{Cx, NodeId, Note};
 
 use super::minimum::file_minimum;
-use super::{Leader, Phase, list};
+use super::{Leader, MoveProgress, Phase, list};
 
 /// A change of placement that is in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct ChangeStatus {
     pub replication: u8,
     /// A description of the current step, or of the reason to wait.
     pub progress: String,
+    /// How much is left to copy; `None` until all log servers have reported it.
+    pub copying: Option<MoveProgress>,
 }
 
 impl Leader {
@@ -29,6 +31,7 @@ impl Leader {
             log_servers: change.target.slot_ids().map(|slot| self.node_in(slot)).collect(),
             replication: change.target.replication(),
             progress: self.progress(change),
+            copying: self.move_progress(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! Bringing a fault about.
 
+use common::placement::Placement;
 use common::{NodeId, Prng};
 
 use super::{Decision, Fault, MS};
@@ -130,18 +131,35 @@ pub fn strike<S: Spawn>(world: &mut World<S>, atlas: &mut Atlas, fault: Fault) -
     Struck::Done
 }
 
-/// Whether a node may be lost for good: its data has other replicas, and a standby node can take its
-/// placement slot. A run loses at most one node, whose disk then counts as corrupt everywhere.
+/// Whether a node may be lost for good: its data has other replicas, also after the change in progress, and
+/// the cluster can replace it. A run loses at most one node, whose disk then counts as corrupt everywhere.
 fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let state = world.register_state();
     let Some(last) = state.generations.last() else { return false };
     let is_placed = last.log_servers.contains(&node) || last.absent.contains(&node);
     let others_have_it = last.replication > 1 && last.absent.iter().all(|of| *of == node);
+    let change = state.membership.seats.configuration().change.as_ref();
     world.lost().is_none()
-        && !crate::run::may_leave_one_replica(&state)
+        && change.is_none_or(|change| change.target.replication() > 1)
         && world.live(node).is_some()
         && !world.is_on_foreign_disk(node)
-        && (!is_placed || (others_have_it && has_replacement(world, node)))
+        && (!is_placed || (others_have_it && can_replace(world, node)))
+}
+
+/// Whether a standby node or the remaining log servers can take the streams of this one.
+pub(crate) fn can_replace<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
+    let state = world.register_state();
+    let (seats, Some(last)) = (&state.membership.seats, state.generations.last()) else {
+        return false;
+    };
+    let current =
+        Placement::of(seats, &[&last.log_servers[..], &last.absent].concat(), last.replication);
+    let target = seats.configuration().change.as_ref().map_or(&current, |change| &change.target);
+    let domains = target.shared_domains();
+    let domain_of = |seat| domains.iter().find(|slot| slot.seat == seat).map(|slot| slot.domain);
+    let rest = target.slot_ids().filter(|slot| *slot != seats.slot_of(node));
+    Placement::new(rest.map(|slot| (slot, domain_of(slot))), target.replication()).is_valid()
+        || has_replacement(world, node)
 }
 
 /// Whether a replacement node is catching up for this node's placement slot, or a standby node could.

@@ -56,7 +56,8 @@ impl Durability {
     pub(super) fn wrote(&mut self, node: NodeId, request: &DiskRequest) {
         let DiskOp::Write { file, offset, data, .. } = &request.op else { return };
         let server = self.servers.entry(node).or_default();
-        for found in frames_in(&data.contiguous()) {
+        // The frames of history files have no epoch, and are no part of the log.
+        for found in frames_in(&data.contiguous()).iter().filter(|of| of.epoch > Epoch::ZERO) {
             let place = Place { file: *file, offset: offset + found.offset, bytes: found.bytes };
             server.frames.insert(found.version, place);
         }

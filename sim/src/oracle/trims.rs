@@ -56,7 +56,11 @@ impl Trims {
         match note {
             // The stream has moved away; the run judges that by the register.
             Note::Trimmed { stream, through: Version::MAX, .. } => {
-                self.persisted.insert((from.node, *stream), Version::MAX);
+                // It may move here again, with another replica's trim, and its new blocks must then stay.
+                let last = self.last.get(&from.node).copied().unwrap_or_default();
+                let released = self.persisted.entry((from.node, *stream)).or_default();
+                *released = last.max(*released);
+                self.noted.remove(&(from.node, *stream));
                 Ok(())
             }
             Note::Trimmed { stream, through, first_offset } if !stream.is_system() => {

@@ -56,9 +56,7 @@ impl Run {
             Happened::Note(from, Note::Trimmed { stream, through: Version::MAX, .. }) => {
                 self.judge_release(*from, *stream)?;
             }
-            Happened::Note(from, Note::Accepted { blocks, .. })
-                if self.config.rates.configure_ms > 0 =>
-            {
+            Happened::Note(from, Note::Accepted { blocks, .. }) => {
                 self.note_accepted(from.node, blocks.iter().map(|block| block.0));
             }
             Happened::Mark(mark) => {

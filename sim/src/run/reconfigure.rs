@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::configuration::Reconfiguration;
 use common::message::{Configure, Describe, Message};
-use common::placement::{self, Placement};
+use common::placement;
 use common::register::RegisterState;
-use common::{Endpoint, Incarnation, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
+use common::{Endpoint, Incarnation, Mark, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
 
 use super::{AFTER_CHAOS_MS, ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
 use crate::cluster::Member;
+use crate::faults;
 use crate::oracle::Violation;
 
 /// A request that changes nothing, or is refused, is given up after so many tries.
@@ -75,7 +76,7 @@ impl Run {
         }
     }
 
-    /// Few changes finish among the faults, so clients go on through the last one's rebuilds and switch.
+    /// Few changes finish among the faults, so clients go on through the last one's copying and switch.
     pub(super) fn work_during_change(&mut self) -> Result<(), Violation> {
         let is_changing = |run: &Self| {
             run.world.register_state().membership.seats.configuration().change.is_some()
@@ -92,17 +93,19 @@ impl Run {
         Ok(())
     }
 
-    /// A change can wait for ever only for a node that is lost.
+    /// A change can wait for ever only for a lost node that it adds, or that nothing can replace.
     pub(super) fn until_reconfigured(&mut self) -> Result<(), Violation> {
         self.until("the change of placement", 4 * LIVENESS_MS, |run| {
             let seats = run.world.register_state().membership.seats;
-            seats.configuration().change.is_none() || run.world.lost().is_some()
+            let is_needed =
+                |lost| seats.is_prepared(lost) || !faults::can_replace(&run.world, lost);
+            seats.configuration().change.is_none() || run.world.lost().is_some_and(is_needed)
         })
     }
 
     /// Consumers read one replica of a stream each. This asks all of them.
     pub(super) fn until_replicas_agree(&mut self) -> Result<(), Violation> {
-        if self.reconfigurations.count == 0 {
+        if self.reconfigurations.count == 0 && !self.marks.contains_key(&Mark::PlacementChanged) {
             return Ok(());
         }
         let agreed = self.until("replicas", LIVENESS_MS, |run| run.disagreement().is_none());
@@ -184,27 +187,12 @@ impl Run {
         wanted.spread = prng.chance(1, 4).then_some(prng.chance(3, 4));
         wanted.proxy_count = prng.chance(1, 5).then_some(prng.between(1, 4) as u8);
         wanted.resolver_count = prng.chance(1, 5).then_some(prng.between(1, 4) as u8);
-        wanted.allows_single_replica = prng.chance(3, 4);
         wanted.cancels = prng.chance(1, 3);
         // After the loss of a node, a minimum that needs it would stop the cluster, as it should.
         let most = if self.config.rates.lose_ms > 0 { (least - 1).max(1) } else { 3 };
         wanted.min_replicas = prng.chance(1, 5).then_some(prng.between(1, most) as u8);
         wanted
     }
-}
-
-/// Whether a change in progress can leave a single replica of some stream: by a rebuild at replication 2,
-/// or at its switch to replication 1.
-pub(crate) fn may_leave_one_replica(state: &RegisterState) -> bool {
-    let seats = &state.membership.seats;
-    let (Some(last), Some(change)) = (state.generations.last(), &seats.configuration().change)
-    else {
-        return false;
-    };
-    let placed = [&last.log_servers[..], &last.absent].concat();
-    let current = Placement::of(seats, &placed, last.replication);
-    let rebuilds = current.slot_ids().any(|slot| current.gains(slot, &change.target));
-    change.target.replication() < 2 || (rebuilds && last.replication < 3)
 }
 
 fn holders(state: &RegisterState, stream: StreamId) -> Vec<NodeId> {

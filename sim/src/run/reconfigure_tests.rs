@@ -8,14 +8,21 @@ use crate::layout::Layout;
 
 /// A calm run on five nodes, four of which are log servers with three replicas, past its warm-up.
 fn warm_run() -> Run {
-    warm_run_with(vec![1, 2, 3, 4], 3)
+    warm_run_by(|_| {})
 }
 
 fn warm_run_with(log_servers: Vec<u64>, replication: u8) -> Run {
+    warm_run_by(|config| {
+        (config.layout.log_servers, config.layout.replication) = (log_servers, replication);
+    })
+}
+
+fn warm_run_by(adjust: impl FnOnce(&mut Config)) -> Run {
     let mut configs = (0..).map(|seed| Config::draw(Randomness::new(seed)));
     let mut config = configs.find(|config| config.is_calm).unwrap();
+    let log_servers = vec![1, 2, 3, 4];
     config.layout =
-        Layout { nodes: 5, candidates: 2, log_servers, replication, ..Layout::single() };
+        Layout { nodes: 5, candidates: 2, log_servers, replication: 3, ..Layout::single() };
     // The standby must not take the place of a log server that a test stops.
     config.knobs.replace_after_ms = 0;
     config.knobs = common::Knobs { degraded_after_ms: 400, slow_log_ms: 20, ..config.knobs };
@@ -23,6 +30,7 @@ fn warm_run_with(log_servers: Vec<u64>, replication: u8) -> Run {
     (config.writers, config.mix.think_us) = (2, 20_000);
     // Only so that the end compares the replicas.
     config.rates.configure_ms = u64::from(u32::MAX);
+    adjust(&mut config);
     let seed = config.seed;
     let mut run = Run::new(config, Randomness::new(seed), &Options::default());
     run.start_all();
@@ -53,22 +61,22 @@ fn until_mark(run: &mut Run, mark: Mark) {
 }
 
 #[test]
-fn a_log_is_not_discarded_while_another_replica_is_missing() {
+fn a_change_discards_no_log_and_waits_for_a_log_server_that_is_missing() {
     let mut run = warm_run();
+    run.advance(200).unwrap();
     let mut wanted = Reconfiguration::default();
     wanted.remove = vec![NodeId(3)];
     run.request(wanted);
-    until_mark(&mut run, Mark::RebuildPlanned);
-    // It is told to rebuild only after the kill.
-    run.until("a rebuild", LIVENESS_MS, |run| absent(run) == [NodeId(1)]).unwrap();
+    run.until("the change", LIVENESS_MS, is_changing).unwrap();
     run.world.crash(NodeId(4), Crash::Kill);
-    until_mark(&mut run, Mark::RebuildWithdrawn);
-    run.until("the return", LIVENESS_MS, |run| absent(run) == [NodeId(4)]).unwrap();
-    assert_eq!(run.marks.get(&Mark::ObsoleteLogDiscarded), None);
+    run.advance(3_000).unwrap();
+    assert_eq!((absent(&run), is_changing(&run)), (vec![NodeId(4)], true));
 
     run.through_chaos().and_then(|()| run.through_end()).unwrap();
     let last = run.world.register_state().generations.pop().unwrap();
     assert_eq!(BTreeSet::from_iter(last.log_servers), [1, 2, 4].map(NodeId).into());
+    assert_eq!(run.marks.get(&Mark::ObsoleteLogDiscarded), None);
+    assert!(run.marks.contains_key(&Mark::HistoryAttached));
 }
 
 #[test]
@@ -136,11 +144,51 @@ fn adding_a_log_server_at_replication_two_survives_the_loss_of_another() {
 }
 
 #[test]
-fn no_node_is_lost_during_a_change_that_can_leave_one_replica() {
-    // Replication 3 rebuilds every log.
-    for replication in [1, 3] {
-        let mut wanted = Reconfiguration::default();
-        (wanted.replication, wanted.allows_single_replica) = (Some(replication), true);
-        assert_eq!(lose_during(wanted).world.lost(), None, "towards replication {replication}");
-    }
+fn raising_replication_from_two_survives_the_loss_of_a_log_server() {
+    let mut wanted = Reconfiguration::default();
+    wanted.replication = Some(3);
+    let mut run = lose_during(wanted);
+    assert_eq!(run.world.lost(), Some(NodeId(3)));
+    run.until("the switch", LIVENESS_MS, |run| !is_changing(run)).unwrap();
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    let last = run.world.register_state().generations.pop().unwrap();
+    assert_eq!((last.replication, last.log_servers.len()), (3, 3));
+}
+
+#[test]
+fn no_node_is_lost_during_a_change_to_replication_one() {
+    let mut wanted = Reconfiguration::default();
+    wanted.replication = Some(1);
+    assert_eq!(lose_during(wanted).world.lost(), None);
+}
+
+/// Four log servers with three replicas and no standby, of which n3 stays down.
+fn healing_run() -> Run {
+    let mut run = warm_run_by(|config| {
+        (config.layout.nodes, config.knobs.replace_after_ms) = (4, 700);
+    });
+    run.advance(200).unwrap();
+    run.world.crash(NodeId(3), Crash::Kill);
+    until_mark(&mut run, Mark::HealingBegan);
+    run
+}
+
+#[test]
+fn the_streams_of_a_lost_log_server_move_to_the_others() {
+    let mut run = healing_run();
+    until_mark(&mut run, Mark::PlacementChanged);
+    let last = run.world.register_state().generations.pop().unwrap();
+    assert_eq!((last.log_servers.len(), last.absent, last.replication), (3, vec![], 3));
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+}
+
+#[test]
+fn healing_is_cancelled_if_the_log_server_returns_first() {
+    let mut run = healing_run();
+    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    // The switch waits for n4.
+    run.world.crash(NodeId(4), Crash::Kill);
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    assert!(run.marks.contains_key(&Mark::HealingCancelled));
+    assert_eq!(run.world.register_state().generations.pop().unwrap().log_servers.len(), 4);
 }

@@ -1,5 +1,7 @@
 //! Changing log servers, replication and roles of a running cluster.
 
+mod moves;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -112,9 +114,7 @@ fn spread_replicas_survive_the_loss_of_a_failure_domain() {
     load.wait_for_more();
     let shown = configure(&cluster, "").with_code(0);
     assert!(shown.stderr.contains("can share a failure domain"), "{shown:?}");
-    let refused = configure(&cluster, "--spread true").with_code(3);
-    assert!(refused.stderr.contains("--allow-single-replica"), "{refused:?}");
-    let spread = configure(&cluster, "--spread true --allow-single-replica --wait 120");
+    let spread = configure(&cluster, "--spread true --wait 120");
     assert_eq!(spread.with_code(0).one_json()["warnings"], json!([]));
 
     wait_until_none_absent(&cluster);
@@ -165,7 +165,7 @@ fn a_full_log_server_is_left_out_and_returns_when_it_has_room() {
 }
 
 #[test]
-fn a_log_is_kept_until_the_only_other_replica_is_repaired_from_it() {
+fn streams_move_although_one_of_their_replicas_is_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let knobs = ["--knob", "scrub_bytes_per_second=0", "--knob", "mend_retry_ms=20"];
     let mut cluster = define(directory.path(), Roles::all(3), &knobs).started();
@@ -187,9 +187,8 @@ fn a_log_is_kept_until_the_only_other_replica_is_repaired_from_it() {
 
     let mut cluster = cluster.started();
     wait_until_none_absent(&cluster);
-    let _ = configure(&cluster, "--replication 3 --allow-single-replica").with_code(0);
+    let _ = configure(&cluster, "--replication 3").with_code(0);
     assert_eq!(settled(&cluster).1, 3);
-    assert!(cluster.stderr(1).contains("rebuild_postponed"), "{}", cluster.stderr(1));
     [1, 2].into_iter().for_each(|id| cluster.kill(id));
     check(&read_all(&cluster, &streams), &streams, &(0..40).collect());
 }
@@ -206,7 +205,6 @@ fn impossible_requests_are_refused_and_settings_that_do_not_apply_are_named() {
         ("--add-log-server 1 --remove-log-server 1", "both added and removed"),
         ("--resolvers 65", "invalid_configuration: resolvers (65)"),
         ("--add-log-server 9", "unknown_node"),
-        ("--replication 3", "node_needed: log servers n1, n2, n3 would rebuild"),
     ] {
         let refused = configure(&cluster, options).with_code(3);
         assert!(refused.stderr.contains(expected), "{options}: {refused:?}");

@@ -101,6 +101,7 @@ impl Host {
             "versions": self.meters.versions,
             "refusals": self.meters.refusals,
             "pulls_delivered": self.meters.delivered,
+            "copied_bytes": self.node.copied_bytes(),
             "answers_refused": self.peers.answers_refused(),
             "log_lines_dropped": crate::stderr::dropped_count(),
         });

@@ -51,6 +51,12 @@ pub(super) const LEADER: &[Row] = &[
         "/recovery/members/seats_waiting",
         "Log servers that wait to be replaced",
     ),
+    row(
+        "millrace_leader_change_left_bytes",
+        Gauge,
+        "/recovery/change/bytes_left",
+        "Bytes that the change of placement has yet to copy",
+    ),
     row("millrace_leader_warnings", Length, "/recovery/warnings", "Settings that are not in force"),
 ];
 
@@ -131,6 +137,12 @@ pub(super) const NODE: &[Row] = &[
         Is("full"),
         "/log/state",
         "Whether the disk has no room for another segment",
+    ),
+    row(
+        "millrace_logserver_copied_bytes_total",
+        Counter,
+        "/counters/copied_bytes",
+        "Bytes received for catch-up, rebuilds and moves",
     ),
     row("millrace_logserver_segments", Gauge, "/log/segments", "Segment files"),
     row("millrace_logserver_spare_segments", Gauge, "/log/spares", "Preallocated segment files"),

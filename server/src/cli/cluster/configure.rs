@@ -49,7 +49,7 @@ pub(crate) struct ConfigureArgs {
     /// Number of resolvers.
     #[arg(long, value_name = "COUNT")]
     resolvers: Option<u8>,
-    /// Accepts that some streams have a single replica while a log server rebuilds its log.
+    /// Needed only with a leader of 0.2.0, which rebuilds logs for a change.
     #[arg(long)]
     allow_single_replica: bool,
     /// Abandons the change of placement in progress.
