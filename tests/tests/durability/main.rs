@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`table`] | file x damage x stop x replicas | `scripts/damage` |
 //! | [`scenarios`] | damage that needs a particular sequence of restarts | |
+//! | [`history`] | files of streams that have moved to a log server | |
 //! | [`unknown_format`] | files written by a newer release | |
 //! | [`fixtures`] | stored data directories of earlier releases | `scripts/upgrade-fixture` |
 //! | [`mixed_versions`] | old and new binaries together; not in CI | `scripts/upgrade` |
@@ -14,6 +15,7 @@
 mod damage;
 mod deployment;
 mod fixtures;
+mod history;
 mod layout;
 mod mixed_versions;
 mod model;

@@ -53,6 +53,7 @@ use common::{
 };
 
 use super::follower::{Aim, Follower, Round, cut};
+use crate::log::index::Stream;
 use crate::log::{Accepted, AcceptedBlock};
 use crate::role::epoch::Stuck;
 use crate::role::{COPIES, LogServer};
@@ -170,7 +171,9 @@ impl LogServer {
     /// Drops the versions above `certain` and begins `epoch` there. Returns whether any were dropped.
     pub(in crate::role) fn begin_own_epoch(&mut self, epoch: Epoch, certain: Version) -> bool {
         let is_cut = self.log.begin_epoch(epoch, certain);
-        self.ids.drop_above(certain);
+        // A log that is rebuilt in part can end below its history, whose ids are not copied again (I16).
+        let moved = self.log.history_of(StreamId::IDS).and_then(Stream::last_on_disk);
+        self.ids.drop_above(moved.map_or(certain, |(last, _)| last.max(certain)));
         self.pulls.drop_above(certain);
         is_cut
     }
