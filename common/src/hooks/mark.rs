@@ -307,6 +307,6 @@ marks! {
     MoveGivenUp "logserver.move_given_up" Uncommon,
     /// The streams of a lost log server began to move to the remaining ones.
     HealingBegan "leader.healing_began" Common,
-    /// That change was cancelled, because the log server returned.
+    /// That was undone, because the log server returned or a standby appeared.
     HealingCancelled "leader.healing_cancelled" Uncommon,
 }

@@ -12,7 +12,7 @@ use crate::placement::Placement;
 pub struct MovePoll {
     /// The placement after the change.
     pub target: Placement,
-    /// Whether the receiver should copy the streams that it gains.
+    /// Whether the log server should copy the streams that it gains.
     pub may_copy: bool,
 }
 

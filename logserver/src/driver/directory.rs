@@ -422,7 +422,11 @@ impl Directory {
             return Err(failed("create")(io::ErrorKind::InvalidInput.into()));
         }
         let name = file.name();
-        let entries = self.entries().map_err(failed("create"))?;
+        // Only a quota needs the lengths of all files, and there can be very many.
+        let entries = self
+            .quota_bytes
+            .map_or(Ok(Vec::new()), |_| self.entries())
+            .map_err(failed("create"))?;
         let replaced_bytes =
             entries.iter().find(|(old, _)| *old == name).map_or(0, |(_, bytes)| *bytes);
         let free_bytes = self.free_bytes(&entries, replaced_bytes).map_err(failed("create"))?;
@@ -453,11 +457,13 @@ impl Directory {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => false,
                 Err(errno) => return Err(errno.into()),
             };
-        // Only segments may skip the zeros. Other files get small writes for as long as the node runs.
-        let is_segment = matches!(file, File::Spare(_));
-        let is_wanted = !is_segment || self.zero_fill.is_wanted();
-        // A history file is written once, as a whole.
-        if !is_allocated || (is_wanted && !file.is_history()) {
+        // A history file is written once, as a whole. Other files get small writes, so only segments have a
+        // choice.
+        let needs_zeros = match file {
+            File::Spare(_) => self.zero_fill.is_wanted(),
+            _ => !file.is_history(),
+        };
+        if !is_allocated || needs_zeros {
             write_zeros(&fd, bytes, |written| {
                 self.zeros_bytes.fetch_add(written, Ordering::Relaxed);
             })?;

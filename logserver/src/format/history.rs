@@ -19,6 +19,7 @@
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 
+use common::placement::Placement;
 use common::{Offset, SegmentId, StreamId, Version};
 
 use super::meta::StreamTrim;
@@ -53,12 +54,24 @@ pub(crate) struct StreamHistory {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct InboundMove {
     pub(crate) series: Series,
-    /// The fingerprints of the placements before and after the move.
-    pub(crate) placements: (u64, u64),
+    pub(crate) placements: Placements,
     /// The files are complete through this committed version.
     pub(crate) through: Version,
     /// Whether the log continues these streams, in an epoch that is not known to be published.
     pub(crate) is_attached: bool,
+}
+
+/// The fingerprints of the placements before and after a move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Placements {
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+}
+
+impl Placements {
+    pub(crate) fn new(from: &Placement, to: &Placement) -> Self {
+        Self { from: from.fingerprint(), to: to.fingerprint() }
+    }
 }
 
 impl Series {
@@ -91,7 +104,7 @@ impl HistoryList {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let inbound = self.inbound.map_or([0; 5], |of| {
-            [of.series.0, of.placements.0, of.placements.1, of.through.0, of.is_attached.into()]
+            [of.series.0, of.placements.from, of.placements.to, of.through.0, of.is_attached.into()]
         });
         let streams = self.streams.values().flat_map(|StreamHistory { series, trim }| {
             [trim.stream.0, trim.through.0, trim.first_offset.0, trim.last_gone.0, series.0]
@@ -114,7 +127,7 @@ impl HistoryList {
             0 => None,
             _ => Some(InboundMove {
                 series: Series::decode(series)?,
-                placements: (from, to),
+                placements: Placements { from, to },
                 through: Version(through),
                 is_attached: attached != 0,
             }),
@@ -155,7 +168,7 @@ mod tests {
         let list = HistoryList {
             inbound: Some(InboundMove {
                 series,
-                placements: (5, 6),
+                placements: Placements { from: 5, to: 6 },
                 through: Version(70),
                 is_attached: true,
             }),

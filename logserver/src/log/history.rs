@@ -15,14 +15,20 @@
 
 use std::collections::BTreeMap;
 
-use common::disk::File;
+use common::disk::{File, PAGE_BYTES};
 use common::{Cx, Offset, SegmentId, StreamId, Version};
 
 use super::index::{Index, NotDense, Stream};
 use super::segments::{LEAVING_MAX, Seal, Segment, SegmentIndex};
 use super::{Edition, Log, Phase, Tip};
+use crate::format::contents::PAGE_ENTRIES;
+use crate::format::frame::{BLOCK_ENTRY_BYTES, FRAME_HEADER_BYTES};
 use crate::format::history::{Series, StreamHistory};
 use crate::format::meta::RELEASED;
+
+/// A frame header, an entry in its block table, and one in an index page.
+const BLOCK_OVERHEAD_BYTES: u64 =
+    (FRAME_HEADER_BYTES + BLOCK_ENTRY_BYTES) as u64 + PAGE_BYTES / PAGE_ENTRIES as u64;
 
 /// The streams that have history files.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +93,18 @@ impl Log {
     pub(crate) fn stream_bytes(&self, stream: StreamId) -> u64 {
         let parts = [&self.index, &self.history.index].map(|index| index.stream(stream));
         parts.into_iter().flatten().map(Stream::bytes).sum()
+    }
+
+    /// Like [`Log::stream_bytes`], with the most that a history file adds to each block.
+    pub(crate) fn stream_file_bytes(&self, stream: StreamId) -> u64 {
+        let parts = [&self.index, &self.history.index].map(|index| index.stream(stream));
+        let block_count: u64 = parts.into_iter().flatten().map(Stream::block_count).sum();
+        self.stream_bytes(stream) + block_count * BLOCK_OVERHEAD_BYTES
+    }
+
+    /// The number of live blocks in the log and in history files.
+    pub(crate) const fn block_count(&self) -> u64 {
+        self.index.block_count() + self.history.index.block_count()
     }
 
     /// The series that has the stream's first live block above `after`.
@@ -155,6 +173,17 @@ impl Log {
         self.trim_series(self.history.series[&stream], stream, Version::MAX, end);
         self.history.series.remove(&stream);
         self.history.index.remove(stream);
+    }
+
+    /// Like [`Log::forget_history`] for all streams of a series, without a search for each.
+    pub(super) fn forget_series(&mut self, series: Series) {
+        for file in self.segments.history.range_mut(series.ids()).map(|(_, file)| file) {
+            (file.live_streams, file.live_bytes) = (0, 0);
+        }
+        for (stream, _) in self.history.series.extract_if(.., |_, of| *of == series) {
+            self.history.index.remove(stream);
+        }
+        self.may_recycle = true;
     }
 
     /// Takes the history files without a live block out of the meta.

@@ -29,11 +29,13 @@ use super::segments::Segment;
 use super::times::Times;
 use super::{Edition, Log, Purpose, Tip};
 use crate::format::frame::{BlockEntry, FrameHeader};
-use crate::format::history::{InboundMove, Series, StreamHistory};
+use crate::format::history::{InboundMove, Placements, Series, StreamHistory};
 use crate::format::meta::{RELEASED, StreamTrim};
 
 /// A history file is written when its frames reach `segment_bytes / FILE_SHARE`.
 const FILE_SHARE: u64 = 4;
+/// The meta grows with the streams, so it is written only after this many times its size were copied.
+const META_SHARE: u64 = 8;
 
 /// The part of an inbound move that is not in the meta.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +43,8 @@ pub(super) struct Inbound {
     /// The files and the buffer are complete through this version.
     pub(super) through: Version,
     has_uncertain: bool,
+    /// The bytes of the files that were written since a meta write was last requested for them.
+    unrecorded_bytes: u64,
     buffer: Option<Buffer>,
     writing: Option<Writing>,
 }
@@ -84,7 +88,7 @@ impl Log {
     }
 
     /// Begins or resumes the move between two placements. Returns the version through which it is copied.
-    pub(crate) fn begin_inbound(&mut self, placements: (u64, u64)) -> Version {
+    pub(crate) fn begin_inbound(&mut self, placements: Placements) -> Version {
         // After a crash, files of a later move that the meta has not recorded may have taken the next ids.
         let last = Series::of(self.history.last_id);
         match self.inbound().filter(|of| of.placements == placements && of.series == last) {
@@ -237,12 +241,17 @@ impl Log {
             }
             (InboundOp::Write, Ok(_), true) => {
                 cx.mark(Mark::HistoryFileWritten);
+                self.inbound.unrecorded_bytes +=
+                    writing.file.as_ref().map_or(0, |of| of.frames_end);
                 self.segments.history.extend(writing.file.map(|file| (id, file)));
                 self.index_history_file(id).expect("I12: the offsets were checked");
                 if !self.inbound.has_uncertain {
                     self.list_inbound_files();
                     self.inbound_move().through = self.inbound.through;
-                    self.meta.touch(false);
+                    if self.inbound.unrecorded_bytes >= META_SHARE * self.meta.last_bytes {
+                        self.inbound.unrecorded_bytes = 0;
+                        self.meta.touch(false);
+                    }
                 }
             }
         }
@@ -292,8 +301,10 @@ impl Log {
 
     /// Ends the inbound move, if there is one. Streams that are not attached lose their history.
     pub(crate) fn end_inbound(&mut self) {
-        if self.inbound().is_none() {
-            return;
+        let Some(InboundMove { series, is_attached, .. }) = self.inbound() else { return };
+        if !is_attached {
+            self.forget_series(series);
+            self.meta.history.streams.retain(|_, of| of.series != series);
         }
         for stream in self.inbound_streams() {
             if self.index.trimmed_through(stream) == RELEASED {
@@ -328,9 +339,7 @@ impl Log {
         let InboundMove { series, through, .. } = *self.inbound_move();
         let later = self.segments.history.range(series.ids()).filter(|(_, of)| of.end > through);
         let later = Vec::from_iter(later.map(|(id, _)| *id));
-        for stream in self.inbound_streams() {
-            self.forget_history(stream);
-        }
+        self.forget_series(series);
         later.into_iter().for_each(|id| self.retire_history_file(id));
         self.index_series(series).expect("I12: these files were indexed before");
         self.restart_inbound_at(through);

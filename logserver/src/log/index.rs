@@ -139,6 +139,8 @@ pub(crate) struct OnDisk {
     pub(crate) end_offset: Offset,
     /// The untrimmed bytes. This is an estimate: it assumes that the records in one segment have equal sizes.
     bytes: u64,
+    /// A summary counts in full until all of it is trimmed.
+    block_count: u64,
 }
 
 /// All streams.
@@ -247,14 +249,17 @@ impl Index {
 
     /// Starts a stream anew after `start`. It must have no live block.
     pub(crate) fn reset(&mut self, start: &StreamTrim) {
+        let last = self.stream(start.stream).and_then(|entry| entry.last_through(Version::MAX));
+        assert_eq!(last, None, "{} has live blocks", start.stream);
         self.remove(start.stream);
         self.restore_trim(start);
     }
 
-    /// Forgets a stream, which must have no live block.
+    /// Forgets a stream that has no block in memory.
     pub(crate) fn remove(&mut self, stream: StreamId) {
         let entry = self.streams.remove(&stream).unwrap_or_default();
-        assert_eq!(entry.last_through(Version::MAX), None, "{stream} has live blocks");
+        assert!(entry.blocks.is_empty(), "{stream} has blocks in memory");
+        self.on_disk_count -= entry.on_disk.block_count;
     }
 
     /// Removes the blocks of `summary` from memory, and counts them as indexed on disk. Those that are not
@@ -295,6 +300,7 @@ impl Index {
         let gone = summary.bytes_from(old_first) - summary.bytes_from(first);
         entry.on_disk.bytes -= gone;
         if first >= summary.end_offset {
+            entry.on_disk.block_count -= summary.entries.len() as u64;
             self.on_disk_count -= summary.entries.len() as u64;
         }
         gone
@@ -305,6 +311,7 @@ impl Index {
         for summary in old {
             let entry = self.streams.get_mut(&summary.stream).expect("a listed stream is known");
             entry.on_disk.bytes -= summary.bytes_from(entry.trimmed_offset);
+            entry.on_disk.block_count -= summary.entries.len() as u64;
             self.on_disk_count -= summary.entries.len() as u64;
         }
         let mut bytes = 0;
@@ -312,6 +319,7 @@ impl Index {
             let entry = self.streams.get_mut(&summary.stream).expect("a listed stream is known");
             let live = summary.bytes_from(entry.trimmed_offset);
             entry.on_disk.bytes += live;
+            entry.on_disk.block_count += summary.entries.len() as u64;
             self.on_disk_count += summary.entries.len() as u64;
             bytes += live;
         }
@@ -513,8 +521,14 @@ impl Stream {
             last: summary.last,
             end_offset: summary.end_offset,
             bytes: self.on_disk.bytes + live,
+            block_count: self.on_disk.block_count + summary.entries.len() as u64,
         };
         live
+    }
+
+    /// The approximate number of its live blocks.
+    pub(crate) fn block_count(&self) -> u64 {
+        self.blocks.len() as u64 + self.on_disk.block_count
     }
 
     /// The offset after the last block that has a location on disk.

@@ -43,6 +43,8 @@ pub(super) struct MetaSlots {
     clean_shutdown: Option<Sequence>,
     pub(super) manifest: Manifest,
     pub(super) history: HistoryList,
+    /// The length of the last write of this process.
+    pub(super) last_bytes: u64,
     /// The ticket of the latest change.
     ticket: u64,
     /// The ticket of the latest change that a recovery waits for.
@@ -82,6 +84,7 @@ impl MetaSlots {
             durable: 0,
             manifest: Manifest::default(),
             history: HistoryList::default(),
+            last_bytes: 0,
             ticket: 0,
             urgent_ticket: 0,
         }
@@ -301,7 +304,9 @@ impl MetaSlots {
                 .collect(),
             clean_shutdown: self.clean_shutdown,
         };
-        (File::Meta(meta.slot()), meta.encode_all(&self.manifest, &self.history))
+        let encoded = meta.encode_all(&self.manifest, &self.history);
+        self.last_bytes = encoded.len() as u64;
+        (File::Meta(meta.slot()), encoded)
     }
 }
 

@@ -530,6 +530,7 @@ impl Log {
         }
     }
 
+    /// The index of the log alone. It takes a log start for a trim: see `history`.
     pub(crate) const fn index(&self) -> &Index {
         &self.index
     }
@@ -676,7 +677,7 @@ impl Edition {
     }
 
     const fn next(self) -> Self {
-        Self(self.0.checked_add(1).expect("each has at most a quarter of the one before"))
+        Self(self.0.checked_add(1).expect("only a process's first rewrite can keep over a quarter"))
     }
 
     /// Whether compaction may have left frames out.

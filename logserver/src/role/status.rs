@@ -96,7 +96,7 @@ impl LogServer {
             segments: log.segment_count() as u64,
             spares: log.spare_count() as u64,
             streams: log.index().stream_count() as u64,
-            blocks: log.index().block_count(),
+            blocks: log.block_count(),
             tail_bytes: log.tail().bytes(),
             index_bytes: log.index_bytes(),
             unflushed_bytes: log.unflushed_bytes(),

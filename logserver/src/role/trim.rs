@@ -223,7 +223,7 @@ impl LogServer {
         if self.generation.is_none() && from.role != Role::LogServer {
             return Err((Code::Recovering, "this log server is in no epoch".to_owned()));
         }
-        // A history reaches the RV of its switch, which counts as committed only once that epoch serves (I11).
+        // A history reaches the RV of its switch, which is committed only once that epoch serves (I11).
         let is_ahead = |stream: &StreamId| {
             let last = self.log.history_of(*stream).and_then(|history| history.last_on_disk());
             last.is_some_and(|(version, _)| version > self.served_limit())

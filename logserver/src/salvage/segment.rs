@@ -100,8 +100,8 @@ impl SegmentFile {
 }
 
 impl Segment {
-    /// The blocks of the frames, each with its epoch, then those of the index. The latter, and all blocks of a
-    /// history file, get `Epoch::MAX`: they are committed, and no later epoch can have dropped them.
+    /// The blocks of the frames, each with its epoch, then those of the index. The latter, and all blocks of
+    /// a history file, get `Epoch::MAX`: they are committed, and no later epoch can have dropped them.
     pub(super) fn blocks(&self) -> impl Iterator<Item = (Epoch, &PageEntry)> {
         let framed = self.frames.iter().flat_map(|(header, blocks)| {
             let epoch = if header.segment.is_history() { Epoch::MAX } else { header.epoch };

@@ -57,6 +57,7 @@ pub struct Survey {
     pub(super) files: Vec<SegmentFile>,
     /// Without those of released streams, and those above the boundary.
     pub(super) trims: Vec<StreamTrim>,
+    /// All trims and log starts of the meta.
     pub(super) meta_trims: Trims,
     /// Streams that have moved to other logs. Their remaining blocks in this log are ignored.
     pub released: Vec<StreamId>,

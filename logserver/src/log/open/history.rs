@@ -89,7 +89,7 @@ impl Log {
         scanned.frames_end = frame.end();
     }
 
-    /// Keeps the index of a scanned file in memory. If frames are missing, the offsets show it later.
+    /// Keeps the index of a scanned file in memory. `index_history` finds missing frames.
     pub(super) fn finish_history_scan(&mut self, cx: &mut Cx<'_>, id: SegmentId) -> Judged<()> {
         let Scanned { mut entries, last, frames_end } =
             core::mem::take(&mut self.opening().scanned_history);

@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! List -> meta slots -> edges and footers, several at once -> each segment in order: footer, or scan
-//!      -> each history file likewise -> rewrite the data in doubt -> barriers -> footers and meta, durable -> open
+//!      -> each history file likewise -> rewrite the data in doubt -> barriers
+//!      -> footers and meta, durable -> open
 //! ```
 //!
 //! - Each segment must continue the previous one in sequence and hash, unless segments between them were

@@ -13,10 +13,13 @@
 //! it. If that epoch is abandoned, the requester drops those versions again (see `catch_up`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use common::message::{Copied, CopiedTrim, Copy, SizedCopy};
-use common::{Code, Cx, Endpoint, Epoch, InjectedBug, RequestId, StreamId, Version, placement};
+use common::{
+    Code, Cx, Endpoint, Epoch, InjectedBug, NodeId, RequestId, StreamId, Version, placement,
+};
 
 use super::block::Finder;
 use super::follower::Selection;
@@ -37,10 +40,22 @@ struct Reading {
     answer: Gathered,
 }
 
-/// Copies that are being read.
+/// The state of the copies that this server sends.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Copies {
     reading: BTreeMap<ReadId, Reading>,
+    /// By requester, of one epoch. Selecting computes the replicas of every stream.
+    selected: BTreeMap<NodeId, Selected>,
+}
+
+/// The streams for a request, and everything that they depend on.
+#[derive(Clone, Debug)]
+struct Selected {
+    epoch: Epoch,
+    selection: Selection,
+    copy: Copy,
+    stream_count: usize,
+    streams: Arc<[StreamId]>,
 }
 
 impl Copies {
@@ -93,7 +108,7 @@ impl LogServer {
         if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim || is_repeat {
             return;
         }
-        let streams = self.share(cx, copy, selection);
+        let streams = self.cached_share(cx, epoch, copy, selection);
         let all = cx.has_bug(InjectedBug::CopyUncommitted);
         let through = if all { self.log.durable() } else { copy.through };
         let limit = self.served_limit().max(through.min(self.log.durable()));
@@ -135,6 +150,37 @@ impl LogServer {
         }
         let id = self.log.read(cx, answer.blocks.clone());
         self.copies.reading.insert(id, Reading { from, epoch, copied, answer });
+    }
+
+    fn cached_share(
+        &mut self,
+        cx: &Cx<'_>,
+        epoch: Epoch,
+        copy: &Copy,
+        selection: Selection,
+    ) -> Arc<[StreamId]> {
+        // A log's index never forgets a stream.
+        let stream_count = self.log.index().stream_count();
+        let is_valid = |of: &&Selected| {
+            let Copy { whole, others, replication, seats, .. } = &of.copy;
+            (of.epoch, of.selection, of.stream_count) == (epoch, selection, stream_count)
+                && (whole, others, *replication, seats)
+                    == (&copy.whole, &copy.others, copy.replication, &copy.seats)
+        };
+        if let Some(selected) = self.copies.selected.get(&copy.node).filter(is_valid) {
+            return Arc::clone(&selected.streams);
+        }
+        let streams: Arc<[StreamId]> = self.share(cx, copy, selection).into();
+        let selected = Selected {
+            epoch,
+            selection,
+            copy: copy.clone(),
+            stream_count,
+            streams: Arc::clone(&streams),
+        };
+        self.copies.selected.retain(|_, of| of.epoch == epoch);
+        self.copies.selected.insert(copy.node, selected);
+        streams
     }
 
     /// The requester's streams for which this server is the source, in ascending order.

@@ -23,6 +23,7 @@ use common::{Cx, Endpoint, Epoch, LogBug, Mark, NodeId, StreamId, Time};
 use super::catch_up::merge;
 use super::follower::{Aim, Follower, Round};
 use crate::format::frame::BlockEntry;
+use crate::format::history::Placements;
 use crate::log::Certainty;
 use crate::log::index::NotDense;
 use crate::role::{COPIES, LogServer};
@@ -31,6 +32,8 @@ use crate::role::{COPIES, LogServer};
 const TOTALS_INTERVAL: Duration = Duration::from_secs(1);
 /// A copier counts as near the end for this long, so that under load all are near at the same time.
 const NEAR_INTERVAL: Duration = Duration::from_secs(1);
+/// The same, if no later round has ended. A round that takes longer leaves too much for the switch.
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// This server's part in a change of placement.
 #[derive(Clone, Debug, Default)]
@@ -84,7 +87,7 @@ impl LogServer {
         }
         if let Some(plan) = &plan
             && let Some(placements) = inbound_placements(plan, cx.me.node)
-            && placements.1 == poll.target.fingerprint()
+            && placements.to == poll.target.fingerprint()
         {
             self.steer_copier(cx, plan, placements, poll.may_copy);
         }
@@ -100,10 +103,11 @@ impl LogServer {
         &mut self,
         cx: &mut Cx<'_>,
         plan: &EpochPlan,
-        placements: (u64, u64),
+        placements: Placements,
         may_copy: bool,
     ) {
         if let Some(copier) = &mut self.moves.copier {
+            copier.follower.is_near &= may_copy;
             if core::mem::replace(&mut copier.is_paused, !may_copy) && may_copy {
                 cx.arm(COPIES, cx.now);
             }
@@ -189,7 +193,7 @@ impl LogServer {
             }
         }
         self.log.advance_inbound(cx, through, certainty);
-        // So that the switch has little to write.
+        // The switch follows soon, and commits then wait for what is left to write.
         if is_first_near {
             self.log.write_inbound(cx);
         }
@@ -197,16 +201,18 @@ impl LogServer {
 
     /// Whether a switch would have little to copy.
     fn is_near_the_end(&self, cx: &Cx<'_>) -> bool {
-        let is_recent = |at| cx.now.since(at) < NEAR_INTERVAL;
-        let copier = self.moves.copier.as_ref().filter(|of| !of.is_paused);
-        copier.is_some_and(|of| of.follower.is_near || of.near_at.is_some_and(is_recent))
+        let Some(Copier { follower, is_paused: false, near_at: Some(at) }) = &self.moves.copier
+        else {
+            return false;
+        };
+        let interval = if follower.is_near { ROUND_INTERVAL } else { NEAR_INTERVAL };
+        cx.now.since(*at) < interval + Duration::from_millis(cx.knobs.copy_ms)
     }
 
     /// Copies the rest of the streams that the switch of `plan` gives to this server.
     pub(in crate::role) fn progress_switch(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) -> Switch {
-        let placements = plan
-            .previous_placement()
-            .map(|previous| (previous.fingerprint(), plan.placement().fingerprint()));
+        let placements =
+            plan.previous_placement().map(|previous| Placements::new(&previous, &plan.placement()));
         let inbound = self.log.inbound().filter(|of| Some(of.placements) == placements);
         let copier = self.moves.copier.as_mut().filter(|copier| copier.near_at.is_some());
         let (Some(inbound), Some(copier)) = (inbound, copier) else { return Switch::Impossible };
@@ -260,7 +266,7 @@ impl LogServer {
     /// Learns from a plan whether the switch that attached the inbound streams was published.
     pub(in crate::role) fn settle_switch(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         let Some(inbound) = self.log.inbound().filter(|of| of.is_attached) else { return };
-        let is_abandoned = plan.placement().fingerprint() == inbound.placements.0;
+        let is_abandoned = plan.placement().fingerprint() == inbound.placements.from;
         if is_abandoned {
             cx.mark(Mark::HistoryDetached);
             self.log.detach_inbound();
@@ -293,11 +299,14 @@ impl LogServer {
         {
             return totals.clone();
         }
-        self.log.measure_space(cx);
+        // Each new history file reports the free space too.
+        if self.moves.copier.as_ref().is_none_or(|of| of.is_paused || of.follower.is_near) {
+            self.log.measure_space(cx);
+        }
         let current = plan.map(|plan| (plan, plan.placement(), plan.seats.slot_of(cx.me.node)));
         let (mut outgoing, mut received_bytes) = (BTreeMap::new(), self.log.inbound_buffer_bytes());
         for (stream, _) in self.log.index().streams() {
-            let bytes = self.log.stream_bytes(stream);
+            let bytes = self.log.stream_file_bytes(stream);
             match &current {
                 _ if bytes == 0 => {}
                 Some((plan, current, slot)) if current.holds(*slot, stream) => {
@@ -318,12 +327,12 @@ impl LogServer {
     }
 }
 
-/// The fingerprints of the placements between which the change in `plan` moves streams to `node`.
-fn inbound_placements(plan: &EpochPlan, node: NodeId) -> Option<(u64, u64)> {
+/// The placements between which the change in `plan` moves streams to `node`.
+fn inbound_placements(plan: &EpochPlan, node: NodeId) -> Option<Placements> {
     let (current, target) = (plan.placement(), &plan.seats.configuration().change.as_ref()?.target);
     let is_receiver =
         plan.seats.configuration().receivers(&current).any(|slot| slot == plan.seats.slot_of(node));
-    is_receiver.then(|| (current.fingerprint(), target.fingerprint()))
+    is_receiver.then(|| Placements::new(&current, target))
 }
 
 fn gains_ids(plan: &EpochPlan, node: NodeId) -> bool {
