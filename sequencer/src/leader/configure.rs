@@ -38,9 +38,11 @@ impl Leader {
             match self.reconfigured(cx, membership, &wanted) {
                 // `state` comes from the register, so this configuration is already durable.
                 Ok(new) if new == *membership.seats.configuration() => {
+                    self.defer_to_operator(cx, &wanted);
                     return cx.send(from, epoch, MemberChanged { request });
                 }
                 Ok(_) => {
+                    self.defer_to_operator(cx, &wanted);
                     self.changes.push(Change::Configure(Box::new(wanted)));
                     self.recover(cx, "configured");
                     Refusal::new(Code::Recovering, "the configuration is being changed")

@@ -18,6 +18,7 @@ use common::connectivity::LinkState;
 use common::message::{Beat, HandOver};
 use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Role};
 
+use super::heal::Healing;
 use super::lock::any_incarnation;
 use super::replicas::Replicas;
 use super::{BEAT, Leader, Phase};
@@ -59,6 +60,7 @@ impl Leader {
         self.doubted.clear();
         self.gone.clear();
         self.overdue.clear();
+        self.healing = Healing::default();
         self.shunned.clear();
         self.replicas = Replicas::default();
         self.late_count = 0;

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! absent for replace_after_ms, no standby --> enough log servers and room --> a change that removes it
-//!                                                         it returns before the switch --> cancelled
+//! it returns before the switch, or room runs out and a standby appears --> the removal is undone
 //! ```
 
+use core::time::Duration;
+
 use common::configuration::Reconfiguration;
-use common::placement::Placement;
-use common::{Cx, Mark, NodeId, Note};
+use common::{Cx, Mark, NodeId, Note, Time};
 
 use super::members::Change;
 use super::{Leader, list};
@@ -15,8 +16,9 @@ use super::{Leader, list};
 /// The state that is not in the register. A later leader finishes the change like an operator's.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Healing {
-    /// The target of the change that this leader began.
-    target: Option<Placement>,
+    /// The log servers that the change in progress removes only because this leader found them lost.
+    removed: Vec<NodeId>,
+    not_before: Time,
     /// Why the lost log servers cannot be removed.
     pub(super) obstacle: Option<String>,
 }
@@ -25,24 +27,21 @@ impl Leader {
     /// Runs while the epoch serves. May decide on a change, which the caller then writes.
     pub(super) fn heal(&mut self, cx: &mut Cx<'_>) {
         self.healing.obstacle = None;
-        let mut wanted = Reconfiguration::default();
+        if let Some(node) = self.take_needless_removal() {
+            cx.mark(Mark::HealingCancelled);
+            let mut wanted = self.healing_request();
+            wanted.add = vec![node];
+            return self.changes.push(Change::Heal(Box::new(wanted)));
+        }
+        let mut wanted = self.healing_request();
         wanted.remove =
             self.overdue.iter().copied().filter(|of| self.is_unreplaced(cx, *of)).collect();
-        if wanted.remove.is_empty() {
-            return self.cancel_needless_healing(cx);
-        }
-        let Ok(configuration) = self.reconfigured(cx, &self.state.membership, &wanted) else {
+        if wanted.remove.is_empty() || cx.now < self.healing.not_before {
             return;
-        };
-        let target = configuration.change.map(|change| change.target);
-        // A change in progress waits for the lost log servers, so it gains from their removal in any case.
-        if let (None, Some(target)) = (self.change(), &target) {
-            self.poll_moves(cx, target);
-            self.healing.obstacle = self.move_obstacle();
-            if self.healing.obstacle.is_some() {
-                return;
-            }
-            self.healing.target = Some(target.clone());
+        }
+        self.healing.obstacle = self.healing_obstacle(cx, &wanted);
+        if self.healing.obstacle.is_some() {
+            return;
         }
         cx.mark(Mark::HealingBegan);
         let detail = format!(
@@ -51,7 +50,36 @@ impl Leader {
             list("log servers", wanted.remove.iter().copied())
         );
         cx.note(Note::Warning { code: "log_server_lost", detail });
-        self.changes.push(Change::Configure(Box::new(wanted)));
+        self.healing.removed.extend(&wanted.remove);
+        self.changes.push(Change::Heal(Box::new(wanted)));
+    }
+
+    /// Keeps healing from undoing what an operator has asked for.
+    pub(super) fn defer_to_operator(&mut self, cx: &Cx<'_>, wanted: &Reconfiguration) {
+        self.healing.removed.retain(|node| !wanted.remove.contains(node));
+        if self.overdue.iter().any(|node| wanted.cancels || wanted.add.contains(node)) {
+            self.healing.not_before = cx.now.plus(Duration::from_millis(cx.knobs.replace_after_ms));
+        }
+    }
+
+    /// An empty request that does not let the knob `spread_replicas` turn spreading on.
+    fn healing_request(&self) -> Reconfiguration {
+        let configuration = self.state.membership.seats.configuration();
+        let is_spread = self.change().map_or(configuration.is_spread, |change| change.is_spread);
+        let mut wanted = Reconfiguration::default();
+        wanted.spread = (!is_spread).then_some(false);
+        wanted
+    }
+
+    fn healing_obstacle(&mut self, cx: &mut Cx<'_>, wanted: &Reconfiguration) -> Option<String> {
+        let change = match self.reconfigured(cx, &self.state.membership, wanted) {
+            Ok(configuration) => configuration.change,
+            Err(refusal) => return Some(refusal.detail),
+        };
+        // A change in progress waits for the lost log servers, so it gains from their removal in any case.
+        let target = change.filter(|_| self.change().is_none())?.target;
+        self.poll_moves(cx, &target);
+        self.move_obstacle()
     }
 
     /// Whether a lost log server keeps its slot, and no replacement node is copying for it.
@@ -61,16 +89,18 @@ impl Leader {
             && replacement.is_none_or(|of| self.is_lost_replacement(cx, of))
     }
 
-    fn cancel_needless_healing(&mut self, cx: &mut Cx<'_>) {
-        let target = self.change().map(|change| &change.target);
-        let is_back = self.plan.as_ref().is_some_and(|plan| plan.absent.is_empty());
-        if target != self.healing.target.as_ref() {
-            self.healing.target = None;
-        } else if is_back && self.healing.target.take().is_some() {
-            cx.mark(Mark::HealingCancelled);
-            let mut wanted = Reconfiguration::default();
-            wanted.cancels = true;
-            self.changes.push(Change::Configure(Box::new(wanted)));
-        }
+    /// A removed log server that is back, or that a standby must replace because the others lack room.
+    fn take_needless_removal(&mut self) -> Option<NodeId> {
+        let mut removed = core::mem::take(&mut self.healing.removed);
+        let is_pending =
+            |node: &NodeId| self.placed().contains(node) && self.is_being_removed(*node);
+        removed.retain(|node| is_pending(node) && !self.state.membership.is_leaving(*node));
+        let is_needless = |node: &NodeId| {
+            self.old_log_servers().contains(node)
+                || (self.room_obstacle().is_some() && self.spare(*node).is_some())
+        };
+        let needless = removed.iter().position(is_needless).map(|at| removed.remove(at));
+        self.healing.removed = removed;
+        needless
     }
 }

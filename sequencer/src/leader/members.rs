@@ -43,6 +43,8 @@ pub(super) enum Change {
     },
     Join(Box<NodeCard>),
     Configure(Box<Reconfiguration>),
+    /// Like `Configure`, but the leader's own decision.
+    Heal(Box<Reconfiguration>),
     /// Cancels the rebuild of a slot that a leader of 0.2.0 has begun.
     Unprepare(SlotId),
 }
@@ -170,6 +172,13 @@ impl Leader {
                         membership.seats.configure(configuration);
                     }
                 }
+                Change::Heal(wanted) => {
+                    if let Ok(mut configuration) = self.reconfigured(cx, &membership, wanted) {
+                        // No operator has seen that the cluster file is now out of date.
+                        configuration.file_checksum = None;
+                        membership.seats.configure(configuration);
+                    }
+                }
                 Change::Unprepare(slot) => {
                     let mut configuration = membership.seats.configuration().clone();
                     // Another leader may have taken the log server back meanwhile. Its log is then complete.
@@ -287,7 +296,7 @@ impl Leader {
 
     /// Chooses a replacement for `of`: a live node that has no slot, and was never a replacement or replaced.
     /// Prefers a failure domain without log servers, and then the domain of `of`.
-    fn spare(&self, of: NodeId) -> Option<NodeId> {
+    pub(super) fn spare(&self, of: NodeId) -> Option<NodeId> {
         let membership = &self.state.membership;
         let placed = self.placed();
         if membership.is_full() {

@@ -57,7 +57,7 @@ impl Moves {
 }
 
 impl Leader {
-    /// Polls the log servers, and the nodes that are being added. Copying begins only for a change in progress.
+    /// Polls the log servers and the nodes that are being added. Only a change in progress is copied.
     pub(super) fn poll_moves(&mut self, cx: &mut Cx<'_>, target: &Placement) {
         if self.moves.target.as_ref() != Some(target) {
             self.moves = Moves { target: Some(target.clone()), ..Moves::default() };
@@ -104,9 +104,14 @@ impl Leader {
         if self.unreported().next().is_some() {
             let nodes = list("log servers", self.unreported());
             return Some(format!(
-                "waiting for {nodes} to report their sizes, which 0.2.0 does not"
+                "waiting for {nodes} to report their sizes; upgrade any that run 0.2.0"
             ));
         }
+        self.room_obstacle()
+    }
+
+    /// Describes a log server that has reported too little room for the polled target.
+    pub(super) fn room_obstacle(&self) -> Option<String> {
         let mut missing = self.old_log_servers().into_iter().map(|of| (of, self.missing_room(of)));
         let (node, bytes) = missing.find(|(_, bytes)| *bytes > 0)?;
         Some(format!("{node} needs {} more of disk space for its new streams", megabytes(bytes)))
@@ -122,7 +127,7 @@ impl Leader {
     }
 
     fn missing_room(&self, node: NodeId) -> u64 {
-        let room = self.moves.reports.get(&node).map_or(0, |report| report.room_bytes);
+        let room = self.moves.reports.get(&node).map_or(u64::MAX, |report| report.room_bytes);
         self.bytes_left(node).saturating_sub(room)
     }
 }

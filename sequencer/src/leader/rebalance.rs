@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! Serving --CatchUp--> new log servers --CaughtUp----.
-//! Serving --MovePoll--> receivers --MoveReport-------+--> all are near the end --> switch: an epoch of the
-//!                                                                                 target; they copy through RV
+//! Serving --MovePoll--> receivers --MoveReport-------+--> all are near the end
+//! --> switch: an epoch of the target, in which they copy through RV
 //! ```
 //!
 //! The switch is only an intention until the logs are locked. It is then checked again, and takes effect with

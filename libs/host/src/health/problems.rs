@@ -251,8 +251,7 @@ impl Problems<'_> {
     fn check_leader(&mut self) {
         let Some((_, state)) = self.cluster.leader() else { return };
         for what in &state.members.seats_waiting {
-            let action = "Wait for the copy. If no standby is live, add one with `serve --join`, or make room \
-                          on the other log servers.";
+            let action = "Wait for the copy. If no standby is live, add one with `serve --join`.";
             self.add(Level::Warning, "replacement_pending", what.clone(), action);
         }
         for node in &state.slow_log_servers {

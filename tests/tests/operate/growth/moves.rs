@@ -111,6 +111,34 @@ fn a_lost_log_server_is_healed_without_a_standby_once_there_is_room() {
     check(&read_all(&cluster, &streams), &streams, &(0..150).collect());
 }
 
+#[test]
+fn healing_yields_to_an_operator_and_to_log_servers_that_return() {
+    let directory = tempfile::tempdir().unwrap();
+    let knobs = ["--knob", "replace_after_ms=3000", "--knob", "copy_bytes_per_second=50_000"];
+    let roles = Roles { replication: 3, leaders: vec![1], ..Roles::all(5) };
+    let mut cluster = define(directory.path(), roles, &knobs).started();
+    fill(&cluster, 150);
+    let wait_for_target = |cluster: &Cluster, count: usize| {
+        wait_until(|| {
+            describe(cluster)["change"]["log_servers"].as_array().map(Vec::len) == Some(count)
+        });
+    };
+    cluster.kill(5);
+    wait_for_target(&cluster, 4);
+    assert_eq!(configure(&cluster, "--cancel").with_code(0).one_json()["change"], Value::Null);
+    wait_for_target(&cluster, 4);
+    assert!(configure(&cluster, "").stderr.contains("--add-log-server 5`, or correct the file"));
+
+    cluster.kill(4);
+    wait_for_target(&cluster, 3);
+    // Now the operator wants this removal, so only the other one is undone.
+    let _ = configure(&cluster, "--remove-log-server 5").with_code(0);
+    [4, 5].into_iter().for_each(|id| cluster.start(id));
+    wait_until_none_absent(&cluster);
+    wait_for_target(&cluster, 4);
+    assert_eq!(describe(&cluster)["change"]["log_servers"], json!(["n1", "n2", "n3", "n4"]));
+}
+
 /// Creates the streams, and commits numbered values to all of them.
 fn fill(cluster: &Cluster, commit_count: u64) -> Vec<StreamId> {
     wait_until_none_absent(cluster);
