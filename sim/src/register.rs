@@ -193,6 +193,12 @@ impl Register {
         }
     }
 
+    /// Stores a value that no leader of the run has written.
+    pub(crate) fn replace(&mut self, value: Bytes) {
+        self.replicated = value.clone();
+        self.overwrite(value);
+    }
+
     /// The revision moves on, because a real compare-and-set fails when the value differs.
     fn overwrite(&mut self, value: Bytes) {
         (self.revision, self.value) = (Revision(self.revision.0 + 1), value);

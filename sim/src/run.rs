@@ -15,6 +15,7 @@ mod judge;
 #[cfg(feature = "kafka")]
 mod kafka_mode;
 mod liveness;
+mod old_rebuild;
 mod old_register;
 mod quorums;
 mod reconfigure;
@@ -335,6 +336,9 @@ impl Run {
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
         self.through_chaos()?;
+        if self.config.seed.is_multiple_of(3) {
+            self.begin_old_rebuild()?;
+        }
         self.through_end()
     }
 

@@ -79,6 +79,37 @@ fn a_change_discards_no_log_and_waits_for_a_log_server_that_is_missing() {
     assert!(run.marks.contains_key(&Mark::HistoryAttached));
 }
 
+/// A removal of n3 in which a leader of 0.2.0 has begun to rebuild the log of n1.
+fn old_rebuild_run() -> Run {
+    let mut run = warm_run();
+    run.advance(200).unwrap();
+    let mut wanted = Reconfiguration::default();
+    wanted.remove = vec![NodeId(3)];
+    run.request(wanted);
+    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    run.begin_old_rebuild().unwrap();
+    assert_eq!(run.struck.get(old_rebuild::OLD_REBUILD), Some(&1));
+    run
+}
+
+#[test]
+fn a_rebuild_of_an_old_leader_is_finished() {
+    let mut run = old_rebuild_run();
+    until_mark(&mut run, Mark::ObsoleteLogDiscarded);
+    run.through_end().unwrap();
+    assert!(!is_changing(&run) && run.marks.contains_key(&Mark::HistoryAttached));
+}
+
+#[test]
+fn a_rebuild_of_an_old_leader_is_withdrawn_while_another_replica_is_missing() {
+    let mut run = old_rebuild_run();
+    run.world.crash(NodeId(4), Crash::Kill);
+    until_mark(&mut run, Mark::RebuildWithdrawn);
+    run.until("the return", LIVENESS_MS, |run| absent(run) == [NodeId(4)]).unwrap();
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    assert_eq!(run.marks.get(&Mark::ObsoleteLogDiscarded), None);
+}
+
 #[test]
 fn a_log_reports_its_releases_when_it_opens() {
     let mut run = warm_run_with(vec![1, 2, 3], 3);
@@ -180,6 +211,27 @@ fn the_streams_of_a_lost_log_server_move_to_the_others() {
     let last = run.world.register_state().generations.pop().unwrap();
     assert_eq!((last.log_servers.len(), last.absent, last.replication), (3, vec![], 3));
     run.through_chaos().and_then(|()| run.through_end()).unwrap();
+}
+
+#[test]
+fn healing_does_not_turn_spreading_on() {
+    let mut run = warm_run_by(|config| {
+        (config.layout.nodes, config.knobs.replace_after_ms) = (4, 700);
+        config.knobs.spread_replicas = 1;
+    });
+    let is_spread =
+        |run: &Run| run.world.register_state().membership.seats.configuration().is_spread;
+    let mut wanted = Reconfiguration::default();
+    wanted.spread = Some(false);
+    run.request(wanted);
+    run.advance(2_000).unwrap();
+    run.world.crash(NodeId(3), Crash::Kill);
+    let is_healed = |run: &Run| {
+        let last = run.world.register_state().generations.pop().unwrap();
+        last.log_servers.len() == 3 && last.absent.is_empty()
+    };
+    run.until("healing", LIVENESS_MS, is_healed).unwrap();
+    assert!(!is_spread(&run));
 }
 
 #[test]
