@@ -4,14 +4,17 @@ import static millrace.flink.MillraceOptions.COMMIT_BYTES_MAX;
 import static millrace.flink.MillraceOptions.SINK_NAME;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
+import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.flink.api.common.functions.RichMapFunction;
 import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.api.java.tuple.Tuple2;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.MemorySize;
 import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.datastream.DataStreamSink;
 import org.apache.flink.streaming.api.functions.sink.v2.DiscardingSink;
+import org.apache.flink.streaming.api.transformations.UnionTransformation;
 
 /** Writes exactly once. One task writes, so that a checkpoint's output can be one transaction. */
 public final class MillraceSink {
@@ -28,20 +31,40 @@ public final class MillraceSink {
         var commitBytes = options.get(COMMIT_BYTES_MAX);
         checkArgument(commitBytes.compareTo(COMMIT_BYTES_LIMIT) <= 0,
                 "sink.commit-bytes-max (%s) must be at most %s", commitBytes, COMMIT_BYTES_LIMIT);
-        var labelled = mutations.map(new AddSubtask(), Types.TUPLE(Types.INT, mutations.getType()))
-                .name("Add subtask").setParallelism(mutations.getParallelism());
+        var labelled = label(mutations, new AtomicInteger());
         // The id ties the state to the name, and makes Flink refuse two sinks of one name.
         return labelled.transform("Millrace " + name, Types.VOID, new SinkOperator(options.clone()))
                 .forceNonParallel().uid("millrace-sink-" + name)
                 .sinkTo(new DiscardingSink<>()).setParallelism(1);
     }
 
+    /** Adds the number of the sending subtask. The inputs of a union may differ in parallelism. */
+    @SuppressWarnings("unchecked")
+    private static DataStream<Tuple2<Integer, Mutation>> label(
+            DataStream<Mutation> mutations, AtomicInteger inputs) {
+        if (mutations.getTransformation() instanceof UnionTransformation<Mutation> union) {
+            var flink = mutations.getExecutionEnvironment();
+            return union.getInputs().stream()
+                    .map(input -> label(new DataStream<>(flink, (Transformation<Mutation>) input), inputs))
+                    .reduce((left, right) -> left.union(right)).orElseThrow();
+        }
+        int first = inputs.getAndIncrement() * Transformation.UPPER_BOUND_MAX_PARALLELISM;
+        return mutations.map(new AddSubtask(first), Types.TUPLE(Types.INT, mutations.getType()))
+                .name("Add subtask").setParallelism(mutations.getParallelism());
+    }
+
     private static final class AddSubtask extends RichMapFunction<Mutation, Tuple2<Integer, Mutation>> {
         private static final long serialVersionUID = 1;
 
+        private final int first;
+
+        AddSubtask(int first) {
+            this.first = first;
+        }
+
         @Override
         public Tuple2<Integer, Mutation> map(Mutation mutation) {
-            return Tuple2.of(getRuntimeContext().getTaskInfo().getIndexOfThisSubtask(), mutation);
+            return Tuple2.of(first + getRuntimeContext().getTaskInfo().getIndexOfThisSubtask(), mutation);
         }
     }
 }

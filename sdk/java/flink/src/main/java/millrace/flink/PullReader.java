@@ -72,7 +72,12 @@ final class PullReader implements SourceReader<LogRecord, Position> {
 
     @Override
     public void start() {
-        fetcher = new Fetcher(client.pull(request.build()));
+        var first = request.clone();
+        if (!hasPosition() && !options.get(REMOVED).isEmpty()) {
+            // A job that starts at its cursors has no state that names the deleted streams.
+            first.setSkipDeletedThrough(Long.MAX_VALUE);
+        }
+        fetcher = new Fetcher(client.pull(first.build()));
     }
 
     @Override

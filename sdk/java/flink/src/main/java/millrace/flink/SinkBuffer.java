@@ -72,9 +72,8 @@ final class SinkBuffer {
         var replaced = writes.put(new Key(mutation.stream(), key), new Sent(write, subtask));
         if (replaced != null) {
             // Checkpoints are aligned, so only writes within one of them can overtake each other.
-            checkArgument(replaced.subtask == subtask, "one key of %s comes from the subtasks %s and %s, so "
-                    + "its writes have no order: call keyBy before each parallel operator",
-                    mutation.stream(), replaced.subtask, subtask);
+            checkArgument(replaced.subtask == subtask, "one key of %s comes from two subtasks, so its writes "
+                    + "have no order: call keyBy before each parallel operator", mutation.stream());
             encodedBytes -= replaced.write.getSerializedSize();
         }
         return write.getSerializedSize();

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.function.UnaryOperator;
 import java.util.stream.IntStream;
 import millrace.v1.Event;
@@ -96,11 +97,30 @@ class SinkTest extends ConnectorTestBase {
         assertEquals(List.of(), values("spread"));
     }
 
-    private static void copyInParallel(String table, UnaryOperator<DataStream<LogRecord>> partition)
-            throws Exception {
-        var flink = new StreamExecutionEnvironment(settings("execution.target=local",
+    @Test
+    void theInputsOfAUnionKeepTheirOwnOrder() throws Exception {
+        var flink = localFlink();
+        var parallel = flink.fromSequence(0, 99).map(n -> put("p" + n, n));
+        var serial = flink.fromSequence(0, 99).setParallelism(1).map(n -> put("k", n)).setParallelism(1);
+        var options = settings("addresses=" + node.address(), "sink.name=union");
+        MillraceSink.write(parallel.union(serial), options);
+        flink.execute();
+        assertEquals(Optional.of("99"), client.run(tx -> tx.get("united", "k")));
+    }
+
+    private static Mutation put(String key, long value) {
+        return Mutation.put("united", key.getBytes(UTF_8), Long.toString(value).getBytes(UTF_8));
+    }
+
+    private static StreamExecutionEnvironment localFlink() {
+        return new StreamExecutionEnvironment(settings("execution.target=local",
                 "execution.attached=true", "parallelism.default=4", "restart-strategy.type=none",
                 "execution.checkpointing.interval=1s"));
+    }
+
+    private static void copyInParallel(String table, UnaryOperator<DataStream<LogRecord>> partition)
+            throws Exception {
+        var flink = localFlink();
         var options = settings(
                 "addresses=" + node.address(), "streams=changes", "scan.bounded=true", "sink.name=" + table);
         var records = partition.apply(MillraceSource.records(flink, options));

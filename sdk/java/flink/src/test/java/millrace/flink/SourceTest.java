@@ -110,6 +110,19 @@ class SourceTest extends ConnectorTestBase {
     }
 
     @Test
+    void aJobWithoutStateNeedsConsentToPassADeletedStreamAtItsCursors() throws Exception {
+        String prefix = "scan.prefix=at.";
+        String consumer = "scan.consumer=at";
+        commit(event("at.kept", null, "a"));
+        checkpointAfter(List.of("a"), List.of(), prefix, consumer);
+        commit(event("at.gone", null, "lost"), event("at.kept", null, "b"));
+        client.deleteStream("at.gone");
+        assertFails("unknown_stream", () -> first(List.of(), prefix, consumer, "scan.start=cursor"));
+        assertEquals(List.of("b"),
+                first(List.of(), prefix, consumer, "scan.start=cursor", "scan.removed-streams=at.gone"));
+    }
+
+    @Test
     void anotherClusterIsRefusedEvenWithConsent(@TempDir Path directory) throws Exception {
         String prefix = "scan.prefix=own.";
         commit(event("own.a", null, "a"));
