@@ -74,8 +74,15 @@ fn idempotency_ids_without_an_owner_still_deduplicate() {
 #[ignore = "writes to tests/data; run by scripts/upgrade-fixture"]
 fn create() {
     let name = env::var("MILLRACE_FIXTURE").expect("MILLRACE_FIXTURE names the fixtures");
-    for (replicas, stop) in [(1, Stop::Clean), (1, Stop::Kill), (2, Stop::Kill), (3, Stop::Clean)] {
+    let kinds = [(1, Stop::Clean), (1, Stop::Kill), (2, Stop::Kill), (3, Stop::Clean)];
+    let prepared = kinds.map(|(replicas, stop)| {
         let Template { model, data, .. } = Template::prepare(binary(), replicas, stop);
+        (replicas, stop, model, data)
+    });
+    let (moved, model) = crate::history::prepare(Stop::Kill);
+    for (replicas, stop, model, data) in
+        prepared.into_iter().chain([(3, Stop::Kill, model, moved.save())])
+    {
         let expected = Expected { replicas, killed: stop == Stop::Kill, model };
         fs::write(data.path().join(EXPECTED_FILE), serde_json::to_vec(&expected).unwrap()).unwrap();
         let mut tar = Command::new("tar");

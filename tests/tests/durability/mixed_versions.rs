@@ -49,6 +49,50 @@ fn rolling_upgrade_with_three_replicas() {
 
 #[test]
 #[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn streams_move_once_all_log_servers_are_upgraded_and_old_clients_read_them() {
+    let nodes = &mut Deployment::new(2);
+    [1, 2].into_iter().for_each(|id| nodes.start(id, &[]));
+    nodes.server = old_binary();
+    nodes.start(3, &[]);
+    nodes.wait_until_settled().unwrap();
+    // So that the old node does not lead.
+    nodes.stop(&[3], Stop::Clean);
+    nodes.wait_until_settled().unwrap();
+    nodes.start(3, &[]);
+    nodes.wait_until_settled().unwrap();
+    let mut model = Model::create(nodes);
+    model.write(nodes, ALL, 10).unwrap();
+    model.trim(nodes, BULK, 4);
+    let raise = ["cluster", "configure", "--replication", "3"];
+    // Beside 0.1.0, no change can be recorded.
+    if nodes.cli(&raise).is_ok() {
+        let names_old_node = |nodes: &mut Deployment| {
+            let change = &nodes.cli(&["cluster", "configure"])?[0]["change"];
+            Ok(change["progress"].to_string().contains("n3 to report"))
+        };
+        nodes.wait_until("the change waits for n3", names_old_node).unwrap();
+        model.write(nodes, ALL, 2).unwrap();
+    }
+
+    nodes.stop(&[3], Stop::Clean);
+    nodes.server = binary().to_owned();
+    nodes.start(3, &[]);
+    nodes.wait_until_settled().unwrap();
+    nodes.cli(&[&raise[..], &["--wait", "50"]].concat()).unwrap();
+    nodes.client = old_binary();
+    for id in nodes.nodes() {
+        let others = Vec::from_iter(nodes.nodes().into_iter().filter(|other| *other != id));
+        nodes.wait_until_settled().unwrap();
+        nodes.stop(&others, Stop::Clean);
+        nodes.wait_until_settled().unwrap();
+        model.assert_exact(nodes);
+        others.into_iter().for_each(|other| nodes.start(other, &[]));
+    }
+    assert!(!nodes.logs().contains("log_rebuild"));
+}
+
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
 fn deletion_needs_new_servers_and_keeps_old_clients_working() {
     // Only 894262b cannot delete streams.
     let help = Command::new(old_binary()).args(["stream", "delete", "--help"]).output().unwrap();
