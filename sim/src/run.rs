@@ -15,6 +15,7 @@ mod judge;
 #[cfg(feature = "kafka")]
 mod kafka_mode;
 mod liveness;
+mod move_faults;
 mod old_rebuild;
 mod old_register;
 mod quorums;
@@ -226,6 +227,8 @@ struct Run {
 #[derive(Clone, Copy, Debug)]
 enum Turn {
     Fault(Fault),
+    /// A fault that may also strike after the others have ended.
+    Aimed(Fault),
     Later(Later),
     /// An operator has asked so often.
     Asked(NodeId, Decision, u64),
@@ -477,6 +480,7 @@ impl Run {
                     self.at(at, Turn::Later(later));
                 }
             }
+            Turn::Aimed(fault) => self.strike_aimed(fault),
             Turn::Later(later) => self.carry_out(later),
             Turn::Asked(node, what, tries) => self.ask(node, what, tries),
             Turn::Joining(tries) => self.join(tries),
@@ -566,7 +570,7 @@ impl Run {
                 Turn::Later(later) => self.carry_out(later),
                 Turn::Asked(node, what, tries) => self.ask(node, what, tries),
                 Turn::Joining(tries) => self.join(tries),
-                Turn::Fault(_) | Turn::Configuring(..) => {}
+                Turn::Fault(_) | Turn::Aimed(_) | Turn::Configuring(..) => {}
             }
         }
         for node in self.nodes.iter().chain(&self.clients) {

@@ -308,5 +308,5 @@ marks! {
     /// The streams of a lost log server began to move to the remaining ones.
     HealingBegan "leader.healing_began" Common,
     /// That was undone, because the log server returned or a standby appeared.
-    HealingCancelled "leader.healing_cancelled" Uncommon,
+    HealingCancelled "leader.healing_cancelled" Rare,
 }

@@ -62,6 +62,7 @@ impl Run {
             Happened::Mark(mark) => {
                 *self.marks.entry(*mark).or_default() += 1;
                 self.judge_stall(*mark)?;
+                self.aim_at_move(*mark);
             }
             Happened::Observation(_, Observation::NotCommitted { code, .. }) => {
                 self.refusals.insert(*code);

@@ -40,6 +40,7 @@ impl Run {
                 self.world.start(*node);
             }
         }
+        self.calm_since = self.calm_since.map(|since| since.max(self.world.now()));
         Ok(())
     }
 }
