@@ -383,12 +383,12 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 9), (8, 9), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 10), (9, 10), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(7), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(8), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8]
         );
     }
 
