@@ -82,6 +82,11 @@ impl Log {
         self.history.index.stream(stream).filter(|_| self.index.trimmed_through(stream) != RELEASED)
     }
 
+    /// No history file has a later version.
+    pub(crate) const fn newest_history(&self) -> Version {
+        self.history.newest
+    }
+
     /// The version and end offset of the stream's last live block through `limit`. Blocks that are indexed on
     /// disk count whatever their version.
     pub(crate) fn last_block(&self, stream: StreamId, limit: Version) -> Option<(Version, Offset)> {

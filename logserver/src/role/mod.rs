@@ -294,7 +294,7 @@ impl LogServer {
     /// Also checks the invariants that visit every block. Too slow to run after every event.
     pub fn check_all(&self) {
         self.check();
-        self.pulls.check_all(self.log.index(), self.served_limit());
+        self.pulls.check_all(&self.log, self.served_limit());
         self.log.check_index();
     }
 

@@ -43,8 +43,8 @@ use self::waiters::{PullId, WaitersByStream};
 use super::lookup::Then;
 use super::repair::block::Finder;
 use super::{LogServer, NEWS, PULLS};
+use crate::log::Log;
 use crate::log::disk_index::Found;
-use crate::log::index::Index;
 use crate::log::{ReadFailure, ReadId};
 
 /// Responses of this size or more are announced. On a slow link the client would otherwise repeat its
@@ -257,8 +257,9 @@ impl Pulls {
         }
     }
 
-    /// The pulls that may have new records through `limit`. The result may include resting pulls.
-    fn woken(&mut self, limit: Version) -> BTreeMap<PullId, News> {
+    /// The pulls that may have new records through `limit`. The result may include resting pulls. History
+    /// files reach through `moved_through`, and their versions are not in `expected`.
+    fn woken(&mut self, limit: Version, moved_through: Version) -> BTreeMap<PullId, News> {
         let told = self.told.take().expect("the limit has risen");
         assert!(told < limit, "who waits has heard of {told}, and {limit} is visible");
         let mut woken: BTreeMap<PullId, Vec<StreamId>> = BTreeMap::new();
@@ -268,7 +269,7 @@ impl Pulls {
                 self.entered.of(stream).for_each(|id| woken.entry(id).or_default().push(stream));
             }
         }
-        if told < self.unexpected {
+        if told < self.unexpected.max(moved_through) {
             return self.waiting.keys().map(|id| (*id, News::Anywhere)).collect();
         }
         for (_, id) in self.wants.iter().take_while(|(want, _)| *want <= limit) {
@@ -306,13 +307,15 @@ impl Pulls {
     }
 
     /// The checks that are too slow for every step.
-    pub(super) fn check_all(&self, index: &Index, limit: Version) {
+    pub(super) fn check_all(&self, log: &Log, limit: Version) {
         let waiting = self.waiting.values().map(|waiting| waiting.pull.streams.len());
         self.entered.check_all(waiting.sum());
         let limit = self.told.unwrap_or(limit);
         for Pull { streams, after, .. } in self.waiting.values().map(|waiting| &waiting.pull) {
-            let blocks = |stream: &StreamId| index.stream(*stream)?.after(*after).next();
-            let missed = streams.iter().filter_map(blocks).find(|block| block.version <= limit);
+            let in_log = |stream| Some(log.index().stream(stream)?.after(*after).next()?.version);
+            let in_history = |stream| Some(log.history_of(stream)?.last_on_disk()?.0);
+            let versions = streams.iter().flat_map(|stream| [in_log(*stream), in_history(*stream)]);
+            let missed = versions.flatten().find(|version| after < version && *version <= limit);
             assert!(
                 missed.is_none(),
                 "{missed:?} is visible, and who waits after {after} has not heard"
@@ -646,7 +649,7 @@ impl LogServer {
     /// Serves the waiting pulls that have new records or have reached their `want`.
     pub(super) fn handle_news_timer(&mut self, cx: &mut Cx<'_>) {
         let limit = self.served_limit();
-        for (id, news) in self.pulls.woken(limit) {
+        for (id, news) in self.pulls.woken(limit, self.log.newest_history()) {
             let Some(Waiting { pull, .. }) = self.pulls.waiting.get(&id) else { continue };
             if let Some(answer) = self.plan_news(cx, pull, &news, limit) {
                 if answer.blocks.is_empty() && !pull.wants_to_know_of(limit) {
