@@ -8,8 +8,10 @@ use super::*;
 const VALUE_BYTES: u64 = 16_000;
 /// Commits of `VALUE_BYTES` to each stream before the first change.
 const HISTORY_COMMITS: u64 = 300;
-/// Slow enough that a kill interrupts the copying.
-const THROTTLE: [&str; 2] = ["--knob", "copy_bytes_per_second=8_000_000"];
+/// Slow enough that a kill interrupts the copying. Each interruption repeats up to one response from every
+/// source, so responses are scaled down like the segments.
+const THROTTLE: [&str; 4] =
+    ["--knob", "copy_bytes_per_second=8_000_000", "--knob", "pull_bytes_max=262_144"];
 
 #[test]
 fn changes_under_load_and_kills_copy_little_more_than_must_move() {
