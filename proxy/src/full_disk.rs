@@ -13,8 +13,8 @@ const METERED_FACTOR: u64 = 4;
 /// Covers what the log stores for a section beside its records.
 const SECTION_OVERHEAD_BYTES: u64 = 512;
 
-/// Whether a request, not yet validated, only deletes streams, changes retention, or writes managed records
-/// to internal streams. `used_bytes` were metered since the disk became full.
+/// Whether a request, not yet validated, only deletes streams with their cursors, changes retention, or writes
+/// managed records to internal streams. `used_bytes` were metered since the disk became full.
 pub(crate) fn makes_room(
     knobs: &Knobs,
     catalog: &Catalog,
@@ -36,9 +36,10 @@ pub(crate) fn makes_room(
         };
         match section.stream {
             StreamId::RETENTION => true,
-            StreamId::CATALOG => {
-                all(|record| Entry::from_record(record).is_ok_and(|entry| entry.is_deletion()))
-            }
+            StreamId::CATALOG => all(|record| {
+                Entry::from_record(record)
+                    .is_ok_and(|entry| entry.is_deletion() || entry.is_last_cursor())
+            }),
             stream => {
                 managed_bytes += u64::from(section.bytes);
                 managed_bytes <= bytes_max

@@ -24,7 +24,7 @@ use bytes::Bytes;
 pub use self::fork::Fork;
 pub use self::reused_offsets::ReusedOffsets;
 use crate::packed::Compression;
-use crate::record::{Op, Record};
+use crate::record::{Op, Record, decode_records, sections};
 use crate::{Code, Offset, Refusal, StreamId, Version};
 
 /// A name's limit in bytes.
@@ -42,6 +42,7 @@ const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
 const COMPRESSION_HEADER: &str = "millrace.compression";
 const SNAPSHOT_PREFIX: &str = "__snapshot/";
+const LAST_CURSOR_PREFIX: &str = "__last_cursor/";
 const KIND_HEADER: &str = "millrace.kind";
 
 /// The purpose of a stream, which is fixed at creation.
@@ -148,6 +149,13 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Whether it creates a stream of [`last_cursor_name`].
+    #[must_use]
+    pub fn is_last_cursor(&self) -> bool {
+        self.kind == Kind::Internal
+            && self.name.as_ref().is_some_and(|name| name.starts_with(LAST_CURSOR_PREFIX))
+    }
+
     /// Decodes a record.
     ///
     /// # Errors
@@ -233,6 +241,13 @@ pub fn expiry_name(table: StreamId) -> String {
     format!("__expiry/{}", table.0)
 }
 
+/// The name of the empty stream which records that a deletion took the last cursor of `consumer`.
+#[must_use]
+pub fn last_cursor_name(consumer: &str, through: Version) -> String {
+    let name = format!("{LAST_CURSOR_PREFIX}{}/{consumer}", through.0);
+    name.chars().take(NAME_BYTES_MAX).collect()
+}
+
 fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
     let name = std::str::from_utf8(bytes)
         .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
@@ -275,6 +290,16 @@ impl Catalog {
         self.insert(Entry::from_record(record)?)?;
         self.forks.extend(Fork::from_record(record).map(|fork| (fork.version, fork)));
         Ok(())
+    }
+
+    /// Applies the records of a stored block. Returns whether all of them are valid.
+    #[must_use]
+    pub fn apply_block(&mut self, body: &Bytes) -> bool {
+        let Ok(sections) = sections(body) else { return false };
+        sections.iter().all(|section| {
+            let records = decode_records(&section.records);
+            records.is_ok_and(|records| records.iter().all(|record| self.apply(record).is_ok()))
+        })
     }
 
     /// Checks a version after which a reader wants to resume.
@@ -502,6 +527,15 @@ impl Catalog {
     /// The internal stream with this name.
     pub fn find_internal(&self, name: &str) -> Option<StreamId> {
         self.find(name).filter(|stream| self.kind(*stream) == Some(Kind::Internal))
+    }
+
+    /// Where `consumer` was when a deletion last took all its cursors. See [`last_cursor_name`].
+    #[must_use]
+    pub fn last_cursor(&self, consumer: &str) -> Option<Version> {
+        let later = self.by_name.range(LAST_CURSOR_PREFIX.to_owned()..);
+        let records = later.map_while(|(name, _)| name.strip_prefix(LAST_CURSOR_PREFIX));
+        let versions = records.filter_map(|rest| rest.split_once('/')?.0.parse().ok().map(Version));
+        versions.filter(|at| self.find_internal(&last_cursor_name(consumer, *at)).is_some()).max()
     }
 
     /// The companions of deleted streams. A compaction that races with the deletion leaves one.

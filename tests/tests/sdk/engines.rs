@@ -144,6 +144,41 @@ fn a_prefix_resumes_past_the_unread_records_of_a_deleted_stream_only_on_request(
 }
 
 #[test]
+fn a_prefix_consumer_is_not_new_after_all_its_streams_are_deleted() {
+    with_node(async |node, db| {
+        let (options, only) = (SubscribeOptions::new().prefix("day."), db.stream("day.1").await);
+        let only = only.unwrap();
+        db.append(&only, "1").await.unwrap();
+        let mut engine = db.subscribe_with("c", &[], options.clone()).await.unwrap();
+        let checkpoint = read(&mut engine, 1).await.1;
+        engine.checkpoint(checkpoint).await.unwrap();
+        drop(engine);
+        let lost = db.append(&only, "unread").await.unwrap().version;
+        db.delete(&only).await.unwrap();
+        let client = node.client().await;
+        let until_purged = async {
+            loop {
+                let ledger = client.list_retention().await.unwrap();
+                let resumed = db.subscribe_with("c", &[], options.clone()).await;
+                assert_eq!(code(resumed), Code::UnknownStream);
+                if ledger.iter().all(|(_, retention)| retention.cursors.is_empty()) {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(HANG, until_purged).await.unwrap();
+        drop(db.subscribe_with("new", &[], options.clone()).await.unwrap());
+        let options = options.skip_deleted_through(lost);
+        drop(db.subscribe_with("c", &[], options.clone()).await.unwrap());
+
+        let later = db.stream("day.2").await.unwrap();
+        client.trim(later.id(), db.append(&later, "unread").await.unwrap().version).await.unwrap();
+        assert_eq!(code(db.subscribe_with("c", &[], options).await), Code::Trimmed);
+    });
+}
+
+#[test]
 fn watermarks_advance_an_idle_subscription_and_pass_no_record() {
     with_node(async |node, db| {
         let (idle, busy) = (db.stream("idle").await.unwrap(), db.stream("busy").await.unwrap());

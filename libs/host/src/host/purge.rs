@@ -1,14 +1,14 @@
 //! Finishes stream deletions for the retention enforcer: drops cursors and policies, trims the data and
 //! deletes orphaned snapshot streams. All work is derived from the log, so any node can resume it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use client::async_client::Client;
-use common::StreamId;
-use common::catalog::DELETIONS_MAX;
+use common::catalog::{DELETIONS_MAX, last_cursor_name};
 use common::message::StreamState;
 use common::retention::{Policy, Retention};
+use common::{StreamId, Version};
 use tokio::task::JoinSet;
 
 use super::enforcer::{IN_FLIGHT, is_held};
@@ -43,7 +43,9 @@ impl Purge {
         if due.is_empty() {
             return Ok(());
         }
-        let mut result = delete_orphans(client).await;
+        let recorded = record_last_cursors(client, ledger, &due).await;
+        let may_drop_cursors = recorded.is_ok();
+        let mut result = recorded.and(delete_orphans(client).await);
         let rechecked =
             self.purged.extract_if(self.recheck_from.., |_| true).take(self.described_max).last();
         let next = rechecked.and_then(|last| self.purged.range(last..).next());
@@ -54,6 +56,9 @@ impl Purge {
             is_held(retention).then_some(retention)
         };
         due.retain(|stream| !self.purged.contains(stream) || held(*stream).is_some());
+        due.retain(|stream| {
+            may_drop_cursors || held(*stream).is_none_or(|of| of.cursors.is_empty())
+        });
         for streams in due.chunks(self.described_max) {
             for states in client.describe_streams(streams.to_vec()).await?.chunks(IN_FLIGHT) {
                 let start = |state: &StreamState| {
@@ -69,6 +74,30 @@ impl Purge {
         }
         result.context("purging deleted streams")
     }
+}
+
+/// A subscription by prefix would otherwise count as new, and miss the deleted records without an error.
+async fn record_last_cursors(
+    client: &Client,
+    ledger: &[(StreamId, Retention)],
+    deleted: &[StreamId],
+) -> Result<()> {
+    let (mut positions, mut others) = (BTreeMap::<&str, Version>::new(), BTreeSet::new());
+    for (stream, retention) in ledger {
+        for (name, cursor) in retention.cursors.iter().filter(|(_, of)| of.through > Version::ZERO)
+        {
+            if deleted.binary_search(stream).is_ok() {
+                let position = positions.entry(name).or_insert(cursor.through);
+                *position = cursor.through.min(*position);
+            } else {
+                others.insert(name.as_str());
+            }
+        }
+    }
+    for (name, through) in positions.into_iter().filter(|(name, _)| !others.contains(name)) {
+        client.handle().ensure_internal(last_cursor_name(name, through)).await?;
+    }
+    Ok(())
 }
 
 async fn delete_orphans(client: &Client) -> Result<()> {

@@ -191,6 +191,28 @@ impl Cursors {
         self.db.retrying(|| session.check_not_replaced(unread.clone(), version)).await
     }
 
+    /// The consumer's position on deleted streams, if it had cursors on any.
+    pub(super) async fn position_in_deleted(&self) -> Result<Option<Version>> {
+        let find = || async {
+            // The ledger comes first: the catalog records the last cursors before they are dropped.
+            let (ledger, name) = (self.db.0.session.list_retention().await?, self.name.clone());
+            self.db
+                .0
+                .session
+                .catalog(move |catalog| {
+                    let deleted = ledger.iter().filter(|(stream, _)| catalog.is_deleted(*stream));
+                    let positions =
+                        deleted.filter_map(|(_, of)| Some(of.cursors.get(&name)?.through));
+                    positions
+                        .filter(|at| *at > Version::ZERO)
+                        .min()
+                        .or_else(|| catalog.last_cursor(&name))
+                })
+                .await
+        };
+        self.db.retrying(find).await
+    }
+
     /// Says that the subscription reads no more.
     pub(super) fn release(&self) {
         self.writes.iter().for_each(|own| own.is_dropped.store(true, Ordering::Relaxed));

@@ -117,13 +117,15 @@ impl Database {
         if let Start::After(version) = start {
             cursors.check_not_replaced(version).await?;
         }
+        let mut resumed = None;
         if let Some(prefix) = &prefix
             && let Some(after) = resume_position(&cursors, start).await?
         {
+            resumed = Some(after);
             self.check_deleted(prefix, after.max(skip_deleted_through)).await?;
         }
         let mut positions =
-            open_cursors(&cursors, start, earlier, resolved.latest, &matching).await?;
+            open_cursors(&cursors, start, earlier, resolved.latest, (&matching, resumed)).await?;
         positions.skip_through(given);
         let numbers = positions.numbers();
 
@@ -176,7 +178,10 @@ async fn resume_position(cursors: &Cursors, start: Start) -> Result<Option<Versi
         positions.extend(cursors.stored().await?.into_values().filter_map(Stored::checkpoint));
     }
     // The cursor of a stream that was created since the last checkpoint may be at zero.
-    Ok(positions.into_iter().filter(|position| *position > Version::ZERO).min())
+    match positions.into_iter().filter(|position| *position > Version::ZERO).min() {
+        None if !matches!(start, Start::After(_)) => cursors.position_in_deleted().await,
+        position => Ok(position),
+    }
 }
 
 /// Starts over while trims and compactions overtake the oldest records that it has found.
@@ -185,7 +190,7 @@ async fn open_cursors(
     start: Start,
     earlier: EarlierCursors,
     latest: Version,
-    matching: &[Stream],
+    (matching, resumed): (&[Stream], Option<Version>),
 ) -> Result<Positions> {
     let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
     let (deadline, mut found, mut checkpoint) =
@@ -221,7 +226,7 @@ async fn open_cursors(
             opened => return opened,
         };
         let stored = cursors.stored().await?;
-        checkpoint = stored.values().filter_map(|stored| stored.position).min();
+        checkpoint = stored.values().filter_map(|stored| stored.position).min().or(resumed);
         let unread =
             Vec::from_iter(stored.keys().copied().filter(|id| stored[id].position.is_none()));
         let newer = oldest::find(db, unread.into_iter()).await?;

@@ -37,6 +37,7 @@ fn deletion_frees_a_full_disk_and_the_name_across_restarts() {
         let client = node.client().await;
         let old = client.create_stream("orders").await.unwrap();
         client.create_cursor(new(old, "engine")).await.unwrap();
+        client.advance_cursor(old, "engine", client.read_version().await.unwrap()).await.unwrap();
         client.set_policy(old, Policy { age_ms: 3_600_000, bytes: 0 }).await.unwrap();
         let mut count = 0;
         while count < 200 && write(&client, old).await.is_ok() {
@@ -58,7 +59,7 @@ fn deletion_frees_a_full_disk_and_the_name_across_restarts() {
         assert!(left.cursors.is_empty() && left.policy.is_none(), "{left:?}");
         eventually("space returns", async || client.create_stream("orders").await.is_ok()).await;
         for _ in 0..count / 2 {
-            eventually("space is reused", async || write(&client, old.plus(1)).await.is_ok()).await;
+            eventually("space is reused", async || write(&client, old.plus(2)).await.is_ok()).await;
         }
     });
     node.kill();
@@ -66,8 +67,10 @@ fn deletion_frees_a_full_disk_and_the_name_across_restarts() {
     run(async {
         let client = node.client().await;
         assert_eq!(write(&client, old).await, Err(Code::UnknownStream));
-        assert_eq!(client.list_streams().await.unwrap(), [("orders".to_owned(), old.plus(1))]);
-        let records = Records::of(&client, &[old.plus(1)]).await;
+        let streams = client.list_streams().await.unwrap();
+        assert!(streams[0].0.starts_with("__last_cursor/"), "{streams:?}");
+        assert_eq!(streams[1..], [("orders".to_owned(), old.plus(2))]);
+        let records = Records::of(&client, &[old.plus(2)]).await;
         assert!(records.all().iter().map(|found| found.offset.0).eq(0..count / 2));
     });
     assert!(node.cli(&["cursor", "list"]).json().is_empty());
