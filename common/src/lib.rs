@@ -6,6 +6,7 @@
 //! | `cluster` | [`membership`], [`placement`], [`configuration`], key shards, the [`register`] |
 //! | [`message`], [`wire`] | the messages between roles and clients, and their encoding |
 //! | [`machine`], [`disk`] | the events and outputs of a state machine |
+//! | [`archive`] | a log server's requests to the archive |
 //! | `knobs`, [`error`] | limits, and error codes |
 //! | `hooks` | notes for oracles and metrics, coverage probes, injected bugs |
 //! | `util` | backoff, random numbers, reordering, buffer pools |
@@ -15,6 +16,7 @@
 //! Only the last two do I/O. The modules of the four folders are exported at the crate's root.
 #![forbid(unsafe_code)]
 
+pub mod archive;
 mod cluster;
 mod data;
 pub mod disk;

@@ -29,7 +29,7 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 8;
+pub const PROTOCOL: u16 = 9;
 /// The highest version that a client announces.
 pub const CLIENT_PROTOCOL: u16 = 7;
 /// The first version whose peers can read zstd blocks.
@@ -38,6 +38,8 @@ pub const ZSTD_PROTOCOL: u16 = 5;
 pub const APPEND_BATCH_PROTOCOL: u16 = 6;
 /// The first version whose nodes serve the rows of tables.
 pub const ROWS_PROTOCOL: u16 = 7;
+/// The first protocol in which replicas can copy a stream with evictions.
+pub const ARCHIVE_PROTOCOL: u16 = 9;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -63,6 +65,8 @@ const PROTOCOL_6_FIRST_NUMBER: u16 = 130;
 const PROTOCOL_7_FIRST_NUMBER: u16 = 140;
 /// Message types from this number on belong to protocol 8.
 const PROTOCOL_8_FIRST_NUMBER: u16 = 150;
+/// Message types from this number on belong to protocol 9.
+const PROTOCOL_9_FIRST_NUMBER: u16 = 160;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -92,6 +96,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_9_FIRST_NUMBER.. => 9,
         PROTOCOL_8_FIRST_NUMBER.. => 8,
         PROTOCOL_7_FIRST_NUMBER.. => 7,
         PROTOCOL_6_FIRST_NUMBER.. => 6,
@@ -383,12 +388,12 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 10), (9, 10), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 11), (10, 11), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(8), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(9), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140, 150].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7, 8]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9]
         );
     }
 

@@ -25,4 +25,7 @@ pub mod testing;
 pub use log::{LogSummary, least_bytes, open_read_only};
 #[doc(hidden)]
 pub use released::root::*;
-pub use role::{LogServer, LogStatus, RepairStatus, ScrubPass, ScrubStatus, Standing};
+pub use role::{
+    ArchiveRequestId, EvictionStatus, LogServer, LogStatus, RepairStatus, ScrubPass, ScrubStatus,
+    Standing,
+};

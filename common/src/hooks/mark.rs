@@ -309,4 +309,14 @@ marks! {
     HealingBegan "leader.healing_began" Common,
     /// That was undone, because the log server returned or a standby appeared.
     HealingCancelled "leader.healing_cancelled" Rare,
+    /// A log server freed blocks that the archive has.
+    Evicted "logserver.evicted" Rare,
+    /// A log server took over an eviction instead of copying its blocks.
+    EvictionAdopted "logserver.eviction_adopted" Rare,
+    /// A response came from the archive.
+    ArchiveRead "logserver.archive_read" Rare,
+    /// A trim ended among a stream's evicted blocks.
+    TrimmedInArchive "logserver.trimmed_in_archive" Rare,
+    /// A corrupt block was fetched from the archive.
+    RepairedFromArchive "logserver.repaired_from_archive" Rare,
 }

@@ -5,6 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::client::{PulledBlock, PulledVersion};
 use super::{Body, EpochPlan};
+use crate::archive::Eviction;
 use crate::membership::SlotMap;
 use crate::{Epoch, NodeId, Offset, Payload, StreamId, Version};
 
@@ -97,6 +98,25 @@ pub struct Copied {
     pub payload: Payload,
 }
 
+/// A [`Copied`] that leaves out blocks which only the archive has (protocol 9). An older release cannot take
+/// it for a complete copy.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CopiedWithEvictions {
+    /// The blocks that the sender has on its disk.
+    pub copied: Copied,
+    /// The sender's evictions above the request's `after`.
+    pub evictions: Vec<Eviction>,
+}
+
+impl CopiedWithEvictions {
+    /// Adds evictions to a response.
+    #[must_use]
+    pub const fn new(copied: Copied, evictions: Vec<Eviction>) -> Self {
+        Self { copied, evictions }
+    }
+}
+
 /// How far a stream is trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct CopiedTrim {
@@ -119,5 +139,17 @@ impl Body for Copied {
 
     fn set_payload(&mut self, payload: Payload) {
         self.payload = payload;
+    }
+}
+
+impl Body for CopiedWithEvictions {
+    const HAS_CHECKSUMS: bool = true;
+
+    fn payload(&self) -> Payload {
+        self.copied.payload()
+    }
+
+    fn set_payload(&mut self, payload: Payload) {
+        self.copied.set_payload(payload);
     }
 }

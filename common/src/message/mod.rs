@@ -55,7 +55,7 @@ pub use client::{
     StreamState, Trim, Trimmed,
 };
 pub use configure::{Configure, Degraded, DegradedReason};
-pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, Copy, SizedCopy};
+pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, Copy, SizedCopy};
 pub use damage::{LockSource, LogDamaged};
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
 pub use moves::{MoveCopy, MovePoll, MoveReport};
@@ -262,6 +262,7 @@ messages! {
     150 MovePoll Control boxed,
     151 MoveReport Control boxed,
     152 MoveCopy Pull boxed,
+    160 CopiedWithEvictions Pull boxed,
 }
 
 impl Message {

@@ -19,6 +19,7 @@
 //! - Clients learn of an epoch's proxies only after its generation is in the register (I10).
 #![forbid(unsafe_code)]
 
+mod archive;
 mod detector;
 mod disk_latency;
 mod health;
@@ -47,6 +48,7 @@ use resolver::role::Resolver;
 use sequencer::leader::{Leader, Topology};
 use sequencer::versions::Sequencer;
 
+pub use logserver::ArchiveRequestId;
 pub use proxy::LATENCY_BOUNDS_US;
 pub use proxy_jobs::ProxyJob;
 pub use readiness::{NotReady, Readiness};

@@ -59,9 +59,11 @@ impl Node {
                 {
                     self.log_server.set_id_scope(from.peer(), *scope);
                 }
-                if let Message::Copied(copied) = &message {
-                    self.copied_bytes += copied.payload.len() as u64;
-                }
+                self.copied_bytes += match &message {
+                    Message::Copied(copied) => copied.payload.len() as u64,
+                    Message::CopiedWithEvictions(of) => of.copied.payload.len() as u64,
+                    _ => 0,
+                };
                 let event = Event::Message { from, epoch, message };
                 self.with_log_server(s, |log_server, cx| log_server.step(cx, event));
             }

@@ -197,6 +197,7 @@ fn salvage(
         true => Salvage::plan_rollback(&surveys, verdict.end, now)?,
         false => Salvage::plan(&surveys)?,
     };
+    plan.check_no_evictions()?;
     if !options.reuse_kafka_offsets {
         plan.shift_kafka_offsets(now);
     }

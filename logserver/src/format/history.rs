@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use common::placement::Placement;
 use common::{Offset, SegmentId, StreamId, Version};
 
+use super::evictions::Evictions;
 use super::meta::StreamTrim;
 
 const NUMBER_BITS: u32 = 32;
@@ -38,6 +39,8 @@ pub(crate) struct HistoryList {
     pub(crate) streams: BTreeMap<StreamId, StreamHistory>,
     /// Each file with the hash of its last frame, which a compaction keeps.
     pub(crate) files: BTreeMap<SegmentId, u32>,
+    /// These follow the list in the meta.
+    pub(crate) evictions: Evictions,
 }
 
 /// The part of a stream that is not in the log. The stream's entry among the meta's trims says where its log
@@ -174,6 +177,7 @@ mod tests {
             }),
             streams: [(stream, StreamHistory { series, trim })].into(),
             files: [(*series.ids().start(), 0xabcd)].into(),
+            evictions: Evictions::default(),
         };
         let words = [1, 1, 2, 5, 6, 70, 1, 17, 9, 4, 8, 2, 0x4000_0002_0000_0001, 0xabcd];
         let bytes = Vec::from_iter(words.into_iter().flat_map(u64::to_le_bytes));

@@ -6,11 +6,12 @@
 //! ```text
 //! meta-0: generation 6        meta-1: generation 7        the next write: generation 8 to meta-0
 //!
-//! slot = head (80) | epoch starts (16 each) | trims (32 each) | ends (16 each) | manifest | history | zeros
+//! slot = head (80) | epoch starts (16 each) | trims (32 each) | ends (16 each) | manifest | history
+//!      | evictions | zeros
 //! off size field                             trim
 //!   0   4  magic           "MRMT"            off size field
 //!   4   4  checksum        over 8..end         0   8  stream
-//!   8   2  format version  1 to 3              8   8  through          version, inclusive
+//!   8   2  format version  1 to 4              8   8  through          version, inclusive
 //!  10   2  clean           1 = shut down      16   8  first offset     that is left
 //!  12   4  length          0 in format 1      24   8  last gone        version <= through
 //!  16   8  generation
@@ -22,11 +23,12 @@
 //!  52   4  trims           count
 //!  56   4  ends            count
 //!  60   4  history         length
-//!  64  16  zero
+//!  64   4  evictions       length
+//!  68  12  zero
 //! ```
 //!
-//! Format 1 has no manifest, and only format 3 has a history. Every later format keeps the first 16 bytes, so
-//! that a build can tell a newer slot from a damaged one.
+//! Format 2 adds the manifest, format 3 the history, and format 4 the evictions. Every later format keeps the
+//! first 16 bytes, so that a build can tell a newer slot from a damaged one.
 //!
 //! A write replaces the older slot, so a torn write cannot damage the newer one, and the newest intact slot
 //! has the last durable state. These actions depend on the meta:
@@ -43,6 +45,7 @@ use thiserror::Error;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use super::evictions::Evictions;
 use super::flaw::{Flaw, check, read, seal};
 use super::history::HistoryList;
 use super::manifest::Manifest;
@@ -54,6 +57,8 @@ pub const FORMAT: u16 = 1;
 pub const FORMAT_WITH_MANIFEST: u16 = 2;
 /// The format version of a slot that lists history files. It is written only while there are any.
 pub const FORMAT_WITH_HISTORY: u16 = 3;
+/// The format version of a slot that lists evicted streams. It is written only while there are any.
+pub const FORMAT_WITH_EVICTIONS: u16 = 4;
 
 /// The `through` of a stream that has moved to other log servers. Such an entry does not say how far the
 /// stream is trimmed, and must not be copied to another log.
@@ -168,29 +173,32 @@ impl Meta {
     /// Panics if a list is not ascending or the generation is 0.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_as(FORMAT, &[], &[])
+        self.encode_as(FORMAT, [&[]; 3])
     }
 
     /// Like [`Meta::encode`], but in format 2, with a manifest.
     #[must_use]
     pub fn encode_with(&self, manifest: &Manifest) -> Bytes {
-        self.encode_as(FORMAT_WITH_MANIFEST, &manifest.encode(), &[])
+        self.encode_as(FORMAT_WITH_MANIFEST, [&manifest.encode(), &[], &[]])
     }
 
-    /// Like [`Meta::encode_with`], but in format 3 if there is a history.
+    /// Like [`Meta::encode_with`], but in the first format that can hold the history.
     pub(crate) fn encode_all(&self, manifest: &Manifest, history: &HistoryList) -> Bytes {
-        if history.is_empty() {
-            return self.encode_with(manifest);
-        }
-        self.encode_as(FORMAT_WITH_HISTORY, &manifest.encode(), &history.encode())
+        let format = match (history.is_empty(), history.evictions.is_empty()) {
+            (true, true) => return self.encode_with(manifest),
+            (false, true) => FORMAT_WITH_HISTORY,
+            (_, false) => FORMAT_WITH_EVICTIONS,
+        };
+        self.encode_as(format, [&manifest.encode(), &history.encode(), &history.evictions.encode()])
     }
 
-    fn encode_as(&self, format: u16, manifest: &[u8], history: &[u8]) -> Bytes {
+    fn encode_as(&self, format: u16, [manifest, history, evictions]: [&[u8]; 3]) -> Bytes {
         assert_eq!(self.contradiction(), None, "{self:?}");
         let count = |len: usize| U32::from(u32::try_from(len).expect("below the limit of streams"));
         let bare = bare_bytes(self.epochs.len(), self.trims.len(), self.ends.len())
             + manifest.len()
-            + history.len();
+            + history.len()
+            + evictions.len();
         let raw = RawMeta {
             magic: MAGIC,
             checksum: U32::ZERO,
@@ -205,7 +213,8 @@ impl Meta {
             trim_count: count(self.trims.len()),
             end_count: count(self.ends.len()),
             history_bytes: count(history.len()),
-            reserved: [0; 16],
+            eviction_bytes: count(evictions.len()),
+            reserved: [0; 12],
         };
         let mut bytes = Vec::with_capacity(padded(bare as u64) as usize);
         bytes.extend_from_slice(raw.as_bytes());
@@ -220,6 +229,7 @@ impl Meta {
         }
         bytes.extend_from_slice(manifest);
         bytes.extend_from_slice(history);
+        bytes.extend_from_slice(evictions);
         assert_eq!(bytes.len(), bare, "generation {} has the length it claims", self.generation);
         seal(&mut bytes);
         bytes.resize(padded(bare as u64) as usize, 0);
@@ -260,11 +270,14 @@ impl Meta {
             None
         } else {
             let mut length = (raw.length.get() as usize).max(HEAD_BYTES);
-            if raw.format.get() == FORMAT_WITH_HISTORY {
-                check(bytes, length, MAGIC, FORMAT_WITH_HISTORY)?;
-                let start = length.saturating_sub(raw.history_bytes.get() as usize);
-                history = HistoryList::decode(&bytes[start..length])
+            if let format @ (FORMAT_WITH_HISTORY | FORMAT_WITH_EVICTIONS) = raw.format.get() {
+                check(bytes, length, MAGIC, format)?;
+                let end = length.saturating_sub(raw.eviction_bytes.get() as usize);
+                let start = end.saturating_sub(raw.history_bytes.get() as usize);
+                history = HistoryList::decode(&bytes[start..end])
                     .ok_or(MetaError::Contradiction { what: "the history" })?;
+                history.evictions = Evictions::decode(&bytes[end..length])
+                    .ok_or(MetaError::Contradiction { what: "the evictions" })?;
                 length = start;
             } else {
                 check(bytes, length, MAGIC, FORMAT_WITH_MANIFEST)?;
@@ -368,7 +381,8 @@ struct RawMeta {
     trim_count: U32,
     end_count: U32,
     history_bytes: U32,
-    reserved: [u8; 16],
+    eviction_bytes: U32,
+    reserved: [u8; 12],
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]

@@ -19,6 +19,7 @@
 //! - [`meta`]: the state that is kept outside the log: lock, epochs and trims
 //! - [`manifest`], [`witness`]: which frames the log must have
 //! - `history`, `trims`: the files with the older blocks of streams that have moved here, and what is live
+//! - `evictions`: the streams whose oldest blocks are only in the archive
 //! - [`scan`]: reads a segment and distinguishes a clean end, a torn tail and corruption
 //! - [`inspect`]: offline reports and checks for operators
 //! - `flaw`: the prefix that all structures share; `window`: the scanner's buffer; `sample`: test segments
@@ -29,6 +30,7 @@
 //! 2. No decoder trusts a length before its checksum and its bounds have been checked, and no decoder panics.
 
 pub mod contents;
+pub(crate) mod evictions;
 mod flaw;
 pub mod frame;
 pub(crate) mod history;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use common::{SegmentId, StreamId, Version};
 
+use super::evictions::Evictions;
 use super::history::{HistoryList, Series};
 use super::meta::{Meta, RELEASED, StreamTrim};
 
@@ -14,11 +15,13 @@ pub(crate) struct Trims {
     real: BTreeMap<StreamId, StreamTrim>,
     /// The series and the log start of each stream that is served from history files.
     moved: BTreeMap<StreamId, (Series, StreamTrim)>,
+    /// The streams whose trim in `real` is an eviction.
+    pub(crate) evictions: Evictions,
 }
 
 impl Trims {
     pub(crate) fn new(meta: &Meta, history: &HistoryList) -> Self {
-        let mut trims = Self::default();
+        let mut trims = Self { evictions: history.evictions.clone(), ..Self::default() };
         for trim in &meta.trims {
             let history = history.streams.get(&trim.stream).filter(|_| trim.through != RELEASED);
             let real = history.map_or(*trim, |of| of.trim);

@@ -67,14 +67,9 @@ impl Segment {
 }
 
 impl Log {
-    /// The oldest part of a stream that this log has, which says how far the stream is trimmed.
-    pub(crate) fn oldest_part(&self, stream: StreamId) -> Option<&Stream> {
+    /// The oldest part of a stream that this log has, which says where the stream starts on the disk.
+    pub(super) fn oldest_part(&self, stream: StreamId) -> Option<&Stream> {
         self.history_of(stream).or_else(|| self.index.stream(stream))
-    }
-
-    /// The version through which `stream` is trimmed; zero if it is untrimmed or unknown.
-    pub(crate) fn trimmed_through(&self, stream: StreamId) -> Version {
-        self.oldest_part(stream).map_or(Version::ZERO, Stream::trimmed_through)
     }
 
     /// The history of a stream, unless it is still being copied.

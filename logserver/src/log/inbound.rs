@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use common::archive::Eviction;
 use common::disk::{DiskError, DiskOp, DiskOutput, Lane};
 use common::message::LogState;
 use common::{
@@ -128,7 +129,24 @@ impl Log {
         through: Version,
         first_offset: Offset,
     ) {
-        let series = self.add_inbound_stream(stream);
+        self.add_inbound_stream(stream);
+        self.evictions.trim(stream, through, first_offset);
+        self.meta.history.evictions.trim(stream, through, first_offset);
+        self.free_inbound(stream, through, first_offset);
+    }
+
+    /// Adopts another replica's eviction of an inbound stream, in the same way.
+    pub(crate) fn evict_inbound(&mut self, eviction: Eviction) {
+        let stream = eviction.stream;
+        self.add_inbound_stream(stream);
+        let start = self.history.index.stream(stream).expect("it was just added").start(stream);
+        self.evictions.evict(start, eviction);
+        self.meta.history.evictions.evict(start, eviction);
+        self.free_inbound(stream, eviction.last, eviction.end_offset);
+    }
+
+    fn free_inbound(&mut self, stream: StreamId, through: Version, first_offset: Offset) {
+        let series = self.inbound_move().series;
         if through <= self.history.index.trimmed_through(stream) {
             return;
         }
@@ -312,6 +330,13 @@ impl Log {
                 self.meta.history.streams.remove(&stream);
             }
         }
+        let evicted = self.evictions.iter().map(|of| of.trim.stream);
+        for stream in
+            Vec::from_iter(evicted.filter(|id| self.index.trimmed_through(*id) == RELEASED))
+        {
+            self.evictions.remove(stream);
+            self.meta.history.evictions.remove(stream);
+        }
         self.meta.history.inbound = None;
         self.restart_inbound_at(Version::ZERO);
         self.meta.touch(false);
@@ -370,8 +395,7 @@ impl Log {
         }
         let start = self.index.trimmed_through(stream);
         assert_eq!(start, RELEASED, "I18: {stream} moves to a log that holds it");
-        let (through, first_offset) = (Version::ZERO, Offset::ZERO);
-        let trim = StreamTrim { stream, through, first_offset, last_gone: through };
+        let trim = StreamTrim::none(stream);
         self.meta.history.streams.insert(stream, StreamHistory { series, trim });
         self.history.series.insert(stream, series);
         self.history.index.reset(&trim);

@@ -584,6 +584,12 @@ impl Stream {
         self.trimmed_through
     }
 
+    /// Its trim, as the meta stores it.
+    pub(crate) const fn start(&self, stream: StreamId) -> StreamTrim {
+        let (through, first_offset) = (self.trimmed_through, self.trimmed_offset);
+        StreamTrim { stream, through, first_offset, last_gone: self.last_gone }
+    }
+
     /// The offset that the next record gets.
     #[must_use]
     pub(crate) const fn next_offset(&self) -> Offset {

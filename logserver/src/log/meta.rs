@@ -17,6 +17,7 @@ use core::ops::Range;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use common::archive::Eviction;
 use common::disk::{DiskOp, File, Lane};
 use common::message::EpochPlan;
 use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version};
@@ -198,10 +199,32 @@ impl MetaSlots {
     /// know the further one: an adopted trim reaches the meta before the index, and the catch-up that adopted
     /// it may end in between.
     fn trim(&mut self, trim: StreamTrim) -> u64 {
-        let old = self.trims.get(&trim.stream).copied().unwrap_or(trim);
-        if old.through == RELEASED && self.trims.contains_key(&trim.stream) {
+        if self.is_released(trim.stream) {
             return self.touch(false);
         }
+        self.history.evictions.trim(trim.stream, trim.through, trim.first_offset);
+        self.free(trim)
+    }
+
+    /// Records an eviction, and returns its ticket.
+    pub(super) fn evict(&mut self, eviction: Eviction) -> u64 {
+        let stream = eviction.stream;
+        if self.is_released(stream) {
+            return self.touch(false);
+        }
+        let of_history = self.history.streams.get(&stream).map(|history| &history.trim);
+        let start = of_history.or(self.trims.get(&stream)).copied();
+        self.history.evictions.evict(start.unwrap_or(StreamTrim::none(stream)), eviction);
+        self.free(StreamTrim::after(&eviction))
+    }
+
+    fn is_released(&self, stream: StreamId) -> bool {
+        self.trims.get(&stream).is_some_and(|trim| trim.through == RELEASED)
+    }
+
+    /// Advances where a stream starts on the disk.
+    fn free(&mut self, trim: StreamTrim) -> u64 {
+        let old = self.trims.get(&trim.stream).copied().unwrap_or(trim);
         // For a stream with a history, `old` is its log start.
         if let Some(history) = self.history.streams.get_mut(&trim.stream) {
             if trim.through < old.through {
@@ -345,6 +368,7 @@ impl Log {
 
     /// Starts to persist a trim of `stream` through `through`. Returns the ticket and the first remaining
     /// offset, or `None` if there is nothing to trim. The blocks may be removed once the ticket is persisted.
+    /// The trim must not end before the stream's last evicted block.
     ///
     /// # Errors
     /// [`Missing`] if index pages must be read first. Nothing has changed then.
@@ -361,7 +385,10 @@ impl Log {
             self.known_committed,
             self.durable
         );
-        let first_offset = self.first_offset_after_trim(stream, through)?;
+        let first_offset = match self.evicted(stream) {
+            Some(evicted) if evicted.eviction.last == through => Some(evicted.eviction.end_offset),
+            _ => self.first_offset_after_trim(stream, through)?,
+        };
         Ok(first_offset.map(|first| (self.persist_adopted_trim(stream, through, first), first)))
     }
 
@@ -376,7 +403,7 @@ impl Log {
         let is_in_history =
             self.history_of(stream).is_some() && through < self.index.trimmed_through(stream);
         let index = if is_in_history { &self.history.index } else { &self.index };
-        let last_gone = index.last_gone_after_trim(stream, through, first_offset);
+        let last_gone = index.last_gone_after_trim(stream, through, first_offset).min(through);
         self.meta.trim(StreamTrim { stream, through, first_offset, last_gone })
     }
 

@@ -17,6 +17,7 @@
 //!   read its frames through [`walk`]
 //! - [`history`]: the older blocks of streams that have moved here; [`inbound`] stores them during the move,
 //!   and shares [`builder`] with compaction
+//! - [`evict`]: frees blocks that the archive has
 //! - [`times`]: which blocks a time-bounded pull can skip
 //! - [`meta`]: locks, epochs and trims, persisted beside the log; `trim` applies a persisted trim
 //! - [`open`]: reads and checks the directory at start
@@ -37,6 +38,7 @@ mod builder;
 mod compact;
 mod discard;
 pub(crate) mod disk_index;
+mod evict;
 mod history;
 mod inbound;
 pub(crate) mod index;
@@ -75,6 +77,7 @@ use common::{
 };
 
 use crate::format::contents::StreamSummary;
+use crate::format::evictions::Evictions;
 use crate::format::segment::Footer;
 use append::Flight;
 use compact::{CompactOp, Compactor};
@@ -272,6 +275,8 @@ pub(crate) struct Log {
     index: Index,
     history: History,
     inbound: Inbound,
+    /// Those that are applied. The meta may be ahead.
+    evictions: Evictions,
     /// The last segment that is indexed on disk, and its last version.
     on_disk: (SegmentId, Version),
     index_pages: IndexPages,
@@ -311,6 +316,7 @@ impl Log {
             index: Index::default(),
             history: History::default(),
             inbound: Inbound::default(),
+            evictions: Evictions::default(),
             on_disk: <_>::default(),
             index_pages: IndexPages::default(),
             failed_reindexes: FailedReindexes::default(),

@@ -20,6 +20,22 @@ impl Log {
         if through <= self.trimmed_through(stream) {
             return false;
         }
+        self.evictions.trim(stream, through, first_offset);
+        self.free(stream, through, first_offset);
+        true
+    }
+
+    /// Removes the blocks of a trim or an eviction from the indexes. Returns whether the stream's start on the
+    /// disk advanced.
+    pub(super) fn free(
+        &mut self,
+        stream: StreamId,
+        through: Version,
+        first_offset: Offset,
+    ) -> bool {
+        if through <= self.freed_through(stream) {
+            return false;
+        }
         let has_history = self.history_of(stream).is_some();
         if has_history && through < self.index.trimmed_through(stream) {
             self.trim_series(self.history.series[&stream], stream, through, first_offset);

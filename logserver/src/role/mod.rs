@@ -15,6 +15,7 @@
 //! client      FindId                   ids                a transaction's outcome, by idempotency id
 //! disk        blocks of ids            ids::reload        reloads the ids after a restart
 //! disk        index pages              lookup             resumes requests that need the on-disk index
+//! archive     responses                archive            reads evicted blocks, and checks evictions
 //! disk        completions              crate::log         the log itself
 //! timer                                repair::scrub      reads the log slowly to find corruption
 //! ```
@@ -40,6 +41,7 @@
 //! A correct proxy never reports a known committed version above this server's durable version. The served
 //! limit takes the minimum anyway.
 
+mod archive;
 mod epoch;
 mod ids;
 mod lookup;
@@ -52,6 +54,7 @@ mod status;
 mod tests;
 mod trim;
 
+pub use archive::{ArchiveRequestId, EvictionStatus};
 pub use repair::block::RepairStatus;
 pub use repair::scrub::{ScrubPass, ScrubStatus};
 pub use status::{LogStatus, Standing};
@@ -59,13 +62,14 @@ pub use status::{LogStatus, Standing};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use common::message::{Lock, LogState, Message, Refused, SizedCopy};
+use common::message::{CopiedWithEvictions, Lock, LogState, Message, Refused, SizedCopy};
 use common::{
     Code, Cx, Endpoint, Epoch, Event, Mark, NodeId, Note, Refusal, RequestId, Role, SegmentId,
     Timer, Version,
 };
 
 use crate::log::{COMPACT, Log, LogEvent, SPARES, WITNESS};
+use archive::Archive;
 use epoch::{Generation, Takeover};
 use ids::Ids;
 use lookup::IndexLookups;
@@ -101,8 +105,10 @@ pub(crate) const NEWS: Timer = Timer(9);
 const RELOAD: Timer = Timer(6);
 /// Requests the other replicas' trims again.
 const TRIM_SYNC: Timer = Timer(12);
+/// Compares the log's size with its disk budget.
+const EVICT: Timer = Timer(13);
 /// Timers are numbered from 0. The count includes the log's own timers.
-const TIMER_COUNT: u32 = 13;
+const TIMER_COUNT: u32 = 14;
 
 /// The state machine that owns a node's log.
 #[derive(Clone, Debug)]
@@ -143,6 +149,7 @@ pub struct LogServer {
     pulls: Pulls,
     trims: Trims,
     ids: Ids,
+    archive: Archive,
 }
 
 impl LogServer {
@@ -174,6 +181,7 @@ impl LogServer {
             pulls: Pulls::default(),
             trims: Trims::default(),
             ids: Ids::default(),
+            archive: Archive::default(),
         }
     }
 
@@ -194,7 +202,10 @@ impl LogServer {
 
     /// Handles one event.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
-        let before = (self.served_limit(), self.log.known_committed());
+        self.with_progress(cx, |server, cx| server.handle_event(cx, event));
+    }
+
+    fn handle_event(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Message { from, epoch, message } => {
                 self.handle_message(cx, from, epoch, message)
@@ -214,6 +225,7 @@ impl LogServer {
             Event::Timer(NEWS) => self.handle_news_timer(cx),
             Event::Timer(AHEAD) => self.handle_ahead_timer(cx),
             Event::Timer(RELOAD) => self.handle_reload_timer(cx),
+            Event::Timer(EVICT) => self.handle_evict_timer(cx),
             Event::Timer(timer) => panic!("{timer:?} is no timer of a log server"),
             Event::Disk(completion) => {
                 for event in self.log.handle_disk(cx, completion) {
@@ -226,8 +238,15 @@ impl LogServer {
                 self.index_lookups.forget(peer);
                 self.ids.forget_asker(peer);
                 self.repairs.forget(peer);
+                self.archive.forget(peer);
             }
         }
+    }
+
+    /// Handles an input, and then advances all work that it may have unblocked.
+    fn with_progress(&mut self, cx: &mut Cx<'_>, handle: impl FnOnce(&mut Self, &mut Cx<'_>)) {
+        let before = (self.served_limit(), self.log.known_committed());
+        handle(self, cx);
         if self.log.is_open()
             && let Some((leader, epoch, lock)) = self.early_lock.take()
         {
@@ -336,15 +355,12 @@ impl LogServer {
                 self.handle_copy(cx, from, epoch, (copy, Selection::Gained), *bytes_max)
             }
             Message::MovePoll(poll) => self.handle_move_poll(cx, from, epoch, &poll),
-            Message::Copied(copied) if self.moves.copier.is_some() => {
-                self.handle_history_copied(cx, from, epoch, *copied)
+            Message::Copied(copied) => {
+                self.route_copied(cx, from, epoch, CopiedWithEvictions::new(*copied, Vec::new()))
             }
+            Message::CopiedWithEvictions(copied) => self.route_copied(cx, from, epoch, *copied),
             Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
-            Message::Copied(copied) if self.rebuild.is_some() => {
-                self.handle_dry_copy(cx, from, epoch, *copied)
-            }
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
-            Message::Copied(copied) => self.handle_copied(cx, from, epoch, *copied),
             Message::FetchBlock(fetch) => self.handle_fetch(cx, from, epoch, fetch),
             Message::FetchedBlock(fetched) => self.handle_fetched(cx, from, &fetched),
             Message::Recruit(recruit) => self.handle_recruit(cx, from, *recruit),
@@ -363,6 +379,22 @@ impl LogServer {
                 let code = Code::NotHere;
                 self.refuse(cx, from, RequestId::ZERO, code, format!("no {} here", other.name()));
             }
+        }
+    }
+
+    fn route_copied(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+        copied: CopiedWithEvictions,
+    ) {
+        if self.moves.copier.is_some() {
+            self.handle_history_copied(cx, from, epoch, copied);
+        } else if self.rebuild.is_some() {
+            self.handle_dry_copy(cx, from, epoch, copied.copied);
+        } else {
+            self.handle_copied(cx, from, epoch, copied);
         }
     }
 
@@ -433,6 +465,7 @@ impl LogServer {
         self.begin_reload(cx);
         self.log.load_times(cx, SegmentId::ZERO);
         self.begin_scrub(cx);
+        self.handle_evict_timer(cx);
         if cx.knobs.condense_ms > 0 {
             cx.arm_after(COMPACT, Duration::from_millis(cx.knobs.condense_ms));
         }

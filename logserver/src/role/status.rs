@@ -141,6 +141,7 @@ impl LogServer {
             (trims, "trims wait for the disk"),
             (held, "pulls wait for a damaged block to be repaired"),
             (index_lookups, "requests wait for places of old blocks"),
+            (self.archive.count(), "requests wait for the archive"),
             (copies, "copies for others wait for the disk"),
             (finds, "lookups of ids wait for a version to be committed"),
         ] {

@@ -4,13 +4,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use common::archive::{Eviction, Request};
 use common::message::{Describe, Described, Locate, Located, StreamState, Trim, Trimmed};
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Offset, RequestId, Role, StreamId, Version,
 };
 
 use super::LogServer;
+use super::archive;
 use super::lookup::Then;
+use crate::format::meta::StreamTrim;
 use crate::log::disk_index::Missing;
 
 /// The maximum number of trims that wait to be persisted.
@@ -26,19 +29,57 @@ struct Waiting {
     stream: StreamId,
     through: Version,
     first_offset: Offset,
+    /// Set if the blocks are only evicted.
+    eviction: Option<Eviction>,
 }
 
-/// The trims that wait to be persisted. They complete in queue order.
+/// The trims and evictions that wait to be persisted. They complete in queue order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trims {
     waiting: VecDeque<Waiting>,
     /// Each stream's latest waiting trim: its ticket, its version, and the first offset that remains.
     latest: BTreeMap<StreamId, (u64, Version, Offset)>,
+    eviction_count: usize,
 }
 
 impl Trims {
     pub(super) fn waiting_count(&self) -> usize {
-        self.waiting.len()
+        self.waiting.len() - self.eviction_count
+    }
+
+    pub(super) const fn has_evictions(&self) -> bool {
+        self.eviction_count > 0
+    }
+
+    pub(super) fn push_eviction(&mut self, ticket: u64, eviction: Eviction) {
+        let StreamTrim { stream, through, first_offset, .. } = StreamTrim::after(&eviction);
+        let eviction = Some(eviction);
+        self.waiting.push_back(Waiting {
+            ticket,
+            asker: None,
+            stream,
+            through,
+            first_offset,
+            eviction,
+        });
+        self.eviction_count += 1;
+    }
+
+    fn push(
+        &mut self,
+        asker: Option<(Endpoint, RequestId)>,
+        stream: StreamId,
+        trim: (u64, Version, Offset),
+    ) {
+        let (ticket, through, first_offset) = trim;
+        self.waiting.push_back(Waiting {
+            ticket,
+            asker,
+            stream,
+            through,
+            first_offset,
+            eviction: None,
+        });
     }
 }
 
@@ -71,8 +112,8 @@ impl LogServer {
         if let Err((code, detail)) = self.check_assigned(&[trim.stream]) {
             return self.refuse(cx, from, trim.request, code, detail);
         }
-        if self.trims.waiting.len() >= TRIMS_WAITING_MAX {
-            let detail = format!("{} trims wait", self.trims.waiting.len());
+        if self.trims.waiting_count() >= TRIMS_WAITING_MAX {
+            let detail = format!("{} trims wait", self.trims.waiting_count());
             return self.refuse(cx, from, trim.request, Code::Overloaded, detail);
         }
         // A recovery may still replace versions above the served limit.
@@ -98,7 +139,7 @@ impl LogServer {
         let is_taken = self.serves()
             && self.follower.is_none()
             && stream.is_trimmed_by_clients()
-            && self.trims.waiting.len() < TRIMS_WAITING_MAX;
+            && self.trims.waiting_count() < TRIMS_WAITING_MAX;
         if is_taken {
             cx.mark(Mark::TrimmedLikeAnother);
             self.begin_trim(cx, None, stream, through.min(self.served_limit()));
@@ -120,6 +161,15 @@ impl LogServer {
         stream: StreamId,
         through: Version,
     ) {
+        if let Some(evicted) = self.log.evicted(stream).copied()
+            && evicted.trim.through < through
+            && through < evicted.eviction.last
+        {
+            let start = (evicted.trim.through, evicted.trim.first_offset);
+            let request = Request::LastThrough { eviction: evicted.eviction, start, through };
+            let then = archive::Then::Trim { asker, epoch: self.epoch(), stream, through };
+            return self.ask_archive(cx, request, then);
+        }
         // A waiting trim of the same stream that reaches at least as far covers this one.
         let on_its_way =
             self.trims.latest.get(&stream).filter(|latest| latest.1 >= through).copied();
@@ -131,22 +181,38 @@ impl LogServer {
                 Err(missing) => return self.trim_later(cx, missing, asker, (stream, through)),
             },
         };
-        let (ticket, through, first_offset) = latest;
-        self.trims.latest.insert(stream, (ticket, through, first_offset));
-        self.trims.waiting.push_back(Waiting { ticket, asker, stream, through, first_offset });
+        self.trims.latest.insert(stream, latest);
+        self.trims.push(asker, stream, latest);
+    }
+
+    /// Trims to a position that the archive has supplied, if the conditions of `handle_trim` still hold in
+    /// `epoch`. Otherwise the client repeats its request.
+    pub(super) fn trim_evicted(
+        &mut self,
+        cx: &mut Cx<'_>,
+        (asker, epoch): (Option<(Endpoint, RequestId)>, Epoch),
+        stream: StreamId,
+        through: Version,
+        first_offset: Offset,
+    ) {
+        let is_taken = self.serves()
+            && self.epoch() == epoch
+            && self.follower.is_none()
+            && self.check_assigned(&[stream]).is_ok()
+            && self.trims.waiting_count() < TRIMS_WAITING_MAX
+            && through <= self.served_limit();
+        if is_taken {
+            cx.mark(Mark::TrimmedInArchive);
+            let ticket = self.log.persist_adopted_trim(stream, through, first_offset);
+            self.trims.push(asker, stream, (ticket, through, first_offset));
+        }
     }
 
     /// Trims a stream to the given state, such as another replica's. Returns the ticket.
     pub(super) fn adopt_trim(&mut self, state: &StreamState) -> u64 {
         let StreamState { stream, trimmed_through: through, first_offset, .. } = *state;
         let ticket = self.log.persist_adopted_trim(stream, through, first_offset);
-        self.trims.waiting.push_back(Waiting {
-            ticket,
-            asker: None,
-            stream,
-            through,
-            first_offset,
-        });
+        self.trims.push(None, stream, (ticket, through, first_offset));
         ticket
     }
 
@@ -171,8 +237,14 @@ impl LogServer {
     pub(super) fn progress_trims(&mut self, cx: &mut Cx<'_>) {
         let persisted = self.log.persisted();
         while self.trims.waiting.front().is_some_and(|first| first.ticket <= persisted) {
-            let Waiting { asker, stream, through, first_offset, .. } =
+            let Waiting { asker, stream, through, first_offset, eviction, .. } =
                 self.trims.waiting.pop_front().expect("it was just looked at");
+            if let Some(eviction) = eviction {
+                self.trims.eviction_count -= 1;
+                cx.mark(Mark::Evicted);
+                self.log.evict(eviction);
+                continue;
+            }
             if self.trims.latest.get(&stream).is_some_and(|latest| latest.0 <= persisted) {
                 self.trims.latest.remove(&stream);
             }
@@ -192,9 +264,9 @@ impl LogServer {
     ) {
         let Some((to, request)) = asker else { return };
         // No trim is recorded for an unknown stream, because a client could name any number of those.
-        let entry = self.log.oldest_part(stream);
-        let through = entry.map_or(Version::ZERO, |entry| entry.trimmed_through().max(through));
-        let first_offset = entry.map_or(Offset::ZERO, |entry| entry.first_offset());
+        let trim = self.log.trim_of(stream);
+        let through = trim.map_or(Version::ZERO, |trim| trim.through.max(through));
+        let first_offset = trim.map_or(Offset::ZERO, |trim| trim.first_offset);
         cx.send(to, self.epoch(), Trimmed { request, through, first_offset });
     }
 
@@ -211,8 +283,7 @@ impl LogServer {
             let detail = "trims are being compared with the other replicas";
             return self.refuse(cx, from, describe.request, Code::Recovering, detail);
         }
-        let limit = self.served_limit();
-        let states = describe.streams.iter().map(|stream| self.state_of(*stream, limit));
+        let states = describe.streams.iter().map(|stream| self.state_of(*stream));
         let described = Described { request: describe.request, streams: states.collect() };
         cx.send(from, self.epoch(), described);
     }
@@ -226,7 +297,10 @@ impl LogServer {
         // A history reaches the RV of its switch, which is committed only once that epoch serves (I11).
         let is_ahead = |stream: &StreamId| {
             let last = self.log.history_of(*stream).and_then(|history| history.last_on_disk());
-            last.is_some_and(|(version, _)| version > self.served_limit())
+            let evicted = self.log.evicted(*stream).map(|of| of.eviction.last);
+            last.map(|(version, _)| version)
+                .max(evicted)
+                .is_some_and(|last| last > self.served_limit())
         };
         if from.role != Role::LogServer && streams.iter().any(is_ahead) {
             return Err((Code::Recovering, "streams have just moved here".to_owned()));
@@ -234,35 +308,38 @@ impl LogServer {
         self.check_assigned(streams)
     }
 
-    /// The state of a stream, ignoring the versions above `limit`.
-    fn state_of(&self, stream: StreamId, limit: Version) -> StreamState {
-        let Some(entry) = self.log.oldest_part(stream) else {
-            return StreamState {
-                stream,
-                first_offset: Offset::ZERO,
-                next_offset: Offset::ZERO,
-                trimmed_through: Version::ZERO,
-                last_version: Version::ZERO,
-                bytes: 0,
-            };
-        };
-        let last = self.log.last_block(stream, limit);
-        let hidden = self.log.index().stream(stream).into_iter().flat_map(|of| of.after(limit));
-        let hidden: u64 = hidden.map(|block| u64::from(block.bytes)).sum();
+    /// The state of a stream, ignoring the versions above the served limit.
+    fn state_of(&self, stream: StreamId) -> StreamState {
+        let limit = self.served_limit();
+        let trim = self.log.trim_of(stream).unwrap_or(StreamTrim::none(stream));
+        let evicted = self.log.evicted(stream);
+        let start = evicted.map_or(trim, |of| StreamTrim::after(&of.eviction));
+        let (last_version, next_offset) =
+            self.log.last_block(stream, limit).unwrap_or((start.last_gone, start.first_offset));
         StreamState {
             stream,
-            first_offset: entry.first_offset(),
-            next_offset: last.map_or(entry.first_offset(), |(_, end_offset)| end_offset),
-            trimmed_through: entry.trimmed_through(),
-            last_version: last.map_or(entry.last_gone(), |(version, _)| version),
-            bytes: self.log.stream_bytes(stream) - hidden,
+            first_offset: trim.first_offset,
+            next_offset,
+            trimmed_through: trim.through,
+            last_version,
+            bytes: self.visible_bytes(stream) + evicted.map_or(0, |of| of.bytes()),
         }
+    }
+
+    /// The estimated bytes of a stream's blocks on the disk, through the served limit.
+    pub(super) fn visible_bytes(&self, stream: StreamId) -> u64 {
+        let entry = self.log.index().stream(stream);
+        let hidden = entry.into_iter().flat_map(|of| of.after(self.served_limit()));
+        self.log.stream_bytes(stream) - hidden.map(|block| u64::from(block.bytes)).sum::<u64>()
     }
 
     pub(super) fn handle_locate(&mut self, cx: &mut Cx<'_>, from: Endpoint, locate: Locate) {
         let Locate { request, stream, place } = locate;
         if let Err((code, detail)) = self.judge_lookup(from, &[stream]) {
             return self.refuse(cx, from, request, code, detail);
+        }
+        if self.locate_in_archive(cx, from, locate) {
+            return;
         }
         let limit = self.served_limit();
         let last = match self.log.last_before(stream, place, limit) {
@@ -271,11 +348,27 @@ impl LogServer {
                 return self.suspend_request(cx, missing, (from, self.epoch()), locate);
             }
         };
-        let entry = self.log.oldest_part(stream);
-        let trimmed = entry.map_or(Version::ZERO, |entry| entry.trimmed_through());
-        let first_offset = entry.map_or(Offset::ZERO, |entry| entry.first_offset());
-        let through = last.map_or(trimmed, |(version, _)| version);
-        let next_offset = last.map_or(first_offset, |(_, end_offset)| end_offset);
+        let evicted = self.log.evicted(stream).map(|of| (of.eviction.last, of.eviction.end_offset));
+        self.answer_locate(cx, from, locate, last.or(evicted));
+    }
+
+    /// Responds with `last`, the block before the seek target, or with the trim if that is later.
+    pub(super) fn answer_locate(
+        &self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        Locate { request, stream, .. }: Locate,
+        last: Option<(Version, Offset)>,
+    ) {
+        // The stream may have moved while the archive was searched.
+        if let Err((code, detail)) = self.judge_lookup(from, &[stream]) {
+            return self.refuse(cx, from, request, code, detail);
+        }
+        let StreamTrim { through: trimmed, first_offset, .. } =
+            self.log.trim_of(stream).unwrap_or(StreamTrim::none(stream));
+        let (through, next_offset) =
+            last.filter(|last| last.0 > trimmed).unwrap_or((trimmed, first_offset));
+        let limit = self.served_limit();
         assert!(
             trimmed <= through && through <= limit.max(trimmed),
             "I11: {stream} is located at {through}, trimmed {trimmed}, served {limit}"

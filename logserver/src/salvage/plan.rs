@@ -172,11 +172,27 @@ impl<'a> Salvage<'a> {
         })
     }
 
+    /// Checks that no log has evictions, which a new log would turn into trims.
+    ///
+    /// # Errors
+    /// `salvage_archived` if one has.
+    pub fn check_no_evictions(&self) -> io::Result<()> {
+        let Some(log) = self.logs.iter().find(|log| !log.meta_trims.evictions.is_empty()) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "salvage_archived: the oldest records of {} are only in the archive, and a salvage would \
+             lose them; use `millrace restore` on the archive",
+            log.node
+        );
+        Err(io::Error::new(io::ErrorKind::Unsupported, detail))
+    }
+
     /// Writes durable logs of generation `epoch`, each with the streams that `holders` assigns to its node.
     /// Returns their common last version, which is above `floor` and every version that the sources name.
     ///
     /// # Errors
-    /// If a file cannot be read or written.
+    /// If a file cannot be read or written, or a log has evictions.
     pub fn write(
         &self,
         targets: &[Target],
@@ -184,6 +200,7 @@ impl<'a> Salvage<'a> {
         floor: Version,
         holders: impl Fn(StreamId) -> Vec<NodeId>,
     ) -> io::Result<Version> {
+        self.check_no_evictions()?;
         let logs = || self.logs.iter();
         let highest = logs().map(|log| log.highest).fold(floor, Version::max);
         if highest > VERSION_MAX {

@@ -1,8 +1,10 @@
-//! Writes the log of a standalone node from the blocks of a backup.
+//! Writes the log of a standalone node from the blocks of a backup or an archive.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
+use common::archive::Eviction;
 use common::message::PulledBlock;
 use common::{Epoch, Version, WallTime};
 
@@ -18,13 +20,18 @@ const SEGMENT_BYTES: u64 = 32 << 20;
 pub struct RestoredLog<'a> {
     writer: Writer<'a>,
     last: Version,
+    evictions: Vec<Eviction>,
 }
 
 impl<'a> RestoredLog<'a> {
     /// Starts a log in an empty directory.
     #[must_use]
     pub fn new(target: &'a Target, epoch: Epoch) -> Self {
-        Self { writer: Writer::new(target, epoch, SEGMENT_BYTES), last: Version::ZERO }
+        Self {
+            writer: Writer::new(target, epoch, SEGMENT_BYTES),
+            last: Version::ZERO,
+            evictions: Vec::new(),
+        }
     }
 
     /// Appends a version. The caller has verified the checksums, and the order of streams and offsets.
@@ -50,6 +57,11 @@ impl<'a> RestoredLog<'a> {
         self.writer.append(version, commit_time, &Vec::from_iter(&blocks))
     }
 
+    /// Leaves these blocks in the archive. None of them may be appended.
+    pub fn set_evictions(&mut self, evictions: Vec<Eviction>) {
+        self.evictions = evictions;
+    }
+
     /// Makes the log durable and returns its last version, which is after `restored`. Idempotency ids age
     /// from there. The first recovery skips versions for the time since `served_at`.
     ///
@@ -63,7 +75,14 @@ impl<'a> RestoredLog<'a> {
     ) -> io::Result<Version> {
         assert!(restored < self.last, "the log ends at {}, not after {restored}", self.last);
         self.writer.reset_id_ages();
-        self.writer.finish(trims, served_at)?;
+        let mut starts = BTreeMap::from_iter(trims.into_iter().map(|trim| (trim.stream, trim)));
+        for eviction in self.evictions {
+            let trim = starts.insert(eviction.stream, StreamTrim::after(&eviction));
+            self.writer
+                .evictions
+                .evict(trim.unwrap_or(StreamTrim::none(eviction.stream)), eviction);
+        }
+        self.writer.finish(starts.into_values().collect(), served_at)?;
         Ok(self.last)
     }
 }

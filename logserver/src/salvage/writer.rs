@@ -11,7 +11,9 @@ use common::{Epoch, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
 
 use super::Target;
 use crate::format::contents::{Contents, PageEntry, encode_index_pages};
+use crate::format::evictions::Evictions;
 use crate::format::frame::{BlockEntry, FrameHeader, encode_head, frame_bytes, header_hash};
+use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
 use crate::format::meta::{Meta, StreamTrim};
 use crate::format::segment::{EpochStart, Footer, SegmentHeader, footer_bytes_max};
@@ -45,6 +47,7 @@ pub(super) struct Writer<'a> {
     version: Version,
     /// Versions that do not age idempotency ids.
     skipped: Vec<Range<Version>>,
+    pub(super) evictions: Evictions,
 }
 
 impl Block {
@@ -88,6 +91,7 @@ impl<'a> Writer<'a> {
             hash: 0,
             version: Version::ZERO,
             skipped: Vec::new(),
+            evictions: Evictions::default(),
         }
     }
 
@@ -155,9 +159,11 @@ impl<'a> Writer<'a> {
             ends: Vec::new(),
             clean_shutdown: Some(self.sequence),
         };
+        let history =
+            HistoryList { evictions: mem::take(&mut self.evictions), ..HistoryList::default() };
         for generation in [1, 2] {
             meta.generation = generation;
-            self.create(File::Meta(meta.slot()), &[&meta.encode_with(&manifest)])?;
+            self.create(File::Meta(meta.slot()), &[&meta.encode_all(&manifest, &history)])?;
         }
         self.create(File::WITNESS, &[&witness.pages(2)])?;
         fs::File::open(&self.target.path)?.sync_all()

@@ -314,9 +314,14 @@ fn streams(log: &Path, output: Output) -> Result<Exit> {
             "first_commit_time_us": report.commit_times.map(|(first, _)| first.0),
             "last_commit_time_us": report.commit_times.map(|(_, last)| last.0),
             "trimmed_through": report.trimmed_through.map(|version| version.0),
+            "evicted_through": report.evicted_through.map(|version| version.0),
         });
         output.print(&json, || {
             let name = report.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
+            let name = match report.evicted_through {
+                Some(version) => format!("{name} (evicted through {version})"),
+                None => name,
+            };
             let Some((first, next)) = report.offsets else {
                 return format!("{stream}{name}: empty");
             };

@@ -1,21 +1,25 @@
-//! Stored bytes of register formats 5 and 6, and of protocols 3, 4 and 8.
+//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8 and 9.
 
+use common::archive::{ArchiveId, Eviction};
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
 use common::membership::{SlotId, SlotMap};
 use common::message::{
-    CommitProbe, Configure, Copy, Degraded, DegradedReason, MoveCopy, MovePoll, MoveReport,
-    NodeHeartbeat, PullProbe, SizedCopy,
+    CommitProbe, Configure, Copied, CopiedWithEvictions, Copy, Degraded, DegradedReason, MoveCopy,
+    MovePoll, MoveReport, NodeHeartbeat, PullProbe, SizedCopy,
 };
 use common::placement::Placement;
 use common::register::RegisterState;
 use common::wire::{self, Envelope};
-use common::{Epoch, Incarnation, Message, NodeId, Peer, RequestId, Role, Version};
+use common::{
+    Epoch, Incarnation, Message, NodeId, Offset, Peer, RequestId, Role, StreamId, Version, WallTime,
+};
 
 const REGISTER: &[u8] = include_bytes!("../../data/formats/register-5");
 const FRAMES: &[u8] = include_bytes!("../../data/formats/protocol-3");
 const REGISTER_6: &[u8] = include_bytes!("../../data/formats/register-6");
 const FRAMES_4: &[u8] = include_bytes!("../../data/formats/protocol-4");
 const FRAMES_8: &[u8] = include_bytes!("../../data/formats/protocol-8");
+const FRAMES_9: &[u8] = include_bytes!("../../data/formats/protocol-9");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -89,6 +93,27 @@ fn the_frames_of_protocol_8_and_the_fingerprints_of_placements_are_frozen() {
         MoveCopy::new(SizedCopy::new(copy(slots_with_minimum()), 4096)).into(),
     ];
     assert_eq!(frames(messages, 8), FRAMES_8);
+}
+
+#[test]
+fn the_frame_of_protocol_9_is_frozen() {
+    let mut eviction = Eviction::empty(StreamId(17), Offset(2));
+    (eviction.archive, eviction.last, eviction.end_offset) =
+        (ArchiveId::new(7), Version(50), Offset(10));
+    (eviction.bytes, eviction.commit_time) = (600, WallTime(99));
+    let copied = Copied {
+        round: 1,
+        after: Version(5),
+        through: Version(60),
+        is_all: true,
+        is_damaged: false,
+        trims: Vec::new(),
+        versions: Vec::new(),
+        blocks: Vec::new(),
+        payload: common::Payload::new(),
+    };
+    let written = frames([CopiedWithEvictions::new(copied, vec![eviction]).into()], 9);
+    assert_eq!(written, FRAMES_9);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.

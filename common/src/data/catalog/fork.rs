@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::{Catalog, Kind};
+use crate::archive::ArchivedBlock;
+use crate::message::PulledBlock;
 use crate::record::Record;
 use crate::{
     Code, DOWNTIME_US_MAX, Offset, Refusal, StreamId, VERSIONS_PER_DOWNTIME_US, Version, WallTime,
@@ -102,6 +104,29 @@ impl Fork {
         let creation = self.add_to(catalog.creation_of_kind(&name, stream, Kind::Internal));
         catalog.apply(&creation).expect("the key and the id are unused");
         [creation, catalog.deletion(stream).expect("it was created").to_record()]
+    }
+
+    /// The blocks of [`Fork::records`], in a catalog that ends at `end`.
+    #[must_use]
+    pub fn blocks(
+        &self,
+        catalog: Catalog,
+        next_id: StreamId,
+        end: Offset,
+        time: WallTime,
+    ) -> [ArchivedBlock; 2] {
+        let [creation, deletion] = self.records(catalog, next_id);
+        [(0, creation), (1, deletion)].map(|(index, record)| {
+            let body = record.to_block();
+            let entry = PulledBlock {
+                stream: StreamId::CATALOG,
+                base_offset: end.plus(index),
+                record_count: 1,
+                bytes: body.len() as u32,
+                checksum: crc32c::crc32c(&body),
+            };
+            ArchivedBlock::new(self.version.plus(index), time, entry, body)
+        })
     }
 
     /// Adds this fork to the record that creates its stream.

@@ -11,6 +11,7 @@ use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
 use super::walk::Directory;
 use super::{visit_frames, widen};
+use crate::format::evictions::Evicted;
 use crate::format::scan::ScannedFrame;
 
 /// The totals of one stream.
@@ -36,6 +37,8 @@ pub struct StreamReport {
     pub commit_times: Option<(WallTime, WallTime)>,
     /// Trimmed through this version.
     pub trimmed_through: Option<Version>,
+    /// The records through this version are in the archive, unless they are trimmed.
+    pub evicted_through: Option<Version>,
     last_segment: Option<SegmentId>,
 }
 
@@ -61,6 +64,11 @@ pub fn streams(path: &Path) -> io::Result<BTreeMap<StreamId, StreamReport>> {
     let mut reports: BTreeMap<StreamId, StreamReport> = BTreeMap::new();
     for trim in trims.iter() {
         reports.entry(trim.stream).or_default().trimmed_through = Some(trim.through);
+    }
+    for Evicted { trim, eviction } in trims.evictions.iter() {
+        let report = reports.entry(trim.stream).or_default();
+        report.trimmed_through = Some(trim.through).filter(|through| *through > Version::ZERO);
+        report.evicted_through = Some(eviction.last);
     }
     let mut names = BTreeMap::new();
     visit_frames(&directory, None, |segment, frame| {

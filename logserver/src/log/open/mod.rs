@@ -348,6 +348,7 @@ impl Log {
             }
         };
         self.meta.trims().for_each(|trim| self.index.restore_trim(trim));
+        self.evictions = self.meta.history.evictions.clone();
         let opening = self.opening();
         opening.edges = opening.found.keys().copied().collect();
         self.read_edges(cx)

@@ -247,7 +247,7 @@ impl LogServer {
         let (count, end) = self.extent_ahead(from, &pull, after);
         let next = Pull { after: end, ..pull.clone() };
         let has_place = count < ANSWERS_MAX && !self.is_reading_full(READING_MAX / 2);
-        if !has_place || self.judge_trims(&next).is_err() {
+        if !has_place || self.judge_trims(&next).is_err() || self.needs_archive(&next) {
             return;
         }
         let room = self.pulls.pace.read_room(cx);

@@ -6,6 +6,7 @@
 //! ```text
 //! Pull --> trimmed --> refuse
 //!      --> needs the disk while commits are running --> wait in the queue (see `throttle`)
+//!      --> evicted blocks --> read them from the archive (see `archive`)
 //!      --> block locations not in memory --> look them up (see `lookup`)
 //!      --> new records --> all in the tail: respond
 //!      |               |-> already read ahead: respond (see `ahead`)
@@ -18,7 +19,7 @@
 //! name one of its streams. Their other streams have no new records and are not examined. A consumer of fifty
 //! streams thus costs no more than a consumer of one.
 
-mod ahead;
+pub(super) mod ahead;
 mod filtering;
 pub(super) mod gather;
 mod throttle;
@@ -123,7 +124,7 @@ pub(super) const fn is_urgent(from: Endpoint) -> bool {
     !matches!(from.role, Role::Client)
 }
 
-fn bytes_max_of(cx: &Cx<'_>, pull: &Pull) -> u64 {
+pub(super) fn bytes_max_of(cx: &Cx<'_>, pull: &Pull) -> u64 {
     u64::from(pull.bytes_max).min(cx.knobs.pull_bytes_max)
 }
 
@@ -328,6 +329,7 @@ impl LogServer {
     pub(super) fn handle_pull(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
         let earlier = self.pulls.take_earlier(from, &pull);
         if pull.bytes_max == 0 {
+            self.archive.withdraw(from, pull.request);
             return self.pulls.drop_queued(from, pull.request);
         }
         if let Err((code, detail)) = self.judge_pull(cx, from, &pull) {
@@ -379,9 +381,9 @@ impl LogServer {
         for stream in &pull.streams {
             // A trim may reach past the last record that it removed. A pull from between the two has missed
             // no record.
-            let Some(entry) = self.log.oldest_part(*stream) else { continue };
-            if pull.after < entry.last_gone() {
-                let trimmed = entry.trimmed_through();
+            if let Some(trim) = self.log.trim_of(*stream).filter(|trim| pull.after < trim.last_gone)
+            {
+                let trimmed = trim.through;
                 return Err((Code::Trimmed, format!("{stream} is trimmed through {trimmed}")));
             }
         }
@@ -395,7 +397,7 @@ impl LogServer {
         if pull.wants_to_know_of(limit) {
             return true;
         }
-        if self.log.has_on_disk_after(&pull.streams, pull.after) {
+        if self.log.has_on_disk_after(&pull.streams, pull.after) || self.needs_archive(pull) {
             return true;
         }
         let news = |stream: &StreamId| {
@@ -419,6 +421,7 @@ impl LogServer {
         streams: &[StreamId],
         bytes_max: u64,
     ) -> Found<Gathered> {
+        assert!(!self.needs_archive(pull), "I23: blocks after {} are evicted", pull.after);
         let bytes_max = bytes_max.min(bytes_max_of(cx, pull));
         let limit = self.served_limit();
         let limit =
@@ -452,6 +455,9 @@ impl LogServer {
         let Some(pull) = self.pace(cx, from, pull) else { return };
         let Some(pull) = self.serve_ahead(cx, from, pull) else { return };
         let Some(pull) = self.index_lookups.take_over(from, pull) else { return };
+        if self.needs_archive(&pull) {
+            return self.pull_from_archive(cx, from, pull);
+        }
         let mut answer = match self.plan(cx, &pull) {
             Ok(answer) => answer,
             Err(_) if self.is_reading_full(READING_MAX) => return self.pulls.enqueue(from, pull),
@@ -670,7 +676,7 @@ impl LogServer {
         let News::In(streams) = news else { return None };
         // A time range needs the general path: skipped blocks must advance the watermark too, or a trim would
         // overtake the pull.
-        if pull.filter.time_range().is_some() {
+        if pull.filter.time_range().is_some() || self.needs_archive(pull) {
             return None;
         }
         self.judge_trims(pull).ok()?;

@@ -174,6 +174,7 @@ impl LogServer {
         let (index, tail, limit) = (self.log.index(), self.log.tail(), self.served_limit());
         let is_on_disk = self.log.has_on_disk_after(&pull.streams, pull.after);
         is_on_disk
+            || self.needs_archive(pull)
             || pull.streams.iter().any(|stream| {
                 let next = index.stream(*stream).and_then(|entry| entry.after(pull.after).next());
                 let next = next.filter(|block| block.version <= limit);

@@ -1,4 +1,4 @@
-//! Repairs a corrupt block in place, with the body from the in-memory tail or from another replica.
+//! Repairs a corrupt block in place, with the body from the in-memory tail, another replica or the archive.
 //!
 //! ```text
 //! a read by a pull, copy, fetch, id lookup or scrub fails --> queued, up to CORRUPT_BLOCKS_MAX
@@ -6,6 +6,7 @@
 //! queued --reread--> intact: the read error was transient                          --> forgotten
 //!    ^        `----> corrupt --body in the tail-------------------------.
 //!    |                  `--FetchBlock--> replica 1, 2 .. --FetchedBlock, compared--> write, reread --> repaired
+//!    |                  `--no replica has it--> the archive, compared----^
 //!    `--- after `mend_retry_ms`, if no replica has the block or it cannot be written safely yet
 //! ```
 //!
@@ -22,6 +23,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use common::archive::{Read, Request, Response};
 use common::message::{FetchBlock, FetchedBlock, Pull, PulledBlock};
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Note, Payload, Peer, RequestId, Role,
@@ -31,6 +33,7 @@ use common::{
 use crate::format::meta::RELEASED;
 use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId, RepairId, RepairOutcome};
+use crate::role::archive::Then;
 use crate::role::{LogServer, REPAIRS};
 
 /// The maximum number of tracked corrupt blocks. Further ones are found again by later reads.
@@ -74,6 +77,7 @@ enum Step {
     Queued,
     Looking,
     Asking { id: RepairId, number: u64, holder: Endpoint, rest: Vec<Endpoint>, deadline: Time },
+    AskingArchive,
     Writing { from: NodeId },
 }
 
@@ -146,6 +150,7 @@ impl Repairs {
                 Step::Queued => "waits for somebody who has it".to_owned(),
                 Step::Looking => "is looked at again".to_owned(),
                 Step::Asking { holder, .. } => format!("{} is asked for it", holder.node),
+                Step::AskingArchive => "the archive is asked for it".to_owned(),
                 Step::Writing { .. } => "is written".to_owned(),
             };
             let segment = block.segment;
@@ -206,7 +211,7 @@ impl Repairs {
         let asking =
             self.under_way.values().filter_map(|place| match self.corrupt_blocks[place].step {
                 Step::Asking { deadline, .. } => Some(deadline),
-                Step::Queued | Step::Looking | Step::Writing { .. } => None,
+                Step::Queued | Step::Looking | Step::AskingArchive | Step::Writing { .. } => None,
             });
         asking.chain(queued).chain(self.held.iter().map(|held| held.deadline)).min()
     }
@@ -275,10 +280,11 @@ impl LogServer {
         self.repairs.held.push(Held { from, pull, place, deadline, detail });
     }
 
-    /// Whether the tail or another replica may have the block's body.
+    /// Whether the tail, another replica or the archive may have the block's body.
     fn has_source(&self, cx: &Cx<'_>, stream: StreamId, version: Version) -> bool {
         self.log.tail().body(stream, version).is_some()
-            || (version <= self.served_limit() && !self.sources(cx, stream).is_empty())
+            || (version <= self.served_limit()
+                && (self.archive.is_set || !self.sources(cx, stream).is_empty()))
     }
 
     /// The other log servers that hold the stream.
@@ -382,7 +388,7 @@ impl LogServer {
         let corrupt_block =
             self.repairs.corrupt_blocks.get_mut(&place).expect("a repair is of a corrupt block");
         assert!(
-            matches!(corrupt_block.step, Step::Looking | Step::Asking { .. }),
+            matches!(corrupt_block.step, Step::Looking | Step::Asking { .. } | Step::AskingArchive),
             "{} at {} is written once",
             place.0,
             place.1
@@ -393,10 +399,14 @@ impl LogServer {
 
     fn ask_next(&mut self, cx: &mut Cx<'_>, id: RepairId, place: Place, mut rest: Vec<Endpoint>) {
         let (stream, version) = place;
-        if rest.is_empty() || version > self.served_limit() {
-            self.log.drop_repair(id);
-            self.repairs.under_way.remove(&id);
-            return self.repairs.queue_again(place, retry_at(cx));
+        if version > self.served_limit() || (rest.is_empty() && !self.archive.is_set) {
+            return self.postpone_repair(cx, id, place);
+        }
+        if rest.is_empty() {
+            self.repairs.corrupt_blocks.get_mut(&place).expect("it is being repaired").step =
+                Step::AskingArchive;
+            let read = Read::new(vec![(stream, version.minus_saturating(1))], version, 1);
+            return self.ask_archive(cx, Request::Read(read), Then::Repair(id));
         }
         let holder = rest.remove(0);
         let number = self.repairs.next_number;
@@ -412,6 +422,33 @@ impl LogServer {
         );
         corrupt_block.step = Step::Asking { id, number, holder, rest, deadline };
         cx.send(holder, self.epoch(), FetchBlock { number, stream, version });
+    }
+
+    fn postpone_repair(&mut self, cx: &Cx<'_>, id: RepairId, place: Place) {
+        self.log.drop_repair(id);
+        self.repairs.under_way.remove(&id);
+        self.repairs.queue_again(place, retry_at(cx));
+    }
+
+    /// Handles the archive's response to a repair. The block may not be archived yet.
+    pub(in crate::role) fn handle_archived_block(
+        &mut self,
+        cx: &mut Cx<'_>,
+        id: RepairId,
+        response: Response,
+    ) {
+        let place = self.repairs.under_way[&id];
+        let expected = entry_of(place.0, &self.repairs.corrupt_blocks[&place].block);
+        let Response::Blocks(_, blocks) = response else {
+            return self.postpone_repair(cx, id, place);
+        };
+        match blocks.into_iter().find(|of| (of.version, of.entry) == (place.1, expected)) {
+            Some(found) => {
+                cx.mark(Mark::RepairedFromArchive);
+                self.write_body(cx, id, place, found.body, cx.me.node);
+            }
+            None => self.postpone_repair(cx, id, place),
+        }
     }
 
     /// Handles another replica's response to `FetchBlock`.
@@ -569,13 +606,7 @@ impl LogServer {
 
 fn answer_fetch(cx: &mut Cx<'_>, fetching: &Fetching, payload: Payload) {
     let Fetching { from, epoch, number, place: (stream, version), block } = *fetching;
-    let block = Some(PulledBlock {
-        stream,
-        base_offset: block.base_offset,
-        record_count: block.record_count,
-        bytes: block.bytes,
-        checksum: block.checksum,
-    });
+    let block = Some(entry_of(stream, &block));
     cx.send(from, epoch, FetchedBlock { number, version, block, payload, ..nothing() });
 }
 
@@ -592,17 +623,15 @@ fn nothing() -> FetchedBlock {
 
 /// Whether a response matches the block's entry in the local index.
 fn is_same(place: Place, block: &BlockRef, found: &PulledBlock, fetched: &FetchedBlock) -> bool {
-    let expected = PulledBlock {
-        stream: place.0,
-        base_offset: block.base_offset,
-        record_count: block.record_count,
-        bytes: block.bytes,
-        checksum: block.checksum,
-    };
     fetched.version == place.1
-        && *found == expected
+        && *found == entry_of(place.0, block)
         && fetched.payload.len() == block.bytes as usize
         && crc32c::crc32c(&fetched.payload.contiguous()) == block.checksum
+}
+
+const fn entry_of(stream: StreamId, block: &BlockRef) -> PulledBlock {
+    let BlockRef { base_offset, record_count, bytes, checksum, .. } = *block;
+    PulledBlock { stream, base_offset, record_count, bytes, checksum }
 }
 
 fn retry_at(cx: &Cx<'_>) -> Time {

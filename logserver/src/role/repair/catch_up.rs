@@ -45,11 +45,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::connectivity::Connectivity;
 use common::message::{
-    CatchUp, CaughtUp, Copied, EpochPlan, LogState, PullProbeReply, PushBlock, Recruited, Refused,
+    CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, EpochPlan, LogState,
+    PullProbeReply, PushBlock, Recruited, Refused,
 };
 use common::{
-    Code, Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Note, Offset, Refusal, RequestId, Role,
-    StreamId, Version, WallTime,
+    Code, Cx, Endpoint, Epoch, InjectedBug, LogBug, Mark, NodeId, Note, Offset, Refusal, RequestId,
+    Role, StreamId, Version, WallTime,
 };
 
 use super::follower::{Aim, Follower, Round, cut};
@@ -140,7 +141,7 @@ impl LogServer {
         }
         // The log writes the meta and frames in order, so this is persisted before any frame of the epoch.
         let ticket = self.log.persist_lock(epoch);
-        follower.trims = Some((ticket, Vec::new()));
+        follower.trims = Some((ticket, Round::default()));
         self.follower = Some(follower);
     }
 
@@ -184,14 +185,14 @@ impl LogServer {
         if follower.is_over(self.locked) || !self.log.is_open() || self.log.is_stopping() {
             return;
         }
-        if let Some((ticket, answers)) = &mut follower.trims {
+        if let Some((ticket, round)) = &mut follower.trims {
             if self.log.persisted() < *ticket {
                 return;
             }
-            let answers = core::mem::take(answers);
+            let round = core::mem::take(round);
             follower.trims = None;
-            if !answers.is_empty() {
-                self.take_copies(cx, answers);
+            if !round.answers.is_empty() {
+                self.take_copies(cx, round);
             }
         }
         if !self.log.is_flushed() {
@@ -306,18 +307,30 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: Copied,
+        copied: CopiedWithEvictions,
     ) {
         let follower = self.follower.as_mut().filter(|follower| !follower.is_over(self.locked));
         let round = follower.and_then(|follower| follower.take_answer(cx, from, epoch, copied));
-        let Some(Round { answers, .. }) = round else { return };
-        let ticket = self.adopt_trims(cx, &answers);
+        let Some(mut round) = round else { return };
+        if cx.knobs.plants.is_active_in_log(LogBug::EvictionCopiedAsTrim) {
+            round.answers[0].trims.extend(round.evictions.drain(..).map(|of| CopiedTrim {
+                stream: of.stream,
+                through: of.last,
+                first_offset: of.end_offset,
+            }));
+        }
+        let mut ticket = self.adopt_trims(cx, &round.answers);
+        for eviction in &round.evictions {
+            if eviction.last > self.log.freed_through(eviction.stream) {
+                ticket = ticket.max(self.log.persist_eviction(*eviction));
+            }
+        }
         let follower = self.follower.as_mut().expect("it catches up");
         let soon = cx.now.plus(Duration::from_millis(cx.knobs.copy_ms));
         if follower.is_live() && follower.not_before > soon {
             cx.mark(Mark::CatchUpThrottled);
         }
-        follower.trims = Some((ticket, answers));
+        follower.trims = Some((ticket, round));
         cx.arm(COPIES, soon.max(follower.not_before));
     }
 
@@ -338,8 +351,8 @@ impl LogServer {
         ticket
     }
 
-    /// Applies a round's trims, which must be persisted already, and appends its versions.
-    fn take_copies(&mut self, cx: &mut Cx<'_>, answers: Vec<Copied>) {
+    /// Applies a round's trims and evictions, which must be persisted already, and appends its versions.
+    fn take_copies(&mut self, cx: &mut Cx<'_>, Round { answers, evictions, .. }: Round) {
         let follower = self.follower.as_mut().expect("it catches up");
         let epoch = self.log.epoch();
         let through = follower.advance(&answers);
@@ -350,6 +363,11 @@ impl LogServer {
                 let (stream, through) = (trim.stream, trim.through);
                 self.log.trim(stream, through, trim.first_offset);
                 cx.note(Note::Trimmed { stream, through, first_offset: trim.first_offset });
+            }
+        }
+        for eviction in evictions {
+            if self.log.evict(eviction) {
+                cx.mark(Mark::EvictionAdopted);
             }
         }
         for (version, (commit_time, blocks)) in merge(answers, through) {

@@ -8,6 +8,8 @@
 //!                             whole versions above `after` --> Copied, from the tail or from disk
 //! ```
 //!
+//! Evicted blocks are not copied. The requester adopts their eviction instead.
+//!
 //! A served version is either committed (I11), or at or below the recovery version of the requester's plan.
 //! In the second case, a leader has chosen that recovery version, and this server has all versions through
 //! it. If that epoch is abandoned, the requester drops those versions again (see `catch_up`).
@@ -16,14 +18,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::message::{Copied, CopiedTrim, Copy, SizedCopy};
+use common::archive::Eviction;
+use common::message::{Copied, CopiedTrim, CopiedWithEvictions, Copy, SizedCopy};
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, NodeId, RequestId, StreamId, Version, placement,
 };
 
 use super::block::Finder;
 use super::follower::Selection;
-use crate::format::meta::RELEASED;
+use crate::format::meta::{RELEASED, StreamTrim};
 use crate::log::{ReadFailure, ReadId};
 use crate::role::LogServer;
 use crate::role::pull::gather::{Gathered, Room, gather};
@@ -34,10 +37,27 @@ const COPIES_READING_MAX: usize = 8;
 /// A response whose bodies are being read from disk.
 #[derive(Clone, Debug)]
 struct Reading {
-    from: Endpoint,
-    epoch: Epoch,
+    requester: Requester,
     copied: Copied,
     answer: Gathered,
+}
+
+/// The receiver of a response, and the evictions that it must adopt with it.
+#[derive(Clone, Debug)]
+struct Requester {
+    to: Endpoint,
+    epoch: Epoch,
+    evictions: Vec<Eviction>,
+}
+
+impl Requester {
+    fn send(self, cx: &mut Cx<'_>, copied: Copied) {
+        if self.evictions.is_empty() {
+            cx.send(self.to, self.epoch, copied);
+        } else {
+            cx.send(self.to, self.epoch, CopiedWithEvictions::new(copied, self.evictions));
+        }
+    }
 }
 
 /// The state of the copies that this server sends.
@@ -103,8 +123,11 @@ impl LogServer {
         // requests all trims again when it returns.
         let is_returning = copy.through > Version::ZERO;
         let may_miss_a_trim = is_returning && self.trims.waiting_count() > 0;
-        let is_repeat =
-            self.copies.reading.values().any(|of| of.from == from && of.copied.round == copy.round);
+        let is_repeat = self
+            .copies
+            .reading
+            .values()
+            .any(|of| of.requester.to == from && of.copied.round == copy.round);
         if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim || is_repeat {
             return;
         }
@@ -145,11 +168,13 @@ impl LogServer {
             blocks: Vec::new(),
             payload: common::Payload::new(),
         };
+        let evictions = self.log.evicted_after(&streams, copy.after).copied().collect();
+        let requester = Requester { to: from, epoch, evictions };
         if is_in_tail {
-            return self.answer_copy(cx, from, epoch, copied, answer, &BTreeMap::new());
+            return self.answer_copy(cx, requester, copied, answer, &BTreeMap::new());
         }
         let id = self.log.read(cx, answer.blocks.clone());
-        self.copies.reading.insert(id, Reading { from, epoch, copied, answer });
+        self.copies.reading.insert(id, Reading { requester, copied, answer });
     }
 
     fn cached_share(
@@ -206,8 +231,7 @@ impl LogServer {
     fn trims_of(&self, streams: &[StreamId], copy: &Copy) -> Vec<CopiedTrim> {
         let after = if copy.wants_all_trims { Version::ZERO } else { copy.after };
         let entries = streams.iter().filter_map(|stream| {
-            let entry = self.log.oldest_part(*stream)?;
-            let (through, first_offset) = (entry.trimmed_through(), entry.first_offset());
+            let StreamTrim { through, first_offset, .. } = self.log.trim_of(*stream)?;
             (through > after && through != RELEASED).then_some(CopiedTrim {
                 stream: *stream,
                 through,
@@ -220,15 +244,14 @@ impl LogServer {
     fn answer_copy(
         &self,
         cx: &mut Cx<'_>,
-        to: Endpoint,
-        epoch: Epoch,
+        requester: Requester,
         copied: Copied,
         answer: Gathered,
         bodies: &BTreeMap<(StreamId, Version), Bytes>,
     ) {
         let (blocks, payload) = self.join(&answer, bodies);
         let Gathered { through, versions, .. } = answer;
-        cx.send(to, epoch, Copied { through, versions, blocks, payload, ..copied });
+        requester.send(cx, Copied { through, versions, blocks, payload, ..copied });
     }
 
     /// Reports that the index of the requested versions is unreadable, so that the requester tries another
@@ -262,12 +285,12 @@ impl LogServer {
         id: ReadId,
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     ) {
-        let Reading { from, epoch, copied, answer } =
+        let Reading { requester, copied, answer } =
             self.copies.reading.remove(&id).expect("it was looked at");
         match result {
             Ok(bodies) => {
                 let bodies = answer.bodies(bodies);
-                self.answer_copy(cx, from, epoch, copied, answer, &bodies);
+                self.answer_copy(cx, requester, copied, answer, &bodies);
             }
             Err(failures) => {
                 self.find_damage(cx, &failures, Finder::Copy);
@@ -279,18 +302,18 @@ impl LogServer {
                 match answer.before(failure.block.version) {
                     Some(answer) if self.log.has_segments_of(&answer.blocks) => {
                         let id = self.log.read(cx, answer.blocks.clone());
-                        let reading = Reading { from, epoch, copied, answer };
+                        let reading = Reading { requester, copied, answer };
                         self.copies.reading.insert(id, reading);
                     }
                     // The earlier blocks were trimmed meanwhile. The response to the next request has that
                     // trim.
                     Some(_) => {
                         let nothing = Copied { through: copied.after, ..copied };
-                        cx.send(from, epoch, nothing);
+                        requester.send(cx, nothing);
                     }
                     None => {
                         let through = failure.block.version.minus_saturating(1).max(copied.after);
-                        cx.send(from, epoch, Copied { through, ..copied });
+                        requester.send(cx, Copied { through, ..copied });
                     }
                 }
             }

@@ -15,9 +15,12 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use common::archive::Eviction;
 use common::configuration::{PlacementChange, Sources};
 use common::membership::SlotMap;
-use common::message::{Copied, Copy, EpochPlan, MoveCopy, PullProbe, PullProbeReply, SizedCopy};
+use common::message::{
+    Copied, CopiedWithEvictions, Copy, EpochPlan, MoveCopy, PullProbe, PullProbeReply, SizedCopy,
+};
 use common::{
     Cx, Endpoint, Epoch, InjectedBug, Mark, Message, NodeId, Payload, Role, StreamId, Time,
     Version, placement,
@@ -82,12 +85,14 @@ pub(in crate::role) struct Follower {
     asked: Vec<Endpoint>,
     /// The responses of this round. Between two rounds, the retained ones.
     answers: BTreeMap<NodeId, Copied>,
+    /// The furthest eviction of each stream that they leave out.
+    evictions: BTreeMap<StreamId, Eviction>,
     /// A source that could not read a block, and is skipped in the next round if possible.
     avoided: Option<NodeId>,
     /// Log servers that are unreachable, or whose disk hangs.
     unusable: BTreeSet<NodeId>,
     /// The meta write that contains this round's trims, and the responses to apply once it is durable.
-    pub(super) trims: Option<(u64, Vec<Copied>)>,
+    pub(super) trims: Option<(u64, Round)>,
     pub(super) is_asking: bool,
     pub(super) is_near: bool,
     /// Whether copying waits until this server is recruited.
@@ -111,8 +116,11 @@ struct Transfer {
 }
 
 /// The responses of all sources in one round.
+#[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Round {
     pub(in crate::role) answers: Vec<Copied>,
+    /// The responses lack these blocks.
+    pub(in crate::role) evictions: Vec<Eviction>,
     /// A source that could not read a block.
     pub(in crate::role) damaged: Option<NodeId>,
 }
@@ -154,6 +162,7 @@ impl Follower {
             rounds: 0,
             asked: Vec::new(),
             answers: BTreeMap::new(),
+            evictions: BTreeMap::new(),
             avoided: None,
             unusable: BTreeSet::new(),
             trims: None,
@@ -224,7 +233,7 @@ impl Follower {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: Copied,
+        CopiedWithEvictions { copied, evictions, .. }: CopiedWithEvictions,
     ) -> Option<Round> {
         let is_asked = self.is_asking
             && epoch == self.epoch
@@ -236,6 +245,10 @@ impl Follower {
         }
         self.transfer.received_bytes += copied.payload.len() as u64;
         self.answers.insert(from.node, copied);
+        for eviction in evictions {
+            let furthest = self.evictions.entry(eviction.stream).or_insert(eviction);
+            *furthest = core::cmp::max_by_key(*furthest, eviction, |of| of.last);
+        }
         if self.answers.len() < self.asked.len() && !cx.has_bug(InjectedBug::FirstCopyOnly) {
             return None;
         }
@@ -253,7 +266,8 @@ impl Follower {
         self.is_near = answers.values().any(|copied| copied.through == end && copied.is_all);
         self.retain(cx, &answers, end);
         self.not_before = self.transfer.end_round(cx);
-        Some(Round { answers: answers.into_values().collect(), damaged })
+        let evictions = core::mem::take(&mut self.evictions).into_values().collect();
+        Some(Round { answers: answers.into_values().collect(), evictions, damaged })
     }
 
     /// Advances past a round that is being stored. Returns the new position.

@@ -16,7 +16,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use common::membership::SlotId;
-use common::message::{Copied, EpochPlan, LogState, MovePoll, MoveReport};
+use common::message::{CopiedWithEvictions, EpochPlan, LogState, MovePoll, MoveReport};
 use common::placement::Placement;
 use common::{Cx, Endpoint, Epoch, LogBug, Mark, NodeId, StreamId, Time};
 
@@ -151,11 +151,12 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: Copied,
+        copied: CopiedWithEvictions,
     ) {
         let copier = self.moves.copier.as_mut().filter(|of| !of.follower.is_over(self.locked));
         let Some(Copier { follower, near_at, .. }) = copier else { return };
-        let Some(Round { answers, .. }) = follower.take_answer(cx, from, epoch, copied) else {
+        let Some(Round { answers, evictions, .. }) = follower.take_answer(cx, from, epoch, copied)
+        else {
             return;
         };
         let before = follower.at;
@@ -177,6 +178,10 @@ impl LogServer {
             if !is_trim_ignored || trim.through > before {
                 self.log.trim_inbound(trim.stream, trim.through, trim.first_offset);
             }
+        }
+        for eviction in evictions {
+            cx.mark(Mark::EvictionAdopted);
+            self.log.evict_inbound(eviction);
         }
         for (version, (commit_time, blocks)) in merge(answers, through) {
             let blocks = blocks

@@ -16,7 +16,9 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use common::message::{CatchUp, Confirm, Copied, EpochPlan, Lock, LogDamaged, Message};
+use common::message::{
+    CatchUp, Confirm, Copied, CopiedWithEvictions, EpochPlan, Lock, LogDamaged, Message,
+};
 use common::{Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Role, SegmentId, Timer, Version};
 
 use super::catch_up::{in_epoch, is_asked_to_catch_up};
@@ -78,6 +80,7 @@ impl LogServer {
             }
             Message::CatchUp(catch_up) => self.begin_rebuild(cx, &in_epoch(*catch_up, epoch)),
             Message::Copied(copied) => self.handle_dry_copy(cx, from, epoch, *copied),
+            Message::CopiedWithEvictions(of) => self.handle_dry_copy(cx, from, epoch, of.copied),
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
             Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
             other => self.hear_while_closed(cx, from, epoch, &other),
@@ -161,7 +164,8 @@ impl LogServer {
         (0..TIMER_COUNT).for_each(|timer| cx.disarm(Timer(timer)));
         let old = core::mem::replace(self, Self::new(cx.me.node));
         (self.log, self.locked, self.last_round) = (old.log, old.locked, old.last_round);
-        (self.share, self.unusable) = (old.share, old.unusable);
+        (self.share, self.unusable, self.archive) = (old.share, old.unusable, old.archive);
+        self.archive.cancel(|_| true);
     }
 
     fn answer_lock_damaged(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, lock: Lock) {
@@ -246,7 +250,9 @@ impl LogServer {
         copied: Copied,
     ) {
         let Some(rebuild) = &mut self.rebuild else { return };
-        let Some(Round { answers, damaged }) = rebuild.reader.take_answer(cx, from, epoch, copied)
+        let copied = CopiedWithEvictions::new(copied, Vec::new());
+        let Some(Round { answers, damaged, .. }) =
+            rebuild.reader.take_answer(cx, from, epoch, copied)
         else {
             return;
         };

@@ -1,0 +1,53 @@
+//! Keeps the log within its disk budget.
+//!
+//! ```text
+//! timer --> the oldest files' blocks --Check--> those that the archive has --> meta --persisted--> freed
+//! ```
+//!
+//! # Invariants
+//! - I23: a block is evicted only after this server, or the replica that it copies, has found it in the
+//!   archive. Without a budget, this server starts no eviction.
+
+use core::time::Duration;
+
+use common::archive::{Eviction, Request};
+use common::{Cx, LogBug, Version};
+
+use super::Then;
+use crate::role::{EVICT, LogServer};
+
+impl LogServer {
+    pub(in crate::role) fn handle_evict_timer(&mut self, cx: &mut Cx<'_>) {
+        let Some(budget_bytes) = self.archive.budget_bytes else { return };
+        cx.arm_after(EVICT, Duration::from_millis(cx.knobs.retransmit_ms));
+        // Evictions that wait for the meta would be planned again.
+        let is_busy =
+            self.trims.has_evictions() || self.archive.is_pending(|of| *of == Then::Evict);
+        if is_busy || !self.may_evict() {
+            return;
+        }
+        if cx.knobs.plants.is_active_in_log(LogBug::EvictedUnarchived) {
+            let evictions = self.log.plan_evictions(budget_bytes, Version::MAX);
+            return self.begin_evictions(Version::ZERO, evictions);
+        }
+        // The response to an empty list still has the archived version.
+        let evictions = self.log.plan_evictions(budget_bytes, self.archive.archived);
+        self.ask_archive(cx, Request::Check(evictions), Then::Evict);
+    }
+
+    pub(super) fn begin_evictions(&mut self, archived: Version, evictions: Vec<Eviction>) {
+        self.archive.archived = archived;
+        for eviction in evictions {
+            if self.may_evict() && eviction.last > self.log.freed_through(eviction.stream) {
+                let ticket = self.log.persist_eviction(eviction);
+                self.trims.push_eviction(ticket, eviction);
+            }
+        }
+    }
+
+    /// The streams of a switch may still be detached again, with their history.
+    fn may_evict(&self) -> bool {
+        let is_attached = self.log.inbound().is_some_and(|of| of.is_attached);
+        self.log.is_open() && !self.log.is_stopping() && !is_attached
+    }
+}
