@@ -204,6 +204,17 @@ impl Block {
         self.raw.as_ref().map(|(body, checksum)| (body, *checksum))
     }
 
+    /// The entry and the stored body, if the pull is [raw](crate::PullFrom::raw).
+    #[must_use]
+    pub fn into_raw(self) -> Option<(PulledBlock, Bytes)> {
+        let Self { stream, base_offset, record_count, .. } = self;
+        let (body, checksum) = self.raw?;
+        Some((
+            PulledBlock { stream, base_offset, record_count, bytes: body.len() as u32, checksum },
+            body,
+        ))
+    }
+
     /// The offset after the last record.
     #[must_use]
     pub fn end_offset(&self) -> Offset {

@@ -123,6 +123,20 @@ impl SessionHandle {
         expect_answer!(answer.await?, Answer::Described)
     }
 
+    /// Like [`SessionHandle::describe_at`], but asks this replica of each stream, modulo their number.
+    /// Replicas differ in a trim until its request has reached all of them.
+    pub async fn describe_replica(
+        &self,
+        streams: Vec<StreamId>,
+        version: Version,
+        replica: usize,
+    ) -> Result<Vec<StreamState>, Error> {
+        let answer = self.call(move |session, cx, call| {
+            session.describe_replica(cx, call, streams, version, Some(replica))
+        });
+        expect_answer!(answer.await?, Answer::Described)
+    }
+
     /// See [`Session::find_place`].
     pub async fn locate(&self, stream: StreamId, place: Place) -> Result<(Version, Offset), Error> {
         match self

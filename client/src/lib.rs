@@ -38,6 +38,7 @@ pub mod discovery;
 mod error;
 pub mod handle;
 mod interactive;
+mod merged_pull;
 #[cfg(feature = "face")]
 mod released;
 pub mod row;
@@ -57,6 +58,8 @@ pub use batch::{Batch, Block, Delivered, RecordRun};
 pub use common::table::{conflict_key, conflict_key_end};
 pub use error::Error;
 pub use interactive::ReadTransaction;
+#[doc(hidden)]
+pub use merged_pull::MergedPull;
 #[cfg(feature = "face")]
 #[doc(hidden)]
 pub use released::*;

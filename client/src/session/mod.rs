@@ -234,7 +234,22 @@ impl Session {
         streams: Vec<StreamId>,
         version: Version,
     ) {
-        self.submit(cx, call, Task::Operation(Operation::describe(call, streams, version)));
+        self.describe_replica(cx, call, streams, version, None);
+    }
+
+    pub(crate) fn describe_replica(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        streams: Vec<StreamId>,
+        version: Version,
+        replica: Option<usize>,
+    ) {
+        self.submit(
+            cx,
+            call,
+            Task::Operation(Operation::describe(call, streams, version, replica)),
+        );
     }
 
     pub(crate) fn read_rows(

@@ -116,7 +116,7 @@ impl Session {
 
     fn place_describe(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
         let Some(Operation {
-            work: Work::Describe { streams, known, wait },
+            work: Work::Describe { streams, known, wait, replica },
             deadline,
             is_asking,
             ..
@@ -131,9 +131,14 @@ impl Session {
             self.finish_operation(key, Ok(Answer::Described(states)));
             return true;
         };
-        let Some(at) = self.cluster.holders(*first).first().copied() else { return false };
+        let candidates = |stream: StreamId| {
+            let holders = self.cluster.holders(stream);
+            let chosen = replica.and_then(|replica| replica.checked_rem(holders.len()));
+            chosen.map(|index| vec![holders[index]]).unwrap_or(holders)
+        };
+        let Some(at) = candidates(*first).first().copied() else { return false };
         let ask = wait.request(cx, at).unwrap_or_else(|| {
-            let is_held = |stream: &StreamId| self.cluster.holders(*stream).contains(&at);
+            let is_held = |stream: &StreamId| candidates(*stream).contains(&at);
             Ask::Describe { at, streams: missing.into_iter().filter(is_held).collect() }
         });
         *is_asking = true;

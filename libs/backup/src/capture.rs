@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use client::MergedPull;
 use common::catalog::Catalog;
 use common::message::StreamState;
 use common::packed::is_zstd;
@@ -15,7 +16,6 @@ use common::{Code, Offset, StreamId, Version};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::manifest::ZSTD_FORMAT;
-use crate::merge::Merge;
 use crate::restore::restore_count;
 use crate::source::Source;
 use crate::upload::Uploader;
@@ -212,13 +212,18 @@ impl Capture<'_> {
                 }
             }
             let groups = Vec::from_iter(groups.into_iter().map(|(key, streams)| (key.0, streams)));
-            let mut merge = Merge::open(&self.source, &groups, self.position, end).await?;
-            while let Some(batches) = merge.next(&self.source).await? {
-                for batch in batches {
+            let (session, streams_max) = (self.source.client.handle(), self.source.streams_max);
+            let mut merge =
+                MergedPull::open(session, &groups, streams_max, self.position, end).await?;
+            while let Some(batches) = self.source.wait(merge.next()).await? {
+                for client::Batch { version, commit_time, blocks } in batches {
+                    let blocks =
+                        blocks.into_iter().map(|of| of.into_raw().expect("the pull is raw"));
+                    let batch = Batch { version, commit_time, blocks: blocks.collect() };
                     self.count(&batch)?;
                     self.uploader.push(batch).await?;
                 }
-                self.position = merge.position;
+                self.position = merge.position();
                 self.uploader.note_progress(&self.manifest, self.position).await?;
             }
         }

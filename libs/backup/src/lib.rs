@@ -9,11 +9,11 @@
 #![forbid(unsafe_code)]
 
 mod attempt;
+mod bucket;
 mod capture;
 mod chain;
 mod error;
 mod manifest;
-mod merge;
 mod object;
 mod prune;
 mod replay;

@@ -6,10 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use common::archive::ArchivedBlock;
 use common::catalog::{self, Catalog, Fork};
-use common::message::PulledBlock;
-use common::record::{Record, decode_records, sections};
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use crate::replay::Replay;
@@ -198,7 +196,7 @@ impl Restore {
             self.next_offsets.insert(stream, next.plus(count));
             self.records += if stream.is_system() { 0 } else { count };
             self.bytes += body.len() as u64;
-            if stream == StreamId::CATALOG && apply(&mut self.catalog, body).is_none() {
+            if stream == StreamId::CATALOG && !self.catalog.apply_block(body) {
                 return Err(damaged(format!("the catalog is invalid at {version}")));
             }
         }
@@ -213,21 +211,15 @@ impl Restore {
     fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
         let (fork, end) = (Fork::new(self.point.version, version), |id| self.next_offset(id));
         let fork = fork.with_offsets(&self.catalog, end, self.shifted_at);
-        let records = fork.records(std::mem::take(&mut self.catalog), stream);
         let first = self.next_offset(StreamId::CATALOG);
-        let batch = |(index, record): (u64, Record)| {
-            let body = record.to_block();
-            let entry = PulledBlock {
-                stream: StreamId::CATALOG,
-                base_offset: first.plus(index),
-                record_count: 1,
-                bytes: body.len() as u32,
-                checksum: crc32c::crc32c(&body),
-            };
-            let blocks = vec![(entry, body)];
-            Batch { version: version.plus(index), commit_time: self.commit_time, blocks }
+        let blocks =
+            fork.blocks(std::mem::take(&mut self.catalog), stream, first, self.commit_time);
+        let batch = |ArchivedBlock { version, commit_time, entry, body, .. }| Batch {
+            version,
+            commit_time,
+            blocks: vec![(entry, body)],
         };
-        (0..).zip(records).map(batch).collect()
+        blocks.map(batch).into()
     }
 }
 
@@ -320,13 +312,4 @@ fn gap_error(manifest: &Manifest, version: Version) -> Error {
         Restore {earlier}v{}, or add --accept-loss",
         manifest.number, manifest.version
     ))
-}
-
-fn apply(catalog: &mut Catalog, body: &Bytes) -> Option<()> {
-    for section in sections(body).ok()? {
-        for record in decode_records(&section.records).ok()? {
-            catalog.apply(&record).ok()?;
-        }
-    }
-    Some(())
 }

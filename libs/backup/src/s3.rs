@@ -21,7 +21,7 @@ use crate::{ErrorKind, Result};
 
 /// Long enough for four objects in flight on a link of 1 Mbit/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
-const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
+pub(crate) const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 /// A server that has never responded probably has another address.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Those of `object_store`, which continue a listing or a download where it has failed.
@@ -147,6 +147,11 @@ impl Bucket {
 /// The HTTP status, which `object_store` shows only in its message.
 pub(crate) fn status(error: &object_store::Error) -> Option<u16> {
     error.to_string().split_once("non-2xx status code: ")?.1.get(..3)?.parse().ok()
+}
+
+/// Whether a range starts at or after the end of its object. A directory has no status for that.
+pub(crate) fn is_beyond_end(error: &object_store::Error) -> bool {
+    status(error) == Some(416) || error.to_string().contains("Wanted range starting at")
 }
 
 /// One line with the root cause, such as a refused connection or certificate.

@@ -1,6 +1,7 @@
 //! A directory or an S3 prefix, as a flat set of named objects.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::error::invalid;
 use crate::s3::{self, Bucket};
@@ -20,7 +21,7 @@ use crate::{Error, ErrorKind, Result, S3Options};
 /// The limit of S3 for one request.
 const DELETES_MAX: usize = 1000;
 
-/// Where backups are kept. Cheap to clone.
+/// Where backups or an archive are kept. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
@@ -85,6 +86,13 @@ impl Store {
         format!("{}/{name}", self.location)
     }
 
+    /// The location, independent of the working directory.
+    pub(crate) fn absolute_location(&self) -> String {
+        let Kind::Directory(directory) = &self.kind else { return self.location.clone() };
+        std::path::absolute(directory)
+            .map_or_else(|_| self.location.clone(), |path| path.display().to_string())
+    }
+
     /// For cleaning up, which must not wait out an outage.
     pub(crate) fn without_retries(&self) -> Self {
         let mut store = self.clone();
@@ -128,6 +136,23 @@ impl Store {
         .await?
     }
 
+    /// Reads an object or a part of it; `None` if it does not exist. The part may end early.
+    pub(crate) async fn read_range(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Option<Bytes>> {
+        self.request(name, || async {
+            let options = GetOptions::new().with_range(range.clone());
+            match self.objects.get_opts(&Path::from(name), options).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                Err(error) if s3::is_beyond_end(&error) => Ok(Some(Bytes::new())),
+                found => found?.bytes().await.map(Some),
+            }
+        })
+        .await
+    }
+
     /// Replaces an object atomically and durably.
     pub(crate) async fn write(&self, name: &str, payload: PutPayload) -> Result<()> {
         self.request(name, || self.put(name, &payload, PutMode::Overwrite)).await
@@ -166,6 +191,49 @@ impl Store {
         Ok(listed.common_prefixes.iter().map(Path::to_string).collect())
     }
 
+    /// The names of the objects and folders directly under a folder.
+    pub(crate) async fn children(&self, parent: &str) -> Result<Vec<String>> {
+        // `object_store` neither lists nor deletes the temporary files of a killed process.
+        if let Kind::Directory(directory) = &self.kind {
+            let mut names = Vec::new();
+            let listed = fs::read_dir(directory.join(parent)).and_then(|mut entries| {
+                entries.try_for_each(|entry| {
+                    entry.map(|of| names.push(format!("{parent}/{}", of.file_name().display())))
+                })
+            });
+            return ignore_missing(listed)
+                .map(|()| names)
+                .map_err(|error| self.failed_io(parent, &error));
+        }
+        let path = Path::from(parent);
+        let listed = self.request(parent, || self.objects.list_with_delimiter(Some(&path))).await?;
+        let objects = listed.objects.iter().map(|object| &object.location);
+        Ok(listed.common_prefixes.iter().chain(objects).map(Path::to_string).collect())
+    }
+
+    /// Deletes those of the objects that exist.
+    pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
+        if let Kind::Directory(directory) = &self.kind {
+            let delete = |name: &String| {
+                ignore_missing(fs::remove_file(directory.join(name)))
+                    .map_err(|error| self.failed_io(name, &error))
+            };
+            return names.iter().try_for_each(delete);
+        }
+        let deleted = |result| match result {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error),
+        };
+        for some in names.chunks(DELETES_MAX) {
+            let paths = || stream::iter(some.to_vec()).map(|name| Ok(Path::from(name))).boxed();
+            self.request(&some[0], || {
+                self.objects.delete_stream(paths()).map(deleted).try_collect::<()>()
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Deletes the objects of a folder, except those whose names `keep` accepts.
     pub(crate) async fn delete_in(&self, folder: &str, keep: impl Fn(&str) -> bool) -> Result<()> {
         if let Kind::Directory(directory) = &self.kind {
@@ -173,13 +241,7 @@ impl Store {
                 delete_files(&directory.join(folder), |file| keep(&format!("{folder}/{file}")));
             return ignore_missing(deleted).map_err(|error| self.failed_io(folder, &error));
         }
-        let names = self.list(folder).await?.into_keys().filter(|name| !keep(name));
-        for some in Vec::from_iter(names.map(Path::from)).chunks(DELETES_MAX) {
-            let paths = || stream::iter(some.to_vec()).map(Ok).boxed();
-            self.request(folder, || self.objects.delete_stream(paths()).try_collect::<Vec<_>>())
-                .await?;
-        }
-        Ok(())
+        self.delete(self.list(folder).await?.into_keys().filter(|name| !keep(name)).collect()).await
     }
 
     async fn put(

@@ -119,7 +119,7 @@ enum Verb {
     Import(import::ImportArgs),
     /// Backs up a running cluster to a directory or S3.
     Backup(backup::BackupArgs),
-    /// Restores a backup as the data directory of a standalone node.
+    /// Restores a backup or an archive as the data directory of a standalone node.
     Restore(backup::RestoreArgs),
     /// Runs benchmarks.
     #[command(subcommand, after_help = "Example:\n  millrace bench append --clients 1,64")]

@@ -1,6 +1,7 @@
 //! `millrace serve`: one node, alone or of a cluster, until it is told to stop.
 
 mod api;
+mod archive;
 pub(super) mod config;
 pub(super) mod ignored;
 mod network;
@@ -134,6 +135,8 @@ pub(crate) struct ServeArgs {
     kafka: KafkaArgs,
     #[command(flatten)]
     api: api::ApiArgs,
+    #[command(flatten)]
+    archive: archive::ArchiveArgs,
     #[command(flatten)]
     register: RegisterArgs,
     #[command(flatten)]
@@ -305,12 +308,13 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
         }
         reload.others.push(("policy", Arc::new(move || access.reload_policy())));
     }
-    let serve_options = ServeOptions {
+    let mut serve_options = ServeOptions {
         http_tls: args.http_tls,
         http_records: args.http_records,
         reload,
         access,
         network: args.network.options(),
+        archive: None,
     };
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
@@ -319,6 +323,7 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     // Each incarnation has its own runtime: dropping it releases the socket at once.
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     let options = runtime()?.block_on(args.options(output))?;
+    serve_options.archive = args.archive.options(&options.knobs, args.quota_bytes)?;
     if serve_options.access.is_none() {
         warn_if_open(
             options.listen,

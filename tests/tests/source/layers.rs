@@ -22,13 +22,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("millrace-sim", &["common", "sim"]),
     ("db-connect", &["common", "cli-support"]),
     ("ingest", &["common", "client", "db-connect"]),
-    ("backup", &["common", "client"]),
+    ("archive", &["common", "client"]),
+    ("backup", &["common", "client", "archive"]),
     ("kafka", &["common", "client"]),
     ("kafka-listener", &["common", "client", "kafka"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
     (
         "sim",
         &[
+            "archive",
             "common",
             "node",
             "client",
@@ -47,6 +49,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "millrace-host",
         &[
+            "archive",
+            "backup",
             "common",
             "node",
             "client",
@@ -66,6 +70,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "millrace",
         &[
+            "archive",
             "common",
             "node",
             "client",

@@ -26,9 +26,18 @@ pub(in crate::session) struct Operation {
 #[derive(Clone, Debug)]
 pub(in crate::session) enum Work {
     Trim(TrimWork),
-    Locate { stream: StreamId, place: Place },
+    Locate {
+        stream: StreamId,
+        place: Place,
+    },
     Retention(Box<RetentionWork>),
-    Describe { streams: Vec<StreamId>, known: BTreeMap<StreamId, StreamState>, wait: VersionWait },
+    Describe {
+        streams: Vec<StreamId>,
+        known: BTreeMap<StreamId, StreamState>,
+        wait: VersionWait,
+        /// Which of each stream's replicas to ask; without it, as few log servers as possible.
+        replica: Option<usize>,
+    },
     Catalog(CatalogWork),
 }
 
@@ -91,8 +100,9 @@ impl Operation {
         call: CallId,
         streams: Vec<StreamId>,
         version: Version,
+        replica: Option<usize>,
     ) -> Self {
         let wait = VersionWait { version, asked: None, reached: None };
-        Self::new(call, Work::Describe { streams, known: BTreeMap::new(), wait })
+        Self::new(call, Work::Describe { streams, known: BTreeMap::new(), wait, replica })
     }
 }

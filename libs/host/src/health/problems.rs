@@ -47,6 +47,7 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     found.check_links();
     found.check_replicas();
     cluster.live().for_each(|node| found.check_node(node));
+    found.check_archive();
     found.check_policies();
     found.check_leader();
     found.check_cursors();
@@ -230,6 +231,38 @@ impl Problems<'_> {
                 false => "Replace its files and send SIGHUP to the node.",
             };
             self.add(Level::Warning, "certificate_expiring", what, action);
+        }
+    }
+
+    fn check_archive(&mut self) {
+        let is_used =
+            self.cluster.live().any(|of| of.archive.enabled || of.archive.evicted_bytes > 0);
+        for Summary { node, archive, .. } in self.cluster.live() {
+            if let Some(error) = &archive.error {
+                let action = "Restore the bucket or the access to it. Meanwhile reads of evicted records \
+                    wait or fail, and the disks fill up.";
+                self.add(Level::Warning, "archive_failing", format!("{node}: {error}"), action);
+            } else if is_used && !archive.enabled {
+                let action = "Give every node the same --archive. Until then no node frees archived records.";
+                self.add(
+                    Level::Warning,
+                    "archive_unset",
+                    format!("{node} runs without the archive"),
+                    action,
+                );
+            }
+        }
+        if let Some(hold) = self.cluster.live().find_map(|of| of.archive.holds.first()) {
+            let what = format!("a restore holds the archive, so nothing is deleted there: {hold}");
+            let action = "Let the restore finish. If it was abandoned, delete that object.";
+            self.add(Level::Warning, "archive_held", what, action);
+        }
+        let lagging = self.cluster.live().filter(|of| of.archive.is_lagging);
+        if let Some(Summary { node, archive, .. }) = lagging.max_by_key(|of| of.archive.lag_ms) {
+            let what =
+                format!("the archive is {} s behind, as {node} sees it", archive.lag_ms / 1000);
+            let action = "See `archive` in the status of the node with proxy 0. The disks fill up meanwhile.";
+            self.add(Level::Warning, "archive_lagging", what, action);
         }
     }
 

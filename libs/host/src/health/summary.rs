@@ -29,6 +29,7 @@ pub(crate) struct Summary {
     pub(crate) register: Option<Register>,
     pub(crate) cluster: Option<Cluster>,
     pub(crate) retention: Option<Retention>,
+    pub(crate) archive: Archive,
     pub(crate) kafka: Option<Kafka>,
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) reload: Reload,
@@ -48,6 +49,17 @@ pub(crate) struct Connectivity {
     pub(crate) broken_links: Vec<(String, String)>,
     pub(crate) hung_disks: Vec<String>,
     pub(crate) starved: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Archive {
+    pub(crate) enabled: bool,
+    pub(crate) lag_ms: u64,
+    pub(crate) is_lagging: bool,
+    pub(crate) evicted_bytes: u64,
+    pub(crate) holds: Vec<String>,
+    pub(crate) error: Option<String>,
 }
 
 impl Summary {

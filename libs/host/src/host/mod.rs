@@ -14,6 +14,7 @@
 mod adopted;
 mod ages;
 mod api;
+mod archive;
 mod audit;
 mod certificate;
 mod directory;
@@ -60,6 +61,9 @@ use tokio::sync::mpsc;
 
 #[doc(hidden)]
 pub use self::api::ApiOptions;
+use self::archive::ArchiveThreads;
+#[doc(hidden)]
+pub use self::archive::{ArchiveOptions, SystemRuntime};
 use self::disk::Disk;
 use self::enforcer::{EnforcerOptions, EnforcerThread};
 use self::expiry::Expiries;
@@ -148,6 +152,7 @@ pub struct ServeOptions {
     /// Without it, every client may do everything.
     pub access: Option<Access>,
     pub network: NetworkOptions,
+    pub archive: Option<ArchiveOptions>,
 }
 
 /// A node with its hardware, open but not running yet.
@@ -185,6 +190,7 @@ pub struct Host {
     /// Started when the first epoch serves; ends with the host.
     enforcer: Option<EnforcerThread>,
     enforcer_options: Option<EnforcerOptions>,
+    archive: Option<ArchiveThreads>,
     api: Option<ApiListener>,
     gateway: Option<kafka_listener::Listener>,
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
@@ -275,6 +281,7 @@ impl Host {
             if serving.is_some() && self.node.serving_epoch().is_some() {
                 self.start_gateway();
                 self.table_reads.until_serving = None;
+                self.archive.iter_mut().for_each(ArchiveThreads::start_archiver);
                 self.announce(serving.take());
                 self.start_enforcer();
             }
@@ -282,6 +289,7 @@ impl Host {
             let idle_since = Instant::now();
             self.tick(idle_since);
             self.start_proxy_jobs();
+            self.send_archive_requests();
             let delayed = self.peers.send_delayed(idle_since);
             let has_work = self.poll_for_work(idle_since).await;
             let timer = self.timers.next_at().map(|at| self.started + Duration::from_nanos(at.0));
@@ -303,6 +311,9 @@ impl Host {
                 Some(request) = self.requests.recv() => request.answer(self.report()),
                 names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
                 Some(rows) = self.table_reads.responses.recv() => self.send_rows(rows),
+                Some((id, response)) = archive::next_response(&mut self.archive) => {
+                    self.handle_archive_response(id, response);
+                }
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk.completed() => {}
                 () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}
@@ -387,6 +398,7 @@ impl Host {
 
     async fn close(&mut self, halt: &Halt) {
         self.enforcer = None;
+        self.archive = None;
         self.gateway = None;
         self.api = None;
         let mut drains = tokio::task::JoinSet::new();

@@ -98,6 +98,12 @@ impl Monitor {
         self.polled = ids.map(|id| (id, self.polled.get(&id).copied().flatten())).collect();
     }
 
+    /// Whether a live node runs without `--archive`.
+    pub(super) fn sees_node_without_archive(&self) -> bool {
+        let snapshot = self.snapshots.borrow();
+        snapshot.iter().flat_map(|of| of.cluster.live()).any(|node| !node.archive.enabled)
+    }
+
     /// Those that have waited longest come first.
     fn take_due_polls(&mut self, now: Instant) -> Vec<NodeId> {
         let mut due: Vec<_> = self.polled.iter_mut().filter(|(_, at)| is_due(**at, now)).collect();

@@ -15,6 +15,7 @@ use sequencer::leader::Topology;
 use tokio::sync::mpsc;
 
 use super::ages::AgesFile;
+use super::archive::ArchiveThreads;
 use super::audit::AuditRetention;
 use super::disk::Disk;
 use super::enforcer::{self, EnforcerOptions};
@@ -110,8 +111,16 @@ impl Host {
         let revocation = Revocation::new(Verifier::load(&tls)?);
         let (http, requests) = start_http(options, serve, &tls, &revocation, &monitor)?;
         let proxy_threads = ProxyThreads::start(network.proxy_thread_count(), &options.knobs)?;
+        let (mut node, mut archive) =
+            (new_node(peer, place, directory, proxy_threads.count())?, None);
+        if let Some(given) = &serve.archive {
+            node = node.with_archive(given.budget_bytes);
+            archive =
+                Some(ArchiveThreads::start(peer.node, given, &options.knobs, own_client.clone())?);
+        }
         Ok(Self {
-            node: new_node(peer, place, directory, proxy_threads.count())?,
+            node,
+            archive,
             proxy_threads,
             mesh: place.map(|place| Mesh::new(peer, rng.next(), place.clone())).transpose()?,
             watches: Watches::default(),

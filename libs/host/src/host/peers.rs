@@ -189,7 +189,7 @@ impl Peers {
     }
 
     /// A linked node that does not speak `protocol`.
-    fn node_below(&self, protocol: u16) -> Option<NodeId> {
+    pub(super) fn node_below(&self, protocol: u16) -> Option<NodeId> {
         let old = |known: &&Known| !known.is_client && known.protocol < protocol;
         self.connections.values().filter(old).find_map(|known| Some(known.peer?.node))
     }

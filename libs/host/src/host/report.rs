@@ -108,6 +108,7 @@ impl Host {
         report["register"] = self.register.as_ref().map_or(Value::Null, RegisterThread::report);
         report["cluster"] = self.mesh.as_ref().map_or(Value::Null, Mesh::report);
         report["retention"] = self.enforcer.as_ref().map_or(Value::Null, EnforcerThread::report);
+        report["archive"] = self.archive_report();
         report["kafka"] = json!(self.gateway.as_ref().map(kafka_listener::Listener::status));
         report["certificates"] = self.expiries.report();
         report["reload"] = self.reloader.report();

@@ -1,6 +1,7 @@
 //! `millrace backup` and `millrace restore`.
 
 mod restore;
+mod restore_archive;
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -74,6 +75,15 @@ struct SourceArgs {
 
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 struct S3Args {
+    #[command(flatten)]
+    server: S3ServerArgs,
+    /// Seconds for which a failed request is retried (default: 900).
+    #[arg(long, value_name = "SECONDS")]
+    s3_retry_seconds: Option<u64>,
+}
+
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct S3ServerArgs {
     /// URL of an S3 server other than AWS (default: AWS_ENDPOINT_URL).
     #[arg(long, value_name = "URL")]
     s3_endpoint: Option<String>,
@@ -83,9 +93,6 @@ struct S3Args {
     /// Uses the role of this instance, task or pod if AWS_ACCESS_KEY_ID is not set.
     #[arg(long)]
     s3_instance_credentials: bool,
-    /// Seconds for which a failed request is retried (default: 900).
-    #[arg(long, value_name = "SECONDS")]
-    s3_retry_seconds: Option<u64>,
 }
 
 pub(super) fn run(args: &BackupArgs, output: Output) -> Result<Exit> {
@@ -168,11 +175,18 @@ impl SourceArgs {
 
 impl S3Args {
     fn options(&self) -> S3Options {
+        let mut options = self.server.options();
+        options.retry_timeout = self.s3_retry_seconds.map(Duration::from_secs);
+        options
+    }
+}
+
+impl S3ServerArgs {
+    pub(super) fn options(&self) -> S3Options {
         let mut options = S3Options::default();
         options.endpoint.clone_from(&self.s3_endpoint);
         options.region.clone_from(&self.s3_region);
         options.instance_credentials = self.s3_instance_credentials;
-        options.retry_timeout = self.s3_retry_seconds.map(Duration::from_secs);
         options
     }
 }
@@ -230,7 +244,18 @@ fn with_costs(mut json: Value, began: Instant) -> Value {
     json
 }
 
-fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
+pub(super) fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
+    if let Some(error) = error.downcast_ref::<archive::Error>() {
+        return match error.kind {
+            archive::ErrorKind::Location => Failure::usage(error.to_string()),
+            archive::ErrorKind::Missing | archive::ErrorKind::Damaged => {
+                Failure::corrupt(error.to_string())
+            }
+            _ if error.is_transient() => Failure::unavailable(error.to_string()),
+            _ => Failure::refused(error.to_string()),
+        }
+        .into();
+    }
     let error = match error.downcast::<backup::Error>() {
         Ok(backup::Error::Cluster(error)) => return error.into(),
         Ok(error) => error,

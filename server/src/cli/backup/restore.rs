@@ -1,4 +1,4 @@
-//! Writes the data directory of a standalone node from a backup.
+//! Writes the data directory of a standalone node from a backup or an archive.
 //!
 //! The marker file is created first and removed last. While it exists no node starts, and another restore
 //! starts over.
@@ -9,55 +9,101 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow};
-use backup::{RESTORE_MARKER, Restore, RestorePoint};
+use backup::{ErrorKind, RESTORE_MARKER, Restore, RestorePoint, Store};
 use clap::Args;
 use common::durable::{create_dir_all, sync_parent};
 use common::register::{Generation, RegisterState};
-use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version};
+use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version, WallTime};
 use logserver::format::meta::StreamTrim;
 use logserver::open_read_only;
 use logserver::salvage::{RestoredLog, Target};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use super::{SourceArgs, warn_of_incomplete, with_costs, with_exit_code};
+use super::{SourceArgs, restore_archive, warn_of_incomplete, with_costs, with_exit_code};
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Output;
 use crate::host::create_identity;
 use crate::register::{RegisterOptions, replace};
 
-/// The backup to restore, and the new data directory.
+/// The backup or archive to restore, and the new data directory.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  millrace restore ./backups --dir ./restored\n  \
-    millrace restore s3://backups/orders --dir ./restored --to-version 24041935")]
+    millrace restore s3://backups/orders --dir ./restored --to-version 24041935\n  \
+    millrace restore s3://history/orders --dir ./restored --archive s3://history/orders-2")]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
-    source: SourceArgs,
+    pub(super) source: SourceArgs,
     /// The new data directory; it must be empty or missing.
     #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
-    /// Restores the commits through this version (default: that of the last backup).
+    pub(super) dir: PathBuf,
+    /// Restores the commits through this version (default: the last one of the backups or the archive).
     #[arg(long, value_name = "VERSION", value_parser = version)]
-    to_version: Option<Version>,
-    /// Ends a stream early if records before --to-version were trimmed before they were copied.
+    pub(super) to_version: Option<Version>,
+    /// Restores --to-version although the source lacks records that were trimmed later.
     #[arg(long, requires = "to_version")]
-    accept_loss: bool,
+    pub(super) accept_loss: bool,
     /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.
     #[arg(long)]
-    reuse_kafka_offsets: bool,
+    pub(super) reuse_kafka_offsets: bool,
+    /// Leaves an archive's records in the bucket, and creates the restored node's archive at this location.
+    /// The node copies them there while it serves.
+    #[arg(long, value_name = "LOCATION")]
+    pub(super) archive: Option<String>,
 }
 
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
     let (began, directory) = (Instant::now(), &args.dir);
     let _lock = claim(directory)?;
-    let (restore, incomplete) =
-        block_on(restore(args)).map_err(with_exit_code).inspect_err(|_| {
+    let (json, text) =
+        block_on(restore(args, output)).map_err(with_exit_code).inspect_err(|_| {
             // Frees the space. The marker stays, so that no empty node starts here.
             let _ = clear(directory);
         })?;
     let marker = directory.join(RESTORE_MARKER);
     fs::remove_file(&marker).and_then(|()| sync_parent(&marker)).context("restore_failed")?;
+    output.print(&with_costs(json, began), || {
+        text + "\nif readers store native offsets, see `millrace cluster reused-offsets --help`"
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Returns the report as JSON and as text.
+async fn restore(args: &RestoreArgs, output: Output) -> Result<(Value, String)> {
+    let store = args.source.open()?;
+    // A location with both has always meant its backups.
+    let error = match restore_backup(args, &store).await {
+        Err(error)
+            if error.downcast_ref().and_then(backup::Error::kind) == Some(ErrorKind::NotFound) =>
+        {
+            error
+        }
+        restored => return restored,
+    };
+    let reader = restore_archive::open(args, &store).await?.ok_or(error)?;
+    restore_archive::restore(args, &reader, output).await
+}
+
+async fn restore_backup(args: &RestoreArgs, store: &Store) -> Result<(Value, String)> {
+    let incomplete = warn_of_incomplete(store).await?;
+    let mut restore = Restore::open(store, args.to_version, args.accept_loss).await?;
+    if args.archive.is_some() {
+        return Err(Failure::usage(
+            "--archive needs an archive as the source, but that has backups",
+        )
+        .into());
+    }
+    let now = crate::host::wall();
+    restore.abandon_until(now);
+    if !args.reuse_kafka_offsets {
+        restore.shift_kafka_offsets(now);
+    }
+    let (node, runtime) = (NewNode::create(&args.dir)?, Handle::current());
+    // On a thread of its own, so that downloads continue while a segment is written.
+    let write = move || write_log(&mut restore, &node, &runtime).map(|end| (restore, node, end));
+    let (restore, node, end) = tokio::task::spawn_blocking(write).await??;
+    node.write_register(restore.point.epoch, end).await?;
 
     let Restore { point: RestorePoint { version, backup, cut, .. }, records, bytes, .. } = restore;
     let cut = Vec::from_iter(cut.iter().filter(|(_, cut)| !cut.name.is_empty()));
@@ -71,48 +117,21 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
             json!({"stream": stream.0, "name": cut.name, "through": cut.through.0})
         })),
     });
-    output.print(&with_costs(json, began), || {
-        let cut = cut.iter().map(|(_, cut)| format!("\n  {} ends at {}", cut.name, cut.through));
-        format!(
-            "restored {version} of backup {backup} to {}: {records} records, {bytes} bytes{}\n\
-             if readers store native offsets, see `millrace cluster reused-offsets --help`",
-            directory.display(),
-            String::from_iter(cut)
-        )
-    })?;
-    Ok(Exit::Done)
-}
-
-/// Also returns the number of a later backup that is incomplete.
-async fn restore(args: &RestoreArgs) -> Result<(Restore, Option<u64>)> {
-    let store = args.source.open()?;
-    let incomplete = warn_of_incomplete(&store).await?;
-    let mut restore = Restore::open(&store, args.to_version, args.accept_loss).await?;
-    let now = crate::host::wall();
-    restore.abandon_until(now);
-    if !args.reuse_kafka_offsets {
-        restore.shift_kafka_offsets(now);
-    }
-    let target = Target { node: create_identity(&args.dir)?, path: args.dir.join("log") };
-    let (node, runtime) = (target.node, Handle::current());
-    // On a thread of its own, so that downloads continue while a segment is written.
-    let write = move || write_log(&mut restore, &target, &runtime).map(|end| (restore, end));
-    let (restore, end) = tokio::task::spawn_blocking(write).await??;
-    let state = register(node, restore.point.epoch, end);
-    replace(&RegisterOptions::default(), &args.dir, state.encode())
-        .await
-        .context("restore_failed")?;
-    Ok((restore, incomplete))
+    let directory = args.dir.display();
+    let mut text = format!(
+        "restored {version} of backup {backup} to {directory}: {records} records, {bytes} bytes"
+    );
+    text.extend(cut.iter().map(|(_, cut)| format!("\n  {} ends at {}", cut.name, cut.through)));
+    Ok((json, text))
 }
 
 /// Returns the last version of the new log.
-fn write_log(restore: &mut Restore, target: &Target, runtime: &Handle) -> Result<Version> {
-    let failed = || format!("restore_failed: {}", target.path.display());
-    create_dir_all(&target.path).with_context(failed)?;
-    let mut log = RestoredLog::new(target, restore.point.epoch);
+fn write_log(restore: &mut Restore, node: &NewNode, runtime: &Handle) -> Result<Version> {
+    let mut log = RestoredLog::new(&node.target, restore.point.epoch);
     while let Some(batches) = runtime.block_on(restore.next())? {
         for batch in batches {
-            log.append(batch.version, batch.commit_time, batch.blocks).with_context(failed)?;
+            log.append(batch.version, batch.commit_time, batch.blocks)
+                .with_context(|| node.failed())?;
         }
     }
     let trims = restore.trims.iter().map(|(stream, trim)| StreamTrim {
@@ -121,12 +140,48 @@ fn write_log(restore: &mut Restore, target: &Target, runtime: &Handle) -> Result
         first_offset: trim.first_offset,
         last_gone: trim.last_trimmed,
     });
-    let RestorePoint { version, served_at, .. } = restore.point;
-    let end = log.finish(trims.collect(), version, served_at).with_context(failed)?;
-    open_read_only(&target.path, target.node)
-        .map_err(|halt| anyhow!(halt.detail))
-        .with_context(failed)?;
-    Ok(end)
+    node.finish_log(log, trims.collect(), restore.point.version, restore.point.served_at)
+}
+
+/// The data directory that a restore writes.
+pub(super) struct NewNode {
+    directory: PathBuf,
+    pub(super) target: Target,
+}
+
+impl NewNode {
+    pub(super) fn create(directory: &Path) -> Result<Self> {
+        let target = Target { node: create_identity(directory)?, path: directory.join("log") };
+        let node = Self { directory: directory.to_owned(), target };
+        create_dir_all(&node.target.path).with_context(|| node.failed())?;
+        Ok(node)
+    }
+
+    pub(super) fn failed(&self) -> String {
+        format!("restore_failed: {}", self.target.path.display())
+    }
+
+    /// Completes the log, checks that it opens, and returns its last version.
+    pub(super) fn finish_log(
+        &self,
+        log: RestoredLog<'_>,
+        trims: Vec<StreamTrim>,
+        version: Version,
+        served_at: WallTime,
+    ) -> Result<Version> {
+        let end = log.finish(trims, version, served_at).with_context(|| self.failed())?;
+        let opened = open_read_only(&self.target.path, self.target.node);
+        opened.map_err(|halt| anyhow!(halt.detail)).with_context(|| self.failed())?;
+        Ok(end)
+    }
+
+    pub(super) async fn write_register(&self, epoch: Epoch, end: Version) -> Result<()> {
+        let state = register(self.target.node, epoch, end).encode();
+        replace(&RegisterOptions::default(), &self.directory, state)
+            .await
+            .context("restore_failed")?;
+        Ok(())
+    }
 }
 
 /// A register from which the first recovery keeps everything through `end`.

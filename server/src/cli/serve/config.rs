@@ -165,9 +165,12 @@ fn knob_values(table: &Value, options: &BTreeMap<&str, &Arg>) -> Result<Vec<OsSt
 
 fn file_values(option: &Arg, value: &Value, directory: &Path) -> Result<Vec<OsString>, String> {
     let is_path = option.get_value_parser().type_id() == TypeId::of::<PathBuf>();
+    let is_location = option.get_value_names().is_some_and(|names| names == ["LOCATION"]);
+    let names_file =
+        |text: &str| !text.is_empty() && (is_path || (is_location && !text.contains("://")));
     let convert = |value: &Value| {
         let text: OsString = match value {
-            Value::String(text) if is_path && !text.is_empty() => directory.join(text).into(),
+            Value::String(text) if names_file(text) => directory.join(text).into(),
             Value::String(text) => text.into(),
             Value::Integer(_) | Value::Float(_) if !is_path => value.to_string().into(),
             Value::Boolean(_) if is_switch(option) => value.to_string().into(),

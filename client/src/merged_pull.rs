@@ -5,12 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use client::{Pull, PullFrom};
-use common::message::PulledBlock;
 use common::{Knobs, StreamId, Version};
 
-use crate::source::Source;
-use crate::{Batch, Result};
+use crate::handle::{Reader, SessionHandle, closed};
+use crate::{Batch, Block, Error, PullFrom};
 
 /// Pulls with a later start in one merge.
 const LATE_PULLS_MAX: usize = 64;
@@ -18,32 +16,36 @@ const LATE_PULL_BYTES: u64 = 256 << 10;
 /// A merge ends after this much data from late pulls, which do not prefetch.
 const LATE_BYTES_MAX: u64 = 8 << 20;
 
-pub(crate) struct Merge {
+/// A [raw](PullFrom::raw) pull of any number of streams, for backups and the archive.
+#[derive(Debug)]
+pub struct MergedPull {
     inputs: Vec<Input>,
-    /// Everything through here was returned.
-    pub(crate) position: Version,
+    position: Version,
     end: Version,
     late_bytes: u64,
 }
 
+#[derive(Debug)]
 struct Input {
-    pull: Pull,
+    pull: Reader,
     is_late: bool,
     through: Version,
-    batches: VecDeque<client::Batch>,
+    batches: VecDeque<Batch>,
 }
 
-impl Merge {
+impl MergedPull {
     /// Each group of streams is pulled after its version, which is at least `position`. Groups ascend.
-    pub(crate) async fn open(
-        source: &Source<'_>,
+    /// One request names up to `streams_max` streams.
+    pub async fn open(
+        session: &SessionHandle,
         groups: &[(Version, Vec<StreamId>)],
+        streams_max: usize,
         position: Version,
         mut end: Version,
-    ) -> Result<Self> {
+    ) -> Result<Self, Error> {
         let mut pulls: Vec<(Version, &[StreamId])> = Vec::new();
         for (after, streams) in groups {
-            pulls.extend(streams.chunks(source.streams_max).map(|some| (*after, some)));
+            pulls.extend(streams.chunks(streams_max).map(|some| (*after, some)));
         }
         let main_count = pulls.partition_point(|(after, _)| *after <= position);
         if let Some((after, _)) = pulls.get(main_count + LATE_PULLS_MAX) {
@@ -58,19 +60,25 @@ impl Merge {
                 1 => from,
                 count => from.bytes_max(Knobs::default().pull_bytes_max / count as u64),
             };
-            let pull = source.client.pull_from(from).await?;
+            let pull = session.reader(from).await?;
             inputs.push(Input { pull, is_late, through: after, batches: VecDeque::new() });
         }
         Ok(Self { inputs, position, end, late_bytes: 0 })
     }
 
+    /// Everything through this version was returned.
+    #[must_use]
+    pub const fn position(&self) -> Version {
+        self.position
+    }
+
     /// The next versions, possibly none. `None` ends this merge, perhaps before the requested end.
-    pub(crate) async fn next(&mut self, source: &Source<'_>) -> Result<Option<Vec<Batch>>> {
+    pub async fn next(&mut self) -> Result<Option<Vec<Batch>>, Error> {
         if self.position >= self.end || self.late_bytes > LATE_BYTES_MAX {
             return Ok(None);
         }
         for input in self.inputs.iter_mut().filter(|input| input.through <= self.position) {
-            let pulled = source.wait(input.pull.next_until(self.end)).await?;
+            let pulled = input.pull.pull(self.end).await.ok_or_else(closed)??;
             input.through = pulled.through;
             input.batches.extend(pulled.batches);
         }
@@ -78,21 +86,15 @@ impl Merge {
         let mut merged: BTreeMap<Version, Batch> = BTreeMap::new();
         for input in &mut self.inputs {
             while let Some(batch) = input.batches.pop_front_if(|it| it.version <= self.position) {
-                let client::Batch { version, commit_time, blocks } = batch;
+                let Batch { version, commit_time, blocks } = batch;
                 let empty = Batch { version, commit_time, blocks: Vec::new() };
-                let into = &mut merged.entry(version).or_insert(empty).blocks;
-                for block in blocks {
-                    let client::Block { stream, base_offset, record_count, .. } = block;
-                    let (body, checksum) = block.raw().expect("the pull is raw");
-                    let bytes = body.len() as u32;
-                    self.late_bytes += if input.is_late { u64::from(bytes) } else { 0 };
-                    let entry = PulledBlock { stream, base_offset, record_count, bytes, checksum };
-                    into.push((entry, body.clone()));
-                }
+                let late = blocks.iter().filter(|_| input.is_late).filter_map(Block::raw);
+                self.late_bytes += late.map(|(body, _)| body.len() as u64).sum::<u64>();
+                merged.entry(version).or_insert(empty).blocks.extend(blocks);
             }
         }
         for batch in merged.values_mut() {
-            batch.blocks.sort_unstable_by_key(|(entry, _)| entry.stream);
+            batch.blocks.sort_unstable_by_key(|block| block.stream);
         }
         Ok(Some(merged.into_values().collect()))
     }

@@ -1,0 +1,240 @@
+//! Data objects: the blocks of a range of versions, sorted by stream and then by version.
+//!
+//! ```text
+//! object         = | "MRAO" | chunk* | directory page* | head |
+//! chunk          = | BlockHeader* | bodies |         consecutive blocks of one stream
+//! directory page = | list of Chunk |
+//! head           = | list of DirectoryPage |
+//! ```
+//!
+//! One stream's blocks are found with three small reads, however many streams the object has.
+
+use core::ops::Range;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use common::archive::ArchivedBlock;
+use common::message::PulledBlock;
+use common::{Offset, StreamId, Version, WallTime};
+
+use super::codec::stored;
+use super::manifest::{ObjectRow, Position, StreamFilter};
+use super::{Codec, encode};
+
+const MAGIC: &[u8; 4] = b"MRAO";
+/// A chunk ends when it has an object's nominal size divided by this number.
+const CHUNKS_PER_OBJECT: u64 = 256;
+const PAGE_CHUNKS: usize = if cfg!(test) { 4 } else { 512 };
+const BLOCK_HEADER_BYTES: u64 = 28;
+
+stored! {
+    /// A part of an object.
+    #[derive(Copy)]
+    struct Extent {
+        at: u64,
+        bytes: u32,
+        checksum: u32,
+    }
+}
+
+stored! {
+    #[derive(Copy)]
+    struct DirectoryPage {
+        first_stream: StreamId,
+        last_stream: StreamId,
+        extent: Extent,
+    }
+}
+
+stored! {
+    #[derive(Copy)]
+    struct Chunk {
+        stream: StreamId,
+        /// The place before its first block, with that block's own version.
+        start: Position,
+        end: Position,
+        first_time: WallTime,
+        last_time: WallTime,
+        /// Its block headers. Each body has a checksum of its own.
+        headers: Extent,
+    }
+}
+
+stored! {
+    #[derive(Copy)]
+    struct BlockHeader {
+        version: Version,
+        commit_time: WallTime,
+        record_count: u32,
+        bytes: u32,
+        checksum: u32,
+    }
+}
+
+impl Extent {
+    pub(crate) const fn range(&self) -> Range<u64> {
+        self.at..self.at.saturating_add(self.bytes as u64)
+    }
+
+    /// Appends `bytes` to an object.
+    fn append(object: &mut Vec<u8>, bytes: &[u8]) -> Self {
+        let at = object.len() as u64;
+        object.extend_from_slice(bytes);
+        Self {
+            at,
+            bytes: u32::try_from(bytes.len()).expect("it is small"),
+            checksum: crc32c::crc32c(bytes),
+        }
+    }
+}
+
+impl Chunk {
+    /// Its headers and bodies.
+    pub(crate) const fn range(&self) -> Range<u64> {
+        self.headers.at..self.headers.range().end.saturating_add(self.body_bytes())
+    }
+
+    pub(crate) const fn body_bytes(&self) -> u64 {
+        self.end.bytes.saturating_sub(self.start.bytes)
+    }
+
+    /// Cuts the bytes of [`Chunk::range`] into blocks, each with the place after it. `None` if the headers are
+    /// damaged. The bodies are not checked.
+    pub(crate) fn blocks(
+        &self,
+        bytes: &Bytes,
+    ) -> Option<impl Iterator<Item = (Position, ArchivedBlock)>> {
+        let headers = bytes.get(..self.headers.bytes as usize)?;
+        let parse = |mut rest| core::iter::from_fn(move || BlockHeader::take(&mut rest));
+        let body_bytes: u64 = parse(headers).map(|header| u64::from(header.bytes)).sum();
+        let is_intact = crc32c::crc32c(headers) == self.headers.checksum
+            && headers.len() as u64 + body_bytes == bytes.len() as u64;
+        let (mut position, mut at) = (self.start, headers.len());
+        is_intact.then_some(parse(headers).map(move |header| {
+            let BlockHeader { version, commit_time, record_count, bytes: length, checksum } =
+                header;
+            let base_offset = position.offset;
+            let entry = PulledBlock {
+                stream: self.stream,
+                base_offset,
+                record_count,
+                bytes: length,
+                checksum,
+            };
+            let block = ArchivedBlock::new(
+                version,
+                commit_time,
+                entry,
+                bytes.slice(at..at + length as usize),
+            );
+            at += length as usize;
+            position = position.after(&block);
+            (position, block)
+        }))
+    }
+}
+
+impl Position {
+    /// The place after `block`, which begins here.
+    pub(crate) const fn after(self, block: &ArchivedBlock) -> Self {
+        let bytes = self.bytes.saturating_add(block.entry.bytes as u64);
+        Self { version: block.version, offset: block.end_offset(), bytes }
+    }
+
+    const fn before(self, block: &ArchivedBlock) -> Self {
+        let bytes = self.bytes.saturating_sub(block.entry.bytes as u64);
+        Self { version: block.version, offset: block.entry.base_offset, bytes }
+    }
+}
+
+/// The blocks of the next object.
+#[derive(Debug, Default)]
+pub(crate) struct ObjectBuilder {
+    /// Each with the place after it.
+    streams: BTreeMap<StreamId, Vec<(Position, ArchivedBlock)>>,
+    bytes: u64,
+}
+
+impl ObjectBuilder {
+    /// Adds a stream's next block, which ends at `end`.
+    pub(crate) fn push(&mut self, end: Position, block: ArchivedBlock) {
+        let blocks = self.streams.entry(block.entry.stream).or_default();
+        let expected: Option<Offset> = blocks.last().map(|(end, _)| end.offset);
+        assert!(
+            expected.is_none_or(|at| at == block.entry.base_offset),
+            "I12: {block:?} after {expected:?}"
+        );
+        self.bytes += stored_bytes(&block);
+        blocks.push((end, block));
+    }
+
+    /// Drops the blocks of a stream.
+    pub(crate) fn remove(&mut self, stream: StreamId) {
+        let blocks = self.streams.remove(&stream).unwrap_or_default();
+        self.bytes -= blocks.iter().map(|(_, block)| stored_bytes(block)).sum::<u64>();
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The object and its row, still without a name. `None` if there is no block.
+    pub(crate) fn encode(&self, object_bytes: u64) -> Option<(Bytes, ObjectRow)> {
+        let mut object = Vec::with_capacity(self.bytes as usize + self.bytes as usize / 16);
+        object.extend_from_slice(MAGIC);
+        let mut chunks = Vec::new();
+        for mut rest in self.streams.values().map(Vec::as_slice) {
+            while !rest.is_empty() {
+                let mut bytes = 0;
+                let is_full = |(_, block): &(Position, ArchivedBlock)| {
+                    bytes += stored_bytes(block);
+                    bytes >= object_bytes / CHUNKS_PER_OBJECT
+                };
+                let (blocks, later) =
+                    rest.split_at(rest.iter().position(is_full).map_or(rest.len(), |at| at + 1));
+                chunks.push(append_chunk(&mut object, blocks));
+                rest = later;
+            }
+        }
+        let head = Vec::from_iter(chunks.chunks(PAGE_CHUNKS).map(|page| DirectoryPage {
+            first_stream: page[0].stream,
+            last_stream: page[page.len() - 1].stream,
+            extent: Extent::append(&mut object, &encode(&page.to_vec())),
+        }));
+        let row = ObjectRow {
+            after: chunks.iter().map(|chunk| chunk.start.version).min()?.minus_saturating(1),
+            through: chunks.iter().map(|chunk| chunk.end.version).max()?,
+            head: Extent::append(&mut object, &encode(&head)),
+            commit_time: chunks.iter().map(|chunk| chunk.last_time).max()?,
+            streams: StreamFilter::of(self.streams.keys().copied()),
+            ..ObjectRow::default()
+        };
+        Some((object.into(), row))
+    }
+}
+
+fn stored_bytes(block: &ArchivedBlock) -> u64 {
+    BLOCK_HEADER_BYTES + u64::from(block.entry.bytes)
+}
+
+fn append_chunk(object: &mut Vec<u8>, blocks: &[(Position, ArchivedBlock)]) -> Chunk {
+    let mut headers = Vec::new();
+    for (_, ArchivedBlock { version, commit_time, entry, .. }) in blocks {
+        let PulledBlock { record_count, bytes, checksum, .. } = *entry;
+        BlockHeader { version: *version, commit_time: *commit_time, record_count, bytes, checksum }
+            .put(&mut headers);
+    }
+    let headers = Extent::append(object, &headers);
+    blocks.iter().for_each(|(_, block)| object.extend_from_slice(&block.body));
+    // A clock may have been set back, so the times are the lowest and the highest.
+    let times = blocks.iter().map(|(_, block)| block.commit_time);
+    let (first_end, first) = &blocks[0];
+    Chunk {
+        stream: first.entry.stream,
+        start: first_end.before(first),
+        end: blocks[blocks.len() - 1].0,
+        first_time: times.clone().fold(first.commit_time, WallTime::min),
+        last_time: times.fold(first.commit_time, WallTime::max),
+        headers,
+    }
+}

@@ -1,0 +1,289 @@
+//! The reader against a model, with pages of four rows. The simulator tests the archiver.
+
+use core::cell::{Cell, RefCell};
+use core::ops::Range;
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use common::archive::{ArchivedBlock, Eviction, Read, Request, Response};
+use common::message::{Place, PulledBlock};
+use common::{Code, Offset, Prng, StreamId, Version, WallTime};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, ready};
+
+use crate::format::object::ObjectBuilder;
+use crate::snapshot::Snapshot;
+use crate::write::Writer;
+use crate::{Bucket, Error, ErrorKind, Reader, Result, Runtime};
+
+/// The first three share a bit of the objects' filters.
+const STREAMS: [u64; 12] = [16, 256, 496, 17, 18, 19, 20, 21, 22, 23, 24, 25];
+const LAST: Version = Version(1200);
+
+#[derive(Default)]
+struct Memory {
+    objects: RefCell<BTreeMap<String, Bytes>>,
+    draws: Cell<u64>,
+    overwrites: bool,
+}
+
+impl Bucket for Memory {
+    fn read(
+        &self,
+        name: String,
+        range: Option<Range<u64>>,
+    ) -> LocalBoxFuture<'static, Result<Option<Bytes>>> {
+        let Range { start, end } = range.unwrap_or(0..u64::MAX);
+        let part =
+            |all: &Bytes| all.slice((start as usize).min(all.len())..(end as usize).min(all.len()));
+        ready(Ok(self.objects.borrow().get(&name).map(part))).boxed_local()
+    }
+
+    fn create(&self, name: String, bytes: Bytes) -> LocalBoxFuture<'static, Result<()>> {
+        let mut objects = self.objects.borrow_mut();
+        if self.overwrites || !objects.contains_key(&name) {
+            objects.insert(name, bytes);
+        }
+        ready(Ok(())).boxed_local()
+    }
+
+    fn list(&self, folder: String) -> LocalBoxFuture<'static, Result<Vec<String>>> {
+        let child = |name: &String| {
+            Some(format!("{folder}/{}", name.strip_prefix(&folder)?.split('/').nth(1)?))
+        };
+        let children = BTreeSet::from_iter(self.objects.borrow().keys().filter_map(child));
+        ready(Ok(children.into_iter().collect())).boxed_local()
+    }
+
+    fn delete(&self, names: Vec<String>) -> LocalBoxFuture<'static, Result<()>> {
+        self.objects.borrow_mut().retain(|name, _| !names.contains(name));
+        ready(Ok(())).boxed_local()
+    }
+
+    fn location(&self) -> String {
+        "memory".to_owned()
+    }
+
+    fn open(&self, location: &str) -> Result<Rc<dyn Bucket>> {
+        Err(ErrorKind::Location.with(location))
+    }
+}
+
+impl Runtime for Memory {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime(0)
+    }
+
+    fn random(&self) -> u64 {
+        self.draws.replace(self.draws.get() + 1)
+    }
+}
+
+fn wait<T>(future: impl Future<Output = T>) -> T {
+    let mut future = core::pin::pin!(future);
+    loop {
+        if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return value;
+        }
+    }
+}
+
+fn writer(memory: &Rc<Memory>) -> Result<Writer> {
+    let runtime: Rc<dyn Runtime> = memory.clone();
+    wait(Writer::new(&Reader::new(memory.clone(), 0), &runtime, Rc::default()))
+}
+
+/// Twenty objects, in which each stream is half as busy as the one before. A commit time equals its version.
+fn archive() -> (Rc<Memory>, Reader, Vec<ArchivedBlock>) {
+    let (memory, mut prng, mut blocks) = (Rc::new(Memory::default()), Prng::new(1), Vec::new());
+    let mut writer = writer(&memory).unwrap();
+    for versions in Vec::from_iter((3..=LAST.0).step_by(3)).chunks(20) {
+        let (mut next, mut object) =
+            (Snapshot::clone(&writer.snapshot()), ObjectBuilder::default());
+        for version in versions {
+            for (_, stream) in
+                (0..).zip(STREAMS).filter(|(rank, _)| prng.chance(1, 1 << (rank / 2)))
+            {
+                let (mut row, body) =
+                    (next.stream(StreamId(stream)), Bytes::from(format!("{stream} {version}")));
+                let entry = PulledBlock {
+                    stream: row.stream,
+                    base_offset: row.end.offset,
+                    record_count: 1 + (version % 4) as u32,
+                    bytes: body.len() as u32,
+                    checksum: crc32c::crc32c(&body),
+                };
+                let block = ArchivedBlock::new(Version(*version), WallTime(*version), entry, body);
+                row.end = row.end.after(&block);
+                next.streams.insert(row);
+                object.push(row.end, block.clone());
+                blocks.push(block);
+            }
+            next.manifest.version = Version(*version);
+        }
+        next.objects.insert(wait(writer.put_object(&object, 30_000)).unwrap().unwrap());
+        wait(writer.commit(next, Vec::new())).unwrap();
+    }
+    blocks.sort_by_key(|block| (block.version, block.entry.stream));
+    let reader = Reader::new(memory.clone(), 100_000);
+    wait(reader.refresh()).unwrap();
+    (memory, reader, blocks)
+}
+
+fn read_all(
+    reader: &Reader,
+    streams: &BTreeSet<StreamId>,
+    mut after: Version,
+    bytes_max: u64,
+) -> Result<Vec<ArchivedBlock>> {
+    let mut all = Vec::new();
+    while after < LAST {
+        let request = Request::Read(Read::new(
+            streams.iter().map(|id| (*id, after)).collect(),
+            LAST,
+            bytes_max,
+        ));
+        let Response::Blocks(through, blocks) = wait(reader.respond(&request))? else {
+            panic!("nothing is trimmed")
+        };
+        let bytes: u64 = blocks.iter().map(|block| u64::from(block.entry.bytes)).sum();
+        assert!(
+            through > after
+                && (bytes <= bytes_max || blocks[0].version == blocks[blocks.len() - 1].version)
+        );
+        all.extend(blocks);
+        after = through;
+    }
+    Ok(all)
+}
+
+fn eviction_through(block: &ArchivedBlock) -> Eviction {
+    let mut eviction = Eviction::empty(block.entry.stream, Offset::ZERO);
+    (eviction.last, eviction.end_offset) = (block.version, block.end_offset());
+    eviction
+}
+
+#[test]
+fn any_streams_are_read_from_any_version_in_responses_of_any_size() {
+    let ((_, reader, blocks), mut prng) = (archive(), Prng::new(2));
+    for _ in 0..60 {
+        let streams =
+            BTreeSet::from_iter((0..prng.between(1, 12)).map(|_| StreamId(*prng.pick(&STREAMS))));
+        let (after, bytes_max) = (Version(prng.below(LAST.0)), 1 << prng.below(16));
+        let wanted = blocks
+            .iter()
+            .filter(|block| block.version > after && streams.contains(&block.entry.stream));
+        assert!(
+            read_all(&reader, &streams, after, bytes_max).unwrap().iter().eq(wanted),
+            "{streams:?} {after}"
+        );
+    }
+}
+
+#[test]
+fn a_seek_finds_the_last_block_before_its_target() {
+    let ((_, reader, blocks), mut prng) = (archive(), Prng::new(3));
+    for _ in 0..400 {
+        let stream = StreamId(*prng.pick(&STREAMS));
+        let own = Vec::from_iter(blocks.iter().filter(|block| block.entry.stream == stream));
+        let evicted = &own[..prng.between(1, own.len() as u64) as usize];
+        let (trimmed, live) = evicted.split_at(prng.below(evicted.len() as u64) as usize);
+        let end = |block: &&ArchivedBlock| (block.version, block.end_offset());
+        let (eviction, start) =
+            (eviction_through(live[live.len() - 1]), trimmed.last().map(end).unwrap_or_default());
+        let (version, offset, kept) =
+            (prng.below(eviction.last.0), prng.below(eviction.end_offset.0), prng.below(900));
+        let bytes_from =
+            |at: usize| live[at..].iter().map(|block| u64::from(block.entry.bytes)).sum::<u64>();
+        let locate = |place| Request::Locate { eviction, start, place };
+        for (request, count) in [
+            (
+                locate(Place::Time(WallTime(version))),
+                live.partition_point(|of| of.version.0 < version),
+            ),
+            (
+                locate(Place::Offset(Offset(offset))),
+                live.partition_point(|of| of.end_offset().0 <= offset),
+            ),
+            (
+                locate(Place::Bytes(kept)),
+                (1..=live.len()).filter(|at| bytes_from(*at) >= kept).count(),
+            ),
+            (
+                Request::LastThrough { eviction, start, through: Version(version) },
+                live.partition_point(|of| of.version.0 <= version),
+            ),
+        ] {
+            let (version, offset) = live[..count].last().map_or(start, end);
+            assert_eq!(
+                wait(reader.respond(&request)),
+                Ok(Response::Located(version, offset)),
+                "{request:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_eviction_must_end_at_a_block_of_the_archive() {
+    let (_, reader, blocks) = archive();
+    let check = |eviction| {
+        wait(reader.respond(&Request::Check(vec![eviction]))).map_err(|error| error.kind)
+    };
+    for block in blocks.iter().step_by(7) {
+        let eviction = eviction_through(block);
+        assert_eq!(check(eviction), Ok(Response::Checked(LAST, vec![eviction])));
+        let (mut earlier, mut longer, mut later) = (eviction, eviction, eviction);
+        (earlier.last.0, longer.end_offset.0, later.last) =
+            (block.version.0 - 1, block.end_offset().0 + 1, LAST.plus(1));
+        assert_eq!(
+            [check(earlier), check(longer)],
+            [Err(ErrorKind::Diverged), Err(ErrorKind::Diverged)]
+        );
+        assert_eq!(check(later), Ok(Response::Checked(LAST, Vec::new())));
+    }
+}
+
+#[test]
+fn a_missing_or_damaged_object_is_an_error_and_never_a_shorter_result() {
+    let (memory, reader, blocks) = archive();
+    let (snapshot, streams) = (reader.snapshot(), BTreeSet::from(STREAMS.map(StreamId)));
+    let object = snapshot.objects.iter().nth(9).unwrap().name.to_string();
+    let page = snapshot.page_names().next().unwrap().to_string();
+    let manifest =
+        memory.objects.borrow().keys().rfind(|name| name.contains("manifests")).unwrap().clone();
+    for name in [object, page, manifest] {
+        let intact = memory.objects.borrow()[&name].clone();
+        let flipped = (4..intact.len()).step_by(23).map(|at| {
+            Some(Bytes::from([&intact[..at], &[intact[at] ^ 1], &intact[at + 1..]].concat()))
+        });
+        let missing = (!name.contains("manifests")).then_some(None);
+        for bytes in flipped.chain([Some(intact.slice(..intact.len() - 1))]).chain(missing) {
+            memory.objects.borrow_mut().remove(&name);
+            memory.objects.borrow_mut().extend(bytes.map(|bytes| (name.clone(), bytes)));
+            let reader = Reader::new(memory.clone(), 0);
+            let error: Error = wait(reader.refresh())
+                .and_then(|()| read_all(&reader, &streams, Version::ZERO, 1 << 20))
+                .unwrap_err();
+            assert!(
+                error.refusal().code() == Code::Corrupt && error.detail.contains(&name),
+                "{error}"
+            );
+        }
+        memory.objects.borrow_mut().insert(name, intact);
+    }
+    assert_eq!(read_all(&reader, &streams, Version::ZERO, 1 << 20), Ok(blocks));
+}
+
+#[test]
+fn a_server_that_ignores_the_condition_of_a_write_is_refused() {
+    let error = writer(&Rc::new(Memory { overwrites: true, ..Memory::default() })).err().unwrap();
+    assert_eq!(error.kind, ErrorKind::Location);
+}
