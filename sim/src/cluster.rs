@@ -7,7 +7,9 @@ use common::{
 use node::{Node, NodeEvent, NodeOutput, ProxyJob, Surroundings};
 use sequencer::leader::Topology;
 
+use crate::archive::Reads;
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
+use crate::tasks::WAKE;
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
 
 /// Ends one of the running proxy jobs. A node has no timers of a client.
@@ -30,6 +32,7 @@ pub struct NodeProcess {
     pub(crate) knobs: Knobs,
     out: Vec<NodeOutput>,
     jobs: Vec<ProxyJob>,
+    archive: Option<Reads>,
 }
 
 /// Makes the processes of a run.
@@ -77,7 +80,17 @@ impl Spawn for Cluster {
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
         }
-        Member::Node(NodeProcess::new(node, knobs))
+        let Some(archive) = self.shared.borrow().archive.clone() else {
+            return Member::Node(NodeProcess::new(node, knobs));
+        };
+        let budget_bytes = rng
+            .pick(&[None, Some(0), Some(1), Some(2), Some(4)])
+            .map(|of| of * knobs.segment_bytes);
+        let archive = Some(Reads::new(archive, me.node, rng));
+        Member::Node(NodeProcess {
+            archive,
+            ..NodeProcess::new(node.with_archive(budget_bytes), knobs)
+        })
     }
 }
 
@@ -106,7 +119,7 @@ impl Process for Member {
 
 impl NodeProcess {
     pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
-        Self { node, knobs, out: Vec::new(), jobs: Vec::new() }
+        Self { node, knobs, out: Vec::new(), jobs: Vec::new(), archive: None }
     }
 
     /// What the log server would answer at once. The node itself is not changed.
@@ -125,7 +138,7 @@ impl NodeProcess {
 
 impl Process for NodeProcess {
     fn step(&mut self, step: &mut Step<'_>, input: Input) {
-        let Self { node, knobs, out, jobs } = self;
+        let Self { node, knobs, out, jobs, archive } = self;
         let mut is_timer_armed = !jobs.is_empty();
         let mut s = Surroundings { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {
@@ -135,9 +148,13 @@ impl Process for NodeProcess {
                     let principal = crate::workload::principal(envelope.from.node).into();
                     node.set_id_scope(envelope.from.peer(), common::IdScope::new(principal, true));
                 }
+                archive
+                    .iter()
+                    .for_each(|reads| reads.note_message(envelope.to.node, &envelope.message));
                 node.step(&mut s, NodeEvent::Message(*envelope));
             }
             Input::PeerDown(peer) => node.step(&mut s, NodeEvent::PeerDown(peer)),
+            Input::Timer(WAKE) => {}
             Input::Timer(JOB_TIMER) => {
                 let mut job = jobs.swap_remove(s.rng.below(jobs.len() as u64) as usize);
                 job.run(knobs);
@@ -154,6 +171,7 @@ impl Process for NodeProcess {
             }
             Input::Connected { .. } => panic!("a node dials nobody"),
         }
+        archive.iter().for_each(|reads| reads.run(node, &mut s));
         jobs.extend(core::iter::from_fn(|| node.take_proxy_job(&mut s)));
         if !jobs.is_empty() && !is_timer_armed {
             let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, JOB_US_MAX)));

@@ -16,7 +16,7 @@ use std::sync::{Mutex, OnceLock};
 use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
-use sim::run::{Options, Outcome, run, run_kafka, run_liveness, run_tables};
+use sim::run::{Options, Outcome, run, run_archive, run_kafka, run_liveness, run_tables};
 
 /// The exit code when a seed has failed.
 const FAILED: u8 = 10;
@@ -106,6 +106,7 @@ enum Mode {
     Kafka,
     Tables,
     Liveness,
+    Archive,
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -120,6 +121,9 @@ struct ModeArgs {
     /// Keep faults in place, and require the healthy nodes to go on committing
     #[arg(long)]
     liveness: bool,
+    /// Add an archive in a faulty bucket, two archivers, and small disk budgets
+    #[arg(long)]
+    archive: bool,
 }
 
 impl Mode {
@@ -128,6 +132,7 @@ impl Mode {
             ModeArgs { kafka: true, .. } => Self::Kafka,
             ModeArgs { tables: true, .. } => Self::Tables,
             ModeArgs { liveness: true, .. } => Self::Liveness,
+            ModeArgs { archive: true, .. } => Self::Archive,
             _ => Self::Native,
         }
     }
@@ -138,6 +143,7 @@ impl Mode {
             Self::Kafka => " --kafka",
             Self::Tables => " --tables",
             Self::Liveness => " --liveness",
+            Self::Archive => " --archive",
         }
     }
 
@@ -147,6 +153,7 @@ impl Mode {
             Self::Kafka => run_kafka(seed, options),
             Self::Tables => run_tables(seed, options),
             Self::Liveness => run_liveness(seed, options),
+            Self::Archive => run_archive(seed, options),
         }
     }
 }

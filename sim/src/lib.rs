@@ -1,6 +1,7 @@
 //! The simulator: a cluster of real nodes and real clients in one thread, one seed, virtual time.
 #![forbid(unsafe_code)]
 
+mod archive;
 pub mod atlas;
 mod auditor;
 mod bad_disk;

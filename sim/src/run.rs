@@ -7,6 +7,7 @@
 //!                                                                     oracles
 //! ```
 
+mod archive_mode;
 mod async_clients;
 mod audit;
 mod bad_disks;
@@ -37,6 +38,7 @@ use common::message::{ChangeMember, Join};
 use common::register::RegisterState;
 use common::{Code, Incarnation, InjectedBugs, Mark, NodeId, Peer, Prng, RequestId, Role};
 
+pub use self::archive_mode::run_archive;
 pub use self::async_clients::run_tables;
 use self::bad_disks::{BEYOND_PROMISE, BadDisks};
 #[cfg(feature = "kafka")]
@@ -191,6 +193,7 @@ struct Run {
     shared: SharedHandle,
     #[cfg(feature = "kafka")]
     kafka: Option<Rc<crate::kafka::Workload>>,
+    archive: Option<Rc<crate::archive::Archive>>,
     driver: Option<harness::Driver>,
     recorder: Option<crate::timeline::Recorder>,
     nodes: Vec<NodeId>,
@@ -229,6 +232,7 @@ enum Turn {
     Fault(Fault),
     /// A fault that may also strike after the others have ended.
     Aimed(Fault),
+    Archive(archive_mode::ArchiveFault),
     Later(Later),
     /// An operator has asked so often.
     Asked(NodeId, Decision, u64),
@@ -289,6 +293,7 @@ impl Run {
             shared,
             #[cfg(feature = "kafka")]
             kafka: None,
+            archive: None,
             driver: None,
             recorder: None,
             nodes,
@@ -327,6 +332,7 @@ impl Run {
         for (at, fault) in core::mem::take(&mut self.plan) {
             self.at(begin.plus_ns(at.0), Turn::Fault(fault));
         }
+        self.plan_archive_faults();
         self.advance(self.config.chaos_ms)?;
 
         self.world.say(|| "calm".to_owned());
@@ -415,6 +421,7 @@ impl Run {
         self.world.wake(until, u64::MAX);
         while self.world.step(until) {
             self.shared.borrow_mut().expiry.now = self.world.now();
+            self.step_archive()?;
             self.judge()?;
             for number in self.world.take_woken() {
                 if let Some(turn) = self.later.remove(&number) {
@@ -481,6 +488,7 @@ impl Run {
                 }
             }
             Turn::Aimed(fault) => self.strike_aimed(fault),
+            Turn::Archive(fault) => self.strike_archive(fault),
             Turn::Later(later) => self.carry_out(later),
             Turn::Asked(node, what, tries) => self.ask(node, what, tries),
             Turn::Joining(tries) => self.join(tries),
@@ -557,6 +565,7 @@ impl Run {
         let slow = known.map(|node| self.world.disk(*node).busy_until()).max();
         self.calm_since = Some(self.world.now().max(slow.unwrap_or(Moment::ZERO)));
         self.world.calm();
+        self.calm_archive();
         self.record_calm();
         // With one copy only an operator can bring back what was harmed.
         if !self.atlas.is_survivable() {
@@ -570,7 +579,7 @@ impl Run {
                 Turn::Later(later) => self.carry_out(later),
                 Turn::Asked(node, what, tries) => self.ask(node, what, tries),
                 Turn::Joining(tries) => self.join(tries),
-                Turn::Fault(_) | Turn::Aimed(_) | Turn::Configuring(..) => {}
+                Turn::Fault(_) | Turn::Aimed(_) | Turn::Archive(_) | Turn::Configuring(..) => {}
             }
         }
         for node in self.nodes.iter().chain(&self.clients) {

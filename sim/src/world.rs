@@ -541,7 +541,10 @@ impl<S: Spawn> World<S> {
             Input::Message(of)
                 if matches!(
                     of.message,
-                    Message::Locked(_) | Message::Confirmed(_) | Message::Copied(_)
+                    Message::Locked(_)
+                        | Message::Confirmed(_)
+                        | Message::Copied(_)
+                        | Message::CopiedWithEvictions(_)
                 ) =>
             {
                 Some((me.node, of.message.name(), of.epoch, of.from.node))

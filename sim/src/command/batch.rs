@@ -38,6 +38,20 @@ const TABLE_COUNTS: [&str; 12] = [
     "tables.snapshot_batches",
     "tables.unknown_outcomes",
 ];
+/// Some of these are marks.
+const ARCHIVE_COUNTS: [&str; 11] = [
+    "archive.duties",
+    "archive.restored",
+    "bucket.deleted",
+    "bucket.late",
+    "bucket.outage",
+    "bucket.response_lost",
+    "bucket.wrong_bytes",
+    "logserver.archive_read",
+    "logserver.evicted",
+    "logserver.eviction_adopted",
+    "logserver.trimmed_in_archive",
+];
 const KAFKA_COUNTS: [&str; 12] = [
     "kafka.conditional_losses",
     "kafka.coordinator_kills",
@@ -195,10 +209,11 @@ fn run_all(
             Mode::Native | Mode::Liveness => &[],
             Mode::Kafka => &KAFKA_COUNTS,
             Mode::Tables => &TABLE_COUNTS,
+            Mode::Archive => &ARCHIVE_COUNTS,
         };
-        summary
-            .marks_unhit
-            .extend(counts.iter().filter(|name| !summary.faults.contains_key(*name)));
+        let is_hit =
+            |name: &str| summary.faults.contains_key(name) || summary.marks.contains_key(name);
+        summary.marks_unhit.extend(counts.iter().filter(|name| !is_hit(name)));
     }
     summary
 }

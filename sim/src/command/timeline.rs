@@ -18,6 +18,7 @@ pub(super) fn draw(
         Mode::Kafka => Clients::Kafka,
         Mode::Tables => Clients::Tables,
         Mode::Liveness => Clients::Liveness,
+        Mode::Archive => Clients::Archive,
     };
     let (outcome, timeline) = run_recorded(clients, seed, options);
     let failure = outcome.failure.as_ref().map(|of| format!("{}: {}", of.rule, of.detail));

@@ -52,6 +52,16 @@ impl Durability {
         server.unproven.clear();
     }
 
+    /// A copy that was dropped for lack of space is not made again once all its blocks are trimmed or evicted.
+    pub(super) fn forget_copies(&mut self, node: NodeId, stream: StreamId, through: Version) {
+        let server = self.servers.entry(node).or_default();
+        for (version, streams) in server.copied.range_mut(..=through) {
+            if streams.remove(&stream) && streams.is_empty() {
+                server.unproven.remove(version);
+            }
+        }
+    }
+
     /// A log server gives a write to its disk.
     pub(super) fn wrote(&mut self, node: NodeId, request: &DiskRequest) {
         let DiskOp::Write { file, offset, data, .. } = &request.op else { return };
@@ -77,14 +87,8 @@ impl Durability {
                 server.copied.insert(*version, blocks.iter().map(|block| block.0).collect());
                 Ok(())
             }
-            // A copy that was dropped for lack of space is not made again once all its blocks are trimmed.
             Note::Trimmed { stream, through, .. } => {
-                let server = self.servers.entry(from.node).or_default();
-                for (version, streams) in server.copied.range_mut(..=*through) {
-                    if streams.remove(stream) && streams.is_empty() {
-                        server.unproven.remove(version);
-                    }
-                }
+                self.forget_copies(from.node, *stream, *through);
                 Ok(())
             }
             Note::Accepted { epoch, version, .. } => {

@@ -31,9 +31,11 @@ mod trims;
 pub(crate) use self::frames::frame;
 pub(crate) use self::frames::{bodies_in, frames_in};
 
+use std::collections::BTreeMap;
+
 use common::disk::File;
 use common::register::RegisterState;
-use common::{Endpoint, Epoch, NodeId, Note, Peer, StreamId, Version};
+use common::{Endpoint, Epoch, NodeId, Note, Offset, Peer, StreamId, Version};
 
 use crate::observe::Observation;
 use crate::world::Happened;
@@ -141,6 +143,21 @@ impl Oracles {
         !stream.is_system()
             && self.is_kept(node, version)
             && self.trims.is_wanted(node, stream, version)
+    }
+
+    /// A log server may free the blocks of a stream through this version, because the archive has them.
+    pub(crate) fn allow_eviction(&mut self, node: NodeId, stream: StreamId, through: Version) {
+        self.trims.allow_eviction(node, stream, through);
+        self.durability.forget_copies(node, stream, through);
+    }
+
+    /// The blocks of a stream in the history of `epoch`: the first offset and the record count by version.
+    pub(crate) fn blocks_of(
+        &self,
+        epoch: Epoch,
+        stream: StreamId,
+    ) -> BTreeMap<Version, (Offset, u32)> {
+        self.offsets.history(epoch, stream, &self.facts)
     }
 
     /// A disk was damaged: what it held no longer binds its node. What clients were told still binds.

@@ -96,6 +96,20 @@ impl Offsets {
         branches.rev().find_map(|(_, blocks)| blocks.get(&version).copied())
     }
 
+    /// The blocks of a stream in an epoch's branch, and in those that it has grown out of.
+    pub(super) fn history(&self, mut epoch: Epoch, stream: StreamId, facts: &Facts) -> Blocks {
+        let (mut blocks, mut through) = (Blocks::new(), Version::MAX);
+        loop {
+            blocks.extend(
+                self.branches.get(&(epoch, stream)).into_iter().flat_map(|of| of.range(..=through)),
+            );
+            let Some(beginning) = facts.beginning(epoch).filter(|of| of.parent < epoch) else {
+                return blocks;
+            };
+            (epoch, through) = (beginning.parent, through.min(beginning.recovery_version));
+        }
+    }
+
     fn next_offset(
         &self,
         mut epoch: Epoch,

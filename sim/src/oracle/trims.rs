@@ -46,7 +46,12 @@ impl Trims {
         self.noted.retain(|(of, _), _| *of != node);
     }
 
-    /// Whether a block was not trimmed.
+    pub(super) fn allow_eviction(&mut self, node: NodeId, stream: StreamId, through: Version) {
+        let freed = self.persisted.entry((node, stream)).or_default();
+        *freed = through.max(*freed);
+    }
+
+    /// Whether a block was neither trimmed nor evicted.
     pub(super) fn is_wanted(&self, node: NodeId, stream: StreamId, version: Version) -> bool {
         let trimmed = self.persisted.get(&(node, stream)).copied().unwrap_or_default();
         version > trimmed

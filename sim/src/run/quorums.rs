@@ -29,7 +29,10 @@ impl Run {
             Note::RoleChanged { role: Role::LogServer, epoch, began: true }
                 if epoch == last.epoch.plus(1)
                     && last.absent.contains(&from.node)
-                    && heard("Copied", epoch).next().is_none() =>
+                    && heard("Copied", epoch)
+                        .chain(heard("CopiedWithEvictions", epoch))
+                        .next()
+                        .is_none() =>
             {
                 let detail =
                     format!("{from:?} returns in {epoch} without a locked replica's trims");

@@ -21,6 +21,8 @@ pub enum Clients {
     Tables,
     /// As in [`run_liveness`](super::run_liveness).
     Liveness,
+    /// As in [`run_archive`](super::run_archive).
+    Archive,
 }
 
 /// Runs a seed and records its timeline.
@@ -33,6 +35,7 @@ pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome,
             run.through_all_phases()
         }),
         Clients::Liveness => super::liveness::run_seed(seed, options, Some(recorder.clone())),
+        Clients::Archive => super::archive_mode::run_seed(seed, options, Some(&recorder)),
         #[cfg(feature = "kafka")]
         Clients::Kafka => run_async(seed, options, |run, tick, rng| {
             run.recorder = Some(recorder.clone());

@@ -129,16 +129,24 @@ impl Actor {
     pub fn new(me: Peer, shared: &SharedHandle, writers: u64, rng: &mut Prng) -> Self {
         let is_writer = me.node.0 - FIRST_CLIENT < writers;
         let knobs = Rc::new(shared.borrow().knobs.clone());
+        let archive = shared.borrow().archive.clone().and_then(|of| of.start_process(me.node, rng));
+        let has_workload = archive.is_none();
         #[cfg(feature = "kafka")]
-        let gateway = shared.borrow().kafka.clone().map(|of| Host::new(of, me.node, &knobs, rng));
+        let gateway = shared
+            .borrow()
+            .kafka
+            .clone()
+            .filter(|_| has_workload)
+            .map(|of| Host::new(of, me.node, &knobs, rng));
         #[cfg(feature = "kafka")]
         let is_writer = is_writer && gateway.is_none();
-        let application = shared.borrow().tables.clone().map(|of| of.start_process(me.node, rng));
+        let application =
+            archive.or_else(|| Some(shared.borrow().tables.clone()?.start_process(me.node, rng)));
         let auditor = shared.borrow().auditor.clone().filter(|_| me.node == AUDITOR);
         let application = application.or_else(|| Some(auditor?.start_process(rng)));
         let now = shared.borrow().expiry.now;
         let user = shared.borrow().test.clone().map(|of| harness::Host::new(of, me.node, now, rng));
-        let is_consumer = !is_writer && me.node != AUDITOR && user.is_none();
+        let is_consumer = has_workload && !is_writer && me.node != AUDITOR && user.is_none();
         let io = Io {
             me,
             shared: shared.clone(),

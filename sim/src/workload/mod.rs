@@ -180,6 +180,8 @@ pub struct Shared {
     pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
     /// If set, every client is an application with tables.
     pub(crate) tables: Option<Rc<crate::tables::Workload>>,
+    /// Set in the archive mode.
+    pub(crate) archive: Option<Rc<crate::archive::Archive>>,
     /// Set if the seed audits.
     pub(crate) auditor: Option<Rc<crate::auditor::Auditor>>,
     /// If set, every client is a process of a user's test.
@@ -257,6 +259,7 @@ impl Shared {
             #[cfg(feature = "kafka")]
             kafka: None,
             tables: None,
+            archive: None,
             auditor: None,
             test: None,
             next_txn: 1,

@@ -1,0 +1,271 @@
+//! A client that seeks and pulls old records during the run. At the end it reads everything through the
+//! cluster, from the archive, and from restores.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use archive::{ErrorKind, Hold, Reader, Restore, RestoreOptions};
+use client::handle::SessionHandle;
+use client::{Error, PullFrom};
+use common::archive::{ArchivedBlock, Read, Request, Response};
+use common::message::{Place, StreamState};
+use common::{Code, Offset, StreamId, Version, WallTime};
+
+use super::bucket::LOCATION;
+use super::claims::{Blocks, Claim, Fact};
+use super::{Archive, CHECKER};
+use crate::tasks::Executor;
+
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+const CACHE_BYTES: u64 = 10 << 20;
+const RESTORE_COUNT: u64 = 3;
+
+pub(super) struct Checker {
+    pub(super) archive: Rc<Archive>,
+    pub(super) session: SessionHandle,
+    pub(super) executor: Rc<Executor>,
+}
+
+impl Checker {
+    pub(super) async fn run(self) {
+        while !self.archive.is_due.get() {
+            self.executor.pause(PAUSE_MAX).await;
+            self.sample().await.unwrap_or_else(|error| self.judge(&error));
+        }
+        let (version, states) = loop {
+            match self.pull_all().await {
+                Ok(all) => break all,
+                Err(error) => self.judge(&error),
+            }
+            self.executor.pause(PAUSE_MAX).await;
+        };
+        while let Err(error) = self.check_archive(version, &states).await {
+            self.archive.judge(&error);
+            self.executor.pause(PAUSE_MAX).await;
+        }
+        self.archive.is_checked.set(true);
+    }
+
+    /// Seeks a random place of a stream, and pulls one response of some streams from there.
+    async fn sample(&self) -> Result<(), Error> {
+        let (version, mut states) = self.describe().await?;
+        states.retain(|state| state.first_offset < state.next_offset && self.below(3) > 0);
+        let Some(&StreamState { stream, first_offset, next_offset, bytes, .. }) = states.first()
+        else {
+            return Ok(());
+        };
+        let asked = first_offset.plus(self.below(next_offset.since(first_offset)));
+        let (after, offset) = self.seek(stream, Place::Offset(asked)).await?;
+        // A trim may have passed the target meanwhile.
+        if offset <= asked {
+            self.claim("archive.seek", stream, Fact::Seek(asked, offset));
+        }
+        self.seek(stream, Place::Bytes(self.below(bytes + 1))).await?;
+        states.retain(|state| state.trimmed_through <= after);
+        let streams = Vec::from_iter(states.iter().map(|state| state.stream));
+        if !streams.is_empty() && after < version {
+            let (_, time) = self.pull(streams, after, version).await?;
+            self.seek(stream, Place::Time(time)).await?;
+        }
+        Ok(())
+    }
+
+    async fn pull_all(&self) -> Result<(Version, Vec<StreamState>), Error> {
+        let (version, states) = self.describe().await?;
+        for StreamState { stream, trimmed_through, .. } in &states {
+            let mut after = *trimmed_through;
+            while after < version {
+                after = self.pull(vec![*stream], after, version).await?.0;
+            }
+        }
+        Ok((version, states))
+    }
+
+    async fn describe(&self) -> Result<(Version, Vec<StreamState>), Error> {
+        let version = self.session.read_version().await?;
+        let streams = self
+            .session
+            .catalog(|catalog| Vec::from_iter(catalog.iter().map(|(_, id)| id)))
+            .await?;
+        let mut states = Vec::new();
+        for some in streams.chunks(self.archive.settings.streams_max) {
+            states.extend(self.session.describe_at(some.to_vec(), version).await?);
+        }
+        states.sort_by_key(|state| state.stream);
+        for state in &states {
+            self.claim(
+                "I13.start",
+                state.stream,
+                Fact::Position(state.trimmed_through, state.first_offset),
+            );
+            self.claim(
+                "I12.end",
+                state.stream,
+                Fact::Position(state.last_version, state.next_offset),
+            );
+        }
+        Ok((version, states))
+    }
+
+    async fn seek(&self, stream: StreamId, place: Place) -> Result<(Version, Offset), Error> {
+        let (version, offset) = self.session.locate(stream, place).await?;
+        self.claim("archive.seek", stream, Fact::Position(version, offset));
+        Ok((version, offset))
+    }
+
+    /// Returns the watermark and the last commit time of one response.
+    async fn pull(
+        &self,
+        mut streams: Vec<StreamId>,
+        after: Version,
+        want: Version,
+    ) -> Result<(Version, WallTime), Error> {
+        streams.truncate(self.archive.settings.streams_max);
+        let pulled = self
+            .session
+            .reader(PullFrom::after(streams.clone(), after).raw())
+            .await?
+            .next(want)
+            .await?;
+        for stream in streams {
+            let blocks = pulled
+                .batches
+                .iter()
+                .flat_map(|batch| &batch.blocks)
+                .filter(|of| of.stream == stream);
+            let blocks =
+                blocks.map(|block| (block.version, (block.base_offset, block.record_count)));
+            self.claim("O11.old", stream, Fact::Blocks(after, pulled.through, blocks.collect()));
+        }
+        Ok((pulled.through, pulled.batches.last().map_or(WallTime(0), |batch| batch.commit_time)))
+    }
+
+    async fn check_archive(&self, version: Version, states: &[StreamState]) -> archive::Result<()> {
+        let reader = self.archive.reader(CHECKER, LOCATION, CACHE_BYTES);
+        reader.refresh().await?;
+        if reader.status().version < version {
+            return Err(ErrorKind::Unavailable.with("the archive has not caught up"));
+        }
+        for state in states {
+            self.read_all(&reader, state.stream, state.trimmed_through, version, "I21.archived")
+                .await?;
+        }
+        for count in 0..RESTORE_COUNT {
+            let newest = states.iter().map(|state| state.last_version).max().unwrap_or(version);
+            let earlier = newest.minus_saturating(self.below(1 << 22));
+            let hold = Hold::create(&reader, &*self.executor).await;
+            hold.failure.clone().map_or(Ok(()), Err)?;
+            let restored = self.restore(&hold, Some(earlier).filter(|_| count > 0)).await;
+            hold.release().await;
+            match restored {
+                Err(error)
+                    if count > 0 && matches!(error.kind, ErrorKind::Gap | ErrorKind::Version) =>
+                {
+                    self.archive.count("archive.restore_refused");
+                }
+                restored => restored?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_all(
+        &self,
+        reader: &Reader,
+        stream: StreamId,
+        mut after: Version,
+        end: Version,
+        rule: &'static str,
+    ) -> archive::Result<()> {
+        while after < end {
+            let read = Read::new(vec![(stream, after)], end, 1 << (8 + self.below(12)));
+            match reader.respond(&Request::Read(read)).await? {
+                Response::Blocks(through, blocks) => {
+                    self.claim(
+                        rule,
+                        stream,
+                        Fact::Blocks(after, through, blocks.iter().map(entry_of).collect()),
+                    );
+                    after = through;
+                }
+                // Another replica may have a trim that the described one lacks. The trims' oracle has seen it.
+                Response::Trimmed(trim) => {
+                    self.claim(rule, stream, Fact::Position(trim.through, trim.first_offset));
+                    after = trim.through;
+                }
+                other => panic!("a read got {other:?}"),
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore(&self, hold: &Hold, version: Option<Version>) -> archive::Result<()> {
+        let location = format!("restored-{}", self.executor.random());
+        let mut options = RestoreOptions::default();
+        options.version = version;
+        options.new_archive = (self.below(2) == 0).then(|| self.archive.bucket(CHECKER, &location));
+        let mut restore = Restore::open(hold, self.executor.clone(), options).await?;
+        // The archiver may replace objects meanwhile.
+        self.executor.pause(PAUSE_MAX * 5).await;
+        let (version, mut streams) = (restore.version, BTreeMap::<StreamId, Blocks>::new());
+        while let Some(blocks) = restore.next().await? {
+            for block in blocks.iter().filter(|block| block.version <= version) {
+                streams.entry(block.entry.stream).or_default().extend([entry_of(block)]);
+            }
+        }
+        let trims = BTreeMap::from_iter(restore.trims().map(|trim| (trim.stream, trim)));
+        let start = |stream| trims.get(&stream).map_or(Version::ZERO, |trim| trim.through);
+        for trim in trims.values().filter(|trim| !trim.stream.is_system() && trim.through < version)
+        {
+            self.claim(
+                "archive.restored",
+                trim.stream,
+                Fact::Position(trim.through, trim.first_offset),
+            );
+        }
+        for (stream, blocks) in streams {
+            self.claim("archive.restored", stream, Fact::Blocks(start(stream), version, blocks));
+        }
+        let new = self.archive.reader(CHECKER, &location, CACHE_BYTES);
+        restore.create_archive().await?;
+        for eviction in restore.evictions() {
+            new.refresh().await?;
+            self.claim(
+                "archive.restored",
+                eviction.stream,
+                Fact::Position(version, eviction.end_offset),
+            );
+            self.read_all(
+                &new,
+                eviction.stream,
+                start(eviction.stream),
+                version,
+                "archive.restored",
+            )
+            .await?;
+        }
+        self.archive.count("archive.restored");
+        Ok(())
+    }
+
+    fn judge(&self, error: &Error) {
+        let is_rot = error.code() == Code::Corrupt && self.archive.may_rot;
+        let is_passing = [Code::Trimmed, Code::TimedOut, Code::Recovering, Code::NotEnoughReplicas];
+        if !error.is_retryable() && !is_passing.contains(&error.code()) && !is_rot {
+            self.archive.fail("archive.pull", error.to_string());
+        }
+    }
+
+    fn claim(&self, rule: &'static str, stream: StreamId, fact: Fact) {
+        self.archive.claims.borrow_mut().push(Claim { rule, stream, fact });
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        self.executor.rng.borrow_mut().below(bound)
+    }
+}
+
+const fn entry_of(block: &ArchivedBlock) -> (Version, (Offset, u32)) {
+    (block.version, (block.entry.base_offset, block.entry.record_count))
+}
