@@ -188,6 +188,7 @@ impl Cluster {
             .args(&self.site.options)
             .args(options)
             .args(if options.contains(&"--cluster") { &node[..] } else { &[] })
+            .envs(crate::servers::S3_VARIABLES)
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         command

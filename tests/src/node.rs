@@ -12,6 +12,7 @@ use client::async_client::{Client, ConnectOptions};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::servers::S3_VARIABLES;
 use crate::{Ended, HANG, binary, millrace};
 
 /// Options of `serve` for segments of 1 MiB: a little data fills several.
@@ -71,6 +72,7 @@ impl Node {
             .args(["serve", "-o", "json", "--listen", listen, "--dir"])
             .arg(directory)
             .args(&options)
+            .envs(S3_VARIABLES)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(stderr)

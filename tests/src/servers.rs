@@ -27,6 +27,7 @@ use tempfile::TempDir;
 
 pub use self::s3::S3_KEY;
 use crate::ports::free_port;
+pub(crate) use s3::S3_VARIABLES;
 
 /// The password of the user `millrace`, also in MySQL.
 pub const POSTGRES_PASSWORD: &str = "f3nce & JUMP";

@@ -11,6 +11,9 @@ use super::{RegisterServer, free_port, program};
 
 /// The access key of [`RegisterServer::s3`], and its secret.
 pub const S3_KEY: (&str, &str) = ("millrace", "backup-secret");
+/// The environment of a node, which replaces the host's key and proxy.
+pub(crate) const S3_VARIABLES: [(&str, &str); 3] =
+    [("AWS_ACCESS_KEY_ID", S3_KEY.0), ("AWS_SECRET_ACCESS_KEY", S3_KEY.1), ("NO_PROXY", "*")];
 
 impl RegisterServer {
     /// An S3 server with the empty bucket `backups`.

@@ -59,6 +59,8 @@ pub(crate) struct Deployment {
     pub(crate) client: PathBuf,
     /// Additional knobs for nodes started from now on.
     pub(crate) knobs: &'static [&'static str],
+    /// Additional options for nodes started from now on.
+    pub(crate) options: &'static [&'static str],
     addresses: BTreeMap<u64, String>,
     running: BTreeMap<u64, Process>,
     root: TempDir,
@@ -77,7 +79,16 @@ impl Deployment {
             drop(Cluster::at(root.path(), roles, site));
         }
         let (server, client) = (binary().to_owned(), binary().to_owned());
-        Self { replicas, server, client, knobs: &[], addresses, running: BTreeMap::new(), root }
+        Self {
+            replicas,
+            server,
+            client,
+            knobs: &[],
+            options: &[],
+            addresses,
+            running: BTreeMap::new(),
+            root,
+        }
     }
 
     /// A deployment with the data that [`Self::save`] copied, and new addresses and certificates.
@@ -155,7 +166,12 @@ impl Deployment {
         serve.args(TINY_FILES).args(self.knobs.iter().flat_map(|knob| ["--knob", knob]));
         let stdout = File::create(self.output(id, "stdout")).unwrap();
         let stderr = File::options().create(true).append(true).open(self.output(id, "stderr"));
-        serve.args(options).stdin(Stdio::null()).stdout(stdout).stderr(stderr.unwrap());
+        serve
+            .args(self.options)
+            .args(options)
+            .stdin(Stdio::null())
+            .stdout(stdout)
+            .stderr(stderr.unwrap());
         let previous = self.running.insert(id, Process(serve.spawn().unwrap()));
         assert!(previous.is_none(), "node {id} is already running");
     }

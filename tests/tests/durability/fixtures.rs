@@ -7,6 +7,7 @@ use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use tests::{binary, millrace};
 
 use crate::deployment::{Deployment, Stop};
@@ -15,7 +16,7 @@ use crate::model::{ALL, BULK, Model};
 use crate::template::Template;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/upgrade");
-const EXPECTED_FILE: &str = "expected.json";
+pub(crate) const EXPECTED_FILE: &str = "expected.json";
 
 #[derive(Serialize, Deserialize)]
 struct Expected {
@@ -85,29 +86,38 @@ fn create() {
     {
         let expected = Expected { replicas, killed: stop == Stop::Kill, model };
         fs::write(data.path().join(EXPECTED_FILE), serde_json::to_vec(&expected).unwrap()).unwrap();
-        let mut tar = Command::new("tar");
-        tar.args(["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"]);
-        let tar = tar.args(["-cf", "-", "."]).current_dir(&data).output().unwrap();
-        assert!(tar.status.success(), "{}", String::from_utf8_lossy(&tar.stderr));
-        let text = String::from_utf8_lossy(&tar.stdout);
-        for local in ["-----BEGIN", "file://", env::temp_dir().to_str().unwrap()] {
-            assert!(!text.contains(local), "the fixture contains {local:?}");
-        }
         let stop = format!("{stop:?}").to_lowercase();
         let archive = Path::new(FOLDER).join(format!("{name}-r{replicas}-{stop}.tar.zst"));
-        fs::write(&archive, zstd::encode_all(&tar.stdout[..], 19).unwrap()).unwrap();
+        pack(data.path(), &archive);
         unpack(&archive);
     }
 }
 
-/// Unpacks a fixture and asserts that it has the features that it is meant to cover.
-fn unpack(archive: &Path) -> (Deployment, Model) {
+pub(crate) fn pack(directory: &Path, archive: &Path) {
+    let mut tar = Command::new("tar");
+    tar.args(["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"]);
+    let tar = tar.args(["-cf", "-", "."]).current_dir(directory).output().unwrap();
+    assert!(tar.status.success(), "{}", String::from_utf8_lossy(&tar.stderr));
+    let text = String::from_utf8_lossy(&tar.stdout);
+    for local in ["-----BEGIN", "file://", env::temp_dir().to_str().unwrap()] {
+        assert!(!text.contains(local), "the fixture contains {local:?}");
+    }
+    fs::write(archive, zstd::encode_all(&tar.stdout[..], 19).unwrap()).unwrap();
+}
+
+pub(crate) fn extract(archive: &Path) -> TempDir {
     let data = tempfile::tempdir().unwrap();
     let tar = File::create(data.path().join("data.tar")).unwrap();
     zstd::stream::copy_decode(File::open(archive).unwrap(), tar).unwrap();
     let status =
         Command::new("tar").args(["-xmf", "data.tar"]).current_dir(&data).status().unwrap();
     assert!(status.success(), "tar: {status}");
+    data
+}
+
+/// Unpacks a fixture and asserts that it has the features that it is meant to cover.
+fn unpack(archive: &Path) -> (Deployment, Model) {
+    let data = extract(archive);
     let Expected { replicas, killed, model } =
         serde_json::from_slice(&fs::read(data.path().join(EXPECTED_FILE)).unwrap()).unwrap();
     let nodes = Deployment::restore(replicas, data.path());

@@ -5,6 +5,7 @@
 //! | [`table`] | file x damage x stop x replicas | `scripts/damage` |
 //! | [`scenarios`] | damage that needs a particular sequence of restarts | |
 //! | [`history`] | files of streams that have moved to a log server | |
+//! | [`archive`] | a stored archive, and an earlier client | `scripts/upgrade` |
 //! | [`unknown_format`] | files written by a newer release | |
 //! | [`fixtures`] | stored data directories of earlier releases | `scripts/upgrade-fixture` |
 //! | [`mixed_versions`] | old and new binaries together; not in CI | `scripts/upgrade` |
@@ -12,6 +13,7 @@
 //! Everything goes through the command line, so the same code drives any release.
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
+mod archive;
 mod damage;
 mod deployment;
 mod fixtures;

@@ -19,7 +19,7 @@ const COMMITS_PER_STEP: usize = 20;
 /// Bounds a writer's rate.
 const WRITER_PAUSE: Duration = Duration::from_millis(5);
 
-fn old_binary() -> PathBuf {
+pub(crate) fn old_binary() -> PathBuf {
     env::var_os("MILLRACE_OLD_BINARY").expect("MILLRACE_OLD_BINARY names the old binary").into()
 }
 

@@ -367,7 +367,7 @@ fn describe(cluster: &Cluster) -> Value {
     cluster.cli(&["cluster", "describe"]).json().pop().unwrap_or_default()
 }
 
-fn wait_until_none_absent(cluster: &Cluster) {
+pub(crate) fn wait_until_none_absent(cluster: &Cluster) {
     wait_until(|| {
         let seen = describe(cluster);
         let nodes = || seen["nodes"].as_array().into_iter().flatten();

@@ -6,7 +6,7 @@ mod history;
 mod kafka_offsets;
 mod prune;
 mod resume;
-mod s3;
+pub(crate) mod s3;
 #[cfg(feature = "s3")]
 mod s3_faults;
 mod trims;

@@ -9,7 +9,7 @@ use tests::{Ended, binary};
 use super::assert_refused;
 
 /// Runs `millrace` without the host's AWS and proxy settings, and without CA certificates.
-pub(super) fn millrace(endpoint: &str, key: (&str, &str), args: &[&str]) -> Ended {
+pub(crate) fn millrace(endpoint: &str, key: (&str, &str), args: &[&str]) -> Ended {
     let variables = [("AWS_ACCESS_KEY_ID", key.0), ("AWS_SECRET_ACCESS_KEY", key.1)];
     let output = Command::new(binary())
         .env_clear()

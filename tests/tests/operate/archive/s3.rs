@@ -1,0 +1,103 @@
+//! Clusters whose archive is in an S3 server.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tests::faulty_s3::{self, Fault};
+use tests::{Cluster, RegisterServer, Roles, S3_KEY, Site};
+
+use super::*;
+use crate::growth::wait_until_none_absent;
+
+pub(super) const LOCATION: &str = "s3://backups/history";
+
+#[test]
+fn twenty_budgets_survive_kills_a_replacement_and_the_loss_of_all_disks_and_the_register() {
+    let (scratch, server) = (Scratch::new(), RegisterServer::s3());
+    let (endpoint, home) = (server.url_at(server.port()), tempfile::tempdir().unwrap());
+    let mut cluster =
+        start_cluster(home.path(), &endpoint, &[TINY_FILES, QUICK, &[BUDGET]].concat());
+    let mut history = run(async { History::create(&cluster.client(&[1]).await, 0).await });
+    for id in 1..=3 {
+        run(async { history.write(&cluster.client(&[1, 2, 3]).await, 5 * BUDGET_COMMITS).await });
+        cluster.kill(id);
+        run(async {
+            history.write(&cluster.client(&[id % 3 + 1]).await, 2 * BUDGET_COMMITS).await
+        });
+        cluster.start(id);
+        wait_until_none_absent(&cluster);
+    }
+    (1..=3).for_each(|id| {
+        drop(cluster.wait_for(id, "evicted", |of| is_evicted(&of["archive"], &history)))
+    });
+
+    replace_node_3(&mut cluster);
+    let copied_bytes =
+        number(&cluster.wait_for(4, "its status", |_| true)["counters"], "copied_bytes");
+    assert!(copied_bytes < 2 * BUDGET_BYTES, "{copied_bytes} bytes were copied");
+    cluster.kill(1);
+    run(async { history.check(&cluster.client(&[2]).await).await });
+    drop((cluster, home));
+
+    let (directory, second) = (scratch.text("new"), "s3://backups/second");
+    let restore = ["restore", LOCATION, "--dir", &directory, "--archive", second];
+    let report = crate::backup::s3::millrace(&endpoint, S3_KEY, &restore).with_code(0).one_json();
+    assert!(number(&report, "bytes") < BUDGET_BYTES, "{report}");
+    let node = scratch.start("new", &["--archive", second, "--s3-endpoint", &endpoint, BUDGET]);
+    run(async { history.write(&node.client().await, 2).await });
+    history.check_on(&node);
+}
+
+#[test]
+fn commits_continue_while_the_bucket_is_down_and_a_pull_waits_for_it() {
+    let (scratch, server) = (Scratch::new(), RegisterServer::s3());
+    let is_down = Arc::new(AtomicBool::new(false));
+    let (seen, mut count) = (Arc::clone(&is_down), 0);
+    let endpoint = faulty_s3::start(server.port(), move |_| {
+        count += 1;
+        match count % 23 {
+            _ if seen.load(Ordering::Relaxed) => Some(Fault::Refuse(503, "SlowDown")),
+            0 => Some(Fault::FailLate),
+            11 => Some(Fault::CutResponse),
+            _ => None,
+        }
+    });
+    let node = scratch.start("old", &["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET]);
+    let mut history =
+        run(async { History::create(&node.client().await, 2 * BUDGET_COMMITS).await });
+    wait_until_evicted(&node, &history);
+
+    is_down.store(true, Ordering::Relaxed);
+    run(async { history.write(&node.client().await, 2 * BUDGET_COMMITS).await });
+    std::thread::scope(|scope| {
+        let (failures, reader) =
+            (number(&status(&node), "failures"), scope.spawn(|| history.check_on(&node)));
+        wait_until(|| number(&status(&node), "failures") > failures + 3);
+        let status = node.cli(&["status"]).one_json();
+        assert!(status["health"]["problems"].to_string().contains("archive_failing"), "{status}");
+        assert!(
+            number(&status["archive"], "local_bytes") > 2 * BUDGET_BYTES && !reader.is_finished()
+        );
+        is_down.store(false, Ordering::Relaxed);
+    });
+    wait_until_evicted(&node, &history);
+    history.check_on(&node);
+}
+
+pub(super) fn start_cluster(directory: &Path, endpoint: &str, options: &[&str]) -> Cluster {
+    let options = [&["--archive", LOCATION, "--s3-endpoint", endpoint], options].concat();
+    let site = Site {
+        options: options.into_iter().map(String::from).collect(),
+        ..Site::loopback(directory, 3)
+    };
+    Cluster::at(directory, Roles::all(3), site).started()
+}
+
+/// Kills node 3, and returns when the new node 4 has its streams.
+pub(super) fn replace_node_3(cluster: &mut Cluster) {
+    cluster.start_joining(4);
+    cluster.wait_until_serving(4);
+    cluster.kill(3);
+    wait_until(|| cluster.cli(&["node", "remove", "3", "--wait=30"]).code == Some(0));
+    wait_until_none_absent(cluster);
+}
