@@ -1,4 +1,4 @@
-//! Pulls the committed blocks of all streams into the next object.
+//! Pulls the committed blocks of all streams into the next objects.
 //!
 //! As for a backup, each round notes the trims, *then* takes a read version, and pulls through that version.
 //! Whatever allowed a trim is committed by then. A trim may overtake the archiver: the stream then continues at
@@ -12,6 +12,7 @@ use common::archive::ArchivedBlock;
 use common::catalog::{Catalog, KAFKA_STATE};
 use common::message::{Place, StreamState};
 use common::{Code, LogBug, StreamId, Version, WallTime};
+use futures_util::future::try_join_all;
 
 use super::{Settings, Writer};
 use crate::format::manifest::{History, Manifest, Position, StreamRow, Trim};
@@ -19,6 +20,8 @@ use crate::format::object::ObjectBuilder;
 use crate::snapshot::Snapshot;
 use crate::{Error, Result};
 
+/// The objects of a backlog that are kept in memory and uploaded at once.
+const UPLOADS_MAX: usize = 4;
 const SYSTEM_STREAMS: [StreamId; 4] =
     [StreamId::IDS, StreamId::CATALOG, StreamId::RETENTION, StreamId::AUDIT];
 
@@ -28,7 +31,8 @@ pub(super) struct Capture {
     /// Only the fields that [`Capture::upload`] copies are current.
     progress: Manifest,
     changed: BTreeMap<StreamId, StreamRow>,
-    object: ObjectBuilder,
+    /// All but the last are full.
+    objects: Vec<ObjectBuilder>,
     /// The furthest trims above the archived version that any replica has reported.
     trims: BTreeMap<StreamId, Version>,
     /// The replica to describe. It changes with each pull that was refused for an unknown trim.
@@ -99,15 +103,16 @@ impl Capture {
                 )));
             }
         }
-        let (changed, object, trims) = Default::default();
-        Ok(Self { history, progress: archived.clone(), changed, object, trims, replica: 0 })
+        let (changed, objects, trims) = Default::default();
+        Ok(Self { history, progress: archived.clone(), changed, objects, trims, replica: 0 })
     }
 
-    pub(super) const fn is_full(&self, settings: &Settings) -> bool {
-        self.object.bytes() >= settings.object_bytes
+    pub(super) fn full_object_count(&self, settings: &Settings) -> usize {
+        let has_room = self.objects.last().is_some_and(|last| last.bytes() < settings.object_bytes);
+        self.objects.len() - usize::from(has_room)
     }
 
-    /// Runs one round, until the object is full.
+    /// Runs one round, until `UPLOADS_MAX` objects are full.
     pub(super) async fn advance(
         &mut self,
         session: &SessionHandle,
@@ -123,7 +128,7 @@ impl Capture {
             self.progress.time = now;
             return Ok(Progress::Current);
         }
-        if self.is_full(settings) {
+        if self.full_object_count(settings) > 0 {
             return Ok(Progress::Behind);
         }
         let round = self.begin_round(session, settings, snapshot).await?;
@@ -142,9 +147,11 @@ impl Capture {
                     }
                     Err(error) => return Err(error.into()),
                 };
-                batches.into_iter().try_for_each(|batch| self.push(snapshot, batch))?;
+                batches.into_iter().try_for_each(|batch| self.push(settings, snapshot, batch))?;
                 self.progress.version = pull.position();
-                if self.is_full(settings) && self.progress.version < round.version {
+                if self.full_object_count(settings) >= UPLOADS_MAX
+                    && self.progress.version < round.version
+                {
                     return Ok(Progress::Behind);
                 }
             }
@@ -154,7 +161,7 @@ impl Capture {
         Ok(Progress::Current)
     }
 
-    /// Stores the object, and returns the snapshot to commit.
+    /// Stores the objects, and returns the snapshot to commit.
     pub(super) async fn upload(
         &mut self,
         writer: &Writer,
@@ -162,15 +169,11 @@ impl Capture {
     ) -> Result<Snapshot> {
         let mut next = Snapshot::clone(&writer.snapshot());
         if writer.reader.bugs().is_active_in_log(LogBug::ArchiveSkipsBlock) {
-            self.changed
-                .keys()
-                .next_back()
-                .into_iter()
-                .for_each(|stream| self.object.remove(*stream));
+            self.remove(self.changed.keys().next_back().copied().unwrap_or_default());
         }
-        if let Some(row) = writer.put_object(&self.object, settings.object_bytes).await? {
-            next.objects.insert(row);
-        }
+        let uploads =
+            self.objects.iter().map(|object| writer.put_object(object, settings.object_bytes));
+        try_join_all(uploads).await?.into_iter().flatten().for_each(|row| next.objects.insert(row));
         self.changed.values().for_each(|row| next.streams.insert(*row));
         let Manifest { version, epoch, next_stream, consistent_from, .. } = self.progress;
         // The first manifest has a time although nothing is archived.
@@ -191,7 +194,7 @@ impl Capture {
 
     /// Forgets what was uploaded.
     pub(super) fn clear(&mut self) {
-        (self.changed, self.object) = Default::default();
+        (self.changed, self.objects) = Default::default();
     }
 
     async fn begin_round(
@@ -250,7 +253,7 @@ impl Capture {
             if through <= self.progress.version {
                 return Err(offsets_differ(stream, first_offset.0, &row));
             }
-            self.object.remove(stream);
+            self.remove(stream);
             row.end = Position { bytes: row.end.bytes, ..row.trim.position() };
             row.removed = row.trim;
             if !is_expiring(stream) {
@@ -277,7 +280,16 @@ impl Capture {
         groups.into_iter().map(|((after, _), streams)| (after, streams)).collect()
     }
 
-    fn push(&mut self, snapshot: &Snapshot, batch: client::Batch) -> Result<()> {
+    fn push(
+        &mut self,
+        settings: &Settings,
+        snapshot: &Snapshot,
+        batch: client::Batch,
+    ) -> Result<()> {
+        if self.full_object_count(settings) == self.objects.len() {
+            self.objects.push(ObjectBuilder::default());
+        }
+        let object = self.objects.last_mut().expect("one has room");
         for block in batch.blocks {
             let (entry, body) = block.into_raw().expect("the pull is raw");
             let row =
@@ -287,10 +299,14 @@ impl Capture {
             }
             let block = ArchivedBlock::new(batch.version, batch.commit_time, entry, body);
             row.end = row.end.after(&block);
-            self.object.push(row.end, block);
+            object.push(row.end, block);
         }
         self.progress.time = batch.commit_time;
         Ok(())
+    }
+
+    fn remove(&mut self, stream: StreamId) {
+        self.objects.iter_mut().for_each(|object| object.remove(stream));
     }
 
     /// Checks that no stream ends elsewhere than in the cluster (I21).

@@ -135,7 +135,7 @@ impl Archiver {
         let captured =
             capture.advance(&self.session, settings, &snapshot, self.runtime.wall()).await;
         // What was captured before an error is as good.
-        if (is_due || capture.is_full(settings))
+        if (is_due || capture.full_object_count(settings) > 0)
             && !captured.as_ref().is_err_and(|of| !of.is_transient())
         {
             let mut next = capture.upload(writer, settings).await?;
