@@ -156,6 +156,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="MillraceCorruptBlocks",severity="critical",job="millrace",instance="b"}', value: 1}
 
+  - name: one failed request to the archive is silent, and an outage is not
+    interval: 1m
+    input_series:
+      - {series: 'millrace_archive_failures_total{job="millrace",instance="a"}', values: 0 1x20}
+      - {series: 'millrace_archive_failures_total{job="millrace",instance="b"}', values: 0+60x20}
+      - {series: 'millrace_archive_lagging{job="millrace",instance="b"}', values: 0x2 1x18}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="MillraceArchiveFailing",severity="warning",job="millrace",instance="b"}', value: 1}
+          - {labels: '{alertname="MillraceArchiveLagging",severity="warning",job="millrace"}', value: 1}
+
   - name: a replacement waits
     interval: 1m
     input_series:

@@ -103,6 +103,22 @@ groups:
           summary: "{{ $labels.instance }} has corrupt blocks that no replica has repaired."
           description: "See log.damage in its status, and check its disk."
 
+      - alert: MillraceArchiveLagging
+        expr: max by (job) (millrace_archive_lagging) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} is behind, and the disks fill up."
+          description: "See archive in the status of the node with proxy 0."
+
+      - alert: MillraceArchiveFailing
+        expr: increase(millrace_archive_failures_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read or write the archive."
+          description: "See archive.error in its status."
+
       - alert: MillraceCertificateExpiring
         expr: millrace_certificate_expires_in_seconds < 14 * 86400
         for: 10m
