@@ -15,7 +15,7 @@ use common::message::StreamState;
 use common::{Code, GatewayBug, InjectedBugs, Knobs, Offset, StreamId, Version};
 use futures_util::future::{join, try_join_all};
 
-use crate::error::{Kafka, Result};
+use crate::error::{Failure, Kafka, Result};
 use crate::offset_map::OffsetMap;
 use crate::records::Timestamps;
 use crate::runtime::Rounds;
@@ -41,6 +41,13 @@ pub(crate) struct Ranges {
     plants: InjectedBugs,
     rounds: Rounds<BTreeSet<StreamId>, Round>,
     trimmed: RefCell<BTreeMap<StreamId, Trimmed>>,
+    /// The snapshots that could not be read, as when the archive is down. No round waits for them again.
+    unreadable: RefCell<BTreeMap<StreamId, Unreadable>>,
+}
+
+struct Unreadable {
+    failure: Failure,
+    is_loading: bool,
 }
 
 /// What precedes a stream that starts at `first_offset`.
@@ -70,6 +77,7 @@ impl Ranges {
             store,
             streams_per_request,
             plants: knobs.plants,
+            unreadable: RefCell::default(),
             rounds: Rounds::new(),
             trimmed: RefCell::default(),
         })
@@ -147,9 +155,12 @@ impl Ranges {
 
     pub(crate) fn forget_deleted(&self) {
         self.trimmed.borrow_mut().retain(|stream, _| self.store.state().catalog.contains(*stream));
+        self.unreadable
+            .borrow_mut()
+            .retain(|stream, _| self.store.state().catalog.contains(*stream));
     }
 
-    async fn run_round(&self, streams: Vec<StreamId>) -> Result<Round> {
+    async fn run_round(self: &Rc<Self>, streams: Vec<StreamId>) -> Result<Round> {
         let session = &self.store.session;
         let version = if self.plants.is_active_in_gateway(GatewayBug::StaleWatermark) {
             self.store.state().through
@@ -161,7 +172,7 @@ impl Ranges {
             .map(|some| session.describe_at(some.to_vec(), version));
         let (reached, states) = join(self.store.reach(version), try_join_all(requests)).await;
         reached?;
-        let (mut round, mut is_refreshed) = (BTreeMap::new(), false);
+        let (mut round, mut is_refreshed, mut failure) = (BTreeMap::new(), false, None);
         for state in states?.into_iter().flatten() {
             let cached = self.cached(state.stream);
             let trimmed = if cached.first_offset == state.first_offset {
@@ -171,7 +182,7 @@ impl Ranges {
                 if !core::mem::replace(&mut is_refreshed, true) {
                     self.store.refresh().await?;
                 }
-                self.load(&state).await
+                self.load_unless_failing(state, &mut failure).await
             };
             let range = trimmed.map(|trimmed| Range {
                 start: self.start(state.stream, &trimmed).min(state.next_offset),
@@ -184,6 +195,38 @@ impl Ranges {
             round.insert(state.stream, range);
         }
         Ok(Rc::new(round))
+    }
+
+    /// `failure` is the round's first one. After it, the round waits for no snapshot.
+    async fn load_unless_failing(
+        self: &Rc<Self>,
+        state: StreamState,
+        failure: &mut Option<Failure>,
+    ) -> Result<Trimmed> {
+        let stream = state.stream;
+        let earlier = self.unreadable.borrow().get(&stream).map(|of| of.failure.clone());
+        let has_snapshot = self.store.state().catalog.find(&snapshot_name(stream)).is_some();
+        let found = match earlier.or_else(|| failure.clone().filter(|_| has_snapshot)) {
+            Some(known) => known,
+            None => match self.load(&state).await {
+                Err(new) => failure.insert(new).clone(),
+                loaded => return loaded,
+            },
+        };
+        let retried = Unreadable { failure: found.clone(), is_loading: true };
+        if self.unreadable.borrow_mut().insert(stream, retried).is_none_or(|of| !of.is_loading) {
+            let ranges = self.clone();
+            self.store.runtime.spawn(Box::pin(async move {
+                match ranges.load(&state).await {
+                    Ok(_) => ranges.unreadable.borrow_mut().remove(&stream),
+                    Err(failure) => ranges
+                        .unreadable
+                        .borrow_mut()
+                        .insert(stream, Unreadable { failure, is_loading: false }),
+                };
+            }));
+        }
+        Err(found)
     }
 
     async fn load(&self, state: &StreamState) -> Result<Trimmed> {

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use common::record::Record;
 use tests::faulty_s3::{self, Fault};
 use tests::{Cluster, RegisterServer, Roles, S3_KEY, Site};
 
 use super::*;
 use crate::growth::wait_until_none_absent;
+use crate::permissions::wire::{Wire, batch};
 
 pub(super) const LOCATION: &str = "s3://backups/history";
 
@@ -82,6 +84,47 @@ fn commits_continue_while_the_bucket_is_down_and_a_pull_waits_for_it() {
     });
     wait_until_evicted(&node, &history);
     history.check_on(&node);
+}
+
+#[test]
+fn a_gateway_that_starts_during_an_outage_serves_what_is_on_the_disk() {
+    let (scratch, server) = (Scratch::new(), RegisterServer::s3());
+    let is_down = Arc::new(AtomicBool::new(false));
+    let seen = Arc::clone(&is_down);
+    let endpoint = faulty_s3::start(server.port(), move |_| {
+        seen.load(Ordering::Relaxed).then_some(Fault::Refuse(503, "SlowDown"))
+    });
+    let mut node = scratch.start(
+        "old",
+        &["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET, "--kafka=127.0.0.1:0"],
+    );
+    node.cli(&["table", "create", "compacted"]);
+    node.cli(&["table", "put", "compacted", "k", "v"]);
+    node.cli(&["stream", "compact", "compacted"]);
+    node.cli(&["stream", "create", "recent"]);
+    assert_eq!(Wire::connect(&node).commit_offset("recent", 0), 0);
+    let history = run(async {
+        let client = node.client().await;
+        let state = client.find_stream(kafka::STATE_STREAM).await.unwrap().unwrap();
+        client.compact_stream(state).await.unwrap().unwrap();
+        History::create(&client, 2 * BUDGET_COMMITS).await
+    });
+    wait_until_evicted(&node, &history);
+    is_down.store(true, Ordering::Relaxed);
+    node.kill();
+    node.start_again();
+
+    let (mut wire, record) = (Wire::connect(&node), Record::put("k", "v"));
+    assert_eq!(wire.produce("recent", batch(core::slice::from_ref(&record), Some(0))), Ok(0));
+    // Each attempt to read the snapshot fails, but the fetches do not wait for one.
+    assert_ne!(wire.fetch("compacted", 0).error_code, 0);
+    let failures = number(&status(&node), "failures");
+    assert!((0..20).all(|_| wire.fetch("compacted", 0).error_code != 0));
+    assert!(number(&status(&node), "failures") < failures + 20);
+    assert_eq!(wire.read_all("recent"), [(0, record.clone())]);
+    is_down.store(false, Ordering::Relaxed);
+    wait_until(|| wire.fetch("compacted", 0).error_code == 0);
+    assert_eq!(wire.read_all("compacted"), [(0, record)]);
 }
 
 pub(super) fn start_cluster(directory: &Path, endpoint: &str, options: &[&str]) -> Cluster {
