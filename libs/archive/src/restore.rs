@@ -213,7 +213,7 @@ impl Restore {
     #[must_use]
     pub fn evictions(&self) -> Vec<Eviction> {
         let Snapshot { streams, objects, .. } = &self.snapshot;
-        let commit_time = objects.iter().map(|row| row.commit_time).max().unwrap_or_default();
+        let commit_time = objects.iter().map(|row| row.times.last_commit).max().unwrap_or_default();
         let rows = streams.iter().filter(|row| !self.next_offsets.contains_key(&row.stream));
         let rows = rows.filter(|row| row.trim.first_offset < row.end.offset);
         let evict = |row: &StreamRow| {

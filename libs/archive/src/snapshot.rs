@@ -71,7 +71,7 @@ impl Snapshot {
 }
 
 impl<R: Row> Table<R> {
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &R> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &R> + Clone {
         self.pages.iter().flat_map(|page| page.rows.iter())
     }
 

@@ -62,7 +62,7 @@ macro_rules! integers {
         }
     )*};
 }
-integers!(u8, u32, u64, u128);
+integers!(u8, u32, u64, i64, u128);
 
 macro_rules! newtypes {
     ($($type:ty: $new:expr),*) => {$(

@@ -12,7 +12,7 @@ use common::archive::ArchiveId;
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use super::codec::stored;
-use super::object::Extent;
+use super::object::{Extent, Times};
 use super::{Codec, FORMAT, decode, encode};
 use crate::{Error, ErrorKind, Result};
 
@@ -142,8 +142,7 @@ stored! {
         level: u32,
         /// The end of its head is the end of the object.
         head: Extent,
-        /// No block has a later commit time.
-        commit_time: WallTime,
+        times: Times,
         streams: StreamFilter,
     }
 }

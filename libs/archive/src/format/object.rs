@@ -15,15 +15,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use common::archive::ArchivedBlock;
 use common::message::PulledBlock;
-use common::{Offset, StreamId, Version, WallTime};
+use common::record::{borrowed_records, sections};
+use common::{Offset, StreamId, TimeKind, TimeRange, Version, WallTime};
 
 use super::codec::stored;
 use super::manifest::{ObjectRow, Position, StreamFilter};
 use super::{Codec, encode};
 
 const MAGIC: &[u8; 4] = b"MRAO";
-/// A chunk ends when it has an object's nominal size divided by this number.
+/// A chunk ends when it has an object's nominal size divided by this number, or `CHUNK_BYTES`.
 const CHUNKS_PER_OBJECT: u64 = 256;
+const CHUNK_BYTES: u64 = 256 << 10;
 const PAGE_CHUNKS: usize = if cfg!(test) { 4 } else { 512 };
 const BLOCK_HEADER_BYTES: u64 = 28;
 
@@ -53,10 +55,20 @@ stored! {
         /// The place before its first block, with that block's own version.
         start: Position,
         end: Position,
-        first_time: WallTime,
-        last_time: WallTime,
+        times: Times,
         /// Its block headers. Each body has a checksum of its own.
         headers: Extent,
+    }
+}
+
+stored! {
+    /// The lowest and highest times of some records. A clock may have been set back between them.
+    #[derive(Copy)]
+    struct Times {
+        first_commit: WallTime,
+        last_commit: WallTime,
+        first_event_us: i64,
+        last_event_us: i64,
     }
 }
 
@@ -134,6 +146,43 @@ impl Chunk {
     }
 }
 
+impl Times {
+    pub(crate) fn overlaps(&self, range: TimeRange) -> bool {
+        match range.kind() {
+            TimeKind::Commit => {
+                range.overlaps(self.first_commit.0 as i64, self.last_commit.0 as i64)
+            }
+            TimeKind::Event => range.overlaps(self.first_event_us, self.last_event_us),
+        }
+    }
+
+    /// Records that cannot be parsed match every time, so that a pull gets them and reports the error.
+    fn of(block: &ArchivedBlock) -> Self {
+        let time = block.commit_time;
+        let event_times = || {
+            let (mut first_us, mut last_us) = (i64::MAX, i64::MIN);
+            for section in sections(&block.body).ok()? {
+                for record in borrowed_records(&section.records) {
+                    let time_us = TimeKind::Event.time_us(record.ok()?.event_time_us, time);
+                    (first_us, last_us) = (first_us.min(time_us), last_us.max(time_us));
+                }
+            }
+            Some((first_us, last_us))
+        };
+        let (first_event_us, last_event_us) = event_times().unwrap_or((i64::MIN, i64::MAX));
+        Self { first_commit: time, last_commit: time, first_event_us, last_event_us }
+    }
+
+    fn union(self, other: Self) -> Self {
+        Self {
+            first_commit: self.first_commit.min(other.first_commit),
+            last_commit: self.last_commit.max(other.last_commit),
+            first_event_us: self.first_event_us.min(other.first_event_us),
+            last_event_us: self.last_event_us.max(other.last_event_us),
+        }
+    }
+}
+
 impl Position {
     /// The place after `block`, which begins here.
     pub(crate) const fn after(self, block: &ArchivedBlock) -> Self {
@@ -188,7 +237,7 @@ impl ObjectBuilder {
                 let mut bytes = 0;
                 let is_full = |(_, block): &(Position, ArchivedBlock)| {
                     bytes += stored_bytes(block);
-                    bytes >= object_bytes / CHUNKS_PER_OBJECT
+                    bytes >= CHUNK_BYTES.min(object_bytes / CHUNKS_PER_OBJECT)
                 };
                 let (blocks, later) =
                     rest.split_at(rest.iter().position(is_full).map_or(rest.len(), |at| at + 1));
@@ -205,7 +254,7 @@ impl ObjectBuilder {
             after: chunks.iter().map(|chunk| chunk.start.version).min()?.minus_saturating(1),
             through: chunks.iter().map(|chunk| chunk.end.version).max()?,
             head: Extent::append(&mut object, &encode(&head)),
-            commit_time: chunks.iter().map(|chunk| chunk.last_time).max()?,
+            times: chunks.iter().map(|chunk| chunk.times).reduce(Times::union)?,
             streams: StreamFilter::of(self.streams.keys().copied()),
             ..ObjectRow::default()
         };
@@ -226,15 +275,15 @@ fn append_chunk(object: &mut Vec<u8>, blocks: &[(Position, ArchivedBlock)]) -> C
     }
     let headers = Extent::append(object, &headers);
     blocks.iter().for_each(|(_, block)| object.extend_from_slice(&block.body));
-    // A clock may have been set back, so the times are the lowest and the highest.
-    let times = blocks.iter().map(|(_, block)| block.commit_time);
     let (first_end, first) = &blocks[0];
     Chunk {
         stream: first.entry.stream,
         start: first_end.before(first),
         end: blocks[blocks.len() - 1].0,
-        first_time: times.clone().fold(first.commit_time, WallTime::min),
-        last_time: times.fold(first.commit_time, WallTime::max),
+        times: blocks[1..]
+            .iter()
+            .map(|(_, block)| Times::of(block))
+            .fold(Times::of(first), Times::union),
         headers,
     }
 }

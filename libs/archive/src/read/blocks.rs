@@ -5,7 +5,7 @@
 
 use common::archive::{ArchivedBlock, Read, Request, Response};
 use common::message::CopiedTrim;
-use common::{LogBug, StreamId, TimeKind, Version};
+use common::{LogBug, StreamId, Version};
 use futures_util::future::join_all;
 
 use super::Reader;
@@ -62,6 +62,9 @@ impl Reader {
         if objects.len() > OBJECTS_MAX {
             through = objects.pop().expect("there are some").row.after;
         }
+        // A read of many streams needs a chunk of each for several responses.
+        let largest_bytes = objects.iter().map(|object| object.row.bytes()).max().unwrap_or(0);
+        self.0.cache.borrow_mut().grow_to(2 * largest_bytes);
         // Directories are read together, because those of a sparse stream have little.
         let (mut blocks, mut room_bytes) = (Vec::new(), read.bytes_max);
         let count = if objects.first().is_some_and(|first| first.row.bytes() > room_bytes) {
@@ -99,6 +102,8 @@ impl Reader {
             let mut streams = wanted.streams.iter().zip(&wanted.starts);
             streams.any(|(stream, start)| row.streams.may_have(*stream) && *start < row.through)
         });
+        let rows =
+            rows.filter(|row| wanted.read.time_range.is_none_or(|range| row.times.overlaps(range)));
         rows.map(|row| self.object(snapshot, row))
     }
 
@@ -120,15 +125,11 @@ impl<'a> Wanted<'a> {
     }
 
     async fn chunks_in(&self, object: Object<'_>) -> Result<Vec<Chunk>> {
-        // Event times are not indexed.
-        let commits = self.read.time_range.filter(|range| range.kind() == TimeKind::Commit);
         let mut chunks = object.chunks_of(&self.streams).await?;
         chunks.retain(|chunk| {
             chunk.end.version > self.start_of(chunk.stream)
                 && chunk.start.version <= self.read.through
-                && commits.is_none_or(|range| {
-                    range.overlaps(chunk.first_time.0 as i64, chunk.last_time.0 as i64)
-                })
+                && self.read.time_range.is_none_or(|range| chunk.times.overlaps(range))
         });
         Ok(chunks)
     }

@@ -36,6 +36,13 @@ impl Cache {
         Self { entries: BTreeMap::new(), bytes: 0, bytes_max, uses: 0 }
     }
 
+    /// Raises the limit, unless the cache is turned off.
+    pub(super) fn grow_to(&mut self, bytes_max: u64) {
+        if self.bytes_max > 0 {
+            self.bytes_max = self.bytes_max.max(bytes_max);
+        }
+    }
+
     /// A download that includes `range`, and where it starts.
     pub(super) fn get(&mut self, name: Name, range: &Range<u64>) -> Option<(u64, Download)> {
         let mut earlier =

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use common::archive::{ArchivedBlock, Eviction};
 use common::message::Place;
 use common::{Offset, StreamId, Version};
+use futures_util::future::try_join_all;
 
 use super::Reader;
+use super::objects::READS_MAX;
 use crate::format::manifest::{ObjectRow, Position};
 use crate::format::object::Chunk;
 use crate::snapshot::Snapshot;
@@ -52,12 +54,12 @@ impl Reader {
             // Like a log server, it stops at the first later time, because a clock may have been set back.
             Place::Time(time) => {
                 let mut objects = search.objects();
-                let Some(row) = objects.find(|row| row.commit_time >= time) else {
+                let Some(row) = objects.find(|row| row.times.last_commit >= time) else {
                     return search.last().await;
                 };
                 let chunks = search.chunks_in(row).await?;
                 let mut through = row.through;
-                if let Some(chunk) = chunks.iter().find(|chunk| chunk.last_time >= time) {
+                if let Some(chunk) = chunks.iter().find(|chunk| chunk.times.last_commit >= time) {
                     let later = search
                         .blocks_of(row, chunk)
                         .await?
@@ -177,17 +179,24 @@ impl<'a> Search<'a> {
 
     /// The last object with chunks that begin at or below `through`, and those chunks.
     async fn last_chunks(self, through: Version) -> Result<Option<(&'a ObjectRow, Vec<Chunk>)>> {
+        let through = through.min(self.snapshot.stream(self.stream).end.version);
         let within =
             self.snapshot.objects.from(through.0).next().map_or(through, |row| row.through);
         let rows = self.snapshot.objects.down_from(within.0);
-        for row in rows
-            .take_while(|row| row.through > self.start.version)
-            .filter(|row| row.after < through)
-        {
-            let chunks = Self { through, ..self }.chunks_in(row).await?;
-            if !chunks.is_empty() {
-                return Ok(Some((row, chunks)));
+        let rows = rows.take_while(|row| row.through > self.start.version);
+        let mut rows = rows.filter(|row| row.after < through && row.streams.may_have(self.stream));
+        // The first object usually has the stream. If it is sparse, many may not.
+        let mut count = 1;
+        while let some @ [_, ..] = &Vec::from_iter(rows.by_ref().take(count))[..] {
+            let found =
+                try_join_all(some.iter().map(|row| Self { through, ..self }.chunks_in(row)))
+                    .await?;
+            if let Some(last) =
+                some.iter().copied().zip(found).find(|(_, chunks)| !chunks.is_empty())
+            {
+                return Ok(Some(last));
             }
+            count = READS_MAX.min(count * 2);
         }
         Ok(None)
     }

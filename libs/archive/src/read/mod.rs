@@ -56,7 +56,7 @@ pub struct Status {
 }
 
 impl Reader {
-    /// A reader that keeps up to `cache_bytes` of objects in memory.
+    /// A reader that keeps up to `cache_bytes` of objects in memory, or two objects if those are larger.
     #[must_use]
     pub fn new(bucket: Rc<dyn Bucket>, cache_bytes: u64) -> Self {
         let (origins, snapshot, bugs) = Default::default();

@@ -4,12 +4,12 @@
 //! Whatever allowed a trim is committed by then. A trim may overtake the archiver: the stream then continues at
 //! the trim, and the archive is not *consistent* until it has reached that round's version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::MergedPull;
 use client::handle::SessionHandle;
 use common::archive::ArchivedBlock;
-use common::catalog::{Catalog, KAFKA_STATE};
+use common::catalog::{Catalog, Kind};
 use common::message::{Place, StreamState};
 use common::{Code, LogBug, StreamId, Version, WallTime};
 use futures_util::future::try_join_all;
@@ -50,7 +50,8 @@ pub(super) enum Progress {
 struct Listing {
     /// Deleted streams too: they keep their records until they are trimmed.
     streams: Vec<StreamId>,
-    kafka_state: Option<StreamId>,
+    /// What a Kafka gateway needs to start and to commit.
+    of_gateway: BTreeSet<StreamId>,
     next_stream: StreamId,
     fork: Version,
 }
@@ -229,7 +230,7 @@ impl Capture {
         }
         for state in &ends {
             let row = self.row(snapshot, state.stream);
-            let is_pinned = state.stream.is_system() || Some(state.stream) == listing.kafka_state;
+            let is_pinned = state.stream.is_system() || listing.of_gateway.contains(&state.stream);
             if is_pinned && !row.is_pinned {
                 self.changed.insert(state.stream, StreamRow { is_pinned, ..row });
             }
@@ -341,12 +342,12 @@ impl Listing {
             let mut streams = Vec::from_iter(SYSTEM_STREAMS.into_iter().chain(named));
             streams.sort_unstable();
             let fork = catalog.forks().map(|fork| fork.version).max().unwrap_or_default();
-            Self {
-                streams,
-                kafka_state: catalog.find(KAFKA_STATE),
-                next_stream: catalog.next_id(),
-                fork,
-            }
+            let own = catalog.iter().filter(|(name, id)| {
+                name.starts_with("__kafka/") && catalog.kind(*id) == Some(Kind::Internal)
+            });
+            let of_gateway =
+                own.flat_map(|(_, id)| [Some(id), catalog.snapshot_stream(id)]).flatten().collect();
+            Self { streams, of_gateway, next_stream: catalog.next_id(), fork }
         };
         Ok(session.catalog(list).await?)
     }

@@ -33,6 +33,8 @@ pub(super) struct Maintenance {
     idle_at: u64,
     /// Rotates, so that one kind of work which keeps failing does not block the others.
     turn: usize,
+    /// The same for the objects to copy.
+    failed_copies: usize,
 }
 
 /// Whether another step is due at once.
@@ -85,12 +87,14 @@ impl Maintenance {
         for _ in 0..3 {
             self.turn += 1;
             let work = match self.turn % 3 {
-                0 => purge(writer, settings, &snapshot).await?,
-                1 => copy_from_origin(writer, settings, &snapshot).await?,
-                _ => merge(writer, settings, &snapshot).await?,
+                0 => purge(writer, settings, &snapshot).await,
+                1 => copy_from_origin(writer, settings, &snapshot, &mut self.failed_copies).await,
+                _ => merge(writer, settings, &snapshot).await,
             };
-            if work == Work::More {
-                return writer.delete_garbage().await.map(|()| work);
+            match work {
+                Ok(Work::Done) => {}
+                Ok(Work::More) => return writer.delete_garbage().await.map(|()| Work::More),
+                Err(error) => return Err(writer.explain(error).await),
             }
         }
         writer.delete_garbage().await?;
@@ -120,34 +124,44 @@ async fn purge(writer: &mut Writer, settings: &Settings, snapshot: &Snapshot) ->
     };
     let mut affected =
         snapshot.objects_in(snapshot.manifest.purge_after, Version::MAX).filter(is_affected);
-    let (mut next, mut dropped, mut new) = (snapshot.clone(), Vec::new(), None);
+    let (mut next, mut dropped, mut outcome) = (snapshot.clone(), Vec::new(), Ok(Fate::Kept));
     for row in affected.by_ref().take(DIRECTORIES_MAX) {
         next.manifest.purge_after = row.through;
-        match fate(snapshot, &writer.reader.object(snapshot, row).directory(|_| true).await?) {
-            Fate::Kept => {}
-            Fate::Dropped => dropped.push(*row),
-            Fate::Rewritten => {
+        outcome = purge_object(writer, settings, snapshot, row).await;
+        match outcome {
+            Ok(Fate::Kept) => {}
+            Ok(Fate::Replaced(new)) => {
                 dropped.push(*row);
-                new = rewrite(&writer.reader, writer, snapshot, &[*row], settings.object_bytes)
-                    .await?;
-                break;
+                if new.is_some() {
+                    break;
+                }
             }
+            Err(error) if error.is_transient() => return Err(error),
+            // An object that is lost is reported, but must not stop all later purges.
+            Err(_) => break,
         }
     }
     if affected.next().is_none() {
         next.manifest.purge_after = Version::MAX;
     }
-    replace(writer, next, &dropped, new).await
+    let new = if let Ok(Fate::Replaced(new)) = outcome { new } else { None };
+    let work = replace(writer, next, &dropped, new).await?;
+    outcome.map(|_| work)
 }
 
 /// What a purge does with an object.
 enum Fate {
     Kept,
-    Dropped,
-    Rewritten,
+    Replaced(Option<ObjectRow>),
 }
 
-fn fate(snapshot: &Snapshot, chunks: &[Chunk]) -> Fate {
+async fn purge_object(
+    writer: &Writer,
+    settings: &Settings,
+    snapshot: &Snapshot,
+    row: &ObjectRow,
+) -> Result<Fate> {
+    let chunks = writer.reader.object(snapshot, row).directory(|_| true).await?;
     let removed = |chunk: &Chunk| snapshot.stream(chunk.stream).removed.through;
     let bytes = |chunk: &Chunk| chunk.range().end - chunk.range().start;
     let dead_bytes: u64 =
@@ -156,13 +170,15 @@ fn fate(snapshot: &Snapshot, chunks: &[Chunk]) -> Fate {
     // Ids and cursors expire from every object. They hold no user data, so they are no reason to write it again.
     let is_urgent = |chunk: &Chunk| ![StreamId::IDS, StreamId::RETENTION].contains(&chunk.stream);
     if dead_bytes == all_bytes {
-        Fate::Dropped
+        Ok(Fate::Replaced(None))
     } else if dead_bytes > all_bytes / 2
         || chunks.iter().any(|of| of.start.version <= removed(of) && is_urgent(of))
     {
-        Fate::Rewritten
+        rewrite(&writer.reader, writer, snapshot, &[*row], settings.object_bytes)
+            .await
+            .map(Fate::Replaced)
     } else {
-        Fate::Kept
+        Ok(Fate::Kept)
     }
 }
 
@@ -170,18 +186,21 @@ async fn copy_from_origin(
     writer: &mut Writer,
     settings: &Settings,
     snapshot: &Snapshot,
+    failed_count: &mut usize,
 ) -> Result<Work> {
     if snapshot.manifest.origins.is_empty() {
         return Ok(Work::Done);
     }
     let mut next = snapshot.clone();
-    let Some(row) = snapshot.objects.iter().find(|row| row.origin > 0) else {
+    let Some(row) = snapshot.objects.iter().filter(|row| row.origin > 0).cycle().nth(*failed_count)
+    else {
         release_in(&writer.reader, &next.manifest.origins, next.manifest.archive).await;
         next.manifest.origins.clear();
         return replace(writer, next, &[], None).await;
     };
-    let new = rewrite(&writer.reader, writer, snapshot, &[*row], settings.object_bytes).await?;
-    replace(writer, next, &[*row], new).await
+    let new = rewrite(&writer.reader, writer, snapshot, &[*row], settings.object_bytes).await;
+    *failed_count += usize::from(new.as_ref().is_err_and(|error| !error.is_transient()));
+    replace(writer, next, &[*row], new?).await
 }
 
 async fn merge(writer: &mut Writer, settings: &Settings, snapshot: &Snapshot) -> Result<Work> {

@@ -130,6 +130,7 @@ impl Archiver {
         let Term { writer, capture, committed_at, maintenance } = term;
         let (settings, now) = (&self.settings, self.runtime.now());
         writer.finish_commit().await?;
+        writer.delete_uncommitted().await?;
         let is_due = now >= *committed_at + settings.interval;
         let snapshot = writer.snapshot();
         let captured =

@@ -3,6 +3,7 @@
 //! A *term* begins with a manifest that changes nothing else. The previous archiver then finds its next number
 //! taken, which fences it. Manifests are never deleted, or a stalled archiver could take such a number again.
 
+use core::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -30,6 +31,8 @@ pub(crate) struct Writer {
     /// A manifest whose creation may or may not have happened, and what it drops.
     undecided: Option<(Rc<Snapshot>, Vec<Name>)>,
     garbage: Vec<Name>,
+    /// What was written for a commit that has not begun.
+    uncommitted: RefCell<Vec<Name>>,
     /// As of the last attempt to delete objects.
     pub(super) holds: Vec<String>,
 }
@@ -67,8 +70,9 @@ impl Writer {
     ) -> Result<Self> {
         let (reader, runtime, term) =
             (reader.clone(), runtime.clone(), committed.manifest.number + 1);
-        let (garbage, holds) = Default::default();
-        let mut writer = Self { reader, runtime, term, committed, undecided: None, garbage, holds };
+        let (garbage, uncommitted, holds) = Default::default();
+        let mut writer =
+            Self { reader, runtime, term, committed, undecided: None, garbage, uncommitted, holds };
         let probe = writer.put(Bytes::from_static(b"first")).await?;
         writer.garbage.push(probe);
         if writer.create(probe.to_string(), &Bytes::from_static(b"second")).await? == Stored::Same {
@@ -121,6 +125,7 @@ impl Writer {
         }
         let kept = BTreeSet::from_iter(next.page_names());
         dropped.extend(self.committed.page_names().filter(|name| !kept.contains(name)));
+        self.uncommitted.take();
         self.undecided = Some((Rc::new(next), dropped));
         Ok(())
     }
@@ -145,6 +150,31 @@ impl Writer {
         self.reader.install(next.clone());
         self.committed = next;
         Ok(())
+    }
+
+    /// Deletes what a failed commit has written, so that its repetitions do not fill the bucket.
+    pub(super) async fn delete_uncommitted(&mut self) -> Result<()> {
+        let names = Vec::from_iter(self.uncommitted.get_mut().iter().map(Name::to_string));
+        if !names.is_empty() {
+            self.reader.bucket().delete(names).await?;
+            self.uncommitted.take();
+        }
+        Ok(())
+    }
+
+    /// The error of a read, unless the object is missing because a later term has deleted it.
+    pub(super) async fn explain(&self, error: Error) -> Error {
+        let next = self.committed.manifest.number + 1;
+        match error.kind {
+            ErrorKind::Missing => match self.reader.manifest(next).await {
+                Ok(None) => error,
+                Ok(Some(_)) => {
+                    ErrorKind::Fenced.with(format!("another archiver has written manifest {next}"))
+                }
+                Err(other) => other,
+            },
+            _ => error,
+        }
     }
 
     /// Deletes what this term's manifests have dropped, unless there is a hold.
@@ -197,6 +227,7 @@ impl Writer {
 
     async fn put(&self, bytes: Bytes) -> Result<Name> {
         let name = Name { term: self.term, random: self.runtime.random() };
+        self.uncommitted.borrow_mut().push(name);
         let is_unverified = self.reader.bugs().is_active_in_log(LogBug::ArchiveUnverified);
         match self.create(name.to_string(), &bytes).await? {
             Stored::Same => Ok(name),

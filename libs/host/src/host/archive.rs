@@ -170,7 +170,8 @@ impl Host {
             "manifest": status.manifest,
             "objects": status.objects,
             "bytes": status.bytes,
-            "bytes_to_copy": status.bytes_to_copy,
+            // An operator deletes the source of a restore at 0, so an unknown number must not look like it.
+            "bytes_to_copy": (status.version.0 > 0).then_some(status.bytes_to_copy),
             "holds": holds,
             "disk_budget_bytes": threads.and_then(|of| of.options.budget_bytes),
             "local_bytes": log.local_bytes,

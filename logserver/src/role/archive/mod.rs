@@ -111,7 +111,9 @@ impl LogServer {
     /// The next request to carry out. Each needs one call of [`LogServer::handle_archive_response`].
     pub fn take_archive_request(&mut self) -> Option<(ArchiveRequestId, Request)> {
         let archive = &mut self.archive;
-        if archive.running.len() >= REQUESTS_MAX {
+        // Slow reads of clients must leave room for an eviction or a repair.
+        let is_of_client = archive.queued.front()?.1.asker().is_some();
+        if archive.running.len() + usize::from(is_of_client) >= REQUESTS_MAX {
             return None;
         }
         let (request, then) = archive.queued.pop_front()?;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow};
-use backup::{ErrorKind, RESTORE_MARKER, Restore, RestorePoint, Store};
+use backup::{ErrorKind, RESTORE_MARKER, Restore, RestorePoint};
 use clap::Args;
 use common::durable::{create_dir_all, sync_parent};
 use common::register::{Generation, RegisterState};
@@ -72,22 +72,36 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
 /// Returns the report as JSON and as text.
 async fn restore(args: &RestoreArgs, output: Output) -> Result<(Value, String)> {
     let store = args.source.open()?;
-    // A location with both has always meant its backups.
-    let error = match restore_backup(args, &store).await {
+    let backup = match Restore::open(&store, args.to_version, args.accept_loss).await {
         Err(error)
-            if error.downcast_ref().and_then(backup::Error::kind) == Some(ErrorKind::NotFound) =>
+            if !matches!(
+                error.kind(),
+                Some(ErrorKind::NotFound | ErrorKind::Version | ErrorKind::Gap)
+            ) =>
         {
-            error
+            return Err(error.into());
         }
-        restored => return restored,
+        opened => opened,
     };
-    let reader = restore_archive::open(args, &store).await?.ok_or(error)?;
-    restore_archive::restore(args, &reader, output).await
+    // Of a location with both, the newer one counts.
+    let backed_up =
+        backup.as_ref().ok().filter(|_| args.archive.is_none()).map(|of| of.point.version);
+    match restore_archive::open(args, &store).await? {
+        Some(reader) if backed_up < Some(args.to_version.unwrap_or(reader.status().version)) => {
+            restore_archive::restore(args, &reader, output).await
+        }
+        _ => {
+            let incomplete = warn_of_incomplete(&store).await?;
+            restore_backup(args, backup?, incomplete).await
+        }
+    }
 }
 
-async fn restore_backup(args: &RestoreArgs, store: &Store) -> Result<(Value, String)> {
-    let incomplete = warn_of_incomplete(store).await?;
-    let mut restore = Restore::open(store, args.to_version, args.accept_loss).await?;
+async fn restore_backup(
+    args: &RestoreArgs,
+    mut restore: Restore,
+    incomplete: Option<u64>,
+) -> Result<(Value, String)> {
     if args.archive.is_some() {
         return Err(Failure::usage(
             "--archive needs an archive as the source, but that has backups",

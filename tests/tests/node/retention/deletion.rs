@@ -73,7 +73,8 @@ fn deletion_frees_a_full_disk_and_the_name_across_restarts() {
         let records = Records::of(&client, &[old.plus(2)]).await;
         assert!(records.all().iter().map(|found| found.offset.0).eq(0..count / 2));
     });
-    assert!(node.cli(&["cursor", "list"]).json().is_empty());
+    let listed = node.cli(&["cursor", "list"]).one_json();
+    assert!(listed["stream"] == old.0 + 1 && listed["cursors"][0].is_null(), "{listed}");
 }
 
 #[test]

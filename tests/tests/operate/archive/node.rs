@@ -49,7 +49,11 @@ fn a_history_of_twenty_budgets_is_read_by_version_offset_and_time_and_by_kafka()
             time
         });
         let since = format!("--since=@{}.{:06}", time.0 / 1_000_000, time.0 % 1_000_000);
-        assert_eq!(node.cli(&["pull", "b", "--limit=1", "--by=commit", &since]).one_json(), record);
+        for by in ["--by=commit", "--by=event"] {
+            let reads = number(&status(&node), "reads");
+            assert_eq!(node.cli(&["pull", "b", "--limit=1", by, &since]).one_json(), record);
+            assert!(number(&status(&node), "reads") <= reads + 3, "earlier objects are skipped");
+        }
     }
     let status = status(&node);
     assert!(
@@ -129,6 +133,46 @@ fn trims_retention_and_deletion_free_the_archive() {
             pulled.iter().map(|record| &record["value"]).eq(expected.map(|record| &record.value))
         );
     }
+}
+
+#[test]
+fn a_slice_by_event_time_has_the_late_and_the_early_records() {
+    let scratch = Scratch::new();
+    let node = scratch.start_with_archive("old", "archive", &[]);
+    let history = run(async {
+        let client = node.client().await;
+        let mut history = History::create(&client, 0).await;
+        let events = client.create_stream("events").await.unwrap();
+        for second in [50, 10, 90, 20, 49, 60] {
+            let mut transaction = Transaction::new();
+            transaction.record(
+                events,
+                &Record {
+                    event_time_us: Some(second * 1_000_000),
+                    ..Record::append(second.to_string())
+                },
+            );
+            client.commit(transaction).await.unwrap();
+            history.write(&client, BUDGET_COMMITS).await;
+        }
+        history
+    });
+    wait_until_evicted(&node, &history);
+    let sliced = node.cli(&["pull", "events", "--since=@20", "--until=@60"]).json();
+    assert_eq!(Vec::from_iter(sliced.iter().map(|record| &record["value"])), ["50", "20", "49"]);
+}
+
+#[test]
+fn a_lost_object_does_not_keep_the_others_from_being_purged() {
+    let scratch = Scratch::new();
+    let (node, history) = scratch.start_filled(&["--archive-purge-interval=300ms"]);
+    let paths_of = |offset: usize| {
+        paths_with(&scratch.path("archive"), &history.records[offset * NAMES.len()].value)
+    };
+    fs::remove_file(&paths_of(20)[0]).unwrap();
+    node.cli(&["stream", "trim", "a", "--through", &history.version(60).0.to_string()]);
+    wait_until(|| paths_of(60).is_empty());
+    assert!(status(&node)["error"].to_string().contains("archive_missing"));
 }
 
 #[test]

@@ -60,6 +60,22 @@ fn a_running_cluster_keeps_what_a_restore_needs_until_that_is_copied() {
 }
 
 #[test]
+fn of_a_backup_and_an_archive_in_one_location_the_newer_is_restored() {
+    let scratch = Scratch::new();
+    let (node, mut history) = scratch.start_filled(&[]);
+    node.cli(&["backup", &scratch.text("archive")]);
+    run(async { history.write(&node.client().await, 1).await });
+    wait_until_evicted(&node, &history);
+    let earlier = format!("--to-version={}", history.version(50).0);
+    assert_eq!(
+        scratch.restore("archive", "earlier", &[&earlier]).with_code(0).one_json()["backup"],
+        1
+    );
+    let _ = scratch.restore("archive", "new", &[]).with_code(0);
+    history.check_on(&scratch.start("new", &[]));
+}
+
+#[test]
 fn a_restored_node_grows_into_a_cluster_without_copying_the_history() {
     let scratch = Scratch::new();
     let (node, mut history) = scratch.start_filled(&[]);
