@@ -145,7 +145,7 @@ fn find(bug: Bug, seeds_max: u64, finds: u64) -> Found {
         also_found_by: Vec::new(),
     };
     let mode = match found.expected_oracle {
-        _ if bug.id.starts_with('B') => Mode::Archive,
+        _ if bug.id.starts_with('E') => Mode::Archive,
         "I17" => Mode::Tables,
         oracle if oracle.starts_with("O20") => Mode::Liveness,
         oracle if oracle.starts_with('K') => Mode::Kafka,
