@@ -7,10 +7,11 @@ use std::rc::Rc;
 
 use archive::{ErrorKind, Hold, Reader, Restore, RestoreOptions};
 use client::handle::SessionHandle;
-use client::{Error, PullFrom};
+use client::{Error, PullFrom, Pulled};
 use common::archive::{ArchivedBlock, Read, Request, Response};
 use common::message::{Place, StreamState};
 use common::{Code, Offset, StreamId, Version, WallTime};
+use futures_util::future::try_join_all;
 
 use super::bucket::LOCATION;
 use super::claims::{Blocks, Claim, Fact};
@@ -51,10 +52,13 @@ impl Checker {
     async fn sample(&self) -> Result<(), Error> {
         let (version, mut states) = self.describe().await?;
         states.retain(|state| state.first_offset < state.next_offset && self.below(3) > 0);
-        let Some(&StreamState { stream, first_offset, next_offset, bytes, .. }) = states.first()
+        let Some(&StreamState { stream, first_offset, next_offset, last_version, bytes, .. }) =
+            states.first()
         else {
             return Ok(());
         };
+        // A seek ends at what its log server knows to be committed.
+        self.session.describe_at(vec![stream], last_version).await?;
         let asked = first_offset.plus(self.below(next_offset.since(first_offset)));
         let (after, offset) = self.seek(stream, Place::Offset(asked)).await?;
         // A trim may have passed the target meanwhile.
@@ -63,9 +67,11 @@ impl Checker {
         }
         self.seek(stream, Place::Bytes(self.below(bytes + 1))).await?;
         states.retain(|state| state.trimmed_through <= after);
+        states.truncate(self.archive.settings.streams_max);
         let streams = Vec::from_iter(states.iter().map(|state| state.stream));
         if !streams.is_empty() && after < version {
-            let (_, time) = self.pull(streams, after, version).await?;
+            let (_, time) =
+                self.take(&streams, &self.reader(&streams, after).await?.next(version).await?);
             self.seek(stream, Place::Time(time)).await?;
         }
         Ok(())
@@ -73,12 +79,15 @@ impl Checker {
 
     async fn pull_all(&self) -> Result<(Version, Vec<StreamState>), Error> {
         let (version, states) = self.describe().await?;
-        for StreamState { stream, trimmed_through, .. } in &states {
-            let mut after = *trimmed_through;
+        let pull = async |state: &StreamState| {
+            let (streams, mut after) = ([state.stream], state.trimmed_through);
+            let mut reader = self.reader(&streams, after).await?;
             while after < version {
-                after = self.pull(vec![*stream], after, version).await?.0;
+                after = self.take(&streams, &reader.next(version).await?).0;
             }
-        }
+            Ok::<_, Error>(())
+        };
+        try_join_all(states.iter().map(pull)).await?;
         Ok((version, states))
     }
 
@@ -114,21 +123,17 @@ impl Checker {
         Ok((version, offset))
     }
 
-    /// Returns the watermark and the last commit time of one response.
-    async fn pull(
+    async fn reader(
         &self,
-        mut streams: Vec<StreamId>,
+        streams: &[StreamId],
         after: Version,
-        want: Version,
-    ) -> Result<(Version, WallTime), Error> {
-        streams.truncate(self.archive.settings.streams_max);
-        let pulled = self
-            .session
-            .reader(PullFrom::after(streams.clone(), after).raw())
-            .await?
-            .next(want)
-            .await?;
-        for stream in streams {
+    ) -> Result<client::handle::Reader, Error> {
+        self.session.reader(PullFrom::after(streams.to_vec(), after).raw()).await
+    }
+
+    /// Returns the watermark and the last commit time of one response.
+    fn take(&self, streams: &[StreamId], pulled: &Pulled) -> (Version, WallTime) {
+        for &stream in streams {
             let blocks = pulled
                 .batches
                 .iter()
@@ -136,9 +141,13 @@ impl Checker {
                 .filter(|of| of.stream == stream);
             let blocks =
                 blocks.map(|block| (block.version, (block.base_offset, block.record_count)));
-            self.claim("O11.old", stream, Fact::Blocks(after, pulled.through, blocks.collect()));
+            self.claim(
+                "O11.old",
+                stream,
+                Fact::Blocks(pulled.after, pulled.through, blocks.collect()),
+            );
         }
-        Ok((pulled.through, pulled.batches.last().map_or(WallTime(0), |batch| batch.commit_time)))
+        (pulled.through, pulled.batches.last().map_or(WallTime(0), |batch| batch.commit_time))
     }
 
     async fn check_archive(&self, version: Version, states: &[StreamState]) -> archive::Result<()> {
