@@ -36,16 +36,19 @@ fn serve(
     real_port: u16,
     decide: impl FnOnce(&str) -> Option<Fault>,
 ) -> io::Result<()> {
-    let (mut reader, mut head) = (BufReader::new(client), String::new());
-    while reader.read_line(&mut head)? > 2 {}
+    let mut reader = BufReader::new(client);
+    let (head, length) = read_head(&mut reader)?;
     let Some(head) = head.strip_suffix("\r\n") else { return Ok(()) };
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+    let mut body = vec![0; length.unwrap_or(0) as usize];
     reader.read_exact(&mut body)?;
     let pass_on = || {
-        let (mut real, mut response) = (TcpStream::connect(("127.0.0.1", real_port))?, Vec::new());
+        let mut real = TcpStream::connect(("127.0.0.1", real_port))?;
         real.write_all(&[head.as_bytes(), b"connection: close\r\n\r\n", &body].concat())?;
-        real.read_to_end(&mut response).map(|_| response)
+        // The real server closes the connection only long after a large response.
+        let mut real = BufReader::new(real);
+        let (head, length) = read_head(&mut real)?;
+        let mut response = head.into_bytes();
+        real.take(length.unwrap_or(u64::MAX)).read_to_end(&mut response).map(|_| response)
     };
     client.write_all(&match decide(head) {
         None => pass_on()?,
@@ -53,6 +56,15 @@ fn serve(
         Some(Fault::FailLate) => pass_on().map(|_| error(500, "InternalError"))?,
         Some(Fault::CutResponse) => pass_on().map(|whole| whole[..whole.len() - 5].to_vec())?,
     })
+}
+
+/// The first line and the headers of a message, and the length of its body if they give it.
+fn read_head(reader: &mut impl BufRead) -> io::Result<(String, Option<u64>)> {
+    let mut head = String::new();
+    while reader.read_line(&mut head)? > 2 {}
+    let lower = head.to_ascii_lowercase();
+    let length = lower.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    Ok((head, length))
 }
 
 fn error(status: u16, code: &str) -> Vec<u8> {
