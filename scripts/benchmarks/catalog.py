@@ -41,6 +41,7 @@ NEEDS: dict[str, tuple[Callable[[], object], str]] = {
     "root": (lambda: os.geteuid() == 0, "run it as root"),
     "postgres": (lambda: has_server("postgres"), "run scripts/setup --install"),
     "mysql": (lambda: has_server("mysql"), "run scripts/setup --install"),
+    "s3": (lambda: has_server("s3"), "run scripts/setup --install"),
     "mariadb": (lambda: has_server("mariadb"), "run scripts/setup --install"),
 }
 
@@ -105,6 +106,7 @@ BENCHMARKS = {
     "backup": Benchmark(
         2, "", bench(["backup --bytes 2147483648"] * 3, "backup --bytes 8388608"), tables.backup
     ),
+    "archive": Benchmark(8, "cargo s3", script("archive-figures", "1000", "20"), tables.archive),
     "audit": Benchmark(2, "", bench(["audit"], "audit --round-ms 200"), tables.audit),
     "sim-example": Benchmark(2, "cargo", script("sim-example", "1000", "10"), tables.sim_example),
     "resolver": Benchmark(2, "", bench(CONFLICTS, "resolver --workload P2"), tables.resolver),

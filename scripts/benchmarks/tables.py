@@ -170,6 +170,22 @@ def backup(results: list[Json]) -> Rows:
     yield f"restore | {restore:,.0f} MB/s; at most {restore_peak} MB"
 
 
+def archive(results: list[Json]) -> Rows:
+    yield "measurement | result"
+    for run in (run for run in results if "history_mib" in run):
+        result = f"{run['seconds']:.1f} s; {run['copied_bytes'] / 1e6:.0f} MB copied"
+        yield f"replacement with {run['history_mib']:,} MiB of history | {result}"
+    for run in (run for run in results if "streams" in run):
+        result = f"{run['puts_per_minute']:.0f} PUT and {run['others_per_minute']:.0f} others a minute"
+        yield f"requests with {run['streams']:,} streams | {result}"
+    raw, pull, idle, busy = (
+        median(run[name] for run in results if name in run)
+        for name in ("raw_mb_per_s", "pull_mb_per_s", "idle_p99_us", "busy_p99_us")
+    )
+    yield f"catch-up from the bucket | {pull:,.0f} MB/s, {pull / raw:.2f} of the raw download"
+    yield f"commit p99 meanwhile | {busy / 1000:.1f} ms, {busy / idle:.2f} times that without"
+
+
 def audit(results: list[Json]) -> Rows:
     (run,) = results
     rounds, cpu = span(run["round_ratios"], ".2f"), 100 * (run["node_cpu_on_over_off"] - 1)

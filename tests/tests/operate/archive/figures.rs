@@ -20,12 +20,17 @@ use super::*;
 use crate::permissions::wire::Wire;
 
 const MIB: u64 = 1 << 20;
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// The raw download uses as many requests at a time, of the same size, as a log server.
 const DOWNLOADS: usize = 8;
 const DOWNLOAD_BYTES: u64 = 4 * MIB;
-const SEGMENTS: [&str; 3] =
-    ["--knob=segment_bytes=16_777_216", "--knob=tail_bytes_max=8_388_608", "--archive-interval=1s"];
+const SEGMENTS: [&str; 5] = [
+    "--knob=segment_bytes=16_777_216",
+    "--knob=transaction_bytes_max=1_048_576",
+    "--knob=tail_bytes_max=8_388_608",
+    "--archive-interval=1s",
+    "--knob=id_life_versions=5_000_000",
+];
 
 #[test]
 #[ignore = "a benchmark; run by scripts/bench"]
@@ -62,16 +67,24 @@ fn requests() {
     });
     let options = ["--archive", LOCATION, "--s3-endpoint", &endpoint, "--kafka=127.0.0.1:0"];
     let (node, mut created) = (Node::start(&scratch.path("node"), &options), 0);
-    for stream_count in [100, 100 * setting("MILLRACE_MEGABYTES", 1000) - 100] {
-        while created < stream_count {
+    for stream_count in [100, 100 * setting("MILLRACE_MEGABYTES", 1000)] {
+        // The gateway creates many streams at once, but stops at 100,000, which includes its own.
+        while created + 100 < stream_count {
             let (name, num_partitions) =
-                (string(&format!("t{created}")), (stream_count - created).min(2000) as i32);
+                (string(&format!("t{created}")), (stream_count - 100 - created).min(2000) as i32);
             let topics =
                 vec![message!(CreatableTopic { name, num_partitions, replication_factor: -1 })];
             let request = message!(CreateTopicsRequest { topics, timeout_ms: 60_000 });
             assert_eq!(Wire::connect(&node).call(&request).topics[0].error_code, 0);
             created += num_partitions as u64;
         }
+        block_on(async {
+            let client = node.client().await;
+            for number in created..stream_count {
+                client.create_stream(&format!("t{number}")).await.unwrap();
+            }
+        });
+        created = stream_count;
         // From the end of one commit of the archive to the end of the next, which is one interval.
         let write_all_and_wait = || {
             block_on(async {
@@ -110,6 +123,8 @@ fn catch_up() {
     let mut node = Node::start(&scratch.path("node"), &[&SEGMENTS[..], &options].concat());
     let (streams, version) = block_on(async { fill(&node.client().await, 1, megabytes).await });
     wait_until(|| is_within(&status(&node), version, 48));
+    // Otherwise the server's unwritten objects delay the first commits.
+    rustix::fs::sync();
     for _ in 0..ROUNDS {
         // Empties the node's cache of the archive.
         node.kill();
