@@ -93,8 +93,8 @@ stored! {
         /// Whether log servers must keep it on their disks.
         is_pinned: bool,
         end: Position,
-        /// The latest trim. A purge moves it to `staged`, and the next one to `removed`, so an earlier version
-        /// can be restored in between.
+        /// The latest trim. A purge moves it to `staged`, and the next one to `removed`, so an earlier
+        /// version can be restored in between.
         trim: Trim,
         staged: Trim,
         /// Objects may lack the blocks of this trim.

@@ -110,8 +110,8 @@ impl Chunk {
         self.end.bytes.saturating_sub(self.start.bytes)
     }
 
-    /// Cuts the bytes of [`Chunk::range`] into blocks, each with the place after it. `None` if the headers are
-    /// damaged. The bodies are not checked.
+    /// Cuts the bytes of [`Chunk::range`] into blocks, each with the place after it. `None` if the headers
+    /// are damaged. The bodies are not checked.
     pub(crate) fn blocks(
         &self,
         bytes: &Bytes,
