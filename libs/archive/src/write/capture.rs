@@ -1,8 +1,8 @@
 //! Pulls the committed blocks of all streams into the next objects.
 //!
 //! As for a backup, each round notes the trims, *then* takes a read version, and pulls through that version.
-//! Whatever allowed a trim is committed by then. A trim may overtake the archiver: the stream then continues at
-//! the trim, and the archive is not *consistent* until it has reached that round's version.
+//! Whatever allowed a trim is committed by then. A trim may overtake the archiver: the stream then continues
+//! at the trim, and the archive is not *consistent* until it has reached that round's version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,11 +85,15 @@ impl Capture {
                 archived.version
             )));
         }
-        // A cluster that has lost commits, as after the rollback of its disks, lacks the newest archived block.
+        // A cluster that has lost commits, as after the rollback of its disks, lacks the newest archived
+        // block.
         let states = describe(session, settings, &listing.streams, now, 0).await?;
         let rows = states.iter().map(|state| (state, snapshot.stream(state.stream)));
-        let rows = rows
-            .filter(|(state, row)| !is_expiring(row.stream) && state.first_offset < row.end.offset);
+        // A stream may end at a trim instead, which not every replica has.
+        let rows = rows.filter(|(state, row)| {
+            !is_expiring(row.stream)
+                && state.first_offset.max(row.trim.first_offset) < row.end.offset
+        });
         if let Some((_, StreamRow { stream, end, .. })) =
             rows.max_by_key(|(_, row)| row.end.version)
         {
