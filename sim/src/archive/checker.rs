@@ -196,9 +196,11 @@ impl Checker {
                         stream,
                         Fact::Blocks(after, through, blocks.iter().map(entry_of).collect()),
                     );
+                    self.archive.read_count.update(|count| count + u64::from(through > after));
                     after = through;
                 }
-                // Another replica may have a trim that the described one lacks. The trims' oracle has seen it.
+                // Another replica may have a trim that the described one lacks. The trims' oracle has seen
+                // it.
                 Response::Trimmed(trim) => {
                     self.claim(rule, stream, Fact::Position(trim.through, trim.first_offset));
                     after = trim.through;

@@ -1,4 +1,5 @@
-//! What the checker was told about the log. At the end, each claim is compared with what log servers accepted.
+//! What the checker was told about the log. At the end, each claim is compared with what log servers
+//! accepted.
 
 use std::collections::BTreeMap;
 

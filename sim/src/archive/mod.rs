@@ -40,6 +40,8 @@ pub(crate) struct Archive {
     /// Set when the workload has ended, and the checker should finish.
     pub(crate) is_due: Cell<bool>,
     pub(crate) is_checked: Cell<bool>,
+    /// The checker's reads of the bucket that have advanced. A large history takes thousands.
+    pub(crate) read_count: Cell<u64>,
     /// The evictions that nodes may carry out, until the oracles have taken them.
     pub(crate) evictions: RefCell<Vec<(NodeId, Eviction)>>,
     pub(crate) claims: RefCell<Vec<Claim>>,
@@ -63,7 +65,7 @@ impl Archive {
         (settings.merge_count, settings.streams_max) =
             (prng.between(2, 5) as usize, prng.between(2, 16) as usize);
         let server = Rc::new(Server::new(Prng::new(prng.next())).into());
-        let (is_due, is_checked, evictions, claims, violation) = Default::default();
+        let (is_due, is_checked, read_count, evictions, claims, violation) = Default::default();
         let (bugs, duties) = (knobs.plants, [true, false].into());
         Rc::new(Self {
             server,
@@ -73,6 +75,7 @@ impl Archive {
             duties,
             is_due,
             is_checked,
+            read_count,
             evictions,
             claims,
             violation,

@@ -52,7 +52,8 @@ impl Durability {
         server.unproven.clear();
     }
 
-    /// A copy that was dropped for lack of space is not made again once all its blocks are trimmed or evicted.
+    /// A copy that was dropped for lack of space is not made again once all its blocks are trimmed or
+    /// evicted.
     pub(super) fn forget_copies(&mut self, node: NodeId, stream: StreamId, through: Version) {
         let server = self.servers.entry(node).or_default();
         for (version, streams) in server.copied.range_mut(..=through) {

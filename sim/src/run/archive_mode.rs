@@ -148,7 +148,11 @@ impl Run {
     fn check_archive(&mut self) -> Result<(), Violation> {
         let archive = self.archive.clone().expect("this mode has one");
         archive.is_due.set(true);
-        self.until("the archive", LIVENESS_MS, |_| archive.is_checked.get())?;
+        while !archive.is_checked.get() {
+            let count = archive.read_count.get();
+            let has_advanced = || archive.is_checked.get() || archive.read_count.get() > count;
+            self.until("the archive", LIVENESS_MS, |_| has_advanced())?;
+        }
         self.struck.extend(archive.server.borrow().counts.clone());
         let (epoch, mut logs) = (
             self.world.register_state().generations.pop().expect("it serves").epoch,
