@@ -13,8 +13,8 @@ const METERED_FACTOR: u64 = 4;
 /// Covers what the log stores for a section beside its records.
 const SECTION_OVERHEAD_BYTES: u64 = 512;
 
-/// Whether a request, not yet validated, only deletes streams with their cursors, changes retention, or writes
-/// managed records to internal streams. `used_bytes` were metered since the disk became full.
+/// Whether a request, not yet validated, only deletes streams with their cursors, changes retention, or
+/// writes managed records to internal streams. `used_bytes` were metered since the disk became full.
 pub(crate) fn makes_room(
     knobs: &Knobs,
     catalog: &Catalog,

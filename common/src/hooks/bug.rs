@@ -165,7 +165,8 @@ bugs! {
     ArchiveSkipsBlock "E01" "The archiver leaves out a block of the stream that it ends." ["I21" "archive"],
     ArchiveUnverified "E02" "The archiver lists an object without reading it back." ["I22"],
     EvictedUnarchived "E03" "A log server evicts blocks that the archive does not have yet." ["I23" "I13"],
-    MissingObjectSkipped "E04" "A reader takes a deleted object for an empty one." ["I12" "O11" "I21" "archive"],
+    MissingObjectSkipped "E04" "A reader takes a deleted object for an empty one."
+        ["I12" "O11" "I21" "archive"],
     EndOffsetForgotten "E05" "A purge forgets the streams that have no record left." ["I21" "archive"],
     ArchiverUnfenced "E06" "An archiver takes another one's manifest for its own." ["I22" "I21" "archive"],
     EvictionCopiedAsTrim "E07" "A log server takes a source's eviction for a trim." ["I13" "I12"],

@@ -1,10 +1,10 @@
 //! Chooses the blocks, trims and evictions of a log that is restored from an archive.
 //!
-//! With a new archive, only the pinned streams are downloaded. That archive lists the old one's objects, and its
-//! archiver copies them while the restored node serves.
+//! With a new archive, only the pinned streams are downloaded. That archive lists the old one's objects, and
+//! its archiver copies them while the restored node serves.
 //!
-//! A trim applies if what allowed it is restored too. If the archive has removed the blocks of a later trim, the
-//! version cannot be restored without loss.
+//! A trim applies if what allowed it is restored too. If the archive has removed the blocks of a later trim,
+//! the version cannot be restored without loss.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

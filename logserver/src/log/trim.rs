@@ -25,8 +25,8 @@ impl Log {
         true
     }
 
-    /// Removes the blocks of a trim or an eviction from the indexes. Returns whether the stream's start on the
-    /// disk advanced.
+    /// Removes the blocks of a trim or an eviction from the indexes. Returns whether the stream's start on
+    /// the disk advanced.
     pub(super) fn free(
         &mut self,
         stream: StreamId,

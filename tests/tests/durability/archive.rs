@@ -1,4 +1,5 @@
-//! An archive and a log with evictions, as stored in `tests/data/archive` and as an earlier client reads them.
+//! An archive and a log with evictions, as stored in `tests/data/archive` and as an earlier client reads
+//! them.
 
 use std::fs;
 use std::path::Path;

@@ -123,7 +123,8 @@ stored! {
         /// Inclusive.
         through: Version,
         first_offset: Offset,
-        /// What allowed the trim, such as a snapshot or a cursor's move, is committed at or below this version.
+        /// What allowed the trim, such as a snapshot or a cursor's move, is committed at or below this
+        /// version.
         noted_at: Version,
     }
 }

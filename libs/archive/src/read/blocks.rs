@@ -134,7 +134,8 @@ impl<'a> Wanted<'a> {
         Ok(chunks)
     }
 
-    /// The chunks for about `room_bytes`, and the version through which they are complete, if any is left out.
+    /// The chunks for about `room_bytes`, and the version through which they are complete, if any is left
+    /// out.
     fn select(&self, mut chunks: Vec<Chunk>, room_bytes: u64) -> (Vec<Chunk>, Option<Version>) {
         // A chunk that was read in part is needed in any case, and does not count.
         let is_new = |chunk: &&Chunk| chunk.start.version > self.start_of(chunk.stream);

@@ -167,7 +167,8 @@ async fn purge_object(
     let dead_bytes: u64 =
         chunks.iter().filter(|chunk| chunk.end.version <= removed(chunk)).map(bytes).sum();
     let all_bytes: u64 = chunks.iter().map(bytes).sum();
-    // Ids and cursors expire from every object. They hold no user data, so they are no reason to write it again.
+    // Ids and cursors expire from every object. They hold no user data, so they are no reason to write it
+    // again.
     let is_urgent = |chunk: &Chunk| ![StreamId::IDS, StreamId::RETENTION].contains(&chunk.stream);
     if dead_bytes == all_bytes {
         Ok(Fate::Replaced(None))

@@ -1,7 +1,8 @@
 //! Stores objects and commits manifests, within one term (I22).
 //!
-//! A *term* begins with a manifest that changes nothing else. The previous archiver then finds its next number
-//! taken, which fences it. Manifests are never deleted, or a stalled archiver could take such a number again.
+//! A *term* begins with a manifest that changes nothing else. The previous archiver then finds its next
+//! number taken, which fences it. Manifests are never deleted, or a stalled archiver could take such a number
+//! again.
 
 use core::cell::RefCell;
 use std::collections::BTreeSet;
@@ -190,8 +191,8 @@ impl Writer {
             .await
     }
 
-    /// Deletes what failed writes and ended terms have left. No later manifest can list an object of this or an
-    /// earlier term that this one does not list.
+    /// Deletes what failed writes and ended terms have left. No later manifest can list an object of this or
+    /// an earlier term that this one does not list.
     pub(super) async fn delete_unlisted(&self) -> Result<()> {
         let snapshot = &self.committed;
         assert!(
