@@ -41,7 +41,8 @@ impl Checker {
             }
             self.executor.pause(PAUSE_MAX).await;
         };
-        while let Err(error) = self.check_archive(version, &states).await {
+        let mut archived = Version::ZERO;
+        while let Err(error) = self.check_archive(version, &states, &mut archived).await {
             self.archive.judge(&error);
             self.executor.pause(PAUSE_MAX).await;
         }
@@ -150,10 +151,17 @@ impl Checker {
         (pulled.through, pulled.batches.last().map_or(WallTime(0), |batch| batch.commit_time))
     }
 
-    async fn check_archive(&self, version: Version, states: &[StreamState]) -> archive::Result<()> {
+    async fn check_archive(
+        &self,
+        version: Version,
+        states: &[StreamState],
+        archived: &mut Version,
+    ) -> archive::Result<()> {
         let reader = self.archive.reader(CHECKER, LOCATION, CACHE_BYTES);
         reader.refresh().await?;
-        if reader.status().version < version {
+        let before = core::mem::replace(archived, reader.status().version);
+        if *archived < version {
+            self.archive.read_count.update(|count| count + u64::from(*archived > before));
             return Err(ErrorKind::Unavailable.with("the archive has not caught up"));
         }
         for state in states {
