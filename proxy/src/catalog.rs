@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
 use common::message::{CommitOutcome, EpochPlan, Pull, Pulled};
-use common::record::{decode_records, sections};
+use common::record::{decode_block, decode_records};
 use common::retention::{BULK_CHANGES_MAX, Change, Subject};
 use common::{
     Code, Cx, Endpoint, Filter, InjectedBug, Mark, Note, Refusal, RequestId, StreamId, Time,
@@ -451,11 +451,8 @@ fn apply_pulled(catalog: &mut Catalog, pulled: &Pulled) -> Result<(), String> {
         if crc32c::crc32c(&body) != block.checksum {
             return Err(format!("checksum mismatch at {}", block.base_offset));
         }
-        for section in sections(&body).map_err(|error| error.to_string())? {
-            let records = decode_records(&section.records).map_err(|error| error.to_string())?;
-            for record in records {
-                catalog.apply(&record).map_err(|refusal| refusal.to_string())?;
-            }
+        for record in decode_block(&body).map_err(|error| error.to_string())? {
+            catalog.apply(&record).map_err(|refusal| refusal.to_string())?;
         }
     }
     Ok(())

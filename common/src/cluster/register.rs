@@ -14,6 +14,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::configuration::Configuration;
 use crate::membership::Membership;
+use crate::placement::Placement;
 use crate::{Epoch, NodeId, Version};
 
 /// The largest value that every register accepts. A state is a few hundred bytes; etcd accepts 1.5 MiB.
@@ -132,6 +133,20 @@ impl RegisterState {
             generations: Vec::new(),
             membership: Membership::default(),
         }
+    }
+
+    /// The log servers of the last generation, including absent ones.
+    #[must_use]
+    pub fn placed(&self) -> Vec<NodeId> {
+        let last = self.generations.last();
+        last.map_or_else(Vec::new, |last| [&last.log_servers[..], &last.absent].concat())
+    }
+
+    /// The placement of the last generation.
+    #[must_use]
+    pub fn placement(&self) -> Option<Placement> {
+        let replication = self.generations.last()?.replication;
+        Some(Placement::of(&self.membership.seats, &self.placed(), replication))
     }
 
     /// The bytes: `MRRG`, u16 format, u16 zero, u32 crc32c of the rest, then the rkyv body. In formats 5

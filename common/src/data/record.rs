@@ -320,6 +320,14 @@ pub fn sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
     Ok(found)
 }
 
+/// Decodes the records of all sections of a block's body.
+///
+/// # Errors
+/// [`RecordError`] where the body does not fit the layout.
+pub fn decode_block(body: &Bytes) -> Result<Vec<Record>, RecordError> {
+    sections(body)?.iter().flat_map(|section| records(&section.records)).collect()
+}
+
 /// Visits each record of a block's body with its transaction's index, without counting references.
 ///
 /// # Errors

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 
 use crate::WallTime;
+use crate::record::borrowed_records;
 
 /// Which of a record's two times is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -37,6 +38,17 @@ impl TimeKind {
             (Self::Event, Some(time_us)) => time_us,
             _ => commit_time.0 as i64,
         }
+    }
+
+    /// The lowest and the highest of this time in a section's records. Records that cannot be parsed span
+    /// all times, so that every pull gets them and reports the error.
+    #[must_use]
+    pub fn bounds_us(self, records: &[u8], commit_time: WallTime) -> (i64, i64) {
+        borrowed_records(records).fold((i64::MAX, i64::MIN), |(min_us, max_us), record| {
+            let Ok(record) = record else { return (i64::MIN, i64::MAX) };
+            let time_us = self.time_us(record.event_time_us, commit_time);
+            (min_us.min(time_us), max_us.max(time_us))
+        })
     }
 }
 

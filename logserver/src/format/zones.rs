@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::packed::is_packed;
-use common::record::{SECTION_HEADER_BYTES, borrowed_records, sections};
+use common::record::{SECTION_HEADER_BYTES, sections};
 use common::{StreamId, TimeKind, TimeRange, Version, WallTime};
 
 use super::frame::FrameHeader;
@@ -123,7 +123,10 @@ impl Zone {
         self.bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         self.block_count += 1;
         self.commits = self.commits.with(TimeKind::Commit.time_us(None, commit_time));
-        let mut visit = |records: &[u8]| self.add_events(event_times(records, commit_time));
+        let mut visit = |records: &[u8]| {
+            let (min_us, max_us) = TimeKind::Event.bounds_us(records, commit_time);
+            self.add_events(Interval { min_us, max_us });
+        };
         if visit_in_place(pieces, &mut visit).is_some() {
             return;
         }
@@ -184,13 +187,6 @@ impl Interval {
     fn gap_us(self, other: Self) -> i64 {
         self.min_us.max(other.min_us).saturating_sub(self.max_us.min(other.max_us))
     }
-}
-
-fn event_times(records: &[u8], commit_time: WallTime) -> Interval {
-    borrowed_records(records).fold(Interval::EMPTY, |times, record| match record {
-        Ok(record) => times.with(TimeKind::Event.time_us(record.event_time_us, commit_time)),
-        Err(_) => Interval::ALL,
-    })
 }
 
 /// Visits each section's records without copying or allocating, as the commit path needs. `None` if the body

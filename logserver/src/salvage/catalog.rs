@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use common::StreamId;
 use common::catalog::{Catalog, Entry, StreamDefinition};
-use common::record::{Record, decode_records, sections};
+use common::record::{Record, decode_block};
 use common::retention::Change;
 
 /// The most ids that are reserved for lost definitions of streams that left no other trace.
@@ -14,7 +14,7 @@ const RESERVED_MAX: u64 = 1 << 20;
 /// Applies a catalog block and returns `true`. Applies none of it if a record is invalid or contradicts an
 /// earlier one.
 pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
-    let Some(records) = records(body) else { return false };
+    let Ok(records) = decode_block(body) else { return false };
     let fits = |entry: Entry| {
         catalog.check_unused(&entry).is_ok()
             || (!entry.is_creation() && catalog.check(&entry).is_ok())
@@ -28,7 +28,7 @@ pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
 
 /// The streams that the cursors and policies in a retention block refer to.
 pub(super) fn retained_streams(body: &Bytes) -> Vec<StreamId> {
-    let records = records(body).unwrap_or_default();
+    let records = decode_block(body).unwrap_or_default();
     records.iter().flat_map(Change::from_record).map(|change| change.stream).collect()
 }
 
@@ -59,14 +59,6 @@ pub(super) fn define_missing(
 
 pub(super) fn definition(name: &str, stream: StreamId) -> Record {
     StreamDefinition { name: name.to_owned(), stream }.to_record()
-}
-
-fn records(body: &Bytes) -> Option<Vec<Record>> {
-    let mut records = Vec::new();
-    for section in sections(body).ok()? {
-        records.extend(decode_records(&section.records).ok()?);
-    }
-    Some(records)
 }
 
 #[cfg(test)]

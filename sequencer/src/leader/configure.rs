@@ -61,7 +61,7 @@ impl Leader {
         wanted: &Reconfiguration,
     ) -> Result<Configuration, Refusal> {
         let mut new = membership.seats.configuration().clone();
-        let Some(current) = self.placement() else { return Ok(new) };
+        let Some(current) = self.state.placement() else { return Ok(new) };
         let epoch = self.state.epoch.plus(1);
         new.proxy_count = role_count("proxies", wanted.proxy_count)?.or(new.proxy_count);
         new.resolver_count = role_count("resolvers", wanted.resolver_count)?.or(new.resolver_count);
@@ -120,16 +120,10 @@ impl Leader {
         Ok(())
     }
 
-    /// The placement of the last generation.
-    pub(super) fn placement(&self) -> Option<Placement> {
-        let replication = self.state.generations.last()?.replication;
-        Some(Placement::of(&self.state.membership.seats, &self.placed(), replication))
-    }
-
     /// The log server in a slot, or the node that is being added in it.
     pub(super) fn node_in(&self, slot: SlotId) -> NodeId {
         let seats = &self.state.membership.seats;
-        let mut placed = self.placed().into_iter();
+        let mut placed = self.state.placed().into_iter();
         placed.find(|node| seats.slot_of(*node) == slot).unwrap_or(NodeId(slot.0))
     }
 
@@ -185,7 +179,7 @@ impl Leader {
         from: &Placement,
         wanted: &Reconfiguration,
     ) -> Result<Vec<NodeId>, Refusal> {
-        let (known, placed) = (self.nodes(), self.placed());
+        let (known, placed) = (self.nodes(), self.state.placed());
         let mut nodes: Vec<NodeId> = from.slot_ids().map(|slot| self.node_in(slot)).collect();
         let mut named = wanted.add.iter().chain(&wanted.remove);
         if let Some(node) = named.find(|node| !known.contains(node) && !placed.contains(node)) {

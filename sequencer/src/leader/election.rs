@@ -231,7 +231,7 @@ impl Leader {
 
     /// The log servers that are unusable and have no usable replacement node.
     pub(super) fn uncovered(&self, is_usable: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        let mut nodes = self.placed();
+        let mut nodes = self.state.placed();
         if nodes.is_empty() {
             nodes.clone_from(&self.topology.log_servers);
         }

@@ -93,7 +93,7 @@ impl Leader {
     fn take_needless_removal(&mut self) -> Option<NodeId> {
         let mut removed = core::mem::take(&mut self.healing.removed);
         let is_pending =
-            |node: &NodeId| self.placed().contains(node) && self.is_being_removed(*node);
+            |node: &NodeId| self.state.placed().contains(node) && self.is_being_removed(*node);
         removed.retain(|node| is_pending(node) && !self.state.membership.is_leaving(*node));
         let is_needless = |node: &NodeId| {
             self.old_log_servers().contains(node)

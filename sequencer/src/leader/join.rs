@@ -112,7 +112,7 @@ impl Leader {
         let has_room = known.is_some() || !membership.joined.is_full();
         let is_news = known.is_none_or(|known| known.card != *card);
         if has_room && is_news {
-            let others = [self.nodes(), self.placed()].concat();
+            let others = [self.nodes(), self.state.placed()].concat();
             membership.join(card.clone(), &others);
         }
     }

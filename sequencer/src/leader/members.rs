@@ -91,7 +91,7 @@ impl Leader {
         if let Some(no) = self.refuse_unless_serving() {
             return no;
         }
-        if !self.nodes().contains(&node) && !self.placed().contains(&node) {
+        if !self.nodes().contains(&node) && !self.state.placed().contains(&node) {
             let detail = format!("{node} is not in the cluster configuration and has not joined");
             return Judgement::No(Code::UnknownNode, detail);
         }
@@ -137,7 +137,7 @@ impl Leader {
             let detail = format!("{node} is the last live leader candidate");
             return Judgement::No(Code::NodeNeeded, detail);
         }
-        if replication < 2 && self.placed().contains(&node) {
+        if replication < 2 && self.state.placed().contains(&node) {
             let detail = format!(
                 "{node} holds the only replica of its streams: replication is 1; move them with \
                  `millrace cluster configure`"
@@ -155,16 +155,10 @@ impl Leader {
         Judgement::New
     }
 
-    /// The log servers that have a placement slot, present or absent.
-    pub(super) fn placed(&self) -> Vec<NodeId> {
-        let last = self.state.generations.last();
-        last.map_or_else(Vec::new, |last| [&last.log_servers[..], &last.absent].concat())
-    }
-
     /// The membership that the claim writes: the register's, with those pending changes that are still valid.
     pub(super) fn membership_to_claim(&self, cx: &Cx<'_>) -> Membership {
         let mut membership = self.state.membership.clone();
-        let placed = self.placed();
+        let placed = self.state.placed();
         for change in &self.changes {
             match change {
                 Change::Configure(wanted) => {
@@ -272,7 +266,7 @@ impl Leader {
                 || (self.overdue.contains(node) && !self.is_being_removed(*node))
         };
         // With replication 1, there is no other replica to copy from.
-        self.placed().into_iter().filter(|node| replication > 1 && passes(node)).collect()
+        self.state.placed().into_iter().filter(|node| replication > 1 && passes(node)).collect()
     }
 
     fn name_replacements(&mut self, cx: &mut Cx<'_>) {
@@ -298,7 +292,7 @@ impl Leader {
     /// Prefers a failure domain without log servers, and then the domain of `of`.
     pub(super) fn spare(&self, of: NodeId) -> Option<NodeId> {
         let membership = &self.state.membership;
-        let placed = self.placed();
+        let placed = self.state.placed();
         if membership.is_full() {
             return None;
         }
@@ -363,7 +357,8 @@ impl Leader {
 
     /// The log server that `node` replaces.
     pub(super) fn inherits_from(&self, node: NodeId) -> Option<NodeId> {
-        self.placed()
+        self.state
+            .placed()
             .into_iter()
             .find(|of| self.state.membership.seats.replacement(*of) == Some(node))
     }

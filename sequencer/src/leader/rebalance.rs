@@ -116,7 +116,7 @@ impl Leader {
 
     /// The nodes of the target that are not log servers yet.
     pub(super) fn being_added(&self, change: &PlacementChange) -> Vec<NodeId> {
-        let placed = self.placed();
+        let placed = self.state.placed();
         let nodes = change.target.slot_ids().map(|slot| self.node_in(slot));
         nodes.filter(|node| !placed.contains(node)).collect()
     }
@@ -133,7 +133,7 @@ impl Leader {
 
     /// The log servers that gain streams and keep their logs.
     fn receivers(&self) -> Vec<NodeId> {
-        let Some(current) = self.placement() else { return Vec::new() };
+        let Some(current) = self.state.placement() else { return Vec::new() };
         let slots = self.state.membership.seats.configuration().receivers(&current);
         slots.map(|slot| self.node_in(slot)).collect()
     }
@@ -150,9 +150,9 @@ impl Leader {
 
     /// Fails with the reason to wait, unless the cluster can switch with the complete logs `whole`.
     fn judge_switch(&self, change: &PlacementChange, whole: &[NodeId]) -> Result<(), String> {
-        self.placement().ok_or("waiting for the first epoch")?;
+        self.state.placement().ok_or("waiting for the first epoch")?;
         let is_missing = |node: &NodeId| !whole.contains(node) && !self.is_being_removed(*node);
-        if let Some(node) = self.placed().into_iter().find(is_missing) {
+        if let Some(node) = self.state.placed().into_iter().find(is_missing) {
             return Err(format!("waiting for {node} to return"));
         }
         let mut copying = [self.receivers(), self.being_added(change)].concat();

@@ -176,7 +176,7 @@ impl Leader {
             let incomplete: Vec<NodeId> =
                 self.old_log_servers().into_iter().filter(|other| !is_whole(*other)).collect();
             let missing: Vec<NodeId> =
-                self.placed().into_iter().filter(|other| !stays(*other)).collect();
+                self.state.placed().into_iter().filter(|other| !stays(*other)).collect();
             let has_enough = match self.replicas.degraded.contains(node) {
                 true => self.keeps_minimum(cx, &missing),
                 false => self.can_leave_out_all(cx, &missing),

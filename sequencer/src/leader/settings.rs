@@ -61,7 +61,7 @@ impl Leader {
 
     /// Updates the warnings when an epoch begins to serve, and logs the new ones.
     pub(super) fn warn_of_settings(&mut self, cx: &mut Cx<'_>) {
-        let Some(current) = self.placement() else { return };
+        let Some(current) = self.state.placement() else { return };
         let wanted = self.change().map_or(&current, |change| &change.target);
         let mut warnings = self.file_warnings(cx, wanted);
         warnings.extend(self.label_warning(cx, wanted));

@@ -149,11 +149,9 @@ fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
 /// Whether a standby node or the remaining log servers can take the streams of this one.
 pub(crate) fn can_replace<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let state = world.register_state();
-    let (seats, Some(last)) = (&state.membership.seats, state.generations.last()) else {
+    let (seats, Some(current)) = (&state.membership.seats, state.placement()) else {
         return false;
     };
-    let current =
-        Placement::of(seats, &[&last.log_servers[..], &last.absent].concat(), last.replication);
     let target = seats.configuration().change.as_ref().map_or(&current, |change| &change.target);
     let domains = target.shared_domains();
     let domain_of = |seat| domains.iter().find(|slot| slot.seat == seat).map(|slot| slot.domain);

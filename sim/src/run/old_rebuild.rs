@@ -2,7 +2,6 @@
 //! The leaders of the run must finish or withdraw that rebuild, as they would after an upgrade.
 
 use common::NodeId;
-use common::placement::Placement;
 use common::register::RegisterState;
 
 use super::{LOOK_MS, Run};
@@ -48,11 +47,9 @@ impl Run {
 /// The log server that 0.2.0 would rebuild next.
 fn first_receiver(state: &RegisterState) -> Option<NodeId> {
     let (seats, last) = (&state.membership.seats, state.generations.last()?);
-    let placed = [&last.log_servers[..], &last.absent].concat();
-    let current = Placement::of(seats, &placed, last.replication);
-    let slot = seats.configuration().receivers(&current).next()?;
+    let slot = seats.configuration().receivers(&state.placement()?).next()?;
     let may_rebuild = last.replication > 1 && seats.configuration().min_replicas.is_none();
-    placed.into_iter().find(|node| may_rebuild && seats.slot_of(*node) == slot)
+    state.placed().into_iter().find(|node| may_rebuild && seats.slot_of(*node) == slot)
 }
 
 fn prepare(state: &mut RegisterState, node: NodeId) {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use common::archive::ArchivedBlock;
 use common::message::PulledBlock;
-use common::record::{borrowed_records, sections};
+use common::record::sections;
 use common::{Offset, StreamId, TimeKind, TimeRange, Version, WallTime};
 
 use super::codec::stored;
@@ -156,21 +156,18 @@ impl Times {
         }
     }
 
-    /// Records that cannot be parsed match every time, so that a pull gets them and reports the error.
+    /// A block that cannot be parsed matches every time, so that a pull gets it and reports the error.
     fn of(block: &ArchivedBlock) -> Self {
         let time = block.commit_time;
-        let event_times = || {
-            let (mut first_us, mut last_us) = (i64::MAX, i64::MIN);
-            for section in sections(&block.body).ok()? {
-                for record in borrowed_records(&section.records) {
-                    let time_us = TimeKind::Event.time_us(record.ok()?.event_time_us, time);
-                    (first_us, last_us) = (first_us.min(time_us), last_us.max(time_us));
-                }
-            }
-            Some((first_us, last_us))
+        let with_events = |(first_event_us, last_event_us)| Self {
+            first_commit: time,
+            last_commit: time,
+            first_event_us,
+            last_event_us,
         };
-        let (first_event_us, last_event_us) = event_times().unwrap_or((i64::MIN, i64::MAX));
-        Self { first_commit: time, last_commit: time, first_event_us, last_event_us }
+        let Ok(sections) = sections(&block.body) else { return with_events((i64::MIN, i64::MAX)) };
+        let bounds = sections.iter().map(|of| TimeKind::Event.bounds_us(&of.records, time));
+        bounds.map(with_events).fold(with_events((i64::MAX, i64::MIN)), Self::union)
     }
 
     fn union(self, other: Self) -> Self {

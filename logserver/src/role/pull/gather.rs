@@ -250,11 +250,11 @@ fn merge(
 }
 
 /// The bytes charged for a block's entry, in addition to its body.
-const BLOCK_OVERHEAD_BYTES: u64 = 32;
+const ENTRY_BYTES: u64 = 32;
 
 /// The bytes charged to a response for a block.
 fn cost(block: &BlockRef) -> u64 {
-    u64::from(block.bytes) + BLOCK_OVERHEAD_BYTES
+    u64::from(block.bytes) + ENTRY_BYTES
 }
 
 #[cfg(test)]
