@@ -75,6 +75,19 @@ pub fn wait_until(mut condition: impl FnMut() -> bool) {
     }
 }
 
+/// Polls until the condition holds, in a test's async part.
+///
+/// # Panics
+/// With `what`, when it never does.
+pub async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(HANG, wait).await.expect(what);
+}
+
 /// A number that a script sets for a longer run.
 #[must_use]
 pub fn setting(variable: &str, default: u64) -> u64 {

@@ -15,6 +15,7 @@
 //! proxy adds conflict keys for the key, the name and the id.
 
 mod fork;
+mod last_cursor;
 mod reused_offsets;
 
 use std::collections::BTreeMap;
@@ -22,9 +23,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 pub use self::fork::Fork;
+pub use self::last_cursor::LastCursor;
 pub use self::reused_offsets::ReusedOffsets;
 use crate::packed::Compression;
-use crate::record::{Op, Record, decode_records, sections};
+use crate::record::{Op, Record, decode_block};
 use crate::{Code, Offset, Refusal, StreamId, Version};
 
 /// A name's limit in bytes.
@@ -42,8 +44,13 @@ const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
 const COMPRESSION_HEADER: &str = "millrace.compression";
 const SNAPSHOT_PREFIX: &str = "__snapshot/";
-const LAST_CURSOR_PREFIX: &str = "__last_cursor/";
 const KIND_HEADER: &str = "millrace.kind";
+const SYSTEM_STREAMS: [(&str, StreamId); 4] = [
+    ("(idempotency ids)", StreamId::IDS),
+    ("(catalog)", StreamId::CATALOG),
+    ("(cursors and policies)", StreamId::RETENTION),
+    ("(audit)", StreamId::AUDIT),
+];
 
 /// The purpose of a stream, which is fixed at creation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
@@ -149,11 +156,11 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether it creates a stream of [`last_cursor_name`].
+    /// Whether it records a [`LastCursor`].
     #[must_use]
     pub fn is_last_cursor(&self) -> bool {
         self.kind == Kind::Internal
-            && self.name.as_ref().is_some_and(|name| name.starts_with(LAST_CURSOR_PREFIX))
+            && self.name.as_ref().is_some_and(|name| name.starts_with(last_cursor::PREFIX))
     }
 
     /// Decodes a record.
@@ -241,13 +248,6 @@ pub fn expiry_name(table: StreamId) -> String {
     format!("__expiry/{}", table.0)
 }
 
-/// The name of the empty stream which records that a deletion took the last cursor of `consumer`.
-#[must_use]
-pub fn last_cursor_name(consumer: &str, through: Version) -> String {
-    let name = format!("{LAST_CURSOR_PREFIX}{}/{consumer}", through.0);
-    name.chars().take(NAME_BYTES_MAX).collect()
-}
-
 fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
     let name = std::str::from_utf8(bytes)
         .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
@@ -295,11 +295,8 @@ impl Catalog {
     /// Applies the records of a stored block. Returns whether all of them are valid.
     #[must_use]
     pub fn apply_block(&mut self, body: &Bytes) -> bool {
-        let Ok(sections) = sections(body) else { return false };
-        sections.iter().all(|section| {
-            let records = decode_records(&section.records);
-            records.is_ok_and(|records| records.iter().all(|record| self.apply(record).is_ok()))
-        })
+        decode_block(body)
+            .is_ok_and(|records| records.iter().all(|record| self.apply(record).is_ok()))
     }
 
     /// Checks a version after which a reader wants to resume.
@@ -529,15 +526,6 @@ impl Catalog {
         self.find(name).filter(|stream| self.kind(*stream) == Some(Kind::Internal))
     }
 
-    /// Where `consumer` was when a deletion last took all its cursors. See [`last_cursor_name`].
-    #[must_use]
-    pub fn last_cursor(&self, consumer: &str) -> Option<Version> {
-        let later = self.by_name.range(LAST_CURSOR_PREFIX.to_owned()..);
-        let records = later.map_while(|(name, _)| name.strip_prefix(LAST_CURSOR_PREFIX));
-        let versions = records.filter_map(|rest| rest.split_once('/')?.0.parse().ok().map(Version));
-        versions.filter(|at| self.find_internal(&last_cursor_name(consumer, *at)).is_some()).max()
-    }
-
     /// The companions of deleted streams. A compaction that races with the deletion leaves one.
     pub fn orphans(&self) -> impl Iterator<Item = StreamId> {
         self.deleted.keys().flat_map(|stream| self.companions(*stream))
@@ -556,6 +544,14 @@ impl Catalog {
         let first = last.and_then(|last| last.0.checked_add(1)).unwrap_or(StreamId::FIRST_USER.0);
         let is_unused = |id: &StreamId| !self.contains(*id) && !self.is_deleted(*id);
         (first..=u64::MAX).map(StreamId).find(is_unused).expect("there are more ids than streams")
+    }
+
+    /// Every stream that may have records, by id: also the system streams, and the deleted ones, which keep
+    /// their records until they are trimmed.
+    #[must_use]
+    pub fn all_streams(&self) -> BTreeMap<StreamId, &str> {
+        let all = SYSTEM_STREAMS.into_iter().chain(self.iter()).chain(self.deleted());
+        all.map(|(name, stream)| (stream, name)).collect()
     }
 
     /// All definitions in the order of their names.

@@ -57,6 +57,7 @@ const MANAGED_HEADER: &str = "millrace.managed";
 /// The flags of a cursor's value.
 const DROPS: u8 = 1;
 const BEGINS: u8 = 2;
+const CHECKPOINT_BIT: u64 = 1 << 63;
 /// The maximum number of cursors of one stream.
 pub const CURSORS_OF_STREAM_MAX: usize = 256;
 /// The maximum number of entries in the ledger.
@@ -103,6 +104,20 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// A subscription's cursor on a snapshot stream, with its `checkpoint` in that snapshot. Released clients
+    /// refuse a longer cursor, so the checkpoint takes the form of a lease that never expires.
+    #[must_use]
+    pub const fn on_snapshot(through: Version, checkpoint: Version) -> Self {
+        let lease_ms = if checkpoint.0 == 0 { 0 } else { CHECKPOINT_BIT | checkpoint.0 };
+        Self { through, lease_ms, expiry: Expiry::Hold, renewed: WallTime(0) }
+    }
+
+    /// The checkpoint of [`Cursor::on_snapshot`].
+    #[must_use]
+    pub const fn snapshot_checkpoint(&self) -> Version {
+        Version(self.lease_ms.saturating_sub(CHECKPOINT_BIT))
+    }
+
     /// The time since its lease expired, in ms; `None` if it has not.
     #[must_use]
     pub fn overdue_ms(&self, now: WallTime) -> Option<u64> {

@@ -114,33 +114,6 @@ impl Database {
         self.retrying(find).await
     }
 
-    /// Fails if a deleted stream under `prefix` had records after `after`. A reader that resumes there would
-    /// miss them, and get parts of their transactions.
-    pub(crate) async fn check_deleted(&self, prefix: &str, after: Version) -> Result<()> {
-        let deleted = self.deleted_with_prefix(prefix).await?;
-        if deleted.is_empty() {
-            return Ok(());
-        }
-        let (latest, mut newest) = (self.latest_version().await?, (Version::ZERO, ""));
-        for chunk in deleted.chunks(self.0.knobs.pull_streams_max as usize) {
-            let describe =
-                || self.0.session.describe_at(chunk.iter().map(|of| of.1).collect(), latest);
-            for (state, (name, _)) in self.retrying(describe).await?.iter().zip(chunk) {
-                newest = newest.max((state.last_version, name));
-            }
-        }
-        let (last, name) = newest;
-        if last <= after {
-            return Ok(());
-        }
-        let detail = format!(
-            "stream {name:?} was deleted, and had records after {after}. To continue without them, set \
-             skip_deleted_through to {}",
-            last.0
-        );
-        Err(Error::new(Code::UnknownStream, detail))
-    }
-
     /// Appends one event, exactly once. For several, use [`Transaction::append`](crate::Transaction::append).
     pub async fn append(&self, stream: &Stream, value: impl AsRef<[u8]>) -> Result<Committed> {
         let value = value.as_ref();

@@ -5,8 +5,10 @@ use std::time::Duration;
 use common::StreamId;
 use common::catalog::{Catalog, StreamDefinition};
 use millrace_client::{
-    Offset, Retention, RunOptions, Start, SubscribeOptions, Subscription, Transaction, Version,
+    Offset, Retention, RunOptions, Start, Stream, SubscribeOptions, Subscription, Transaction,
+    Version,
 };
+use tests::eventually;
 use tokio::time::timeout;
 
 use super::*;
@@ -154,28 +156,122 @@ fn a_prefix_consumer_is_not_new_after_all_its_streams_are_deleted() {
         engine.checkpoint(checkpoint).await.unwrap();
         drop(engine);
         let lost = db.append(&only, "unread").await.unwrap().version;
-        db.delete(&only).await.unwrap();
-        let client = node.client().await;
-        let until_purged = async {
-            loop {
-                let ledger = client.list_retention().await.unwrap();
-                let resumed = db.subscribe_with("c", &[], options.clone()).await;
-                assert_eq!(code(resumed), Code::UnknownStream);
-                if ledger.iter().all(|(_, retention)| retention.cursors.is_empty()) {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(HANG, until_purged).await.unwrap();
+        delete_unread(node, &db, &only, &options).await;
         drop(db.subscribe_with("new", &[], options.clone()).await.unwrap());
         let options = options.skip_deleted_through(lost);
         drop(db.subscribe_with("c", &[], options.clone()).await.unwrap());
 
-        let later = db.stream("day.2").await.unwrap();
+        let (later, client) = (db.stream("day.2").await.unwrap(), node.client().await);
         client.trim(later.id(), db.append(&later, "unread").await.unwrap().version).await.unwrap();
         assert_eq!(code(db.subscribe_with("c", &[], options).await), Code::Trimmed);
     });
+}
+
+#[test]
+fn another_subscription_of_the_same_name_does_not_hide_deleted_records() {
+    with_node(async |node, db| {
+        let options = SubscribeOptions::new().prefix("day.");
+        let (only, other) = (db.stream("day.1").await.unwrap(), db.stream("other").await.unwrap());
+        let consume = async |stream, streams: &[_], options| {
+            db.append(stream, "1").await.unwrap();
+            let mut engine = db.subscribe_with("c", streams, options).await.unwrap();
+            let checkpoint = read(&mut engine, 1).await.1;
+            engine.checkpoint(checkpoint).await.unwrap();
+        };
+        consume(&only, &[], options.clone()).await;
+        db.append(&only, "unread").await.unwrap();
+        consume(&other, &[&other], SubscribeOptions::new()).await;
+        for stream in [&only, &other] {
+            delete_unread(node, &db, stream, &options).await;
+        }
+    });
+}
+
+#[test]
+fn a_cursor_that_started_at_a_later_trim_does_not_hide_deleted_records() {
+    [false, true].into_iter().for_each(delete_streams_with_different_cursors);
+}
+
+fn delete_streams_with_different_cursors(is_trimmed_first: bool) {
+    with_node(async |node, db| {
+        let (options, client) = (SubscribeOptions::new().prefix("day."), node.client().await);
+        let (first, trimmed) =
+            (db.stream("day.1").await.unwrap(), db.stream("day.2").await.unwrap());
+        db.append(&first, "1").await.unwrap();
+        let lost = db.append(&first, "unread").await.unwrap().version;
+        client.trim(trimmed.id(), db.append(&trimmed, "old").await.unwrap().version).await.unwrap();
+        let mut engine = db.subscribe_with("c", &[], options.clone()).await.unwrap();
+        let checkpoint = read(&mut engine, 1).await.1;
+        engine.checkpoint(checkpoint).await.unwrap();
+        drop((engine, db.subscribe_with("idle", &[], options.clone()).await.unwrap()));
+        if is_trimmed_first {
+            db.delete(&trimmed).await.unwrap();
+            eventually("the purge", async || cursors(node).await.len() == 2).await;
+        }
+        delete_unread(node, &db, &first, &options).await;
+        if !is_trimmed_first {
+            delete_unread(node, &db, &trimmed, &options).await;
+        }
+        assert_eq!(
+            code(db.subscribe_with("idle", &[], options.clone()).await),
+            Code::UnknownStream
+        );
+
+        db.append(&db.stream("day.3").await.unwrap(), "2").await.unwrap();
+        let accepted = options.clone().skip_deleted_through(lost);
+        let mut engine = db.subscribe_with("c", &[], accepted).await.unwrap();
+        let checkpoint = read(&mut engine, 1).await.1;
+        engine.checkpoint(checkpoint).await.unwrap();
+        drop(engine);
+        drop(db.subscribe_with("c", &[], options).await.unwrap());
+    });
+}
+
+#[test]
+fn a_table_that_is_deleted_during_its_snapshot_has_unread_records() {
+    with_node(async |node, db| {
+        let (options, table) =
+            (SubscribeOptions::new().prefix("day."), db.table("day.1").await.unwrap());
+        for key in ["a", "b"] {
+            put(&db, &table, key, "old").await;
+        }
+        node.client().await.compact_stream(table.stream().id()).await.unwrap().unwrap();
+        let mut engine = db.subscribe_with("c", &[], options.clone()).await.unwrap();
+        let checkpoint = read(&mut engine, 1).await.1;
+        assert!(checkpoint < engine.whole_after());
+        engine.checkpoint(checkpoint).await.unwrap();
+        drop(engine);
+        delete_unread(node, &db, table.stream(), &options).await;
+    });
+}
+
+#[test]
+fn a_deleted_stream_that_was_read_leaves_nothing_while_its_consumer_has_others() {
+    with_node(async |node, db| {
+        let (old, new) = (db.stream("day.1").await.unwrap(), db.stream("day.2").await.unwrap());
+        let version = db.append(&old, "1").await.unwrap().version;
+        db.mark_applied("c", &[&old, &new], version).await.unwrap();
+        db.delete(&old).await.unwrap();
+        eventually("the cursor is dropped", async || cursors(node).await == [version]).await;
+        assert_eq!(
+            node.client().await.list_streams().await.unwrap(),
+            [("day.2".to_owned(), new.id())]
+        );
+        drop(db.subscribe_with("c", &[], SubscribeOptions::new().prefix("day.")).await.unwrap());
+    });
+}
+
+/// Deletes a stream, and checks that the consumer `c` cannot resume, before and after the purge.
+async fn delete_unread(node: &Node, db: &Database, stream: &Stream, options: &SubscribeOptions) {
+    db.delete(stream).await.unwrap();
+    let client = node.client().await;
+    let is_purged = async || {
+        let ledger = client.list_retention().await.unwrap();
+        let resumed = db.subscribe_with("c", &[], options.clone()).await;
+        assert_eq!(code(resumed), Code::UnknownStream);
+        ledger.iter().all(|(id, retention)| *id != stream.id() || retention.cursors.is_empty())
+    };
+    eventually("the cursors are dropped", is_purged).await;
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use client::async_client::Client;
-use common::catalog::{DELETIONS_MAX, last_cursor_name};
+use common::catalog::{Catalog, DELETIONS_MAX};
 use common::message::StreamState;
 use common::retention::{Policy, Retention};
 use common::{StreamId, Version};
@@ -43,7 +43,14 @@ impl Purge {
         if due.is_empty() {
             return Ok(());
         }
-        let recorded = record_last_cursors(client, ledger, &due).await;
+        let has_cursors = |(stream, retention): &(StreamId, Retention)| {
+            !retention.cursors.is_empty() && due.binary_search(stream).is_ok()
+        };
+        let recorded = if ledger.iter().any(has_cursors) {
+            self.record_last_cursors(client).await
+        } else {
+            Ok(())
+        };
         let may_drop_cursors = recorded.is_ok();
         let mut result = recorded.and(delete_orphans(client).await);
         let rechecked =
@@ -74,30 +81,36 @@ impl Purge {
         }
         result.context("purging deleted streams")
     }
-}
 
-/// A subscription by prefix would otherwise count as new, and miss the deleted records without an error.
-async fn record_last_cursors(
-    client: &Client,
-    ledger: &[(StreamId, Retention)],
-    deleted: &[StreamId],
-) -> Result<()> {
-    let (mut positions, mut others) = (BTreeMap::<&str, Version>::new(), BTreeSet::new());
-    for (stream, retention) in ledger {
-        for (name, cursor) in retention.cursors.iter().filter(|(_, of)| of.through > Version::ZERO)
-        {
-            if deleted.binary_search(stream).is_ok() {
-                let position = positions.entry(name).or_insert(cursor.through);
-                *position = cursor.through.min(*position);
-            } else {
-                others.insert(name.as_str());
+    /// Records the cursors that a subscription by prefix needs to notice deleted records: each one with
+    /// unread records, and one for a position at which its consumer has no live cursor.
+    async fn record_last_cursors(&self, client: &Client) -> Result<()> {
+        // The pass's ledger may be older than the deletions, and than the last checkpoints before them.
+        let ledger = client.list_retention().await?;
+        let find = move |catalog: &Catalog| {
+            let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
+            let live = live.flat_map(|(_, retention)| &retention.cursors);
+            let remaining = catalog.remaining_cursors(&ledger).into_iter();
+            (
+                BTreeSet::from_iter(live.map(|(name, cursor)| (name.clone(), cursor.through))),
+                Vec::from_iter(remaining.map(|(name, cursor)| (name.to_owned(), cursor))),
+            )
+        };
+        let (mut positions, remaining) = client.handle().catalog(find).await?;
+        for cursors in remaining.chunks(self.described_max) {
+            let streams = BTreeSet::from_iter(cursors.iter().map(|(_, cursor)| cursor.stream));
+            let states = client.describe_streams(Vec::from_iter(streams)).await?;
+            let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
+            for (name, cursor) in cursors {
+                let is_new = cursor.checkpoint > Version::ZERO
+                    && positions.insert((name.clone(), cursor.checkpoint));
+                if is_new || cursor.checkpoint < ends[&cursor.stream] {
+                    client.handle().ensure_internal(cursor.name(name)).await?;
+                }
             }
         }
+        Ok(())
     }
-    for (name, through) in positions.into_iter().filter(|(name, _)| !others.contains(name)) {
-        client.handle().ensure_internal(last_cursor_name(name, through)).await?;
-    }
-    Ok(())
 }
 
 async fn delete_orphans(client: &Client) -> Result<()> {

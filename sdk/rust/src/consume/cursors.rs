@@ -6,15 +6,14 @@
 //!
 //! A consumer that starts from a stream's snapshot has its cursor at the snapshot's end, and a second one
 //! before the snapshot's chunks. That *snapshot cursor* retains them, and holds the checkpoint until one
-//! reaches the snapshot's end. Released clients refuse a longer cursor, so the checkpoint is in `lease_ms`:
-//! 0 for none, or the version with the highest bit set, which is a lease that never expires.
+//! reaches the snapshot's end. See [`Cursor::on_snapshot`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use client::{Error, Transaction};
-use common::catalog::check_name;
+use common::catalog::{LastCursor, check_name};
 use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Retention};
 
 use super::cursor_writes::CursorWrites;
@@ -22,8 +21,6 @@ use super::follower::Starts;
 use crate::{Code, Database, Result, StreamId, Version, WallTime, lock};
 
 type Ledger = BTreeMap<StreamId, Retention>;
-
-const CHECKPOINT_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotCursor {
@@ -39,15 +36,11 @@ impl SnapshotCursor {
     }
 
     const fn decode(store: StreamId, cursor: &Cursor) -> Self {
-        Self {
-            position: (store, cursor.through),
-            checkpoint: Version(cursor.lease_ms.saturating_sub(CHECKPOINT_BIT)),
-        }
+        Self { position: (store, cursor.through), checkpoint: cursor.snapshot_checkpoint() }
     }
 
     const fn encode(self) -> Cursor {
-        let lease_ms = if self.checkpoint.0 == 0 { 0 } else { CHECKPOINT_BIT | self.checkpoint.0 };
-        Cursor { through: self.position.1, lease_ms, expiry: Expiry::Hold, renewed: WallTime(0) }
+        Cursor::on_snapshot(self.position.1, self.checkpoint)
     }
 }
 
@@ -191,24 +184,18 @@ impl Cursors {
         self.db.retrying(|| session.check_not_replaced(unread.clone(), version)).await
     }
 
-    /// The consumer's position on deleted streams, if it had cursors on any.
-    pub(super) async fn position_in_deleted(&self) -> Result<Option<Version>> {
+    /// The consumer's cursors on deleted streams, whether or not they are purged.
+    pub(super) async fn on_deleted(&self) -> Result<Vec<LastCursor>> {
+        let session = &self.db.0.session;
         let find = || async {
             // The ledger comes first: the catalog records the last cursors before they are dropped.
-            let (ledger, name) = (self.db.0.session.list_retention().await?, self.name.clone());
-            self.db
-                .0
-                .session
-                .catalog(move |catalog| {
-                    let deleted = ledger.iter().filter(|(stream, _)| catalog.is_deleted(*stream));
-                    let positions =
-                        deleted.filter_map(|(_, of)| Some(of.cursors.get(&name)?.through));
-                    positions
-                        .filter(|at| *at > Version::ZERO)
-                        .min()
-                        .or_else(|| catalog.last_cursor(&name))
-                })
-                .await
+            let (ledger, name) = (session.list_retention().await?, self.name.clone());
+            let cursors = session.catalog(move |catalog| {
+                let remaining = catalog.remaining_cursors(&ledger).into_iter();
+                let own = remaining.filter_map(|(of, cursor)| (of == name).then_some(cursor));
+                own.chain(catalog.recorded_cursors(&name)).collect()
+            });
+            cursors.await
         };
         self.db.retrying(find).await
     }

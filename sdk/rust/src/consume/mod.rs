@@ -2,6 +2,7 @@
 
 mod cursor_writes;
 mod cursors;
+mod deleted;
 mod delivery;
 mod feed;
 mod follower;

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cursors::{Cursors, Positions, SnapshotCursor, Stored};
+use super::deleted::check_deleted;
 use super::delivery::Delivery;
 use super::follower::{Resolved, resolve};
 use super::oldest::{self, Oldest};
@@ -117,15 +118,12 @@ impl Database {
         if let Start::After(version) = start {
             cursors.check_not_replaced(version).await?;
         }
-        let mut resumed = None;
-        if let Some(prefix) = &prefix
-            && let Some(after) = resume_position(&cursors, start).await?
-        {
-            resumed = Some(after);
-            self.check_deleted(prefix, after.max(skip_deleted_through)).await?;
-        }
+        let resumed = match &prefix {
+            Some(prefix) => check_deleted(&cursors, prefix, start, skip_deleted_through).await?,
+            None => None,
+        };
         let mut positions =
-            open_cursors(&cursors, start, earlier, resolved.latest, (&matching, resumed)).await?;
+            open_cursors(&cursors, start, earlier, resolved.latest, &matching, resumed).await?;
         positions.skip_through(given);
         let numbers = positions.numbers();
 
@@ -171,26 +169,14 @@ impl SubscribeOptions {
     }
 }
 
-/// The last version that the consumer has applied. `None` for a new consumer.
-async fn resume_position(cursors: &Cursors, start: Start) -> Result<Option<Version>> {
-    let mut positions = vec![start.given()];
-    if !matches!(start, Start::After(_)) {
-        positions.extend(cursors.stored().await?.into_values().filter_map(Stored::checkpoint));
-    }
-    // The cursor of a stream that was created since the last checkpoint may be at zero.
-    match positions.into_iter().filter(|position| *position > Version::ZERO).min() {
-        None if !matches!(start, Start::After(_)) => cursors.position_in_deleted().await,
-        position => Ok(position),
-    }
-}
-
 /// Starts over while trims and compactions overtake the oldest records that it has found.
 async fn open_cursors(
     cursors: &Cursors,
     start: Start,
     earlier: EarlierCursors,
     latest: Version,
-    (matching, resumed): (&[Stream], Option<Version>),
+    matching: &[Stream],
+    resumed: Option<Version>,
 ) -> Result<Positions> {
     let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
     let (deadline, mut found, mut checkpoint) =

@@ -1,7 +1,7 @@
 //! Stream deletion, through to the disk.
 
 use common::catalog::{Catalog, DELETIONS_MAX, Kind, snapshot_name};
-use tests::{Records, TINY_FILES};
+use tests::{Records, TINY_FILES, eventually};
 
 use super::*;
 
@@ -12,15 +12,6 @@ async fn write(client: &Client, stream: StreamId) -> Result<(), Code> {
     let mut transaction = Transaction::new();
     transaction.at_most_once().append(stream, "x".repeat(30_000));
     client.commit(transaction).await.map(drop).map_err(|error| error.code())
-}
-
-async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, wait).await.expect(what);
 }
 
 #[test]
