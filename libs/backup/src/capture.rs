@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::MergedPull;
-use common::catalog::Catalog;
 use common::message::StreamState;
 use common::packed::is_zstd;
 use common::{Code, Offset, StreamId, Version};
@@ -26,12 +25,6 @@ const STALLED_ROUNDS_MAX: u32 = 64;
 /// After a round without progress: a trim may have reached only some replicas yet.
 const STALL_PAUSE: Duration = Duration::from_millis(250);
 const LOOKUPS_IN_FLIGHT_MAX: usize = 32;
-const SYSTEM_STREAMS: [(&str, StreamId); 4] = [
-    ("(idempotency ids)", StreamId::IDS),
-    ("(catalog)", StreamId::CATALOG),
-    ("(cursors and policies)", StreamId::RETENTION),
-    ("(audit)", StreamId::AUDIT),
-];
 
 /// Copies what `manifest` lacks, and returns it complete. It may be the progress of an earlier attempt.
 pub(crate) async fn capture(
@@ -80,6 +73,7 @@ impl Capture<'_> {
                 )));
             }
             tracing::info!("a trim overtook the backup at {}: {trimmed}", self.position);
+            self.source.replica += 1;
             // Each replica trims the ids by itself. Alone, they are pulled from a random one.
             pulls_ids_apart = self.position == start && stalled > 0;
             if pulls_ids_apart {
@@ -142,7 +136,7 @@ impl Capture<'_> {
 
     /// Notes the trims and then chooses the version. Returns all streams at that version or later.
     async fn begin_round(&mut self) -> Result<Vec<StreamState>> {
-        let streams: Vec<_> = all_streams(&self.source.catalog().await?).into_keys().collect();
+        let streams: Vec<_> = self.source.catalog().await?.all_streams().into_keys().collect();
         let mut version = self.position;
         for state in self.source.describe(&streams, self.position).await? {
             self.note_trim(&state)?;
@@ -157,7 +151,7 @@ impl Capture<'_> {
         let catalog = self.source.catalog().await?;
         self.manifest.restores = restore_count(&catalog);
         self.manifest.next_stream = catalog.next_id().0;
-        let names = all_streams(&catalog);
+        let names = catalog.all_streams();
         for (stream, name) in &names {
             (*name).clone_into(&mut self.manifest.streams.entry(stream.0).or_default().name);
         }
@@ -263,12 +257,6 @@ impl Capture<'_> {
         self.manifest.objects = self.uploader.finish().await?;
         Ok(())
     }
-}
-
-/// Deleted streams are included, so that a restore to an earlier version has their records.
-fn all_streams(catalog: &Catalog) -> BTreeMap<StreamId, &str> {
-    let all = SYSTEM_STREAMS.into_iter().chain(catalog.iter()).chain(catalog.deleted());
-    all.map(|(name, stream)| (stream, name)).collect()
 }
 
 fn offsets_differ(name: &str, found: Offset, expected: u64) -> Error {

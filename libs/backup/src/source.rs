@@ -16,11 +16,18 @@ pub(crate) struct Source<'a> {
     timeout: Duration,
     /// Streams per request: the nodes' `pull_streams_max`, or less.
     pub(crate) streams_max: usize,
+    /// The replica to describe. A pull may be refused for a trim that only another one has.
+    pub(crate) replica: usize,
 }
 
 impl<'a> Source<'a> {
     pub(crate) fn new(client: &'a Client, timeout: Duration) -> Self {
-        Self { client, timeout, streams_max: Knobs::default().pull_streams_max as usize }
+        Self {
+            client,
+            timeout,
+            streams_max: Knobs::default().pull_streams_max as usize,
+            replica: 0,
+        }
     }
 
     pub(crate) async fn read_version(&self) -> Result<Version> {
@@ -49,7 +56,9 @@ impl<'a> Source<'a> {
     ) -> Result<Vec<StreamState>> {
         let mut states = Vec::with_capacity(streams.len());
         while let Some(some) = streams[states.len()..].chunks(self.streams_max).next() {
-            match self.retry(|| self.client.describe_at(some.to_vec(), version)).await {
+            let describe =
+                || self.client.handle().describe_replica(some.to_vec(), version, self.replica);
+            match self.retry(describe).await {
                 Ok(described) => states.extend(described),
                 Err(error) if error.code() == Code::LimitExceeded && some.len() > 1 => {
                     self.streams_max = some.len() / 2;

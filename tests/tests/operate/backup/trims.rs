@@ -5,10 +5,12 @@ use std::pin::pin;
 use backup::{S3Options, Store};
 use client::{Client, Transaction};
 use common::catalog::Kind;
+use common::message::Trim;
 use common::retention::Policy;
-use common::{Code, StreamId, Version};
+use common::transport::Lane;
+use common::{Code, Message, RequestId, Role, StreamId, Version, wire};
 use serde_json::json;
-use tests::{HANG, run};
+use tests::{Cluster, HANG, Peer, Roles, Site, run};
 
 use super::{Scratch, advance, append, assert_refused, pull, version_of};
 
@@ -72,6 +74,41 @@ fn a_backup_that_trims_overtake_moves_to_a_later_version() {
         assert_eq!(restored.cli(command).stdout, node.cli(command).stdout, "{command:?}");
     }
     assert_eq!(pull(&restored, "trimmed")[0]["offset"], 200);
+}
+
+#[test]
+fn a_backup_finishes_although_each_trim_has_reached_only_one_replica() {
+    let scratch = Scratch::new();
+    let mut site = Site::loopback(scratch.0.path(), 3);
+    site.options = ["--retention-seconds", "0"].map(str::to_owned).into();
+    let roles = Roles { replication: 3, ..Roles::all(3) };
+    let cluster = Cluster::at(scratch.0.path(), roles, site).started();
+    run(async {
+        let client = cluster.client(&[1, 2, 3]).await;
+        for number in 0..9 {
+            let stream = client.create_stream(&format!("t{number}")).await.unwrap();
+            let through = append(&client, stream, "trimmed").await;
+            append(&client, stream, "kept").await;
+            let address = cluster.address(1 + number / 3);
+            let mut peer =
+                Peer::connect_to(&address, &scratch.path("tls/ca.pem"), 1 << 63 | number).await;
+            peer.send(Lane::Control, peer.hello()).await;
+            peer.receive(Lane::Control).await;
+            let trim = Trim { request: RequestId(1), stream, through };
+            let mut envelope = peer.envelope(Role::LogServer, trim);
+            envelope.epoch = client.cluster().await.unwrap().epoch;
+            peer.write(Lane::Control, &wire::encode(&envelope).to_bytes()).await;
+            let response = peer.receive(Lane::Control).await;
+            assert!(matches!(response, Message::Trimmed(_)), "{response:?}");
+        }
+        let store = Store::create(&scratch.target(), &S3Options::default()).unwrap();
+        backup::back_up(&client, &store, HANG).await.unwrap();
+    });
+    let restored = scratch.restore("new", None);
+    for number in 0..9 {
+        let last = pull(&restored, &format!("t{number}")).pop().unwrap();
+        assert_eq!((&last["offset"], &last["value"]), (&json!(1), &json!("kept")));
+    }
 }
 
 #[test]
