@@ -234,12 +234,11 @@ async fn choose(
     newest: &Snapshot,
     wanted: Option<Version>,
 ) -> Result<(Snapshot, Version)> {
-    let (location, number) = (reader.bucket().location(), newest.manifest.consistent);
+    let location = reader.bucket().location();
     if newest.manifest.number == 0 {
         return Err(ErrorKind::NotFound.with(format!("{location} has no archive")));
     }
-    let manifest =
-        reader.manifest(number).await?.ok_or_else(|| Error::missing(Manifest::name(number)))?;
+    let manifest = reader.consistent_manifest(newest).await?;
     let (version, end) = (wanted.unwrap_or(manifest.version), newest.manifest.version);
     if version > end {
         return Err(

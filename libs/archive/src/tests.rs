@@ -171,6 +171,14 @@ fn eviction_through(block: &ArchivedBlock) -> Eviction {
 }
 
 #[test]
+fn a_read_beyond_the_known_manifest_finds_the_newer_one() {
+    let (memory, _, blocks) = archive();
+    let streams = BTreeSet::from(STREAMS.map(StreamId));
+    let read = read_all(&Reader::new(memory, 0), &streams, Version::ZERO, 1 << 20).unwrap();
+    assert_eq!(read.len(), blocks.len());
+}
+
+#[test]
 fn any_streams_are_read_from_any_version_in_responses_of_any_size() {
     let ((_, reader, blocks), mut prng) = (archive(), Prng::new(2));
     for _ in 0..60 {

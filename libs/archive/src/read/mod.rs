@@ -17,7 +17,7 @@ use common::archive::{ArchiveId, Request, Response};
 use common::{InjectedBugs, Version, WallTime};
 
 use self::cache::Cache;
-use crate::format::manifest::Position;
+use crate::format::manifest::{Manifest, Position};
 use crate::snapshot::Snapshot;
 use crate::{Bucket, Error, ErrorKind, Result};
 
@@ -121,6 +121,17 @@ impl Reader {
         status
     }
 
+    /// The version that a restore has by default. It is below [`Status::version`] while trims overtake the
+    /// archiver.
+    pub async fn consistent_version(&self) -> Result<Version> {
+        Ok(self.consistent_manifest(&self.snapshot()).await?.version)
+    }
+
+    pub(crate) async fn consistent_manifest(&self, newest: &Snapshot) -> Result<Manifest> {
+        let number = newest.manifest.consistent;
+        self.manifest(number).await?.ok_or_else(|| Error::missing(Manifest::name(number)))
+    }
+
     pub(crate) fn bucket(&self) -> &dyn Bucket {
         &*self.0.bucket
     }
@@ -168,11 +179,17 @@ impl Reader {
             }
             _ => None,
         };
+        let wanted = match (needs, request) {
+            (Some((_, version)), _) => version,
+            // The block that a repair reads may have been archived since the last look.
+            (None, Request::Read(read)) => read.through,
+            (None, _) => Version::ZERO,
+        };
         let mut snapshot = self.snapshot();
-        let Some((archive, version)) = needs else { return Ok(snapshot) };
-        if snapshot.manifest.version < version {
+        if snapshot.manifest.version < wanted {
             snapshot = self.refresh_snapshot().await?;
         }
+        let Some((archive, version)) = needs else { return Ok(snapshot) };
         let (location, manifest) = (self.bucket().location(), &snapshot.manifest);
         if manifest.number == 0 {
             Err(ErrorKind::NotFound

@@ -11,7 +11,7 @@ use client::handle::SessionHandle;
 use common::archive::ArchivedBlock;
 use common::catalog::{Catalog, Kind};
 use common::message::{Place, StreamState};
-use common::{Code, LogBug, StreamId, Version, WallTime};
+use common::{Code, Epoch, LogBug, StreamId, Version, WallTime};
 use futures_util::future::try_join_all;
 
 use super::{Settings, Writer};
@@ -22,14 +22,11 @@ use crate::{Error, Result};
 
 /// The objects of a backlog that are kept in memory and uploaded at once.
 const UPLOADS_MAX: usize = 4;
-const SYSTEM_STREAMS: [StreamId; 4] =
-    [StreamId::IDS, StreamId::CATALOG, StreamId::RETENTION, StreamId::AUDIT];
 
 /// What was pulled since the last commit.
 pub(super) struct Capture {
     pub(super) history: History,
-    /// Only the fields that [`Capture::upload`] copies are current.
-    progress: Manifest,
+    pulled: Pulled,
     changed: BTreeMap<StreamId, StreamRow>,
     /// All but the last are full.
     objects: Vec<ObjectBuilder>,
@@ -37,6 +34,16 @@ pub(super) struct Capture {
     trims: BTreeMap<StreamId, Version>,
     /// The replica to describe. It changes with each pull that was refused for an unknown trim.
     replica: usize,
+}
+
+/// The fields of the next [`Manifest`] that pulling advances.
+#[derive(Clone, Copy)]
+struct Pulled {
+    version: Version,
+    time: WallTime,
+    epoch: Epoch,
+    next_stream: StreamId,
+    consistent_from: Version,
 }
 
 /// Whether a round has reached its version.
@@ -48,7 +55,6 @@ pub(super) enum Progress {
 
 /// What a round needs of the catalog.
 struct Listing {
-    /// Deleted streams too: they keep their records until they are trimmed.
     streams: Vec<StreamId>,
     /// What a Kafka gateway needs to start and to commit.
     of_gateway: BTreeSet<StreamId>,
@@ -109,7 +115,9 @@ impl Capture {
             }
         }
         let (changed, objects, trims) = Default::default();
-        Ok(Self { history, progress: archived.clone(), changed, objects, trims, replica: 0 })
+        let Manifest { version, time, epoch, next_stream, consistent_from, .. } = *archived;
+        let pulled = Pulled { version, time, epoch, next_stream, consistent_from };
+        Ok(Self { history, pulled, changed, objects, trims, replica: 0 })
     }
 
     pub(super) fn full_object_count(&self, settings: &Settings) -> usize {
@@ -130,15 +138,15 @@ impl Capture {
             self.history.log_id = session.log_id().await?.unwrap_or(0);
         }
         if self.history.log_id == 0 {
-            self.progress.time = now;
+            self.pulled.time = now;
             return Ok(Progress::Current);
         }
         if self.full_object_count(settings) > 0 {
             return Ok(Progress::Behind);
         }
         let round = self.begin_round(session, settings, snapshot).await?;
-        while self.progress.version < round.version {
-            let (groups, from) = (self.groups(snapshot, &round), self.progress.version);
+        while self.pulled.version < round.version {
+            let (groups, from) = (self.groups(snapshot, &round), self.pulled.version);
             let mut pull =
                 MergedPull::open(session, &groups, settings.streams_max, from, round.version)
                     .await?;
@@ -153,16 +161,16 @@ impl Capture {
                     Err(error) => return Err(error.into()),
                 };
                 batches.into_iter().try_for_each(|batch| self.push(settings, snapshot, batch))?;
-                self.progress.version = pull.position();
+                self.pulled.version = pull.position();
                 if self.full_object_count(settings) >= UPLOADS_MAX
-                    && self.progress.version < round.version
+                    && self.pulled.version < round.version
                 {
                     return Ok(Progress::Behind);
                 }
             }
         }
         self.check_ends(snapshot, &round)?;
-        self.progress.time = now;
+        self.pulled.time = now;
         Ok(Progress::Current)
     }
 
@@ -180,10 +188,9 @@ impl Capture {
             self.objects.iter().map(|object| writer.put_object(object, settings.object_bytes));
         try_join_all(uploads).await?.into_iter().flatten().for_each(|row| next.objects.insert(row));
         self.changed.values().for_each(|row| next.streams.insert(*row));
-        let Manifest { version, epoch, next_stream, consistent_from, .. } = self.progress;
+        let Pulled { version, time, epoch, next_stream, consistent_from } = self.pulled;
         // The first manifest has a time although nothing is archived.
-        let time =
-            if self.progress.time == WallTime(0) { next.manifest.time } else { self.progress.time };
+        let time = if time == WallTime(0) { next.manifest.time } else { time };
         let history = self.history;
         next.manifest = Manifest {
             history,
@@ -210,13 +217,12 @@ impl Capture {
     ) -> Result<Round> {
         let before = Listing::read(session).await?;
         let starts =
-            describe(session, settings, &before.streams, self.progress.version, self.replica)
-                .await?;
+            describe(session, settings, &before.streams, self.pulled.version, self.replica).await?;
         let trimmed = starts
             .iter()
             .map(|state| state.trimmed_through)
             .chain(self.trims.values().copied())
-            .fold(self.progress.version, Version::max);
+            .fold(self.pulled.version, Version::max);
         let version = session.read_version().await?.max(trimmed);
         let listing = Listing::read(session).await?;
         if listing.fork != self.history.fork {
@@ -224,11 +230,11 @@ impl Capture {
         }
         let ends = describe(session, settings, &listing.streams, version, self.replica).await?;
         let epoch = session.with(|session, _| session.view().map(|view| view.epoch)).await?;
-        self.progress.epoch = self.progress.epoch.max(epoch.unwrap_or_default());
-        self.progress.next_stream = listing.next_stream;
+        self.pulled.epoch = self.pulled.epoch.max(epoch.unwrap_or_default());
+        self.pulled.next_stream = listing.next_stream;
         starts.iter().try_for_each(|state| self.note_trim(snapshot, state, version))?;
-        self.trims.retain(|_, through| *through > self.progress.version);
-        for state in starts.iter().filter(|state| state.trimmed_through > self.progress.version) {
+        self.trims.retain(|_, through| *through > self.pulled.version);
+        for state in starts.iter().filter(|state| state.trimmed_through > self.pulled.version) {
             let known = self.trims.entry(state.stream).or_default();
             *known = state.trimmed_through.max(*known);
         }
@@ -255,14 +261,14 @@ impl Capture {
         }
         row.trim = Trim { through, first_offset, noted_at };
         if first_offset > row.end.offset {
-            if through <= self.progress.version {
+            if through <= self.pulled.version {
                 return Err(offsets_differ(stream, first_offset.0, &row));
             }
             self.remove(stream);
             row.end = Position { bytes: row.end.bytes, ..row.trim.position() };
             row.removed = row.trim;
             if !is_expiring(stream) {
-                self.progress.consistent_from = noted_at;
+                self.pulled.consistent_from = noted_at;
             }
         }
         self.changed.insert(stream, row);
@@ -278,7 +284,7 @@ impl Capture {
                 let trimmed =
                     self.trims.get(stream).map_or(row.trim.through, |of| row.trim.through.max(*of));
                 // Each replica trims the ids by itself. Alone, they are pulled from a random one.
-                let key = (trimmed.max(self.progress.version), *stream == StreamId::IDS);
+                let key = (trimmed.max(self.pulled.version), *stream == StreamId::IDS);
                 groups.entry(key).or_default().push(*stream);
             }
         }
@@ -306,7 +312,7 @@ impl Capture {
             row.end = row.end.after(&block);
             object.push(row.end, block);
         }
-        self.progress.time = batch.commit_time;
+        self.pulled.time = batch.commit_time;
         Ok(())
     }
 
@@ -342,9 +348,7 @@ struct Round {
 impl Listing {
     async fn read(session: &SessionHandle) -> Result<Self> {
         let list = |catalog: &Catalog| {
-            let named = catalog.iter().chain(catalog.deleted()).map(|(_, stream)| stream);
-            let mut streams = Vec::from_iter(SYSTEM_STREAMS.into_iter().chain(named));
-            streams.sort_unstable();
+            let streams = catalog.all_streams().into_keys().collect();
             let fork = catalog.forks().map(|fork| fork.version).max().unwrap_or_default();
             let own = catalog.iter().filter(|(name, id)| {
                 name.starts_with("__kafka/") && catalog.kind(*id) == Some(Kind::Internal)

@@ -33,8 +33,11 @@ pub(super) struct Maintenance {
     idle_at: u64,
     /// Rotates, so that one kind of work which keeps failing does not block the others.
     turn: usize,
-    /// The same for the objects to copy.
+    /// Selects the object to copy, so that one which keeps failing does not block the others.
     failed_copies: usize,
+    /// How far the purge has come, if it has skipped an unreadable object. The manifest's `purge_after` stays
+    /// before that object, so the next purge or term tries it again.
+    purged_with_skips: Option<Version>,
 }
 
 /// Whether another step is due at once.
@@ -56,9 +59,12 @@ impl Maintenance {
         let manifest = &mut next.manifest;
         let is_due =
             u128::from(now.0.abs_diff(manifest.purged_at.0)) >= settings.purge_interval.as_micros();
-        if !is_due || !manifest.is_consistent() || manifest.purge_after < Version::MAX {
+        let complete = manifest.purge_after;
+        let has_ended = self.purged_with_skips.unwrap_or(complete) == Version::MAX;
+        if !is_due || !manifest.is_consistent() || !has_ended {
             return;
         }
+        self.purged_with_skips = None;
         (manifest.purged_at, manifest.purge_after, self.has_deleted_unlisted) =
             (now, Version::ZERO, false);
         for mut row in Vec::from_iter(next.streams.iter().copied()) {
@@ -68,7 +74,8 @@ impl Maintenance {
             if row.trim.noted_at <= next.manifest.version {
                 row.staged = row.trim;
             }
-            (row.purge_after, row.purged) = (row.purged.through, row.removed);
+            row.purge_after = row.purged.through.min(complete).max(row.purge_after);
+            row.purged = row.removed;
             if bugs.is_active_in_log(LogBug::EndOffsetForgotten)
                 && row.removed.first_offset == row.end.offset
             {
@@ -87,7 +94,7 @@ impl Maintenance {
         for _ in 0..3 {
             self.turn += 1;
             let work = match self.turn % 3 {
-                0 => purge(writer, settings, &snapshot).await,
+                0 => purge(writer, settings, &snapshot, &mut self.purged_with_skips).await,
                 1 => copy_from_origin(writer, settings, &snapshot, &mut self.failed_copies).await,
                 _ => merge(writer, settings, &snapshot).await,
             };
@@ -108,8 +115,14 @@ impl Maintenance {
     }
 }
 
-async fn purge(writer: &mut Writer, settings: &Settings, snapshot: &Snapshot) -> Result<Work> {
-    if snapshot.manifest.purge_after == Version::MAX {
+async fn purge(
+    writer: &mut Writer,
+    settings: &Settings,
+    snapshot: &Snapshot,
+    with_skips: &mut Option<Version>,
+) -> Result<Work> {
+    let mut position = with_skips.unwrap_or(snapshot.manifest.purge_after);
+    if position == Version::MAX {
         return Ok(Work::Done);
     }
     let mut spans = [(Version::MAX, Version::ZERO); StreamFilter::BITS];
@@ -122,11 +135,10 @@ async fn purge(writer: &mut Writer, settings: &Settings, snapshot: &Snapshot) ->
             |(after, through): (Version, Version)| after < row.through && row.after < through;
         (0..StreamFilter::BITS).any(|bit| row.streams.has_bit(bit) && overlaps(spans[bit]))
     };
-    let mut affected =
-        snapshot.objects_in(snapshot.manifest.purge_after, Version::MAX).filter(is_affected);
+    let mut affected = snapshot.objects_in(position, Version::MAX).filter(is_affected);
     let (mut next, mut dropped, mut outcome) = (snapshot.clone(), Vec::new(), Ok(Fate::Kept));
     for row in affected.by_ref().take(DIRECTORIES_MAX) {
-        next.manifest.purge_after = row.through;
+        position = row.through;
         outcome = purge_object(writer, settings, snapshot, row).await;
         match outcome {
             Ok(Fate::Kept) => {}
@@ -142,10 +154,15 @@ async fn purge(writer: &mut Writer, settings: &Settings, snapshot: &Snapshot) ->
         }
     }
     if affected.next().is_none() {
-        next.manifest.purge_after = Version::MAX;
+        position = Version::MAX;
+    }
+    let has_skips = with_skips.is_some() || outcome.is_err();
+    if !has_skips {
+        next.manifest.purge_after = position;
     }
     let new = if let Ok(Fate::Replaced(new)) = outcome { new } else { None };
     let work = replace(writer, next, &dropped, new).await?;
+    *with_skips = has_skips.then_some(position);
     outcome.map(|_| work)
 }
 

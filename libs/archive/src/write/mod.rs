@@ -130,7 +130,8 @@ impl Archiver {
         let Term { writer, capture, committed_at, maintenance } = term;
         let (settings, now) = (&self.settings, self.runtime.now());
         writer.finish_commit().await?;
-        writer.delete_uncommitted().await?;
+        // Its failure must not stop the capture: the credentials may not allow deletions.
+        let deleted = writer.delete_uncommitted().await;
         let is_due = now >= *committed_at + settings.interval;
         let snapshot = writer.snapshot();
         let captured =
@@ -152,6 +153,7 @@ impl Archiver {
             writer.finish_commit().await?;
         }
         let is_behind = captured? == capture::Progress::Behind;
+        deleted?;
         if maintenance.step(writer, settings).await? == maintain::Work::Done && !is_behind {
             let requests = 1 + snapshot.streams.iter().count() / settings.streams_max;
             return Ok(settings.interval.min(settings.poll_interval() * requests as u32));

@@ -155,6 +155,7 @@ impl Writer {
 
     /// Deletes what a failed commit has written, so that its repetitions do not fill the bucket.
     pub(super) async fn delete_uncommitted(&mut self) -> Result<()> {
+        self.uncommitted.get_mut().truncate(GARBAGE_MAX);
         let names = Vec::from_iter(self.uncommitted.get_mut().iter().map(Name::to_string));
         if !names.is_empty() {
             self.reader.bucket().delete(names).await?;

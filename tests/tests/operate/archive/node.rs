@@ -163,16 +163,21 @@ fn a_slice_by_event_time_has_the_late_and_the_early_records() {
 }
 
 #[test]
-fn a_lost_object_does_not_keep_the_others_from_being_purged() {
+fn a_purge_skips_a_lost_object_until_it_is_put_back() {
     let scratch = Scratch::new();
     let (node, history) = scratch.start_filled(&["--archive-purge-interval=300ms"]);
     let paths_of = |offset: usize| {
         paths_with(&scratch.path("archive"), &history.records[offset * NAMES.len()].value)
     };
-    fs::remove_file(&paths_of(20)[0]).unwrap();
+    let lost = paths_of(20).remove(0);
+    fs::rename(&lost, scratch.path("lost")).unwrap();
     node.cli(&["stream", "trim", "a", "--through", &history.version(60).0.to_string()]);
     wait_until(|| paths_of(60).is_empty());
     assert!(status(&node)["error"].to_string().contains("archive_missing"));
+    let failures = number(&status(&node), "failures");
+    wait_until(|| number(&status(&node), "failures") > failures + 2);
+    fs::rename(scratch.path("lost"), lost).unwrap();
+    wait_until(|| paths_of(20).is_empty());
 }
 
 #[test]

@@ -87,6 +87,28 @@ fn commits_continue_while_the_bucket_is_down_and_a_pull_waits_for_it() {
 }
 
 #[test]
+fn archiving_continues_after_a_failed_upload_although_deletions_are_denied() {
+    let (scratch, server) = (Scratch::new(), RegisterServer::s3());
+    let refuses_put = Arc::new(AtomicBool::new(false));
+    let seen = Arc::clone(&refuses_put);
+    let endpoint = faulty_s3::start(server.port(), move |request| {
+        let is_upload = request.starts_with("PUT") && request.contains("/objects/");
+        let is_denied = request.starts_with("DELETE")
+            || request.starts_with("POST")
+            || (is_upload && seen.swap(false, Ordering::Relaxed));
+        is_denied.then_some(Fault::Refuse(403, "AccessDenied"))
+    });
+    let node = scratch.start("old", &["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET]);
+    let mut history = run(async { History::create(&node.client().await, BUDGET_COMMITS).await });
+    wait_until_evicted(&node, &history);
+    refuses_put.store(true, Ordering::Relaxed);
+    run(async { history.write(&node.client().await, 2 * BUDGET_COMMITS).await });
+    wait_until_evicted(&node, &history);
+    assert!(!refuses_put.load(Ordering::Relaxed), "an upload has failed");
+    history.check_on(&node);
+}
+
+#[test]
 fn a_gateway_that_starts_during_an_outage_serves_what_is_on_the_disk() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let is_down = Arc::new(AtomicBool::new(false));
