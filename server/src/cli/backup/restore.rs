@@ -83,18 +83,12 @@ async fn restore(args: &RestoreArgs, output: Output) -> Result<(Value, String)> 
         }
         opened => opened,
     };
-    // Of a location with both, the newer one counts.
-    let backed_up =
-        backup.as_ref().ok().filter(|_| args.archive.is_none()).map(|of| of.point.version);
-    match restore_archive::open(args, &store).await? {
-        Some(reader) if backed_up < Some(args.to_version.unwrap_or(reader.status().version)) => {
-            restore_archive::restore(args, &reader, output).await
-        }
-        _ => {
-            let incomplete = warn_of_incomplete(&store).await?;
-            restore_backup(args, backup?, incomplete).await
-        }
+    let backed_up = backup.as_ref().ok().map(|of| of.point.version);
+    if let Some(reader) = restore_archive::open_if_preferred(args, &store, backed_up).await? {
+        return restore_archive::restore(args, &reader, output).await;
     }
+    let incomplete = warn_of_incomplete(&store).await?;
+    restore_backup(args, backup?, incomplete).await
 }
 
 async fn restore_backup(
@@ -104,7 +98,7 @@ async fn restore_backup(
 ) -> Result<(Value, String)> {
     if args.archive.is_some() {
         return Err(Failure::usage(
-            "--archive needs an archive as the source, but that has backups",
+            "--archive needs an archive as the source, but its newest data is in a backup",
         )
         .into());
     }

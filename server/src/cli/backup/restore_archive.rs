@@ -5,6 +5,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result};
 use archive::{Bucket, Hold, Reader, Restore, RestoreOptions};
 use backup::Store;
+use common::Version;
 use common::archive::ArchivedBlock;
 use logserver::format::meta::StreamTrim;
 use logserver::salvage::RestoredLog;
@@ -17,11 +18,20 @@ use crate::cli::output::Output;
 /// A wide read needs one whole object, and a directory beside it.
 const CACHE_BYTES: u64 = 128 << 20;
 
-/// The source as an archive, if it is one.
-pub(super) async fn open(args: &RestoreArgs, store: &Store) -> Result<Option<Reader>> {
+/// The source as an archive, unless it has none, or its backup at `backed_up` is newer or was asked for.
+pub(super) async fn open_if_preferred(
+    args: &RestoreArgs,
+    store: &Store,
+    backed_up: Option<Version>,
+) -> Result<Option<Reader>> {
+    if args.archive.is_none() && args.to_version.is_some() && backed_up >= args.to_version {
+        return Ok(None);
+    }
     let reader = Reader::new(store.clone().into_bucket(&args.source.s3.options()), CACHE_BYTES);
     reader.refresh().await?;
-    Ok((reader.manifest_number() > 0).then_some(reader))
+    let is_preferred = reader.manifest_number() > 0
+        && (args.to_version.is_some() || backed_up <= Some(reader.consistent_version().await?));
+    Ok(is_preferred.then_some(reader))
 }
 
 /// Returns the report as JSON and as text.

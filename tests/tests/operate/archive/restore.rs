@@ -73,6 +73,23 @@ fn of_a_backup_and_an_archive_in_one_location_the_newer_is_restored() {
     );
     let _ = scratch.restore("archive", "new", &[]).with_code(0);
     history.check_on(&scratch.start("new", &[]));
+
+    drop(node);
+    // The restart raises the version, and without the archive only the backup follows.
+    let node = scratch.start("old", &[]);
+    let newest = node.cli(&["backup", &scratch.text("archive")]).one_json();
+    drop(node);
+    let refused = scratch.restore("archive", "lazy", &["--archive", &scratch.text("second")]);
+    assert!(refused.stderr.contains("its newest data is in a backup"), "{refused:?}");
+    assert_eq!(scratch.restore("archive", "newest", &[]).with_code(0).one_json()["backup"], 2);
+
+    for manifest in paths_in(&scratch.path("archive/archive/manifests")) {
+        fs::write(manifest, "damaged").unwrap();
+    }
+    assert_failed(&scratch.restore("archive", "damaged", &[]), "archive_damaged");
+    let version = format!("--to-version={}", newest["version"]);
+    let _ = scratch.restore("archive", "last", &[&version]).with_code(0);
+    history.check_on(&scratch.start("last", &[]));
 }
 
 #[test]
