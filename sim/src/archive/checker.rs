@@ -20,6 +20,8 @@ use crate::tasks::Executor;
 
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 const CACHE_BYTES: u64 = 10 << 20;
+/// Each attempt reads from the start, which counts as progress, so their number needs a limit of its own.
+const LAST_CHECK_FAILURES_MAX: u32 = 20;
 const RESTORE_COUNT: u64 = 3;
 
 pub(super) struct Checker {
@@ -41,9 +43,14 @@ impl Checker {
             }
             self.executor.pause(PAUSE_MAX).await;
         };
-        let mut archived = Version::ZERO;
-        while let Err(error) = self.check_archive(version, &states, &mut archived).await {
+        self.wait_until_archived(version).await;
+        let mut failure_count = 0;
+        while let Err(error) = self.check_archive(version, &states).await {
             self.archive.judge(&error);
+            failure_count += 1;
+            if failure_count > LAST_CHECK_FAILURES_MAX {
+                self.archive.fail("archive.unreadable", error.to_string());
+            }
             self.executor.pause(PAUSE_MAX).await;
         }
         self.archive.is_checked.set(true);
@@ -151,19 +158,36 @@ impl Checker {
         (pulled.through, pulled.batches.last().map_or(WallTime(0), |batch| batch.commit_time))
     }
 
-    async fn check_archive(
-        &self,
-        version: Version,
-        states: &[StreamState],
-        archived: &mut Version,
-    ) -> archive::Result<()> {
+    /// Waits until a restore would include `version`.
+    async fn wait_until_archived(&self, version: Version) {
+        let reader = self.archive.reader(CHECKER, LOCATION, CACHE_BYTES);
+        let (mut archived, mut has_restored) = (Version::ZERO, false);
+        let mut is_archived = async || {
+            reader.refresh().await?;
+            let before = core::mem::replace(&mut archived, reader.status().version);
+            self.archive
+                .read_count
+                .update(|count| count + u64::from(before < archived.min(version)));
+            if archived < version {
+                return Ok(false);
+            }
+            let consistent = reader.consistent_version().await?;
+            // Such a restore uses an earlier manifest.
+            if (Version(1)..version).contains(&consistent)
+                && !core::mem::replace(&mut has_restored, true)
+            {
+                self.hold_and_restore(&reader, None).await?;
+            }
+            Ok(consistent >= version)
+        };
+        while !is_archived().await.inspect_err(|error| self.archive.judge(error)).unwrap_or(false) {
+            self.executor.pause(PAUSE_MAX).await;
+        }
+    }
+
+    async fn check_archive(&self, version: Version, states: &[StreamState]) -> archive::Result<()> {
         let reader = self.archive.reader(CHECKER, LOCATION, CACHE_BYTES);
         reader.refresh().await?;
-        let before = core::mem::replace(archived, reader.status().version);
-        if *archived < version {
-            self.archive.read_count.update(|count| count + u64::from(*archived > before));
-            return Err(ErrorKind::Unavailable.with("the archive has not caught up"));
-        }
         for state in states {
             self.read_all(&reader, state.stream, state.trimmed_through, version, "I21.archived")
                 .await?;
@@ -171,11 +195,7 @@ impl Checker {
         for count in 0..RESTORE_COUNT {
             let newest = states.iter().map(|state| state.last_version).max().unwrap_or(version);
             let earlier = newest.minus_saturating(self.below(1 << 22));
-            let hold = Hold::create(&reader, &*self.executor).await;
-            hold.failure.clone().map_or(Ok(()), Err)?;
-            let restored = self.restore(&hold, Some(earlier).filter(|_| count > 0)).await;
-            hold.release().await;
-            match restored {
+            match self.hold_and_restore(&reader, Some(earlier).filter(|_| count > 0)).await {
                 Err(error)
                     if count > 0 && matches!(error.kind, ErrorKind::Gap | ErrorKind::Version) =>
                 {
@@ -217,6 +237,18 @@ impl Checker {
             }
         }
         Ok(())
+    }
+
+    async fn hold_and_restore(
+        &self,
+        reader: &Reader,
+        version: Option<Version>,
+    ) -> archive::Result<()> {
+        let hold = Hold::create(reader, &*self.executor).await;
+        hold.failure.clone().map_or(Ok(()), Err)?;
+        let restored = self.restore(&hold, version).await;
+        hold.release().await;
+        restored
     }
 
     async fn restore(&self, hold: &Hold, version: Option<Version>) -> archive::Result<()> {

@@ -40,7 +40,7 @@ pub(crate) struct Archive {
     /// Set when the workload has ended, and the checker should finish.
     pub(crate) is_due: Cell<bool>,
     pub(crate) is_checked: Cell<bool>,
-    /// The checker's reads that have advanced, or found the archive closer to the end. They can be thousands.
+    /// The checker's reads that have advanced, or found the archive closer to the end.
     pub(crate) read_count: Cell<u64>,
     /// The evictions that nodes may carry out, until the oracles have taken them.
     pub(crate) evictions: RefCell<Vec<(NodeId, Eviction)>>,
