@@ -17,7 +17,7 @@ use crate::format::manifest::{ObjectRow, Position, StreamFilter, StreamRow};
 use crate::format::object::{Chunk, ObjectBuilder};
 use crate::hold::release_in;
 use crate::snapshot::Snapshot;
-use crate::{Error, Reader, Result};
+use crate::{Error, ErrorKind, Reader, Result};
 
 /// The directories that one step of a purge reads.
 const DIRECTORIES_MAX: usize = 64;
@@ -101,7 +101,10 @@ impl Maintenance {
             match work {
                 Ok(Work::Done) => {}
                 Ok(Work::More) => return writer.delete_garbage().await.map(|()| Work::More),
-                Err(error) => return Err(writer.explain(error).await),
+                Err(error) if error.kind == ErrorKind::Missing => {
+                    return Err(writer.unless_fenced(error).await);
+                }
+                Err(error) => return Err(error),
             }
         }
         writer.delete_garbage().await?;

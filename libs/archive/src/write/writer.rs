@@ -79,7 +79,7 @@ impl Writer {
         if writer.create(probe.to_string(), &Bytes::from_static(b"second")).await? == Stored::Same {
             let what =
                 "the server ignores If-None-Match, so two archivers could overwrite each other";
-            return Err(ErrorKind::Location.with(what));
+            return Err(writer.unless_fenced(ErrorKind::Location.with(what)).await);
         }
         Ok(writer)
     }
@@ -164,18 +164,15 @@ impl Writer {
         Ok(())
     }
 
-    /// The error of a read, unless the object is missing because a later term has deleted it.
-    pub(super) async fn explain(&self, error: Error) -> Error {
+    /// Replaces an error that a later term can cause by deleting an object, if there is such a term.
+    pub(super) async fn unless_fenced(&self, error: Error) -> Error {
         let next = self.committed.manifest.number + 1;
-        match error.kind {
-            ErrorKind::Missing => match self.reader.manifest(next).await {
-                Ok(None) => error,
-                Ok(Some(_)) => {
-                    ErrorKind::Fenced.with(format!("another archiver has written manifest {next}"))
-                }
-                Err(other) => other,
-            },
-            _ => error,
+        match self.reader.manifest(next).await {
+            Ok(None) => error,
+            Ok(Some(_)) => {
+                ErrorKind::Fenced.with(format!("another archiver has written manifest {next}"))
+            }
+            Err(other) => other,
         }
     }
 
