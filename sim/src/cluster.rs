@@ -7,7 +7,7 @@ use common::{
 use node::{Node, NodeEvent, NodeOutput, ProxyJob, Surroundings};
 use sequencer::leader::Topology;
 
-use crate::archive::Reads;
+use crate::archive::{Reads, ReadsKey};
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 use crate::tasks::WAKE;
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
@@ -32,7 +32,7 @@ pub struct NodeProcess {
     pub(crate) knobs: Knobs,
     out: Vec<NodeOutput>,
     jobs: Vec<ProxyJob>,
-    archive: Option<Reads>,
+    archive: Option<ReadsKey>,
 }
 
 /// Makes the processes of a run.
@@ -86,7 +86,7 @@ impl Spawn for Cluster {
         let budget_bytes = rng
             .pick(&[None, Some(0), Some(1), Some(2), Some(4)])
             .map(|of| of * knobs.segment_bytes);
-        let archive = Some(Reads::new(archive, me.node, rng));
+        let archive = Some(ReadsKey::new(Reads::new(archive, me.node, rng)));
         Member::Node(NodeProcess {
             archive,
             ..NodeProcess::new(node.with_archive(budget_bytes), knobs)
@@ -139,6 +139,7 @@ impl NodeProcess {
 impl Process for NodeProcess {
     fn step(&mut self, step: &mut Step<'_>, input: Input) {
         let Self { node, knobs, out, jobs, archive } = self;
+        let archive = archive.as_ref().map(ReadsKey::get);
         let mut is_timer_armed = !jobs.is_empty();
         let mut s = Surroundings { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {
@@ -207,3 +208,9 @@ fn effect(output: NodeOutput) -> Option<Effect> {
 const fn own(key: node::TimerKey) -> TimerKey {
     TimerKey { role: key.role, epoch: key.epoch, timer: key.timer }
 }
+
+/// Released programs may rely on these traits.
+const _: fn() = || {
+    const fn has_traits<T: Send + Sync + core::panic::UnwindSafe + core::panic::RefUnwindSafe>() {}
+    has_traits::<NodeProcess>();
+};

@@ -9,6 +9,7 @@
 mod bucket;
 mod checker;
 mod claims;
+mod reads_key;
 
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
@@ -21,6 +22,7 @@ use node::{ArchiveRequestId, Node, Surroundings};
 
 use self::bucket::{Connection, LOCATION, Server};
 pub(crate) use self::claims::Claim;
+pub(crate) use self::reads_key::ReadsKey;
 use crate::oracle::Violation;
 use crate::random::log_uniform;
 use crate::tasks::{Executor, Tasks};
