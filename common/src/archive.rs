@@ -88,8 +88,11 @@ pub enum Request {
         /// Inclusive.
         through: Version,
     },
-    /// Which of these blocks may be evicted. The response is [`Response::Checked`].
+    /// Like [`Request::Verify`], but reads only the last block of each eviction.
     Check(Vec<Eviction>),
+    /// Which of these evictions may go ahead. Each frees the blocks above its version, which must all be
+    /// intact in the archive. The response is [`Response::Checked`].
+    Verify(Vec<(Version, Eviction)>),
 }
 
 /// See [`Request::Read`].
@@ -106,6 +109,9 @@ pub struct Read {
     pub bytes_max: u64,
     /// Blocks without a record in this range may be left out.
     pub time_range: Option<TimeRange>,
+    /// The evicted streams, each with its last evicted version. If it names any, damage to other blocks is
+    /// no final error: the archive is repaired from the disks.
+    pub evicted: Vec<(StreamId, Version)>,
 }
 
 /// The response to a [`Request`].
@@ -116,9 +122,9 @@ pub enum Response {
     Blocks(Version, Vec<ArchivedBlock>),
     /// The version and end offset of that block, or those of a trim if there is none.
     Located(Version, Offset),
-    /// The archived version, and the evictions that may go ahead.
+    /// The version through which blocks may be evicted, and the evictions that may go ahead.
     Checked(Version, Vec<Eviction>),
-    /// The archive has removed the requested blocks, because another replica has this trim.
+    /// The archive lacks the requested blocks, because its archiver has seen this trim.
     Trimmed(CopiedTrim),
     /// The request failed. The code is `overloaded` if a later one may succeed, and otherwise `corrupt`.
     Failed(Refusal),
@@ -179,6 +185,6 @@ impl Read {
     /// A read from any archive, without a time range.
     #[must_use]
     pub const fn new(starts: Vec<(StreamId, Version)>, through: Version, bytes_max: u64) -> Self {
-        Self { needs: None, starts, through, bytes_max, time_range: None }
+        Self { needs: None, starts, through, bytes_max, time_range: None, evicted: Vec::new() }
     }
 }

@@ -170,6 +170,10 @@ bugs! {
     EndOffsetForgotten "E05" "A purge forgets the streams that have no record left." ["I21" "archive"],
     ArchiverUnfenced "E06" "An archiver takes another one's manifest for its own." ["I22" "I21" "archive"],
     EvictionCopiedAsTrim "E07" "A log server takes a source's eviction for a trim." ["I13" "I12"],
+    ArchiveOwnerIgnored "E08" "A copy of the cluster takes over the original's archive."
+        ["I24" "I21" "archive" "workload"],
+    EvictedUnshared "E09" "A log server evicts to an archive that another node cannot read." ["I24"],
+    EvictedUnverified "E10" "A log server evicts blocks whose object is lost or damaged." ["I23"],
 }
 
 /// The set of active injected bugs.

@@ -4,6 +4,10 @@ use core::fmt::Display;
 
 use common::{Code, Refusal};
 
+use crate::Result;
+use crate::capture::CaptureError;
+use crate::format::index::Scope;
+
 /// Why the archive could not be written, read or restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {detail}", kind.name())]
@@ -13,6 +17,8 @@ pub struct Error {
     pub kind: ErrorKind,
     /// The object or stream, and what is wrong with it.
     pub detail: String,
+    /// The blocks that a missing or damaged object makes unreadable.
+    pub(crate) scope: Option<Box<Scope>>,
 }
 
 /// The cause of an [`Error`].
@@ -41,6 +47,10 @@ pub enum ErrorKind {
     Version,
     /// Records of the version to restore were trimmed.
     Gap,
+    /// The archive belongs to another copy of the cluster.
+    Owner,
+    /// The archive was moved to another location.
+    Moved,
 }
 
 impl ErrorKind {
@@ -59,12 +69,14 @@ impl ErrorKind {
             Self::Cluster => "archive_cluster",
             Self::Version => "restore_version",
             Self::Gap => "restore_gap",
+            Self::Owner => "archive_owner",
+            Self::Moved => "archive_moved",
         }
     }
 
     /// An error of this kind.
     pub fn with(self, detail: impl Display) -> Error {
-        Error { kind: self, detail: detail.to_string() }
+        Error { kind: self, detail: detail.to_string(), scope: None }
     }
 }
 
@@ -83,6 +95,26 @@ impl Error {
         )
     }
 
+    /// Whether known blocks are missing or damaged.
+    pub(crate) const fn is_damage(&self) -> bool {
+        self.scope.is_some()
+    }
+
+    /// Those blocks, or else the error itself.
+    pub(crate) fn damaged_scope(&self) -> Result<&Scope> {
+        self.scope.as_deref().ok_or_else(|| self.clone())
+    }
+
+    /// Names the blocks that are affected, if an object is missing or damaged.
+    pub(crate) fn within(self, scope: &Scope) -> Self {
+        let is_damage = matches!(self.kind, ErrorKind::Missing | ErrorKind::Damaged);
+        Self { scope: is_damage.then(|| Box::new(scope.clone())), ..self }
+    }
+
+    pub(crate) fn outpaced() -> Self {
+        ErrorKind::Unavailable.with("objects were replaced faster than they were read")
+    }
+
     pub(crate) fn damaged(object: impl Display, what: impl Display) -> Self {
         ErrorKind::Damaged.with(format_args!("{object}: {what}"))
     }
@@ -94,6 +126,15 @@ impl Error {
     pub(crate) fn diverged(what: impl Display) -> Self {
         ErrorKind::Diverged
             .with(format_args!("{what}. The archive is of another cluster or history"))
+    }
+}
+
+impl From<CaptureError> for Error {
+    fn from(error: CaptureError) -> Self {
+        match error {
+            CaptureError::Cluster(error) => error.into(),
+            CaptureError::Diverged(what) => Self::diverged(what),
+        }
     }
 }
 

@@ -13,15 +13,21 @@
 //!   only one archiver can create it.
 #![forbid(unsafe_code)]
 
+mod admin;
 mod bucket;
+mod capture;
 mod error;
 mod format;
 mod hold;
+mod index;
+mod location;
+mod members;
 mod read;
 mod restore;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod write;
 
 pub use bucket::{Bucket, Runtime};
@@ -30,6 +36,19 @@ pub use hold::Hold;
 pub use read::{Reader, Status};
 pub use restore::{Restore, RestoreOptions, RestoredTrim};
 pub use write::{Archiver, Settings};
+
+/// For Millrace's own crates. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::admin::{fork_archive, move_archive, transfer_archive, verify_archive};
+    pub use crate::capture::{Capture, CaptureError, Copied, Round, Step, Target};
+    pub use crate::hold::Lease;
+    pub use crate::location::Location;
+    pub use crate::members::{Home, Member};
+    pub use crate::read::Checked;
+    pub use crate::restore::{EPOCH_MARGIN, Shortfall, early_ends, list_names, restorable_version};
+    pub use crate::upkeep::Upkeep;
+}
 
 /// The result of anything that uses the archive.
 pub type Result<T, E = Error> = core::result::Result<T, E>;

@@ -1,20 +1,26 @@
-//! A manifest with its two tables, in memory. Snapshots share the pages that have not changed.
+//! A manifest with its tables and the root of its index. Snapshots share the pages that have not changed.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use common::{StreamId, Version};
 
-use crate::format::Codec;
-use crate::format::manifest::{Manifest, Name, ObjectRow, PageRef, StreamRow};
+use crate::format::manifest::{GapRow, Manifest, PageRef, StreamRow, Trim};
+use crate::format::{Codec, encode};
+use crate::index::Index;
 
 /// A page is split when it has more rows.
 const PAGE_ROWS_MAX: usize = if cfg!(test) { 4 } else { 2048 };
+/// Beyond this number of gaps, a new one extends the last one of its stream.
+const GAPS_MAX: usize = if cfg!(test) { 4 } else { 100_000 };
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) manifest: Manifest,
     pub(crate) streams: Table<StreamRow>,
-    pub(crate) objects: Table<ObjectRow>,
+    pub(crate) gaps: Table<GapRow>,
+    pub(crate) index: Index,
 }
 
 /// Rows in the order of their keys.
@@ -41,9 +47,9 @@ impl Row for StreamRow {
     }
 }
 
-impl Row for ObjectRow {
+impl Row for GapRow {
     fn key(&self) -> u64 {
-        self.through.0
+        self.number
     }
 }
 
@@ -54,19 +60,44 @@ impl Snapshot {
         row.copied().unwrap_or(StreamRow { stream, ..StreamRow::default() })
     }
 
-    /// The objects that may have blocks in `(after, through]`, oldest first.
-    pub(crate) fn objects_in(
-        &self,
-        after: Version,
-        through: Version,
-    ) -> impl Iterator<Item = &ObjectRow> {
-        let later = self.objects.from(after.0.saturating_add(1));
-        later.take_while(move |object| object.after < through && after < through)
+    /// A stream's blocks that the objects must have are above the first version, through the second.
+    pub(crate) fn kept_range(&self, stream: StreamId) -> (Version, Version) {
+        let row = self.stream(stream);
+        (row.removed.through, row.end.version)
     }
 
-    /// The pages that the manifest lists.
-    pub(crate) fn page_names(&self) -> impl Iterator<Item = Name> {
-        self.manifest.stream_pages.iter().chain(&self.manifest.object_pages).map(|page| page.name)
+    /// For each stream, the trim from which the archive has all blocks through `version`.
+    pub(crate) fn unbroken_starts(&self, version: Version) -> impl Fn(&StreamRow) -> Trim + use<> {
+        let mut starts = BTreeMap::<StreamId, Trim>::new();
+        for gap in self.gaps.iter().filter(|gap| gap.after < version) {
+            let start = starts.entry(gap.stream).or_default();
+            *start = start.furthest(gap.trim);
+        }
+        move |row| starts.get(&row.stream).map_or(row.removed, |start| row.removed.furthest(*start))
+    }
+
+    /// The stored form of a page that is in memory.
+    pub(crate) fn encode_page(&self, page: PageRef) -> Option<Bytes> {
+        let root = (self.index.stored == Some(page)).then(|| encode(&*self.index.root));
+        let bytes = root
+            .or_else(|| self.streams.encode_page(page))
+            .or_else(|| self.gaps.encode_page(page))?;
+        (crc32c::crc32c(&bytes) == page.checksum).then(|| bytes.into())
+    }
+
+    pub(crate) fn add_gap(&mut self, stream: StreamId, after: Version, trim: Trim) {
+        let is_full = self.gaps.len() >= GAPS_MAX;
+        let row =
+            match self.gaps.iter().rev().take_while(|_| is_full).find(|gap| gap.stream == stream) {
+                Some(last) => {
+                    GapRow { after: last.after.min(after), trim: last.trim.furthest(trim), ..*last }
+                }
+                None => {
+                    let number = self.gaps.iter().next_back().map_or(0, |last| last.number + 1);
+                    GapRow { number, stream, after, trim }
+                }
+            };
+        self.gaps.insert(row);
     }
 }
 
@@ -81,12 +112,13 @@ impl<R: Row> Table<R> {
         pages.flat_map(move |page| &page.rows[page.rows.partition_point(|row| row.key() < key)..])
     }
 
-    /// The rows through `key`, last first.
-    pub(crate) fn down_from(&self, key: u64) -> impl Iterator<Item = &R> {
-        let pages = self.pages.iter().take(self.page_of(key) + 1);
-        pages
-            .flat_map(move |page| &page.rows[..page.rows.partition_point(|row| row.key() <= key)])
-            .rev()
+    pub(crate) fn len(&self) -> usize {
+        self.pages.iter().map(|page| page.rows.len()).sum()
+    }
+
+    /// Has the next commit store all pages.
+    pub(crate) fn mark_changed(&mut self) {
+        self.pages.iter_mut().for_each(|page| page.stored = None);
     }
 
     /// Adds or replaces a row.
@@ -106,10 +138,15 @@ impl<R: Row> Table<R> {
         }
     }
 
-    pub(crate) fn remove(&mut self, row: &R) {
-        let at = self.page_of(row.key());
-        self.pages[at].change().retain(|other| other.key() != row.key());
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&R) -> bool) {
+        for page in self.pages.iter_mut().filter(|page| !page.rows.iter().all(&is_kept)) {
+            page.change().retain(&is_kept);
+        }
         self.pages.retain(|page| !page.rows.is_empty());
+    }
+
+    fn encode_page(&self, stored: PageRef) -> Option<Vec<u8>> {
+        Some(encode(&*self.pages.iter().find(|page| page.stored == Some(stored))?.rows))
     }
 
     /// The page that has `key`, or would get it.

@@ -14,12 +14,15 @@ use common::{Code, Offset, Prng, StreamId, Version, WallTime};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 
-use crate::format::object::ObjectBuilder;
+use crate::format::index::{ObjectRow, Scope, Span};
+use crate::format::manifest::Trim;
+use crate::format::object::SpanBuilder;
+use crate::index::Query;
+use crate::members::{Home, Member, Members};
 use crate::snapshot::Snapshot;
 use crate::write::Writer;
 use crate::{Bucket, Error, ErrorKind, Reader, Result, Runtime};
 
-/// The first three share a bit of the objects' filters.
 const STREAMS: [u64; 12] = [16, 256, 496, 17, 18, 19, 20, 21, 22, 23, 24, 25];
 const LAST: Version = Version(1200);
 
@@ -27,6 +30,7 @@ const LAST: Version = Version(1200);
 struct Memory {
     objects: RefCell<BTreeMap<String, Bytes>>,
     draws: Cell<u64>,
+    reads: Cell<u64>,
     overwrites: bool,
 }
 
@@ -36,6 +40,7 @@ impl Bucket for Memory {
         name: String,
         range: Option<Range<u64>>,
     ) -> LocalBoxFuture<'static, Result<Option<Bytes>>> {
+        self.reads.update(|count| count + 1);
         let Range { start, end } = range.unwrap_or(0..u64::MAX);
         let part =
             |all: &Bytes| all.slice((start as usize).min(all.len())..(end as usize).min(all.len()));
@@ -100,13 +105,12 @@ fn writer(memory: &Rc<Memory>) -> Result<Writer> {
     wait(Writer::new(&Reader::new(memory.clone(), 0), &runtime, Rc::default()))
 }
 
-/// Twenty objects, in which each stream is half as busy as the one before. A commit time equals its version.
+/// Twenty spans, in which each stream is half as busy as the one before. A commit time equals its version.
 fn archive() -> (Rc<Memory>, Reader, Vec<ArchivedBlock>) {
     let (memory, mut prng, mut blocks) = (Rc::new(Memory::default()), Prng::new(1), Vec::new());
     let mut writer = writer(&memory).unwrap();
     for versions in Vec::from_iter((3..=LAST.0).step_by(3)).chunks(20) {
-        let (mut next, mut object) =
-            (Snapshot::clone(&writer.snapshot()), ObjectBuilder::default());
+        let (mut next, mut object) = (Snapshot::clone(&writer.snapshot()), SpanBuilder::default());
         for version in versions {
             for (_, stream) in
                 (0..).zip(STREAMS).filter(|(rank, _)| prng.chance(1, 1 << (rank / 2)))
@@ -128,8 +132,9 @@ fn archive() -> (Rc<Memory>, Reader, Vec<ArchivedBlock>) {
             }
             next.manifest.version = Version(*version);
         }
-        next.objects.insert(wait(writer.put_object(&object, 30_000)).unwrap().unwrap());
-        wait(writer.commit(next, Vec::new())).unwrap();
+        let span = Span::new(0, wait(writer.put_objects(&object, 15_000)).unwrap()).unwrap();
+        wait(next.index.push(&writer.reader, span)).unwrap();
+        wait(writer.commit(next)).unwrap();
     }
     blocks.sort_by_key(|block| (block.version, block.entry.stream));
     let reader = Reader::new(memory.clone(), 100_000);
@@ -263,8 +268,11 @@ fn an_eviction_must_end_at_a_block_of_the_archive() {
 fn a_missing_or_damaged_object_is_an_error_and_never_a_shorter_result() {
     let (memory, reader, blocks) = archive();
     let (snapshot, streams) = (reader.snapshot(), BTreeSet::from(STREAMS.map(StreamId)));
-    let object = snapshot.objects.iter().nth(9).unwrap().name.to_string();
-    let page = snapshot.page_names().next().unwrap().to_string();
+    let object = wait(snapshot.index.next(&reader, Version(550))).unwrap().unwrap().objects[0]
+        .name
+        .to_string();
+    let [page, other_copy] = snapshot.manifest.stream_pages[0].names().map(|name| name.to_string());
+    memory.objects.borrow_mut().remove(&other_copy);
     let manifest =
         memory.objects.borrow().keys().rfind(|name| name.contains("manifests")).unwrap().clone();
     for name in [object, page, manifest] {
@@ -294,4 +302,170 @@ fn a_missing_or_damaged_object_is_an_error_and_never_a_shorter_result() {
 fn a_server_that_ignores_the_condition_of_a_write_is_refused() {
     let error = writer(&Rc::new(Memory { overwrites: true, ..Memory::default() })).err().unwrap();
     assert_eq!(error.kind, ErrorKind::Location);
+}
+
+#[test]
+fn either_copy_of_every_page_is_enough_and_repairs_the_other() {
+    let (memory, reader, blocks) = archive();
+    let snapshot = reader.snapshot();
+    let mut pages = wait(snapshot.index.path(&reader, Version(550))).unwrap();
+    pages.extend(snapshot.manifest.pages());
+    let intact = memory.objects.borrow().clone();
+    for copy in 0..2 {
+        for page in &pages {
+            memory.objects.borrow_mut().insert(page.names()[copy].to_string(), "damaged".into());
+        }
+        let streams = BTreeSet::from(STREAMS.map(StreamId));
+        assert_eq!(
+            read_all(&Reader::new(memory.clone(), 0), &streams, Version::ZERO, 1 << 20).unwrap(),
+            blocks
+        );
+        pages
+            .iter()
+            .for_each(|page| wait(reader.repair_page(&Snapshot::default(), *page)).unwrap());
+        assert!(*memory.objects.borrow() == intact);
+    }
+    // Those that the manifest lists are also in memory.
+    for page in snapshot.manifest.pages() {
+        wait(memory.delete(page.names().map(|name| name.to_string()).into())).unwrap();
+        wait(reader.repair_page(&snapshot, page)).unwrap();
+    }
+    assert!(*memory.objects.borrow() == intact);
+}
+
+#[test]
+fn an_eviction_reads_all_its_blocks_from_the_bucket_and_not_from_the_cache() {
+    let (memory, reader, blocks) = archive();
+    let stream = StreamId(STREAMS[0]);
+    let eviction =
+        eviction_through(blocks.iter().rfind(|block| block.entry.stream == stream).unwrap());
+    let verify =
+        |after| wait(reader.respond(&Request::Verify(vec![(Version(after), eviction)]))).unwrap();
+    read_all(&reader, &[stream].into(), Version::ZERO, 1 << 20).unwrap();
+    assert_eq!(verify(0), Response::Checked(LAST, vec![eviction]));
+    let span = wait(reader.snapshot().index.next(&reader, Version(550))).unwrap().unwrap();
+    let lost = memory.objects.borrow_mut().remove_entry(&span.objects[0].name.to_string());
+    assert_eq!(verify(0), Response::Checked(LAST, Vec::new()));
+    assert_eq!(verify(600), Response::Checked(LAST, vec![eviction]));
+    assert_eq!(reader.damaged_versions(), [Version(600)]);
+    memory.objects.borrow_mut().extend(lost);
+    wait(reader.recheck_damage()).unwrap();
+    assert_eq!(verify(0), Response::Checked(LAST, vec![eviction]));
+}
+
+#[test]
+fn only_an_owner_evicts_and_only_what_every_node_sees() {
+    let (_, reader, _) = archive();
+    let home = Home { directory: 7, address: 1 };
+    let mut owned = Snapshot::clone(&reader.snapshot());
+    owned.manifest.number += 1;
+    owned.manifest.owners = vec![home];
+    let owner = Member {
+        home: Some(home),
+        archive: Some(owned.manifest.archive),
+        archived: Version(90),
+        ..Member::default()
+    };
+    reader.install(Rc::new(owned));
+    let other = Member { home: Some(Home { address: 2, ..home }), ..owner.clone() };
+    let unmounted = Member { archive: None, ..other.clone() };
+    for (members, limit) in [
+        (vec![&owner], Version(1140)),
+        (vec![&other], Version::ZERO),
+        (vec![&other, &owner], Version(90)),
+        (vec![&owner, &other, &unmounted], Version::ZERO),
+    ] {
+        reader.set_members(Members(members.into_iter().cloned().collect()));
+        assert_eq!(
+            wait(reader.respond(&Request::Verify(Vec::new()))),
+            Ok(Response::Checked(limit, Vec::new()))
+        );
+    }
+}
+
+#[test]
+fn the_index_matches_a_list_and_drops_every_page_that_it_replaces() {
+    let memory = Rc::new(Memory::default());
+    let mut writer = writer(&memory).unwrap();
+    let reader = writer.reader.clone();
+    let mut prng = Prng::new(4);
+    let mut model = Vec::new();
+    for version in 1..400 {
+        let mut next = Snapshot::clone(&writer.snapshot());
+        if model.is_empty() || prng.below(300) + version < 400 {
+            model.push(span_of(version, prng.below(4)));
+            wait(next.index.push(&reader, model[model.len() - 1].clone())).unwrap();
+        } else {
+            let old = model.remove(prng.below(model.len() as u64) as usize);
+            wait(next.index.replace(&reader, &old, None)).unwrap();
+        }
+        wait(writer.commit(next)).unwrap();
+        let Snapshot { manifest, index, .. } = &*writer.snapshot();
+        wait(memory.delete(manifest.dropped.iter().map(ToString::to_string).collect())).unwrap();
+        let query = Query::newest(5, Version::ZERO, Version(prng.below(version)));
+        let has_stream = |scope: &Scope| scope.streams.may_have(StreamId(1));
+        let found =
+            wait(index.find(&reader.uncached(), query, &|summary| has_stream(&summary.scope)))
+                .unwrap();
+        let wanted = model
+            .iter()
+            .filter(|span| span.through() <= query.through && has_stream(&span.summary.scope));
+        assert!(found.iter().map(Rc::as_ref).eq(wanted.rev().take(5)));
+    }
+    let snapshot = writer.snapshot();
+    let paths =
+        model.iter().flat_map(|span| wait(snapshot.index.path(&reader, span.through())).unwrap());
+    let live = BTreeSet::from_iter(paths.chain(snapshot.manifest.pages()).map(|page| page.name));
+    assert_eq!(
+        memory.objects.borrow().keys().filter(|name| name.contains("/objects/")).count(),
+        2 * live.len()
+    );
+}
+
+#[test]
+fn opening_reads_one_index_page_and_a_sparse_search_one_for_each_level() {
+    for (span_count, levels_below_root) in [(500, 1), (5_000, 2)] {
+        let memory = Rc::new(Memory::default());
+        let mut writer = writer(&memory).unwrap();
+        writer.reader.set_page_entries_max(64);
+        let mut next = Snapshot::default();
+        for version in 1..=span_count {
+            wait(next.index.push(&writer.reader, span_of(version, (version == 300).into())))
+                .unwrap();
+        }
+        wait(writer.commit(next)).unwrap();
+        memory.reads.set(0);
+        let reader = Reader::new(memory.clone(), 0);
+        let index = &wait(reader.refresh_snapshot()).unwrap().index;
+        assert_eq!((reader.status().objects, memory.reads.take()), (span_count, 2));
+        let query = Query::oldest(9, Version::ZERO, Version::MAX);
+        let found = wait(
+            index.find(&reader, query, &|summary| summary.scope.streams.may_have(StreamId(1))),
+        );
+        assert_eq!((found.unwrap().len(), memory.reads.get()), (1, levels_below_root));
+    }
+}
+
+#[test]
+fn gaps_beyond_their_limit_are_joined_and_never_forgotten() {
+    let mut snapshot = Snapshot::default();
+    for at in (10..100).step_by(10) {
+        let trim =
+            Trim { through: Version(at + 1), first_offset: Offset(at), noted_at: Version(at + 2) };
+        snapshot.add_gap(StreamId(16), Version(at), trim);
+    }
+    let gaps = Vec::from_iter(snapshot.gaps.iter().map(|gap| (gap.after.0, gap.trim.noted_at.0)));
+    assert_eq!(gaps, [(10, 12), (20, 22), (30, 32), (40, 92)]);
+}
+
+/// Its object does not exist.
+fn span_of(version: u64, stream: u64) -> Span {
+    let streams = [StreamId(stream)].into_iter().collect();
+    let scope = Scope {
+        after: Version(version - 1),
+        through: Version(version),
+        streams,
+        ..Scope::default()
+    };
+    Span::new(0, vec![ObjectRow { scope, ..ObjectRow::default() }]).unwrap()
 }

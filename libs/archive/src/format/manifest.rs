@@ -1,8 +1,8 @@
-//! Manifests, and the rows of their tables of streams and of objects.
+//! Manifests, and the rows of their tables of streams and of gaps.
 //!
 //! ```text
 //! manifest = | "MRAR" | u32 format | u32 checksum of the rest | Manifest |
-//! page     = | list of StreamRow, or list of ObjectRow |
+//! page     = | list of StreamRow, or list of GapRow |
 //! ```
 
 use core::fmt;
@@ -12,13 +12,14 @@ use common::archive::ArchiveId;
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use super::codec::stored;
-use super::object::{Extent, Times};
-use super::{Codec, FORMAT, decode, encode};
+use super::{Codec, FORMAT, encode};
+use crate::members::Home;
 use crate::{Error, ErrorKind, Result};
 
 pub(crate) const MANIFESTS: &str = "archive/manifests";
 pub(crate) const OBJECTS: &str = "archive/objects";
 pub(crate) const HOLDS: &str = "archive/holds";
+pub(crate) const PROBE: &str = "archive/probe";
 /// The newest manifest is found with two short listings.
 const MANIFESTS_PER_FOLDER: u64 = 1000;
 const MAGIC: &[u8; 4] = b"MRAR";
@@ -53,7 +54,47 @@ stored! {
         /// The locations of the archives from which objects are still to be copied.
         origins: Vec<String>,
         stream_pages: Vec<PageRef>,
+        /// The root of the index; in format 1, the pages of the table of objects.
         object_pages: Vec<PageRef>,
+        /// Format 1 ends before this field. It and all later ones are then zero or empty.
+        has_index: bool,
+        gap_pages: Vec<PageRef>,
+        written_at: WallTime,
+        /// The `writer` and the `version` of the previous manifest.
+        previous_writer: u64,
+        previous_version: Version,
+        /// The cluster that has one of these nodes may write to the archive.
+        owners: Vec<Home>,
+        /// The archives from which it was moved or forked. Evictions may name them.
+        ancestors: Vec<Ancestor>,
+        /// The location from which it was forked, until it has all evicted blocks.
+        source: String,
+        /// The location to which it was moved. Nothing is archived here any more.
+        moved_to: String,
+        /// The objects and pages that this manifest lists for the first time, and no longer.
+        added: Vec<Name>,
+        dropped: Vec<Name>,
+        upkeep: UpkeepPosition,
+    }
+}
+
+stored! {
+    #[derive(Copy)]
+    struct Ancestor {
+        archive: ArchiveId,
+        /// Its later versions may be of another history.
+        through: Version,
+    }
+}
+
+stored! {
+    /// Where the next archiver continues the work in the background.
+    #[derive(Copy)]
+    struct UpkeepPosition {
+        /// What the manifests through this number have dropped is deleted.
+        collected: u64,
+        directories_after: Version,
+        blocks_after: Version,
     }
 }
 
@@ -72,7 +113,8 @@ stored! {
     /// The name of a data object or a page.
     #[derive(Copy, PartialOrd, Ord)]
     struct Name {
-        term: u64,
+        /// The number of the manifest that added it; in format 1, that manifest's term.
+        folder: u64,
         random: u64,
     }
 }
@@ -130,40 +172,56 @@ stored! {
 }
 
 stored! {
-    /// A data object. It has all blocks after the previous object, through its version.
+    /// Records of a stream that were trimmed before they were archived. The versions between `after` and
+    /// `trim.noted_at` cannot be restored without loss.
     #[derive(Copy)]
-    struct ObjectRow {
-        /// Its first block is above this version.
+    struct GapRow {
+        /// Counts up, so that new gaps change only the last page.
+        number: u64,
+        stream: StreamId,
         after: Version,
-        through: Version,
-        name: Name,
-        /// Zero, or its place in the manifest's `origins`, counted from 1.
-        origin: u32,
-        /// How often its blocks were merged.
-        level: u32,
-        /// The end of its head is the end of the object.
-        head: Extent,
-        times: Times,
-        streams: StreamFilter,
-    }
-}
-
-stored! {
-    /// The streams that an object may have: a bit for each system stream, and 240 that the others share.
-    #[derive(Copy)]
-    struct StreamFilter {
-        low: u128,
-        high: u128,
+        trim: Trim,
     }
 }
 
 impl Manifest {
+    /// Of an archive that has nothing yet.
+    pub(crate) fn first(archive: ArchiveId, time: WallTime) -> Self {
+        Self { archive, time, purged_at: time, purge_after: Version::MAX, ..Self::default() }
+    }
+
+    pub(crate) fn check_not_moved(&self, location: &str) -> Result<()> {
+        let new = &self.moved_to;
+        if new.is_empty() {
+            return Ok(());
+        }
+        Err(ErrorKind::Moved
+            .with(format!("{location} was moved; restart every node with --archive {new}")))
+    }
+
     pub(crate) fn name(number: u64) -> String {
         format!("{MANIFESTS}/{:07}/{number:010}", number / MANIFESTS_PER_FOLDER)
     }
 
     pub(crate) const fn is_consistent(&self) -> bool {
         self.version.0 >= self.consistent_from.0
+    }
+
+    /// Whether this archive answers for the blocks through `version` that were evicted to `archive`.
+    pub(crate) fn continues(&self, archive: ArchiveId, version: Version) -> bool {
+        let is_it =
+            |ancestor: &Ancestor| ancestor.archive == archive && version <= ancestor.through;
+        self.archive == archive || self.ancestors.iter().any(is_it)
+    }
+
+    /// The ancestors of an archive that continues this one.
+    pub(crate) fn lineage(&self) -> Vec<Ancestor> {
+        [&self.ancestors[..], &[Ancestor { archive: self.archive, through: self.version }]].concat()
+    }
+
+    /// The pages that it lists itself.
+    pub(crate) fn pages(&self) -> impl Iterator<Item = PageRef> {
+        self.stream_pages.iter().chain(&self.object_pages).chain(&self.gap_pages).copied()
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -179,62 +237,58 @@ impl Manifest {
         let mut rest = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
         let (format, checksum) =
             u32::take(&mut rest).zip(u32::take(&mut rest)).ok_or_else(damaged)?;
-        if format != FORMAT {
+        if !(1..=FORMAT).contains(&format) {
             let what =
                 format!("{} has format {format}; it needs a newer release", Self::name(number));
             return Err(ErrorKind::UnknownFormat.with(what));
         }
-        decode::<Self>(rest, checksum).filter(|found| found.number == number).ok_or_else(damaged)
+        if crc32c::crc32c(rest) != checksum {
+            return Err(damaged());
+        }
+        // Zeros for the fields that format 1 lacks.
+        let padded = [rest, &encode(&Self::default())].concat();
+        let is_it = |found: &Self| found.number == number && found.has_index == (format > 1);
+        Self::take(&mut &padded[..]).filter(is_it).ok_or_else(damaged)
     }
 }
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{OBJECTS}/{:010}/{:016x}", self.term, self.random)
+        write!(f, "{}/{:016x}", Self::folder(self.folder), self.random)
+    }
+}
+
+impl PageRef {
+    /// The names of its two copies. Format 1 has only the first.
+    pub(crate) const fn names(self) -> [Name; 2] {
+        [self.name, self.name.other_copy()]
     }
 }
 
 impl Name {
+    pub(crate) const fn other_copy(self) -> Self {
+        Self { random: !self.random, ..self }
+    }
+
+    pub(crate) fn folder(number: u64) -> String {
+        format!("{OBJECTS}/{number:010}")
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (term, random) = text.strip_prefix(OBJECTS)?.strip_prefix('/')?.split_once('/')?;
-        let name = Self { term: term.parse().ok()?, random: u64::from_str_radix(random, 16).ok()? };
+        let (folder, random) = text.strip_prefix(OBJECTS)?.strip_prefix('/')?.split_once('/')?;
+        let name =
+            Self { folder: folder.parse().ok()?, random: u64::from_str_radix(random, 16).ok()? };
         (name.to_string() == text).then_some(name)
     }
 }
 
 impl Trim {
+    pub(crate) fn furthest(self, other: Self) -> Self {
+        if other.first_offset > self.first_offset { other } else { self }
+    }
+
     /// Where the stream starts after it. The size is unknown.
     pub(crate) const fn position(self) -> Position {
         Position { version: self.through, offset: self.first_offset, bytes: 0 }
-    }
-}
-
-impl ObjectRow {
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.head.range().end
-    }
-}
-
-impl StreamFilter {
-    pub(crate) const BITS: usize = 256;
-
-    pub(crate) const fn bit(stream: StreamId) -> usize {
-        let first = StreamId::FIRST_USER.0;
-        (if stream.is_system() { stream.0 } else { first + stream.0 % (Self::BITS as u64 - first) })
-            as usize
-    }
-
-    pub(crate) fn of(streams: impl Iterator<Item = StreamId>) -> Self {
-        let mut halves = [0; 2];
-        streams.map(Self::bit).for_each(|bit| halves[bit / 128] |= 1 << (bit % 128));
-        Self { low: halves[0], high: halves[1] }
-    }
-
-    pub(crate) const fn has_bit(self, bit: usize) -> bool {
-        [self.low, self.high][bit / 128] >> (bit % 128) & 1 == 1
-    }
-
-    pub(crate) const fn may_have(self, stream: StreamId) -> bool {
-        self.has_bit(Self::bit(stream))
     }
 }

@@ -1,4 +1,4 @@
-//! Data objects: the blocks of a range of versions, sorted by stream and then by version.
+//! Data objects: the blocks of some streams in a range of versions, by stream and then by version.
 //!
 //! ```text
 //! object         = | "MRAO" | chunk* | directory page* | head |
@@ -19,12 +19,16 @@ use common::record::sections;
 use common::{Offset, StreamId, TimeKind, TimeRange, Version, WallTime};
 
 use super::codec::stored;
-use super::manifest::{ObjectRow, Position, StreamFilter};
+use super::index::{ObjectRow, Scope};
+use super::manifest::Position;
 use super::{Codec, encode};
 
 const MAGIC: &[u8; 4] = b"MRAO";
-/// A chunk ends when it has an object's nominal size divided by this number, or `CHUNK_BYTES`.
-const CHUNKS_PER_OBJECT: u64 = 256;
+/// An object with several streams has at most a span's nominal size divided by this number. That bounds what
+/// a purge of one stream rewrites.
+const OBJECTS_PER_SPAN: u64 = 8;
+/// A chunk ends when it has a span's nominal size divided by this number, or `CHUNK_BYTES`.
+const CHUNKS_PER_SPAN: u64 = 256;
 const CHUNK_BYTES: u64 = 256 << 10;
 const PAGE_CHUNKS: usize = if cfg!(test) { 4 } else { 512 };
 const BLOCK_HEADER_BYTES: u64 = 28;
@@ -170,7 +174,7 @@ impl Times {
         bounds.map(with_events).fold(with_events((i64::MAX, i64::MIN)), Self::union)
     }
 
-    fn union(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         Self {
             first_commit: self.first_commit.min(other.first_commit),
             last_commit: self.last_commit.max(other.last_commit),
@@ -187,27 +191,28 @@ impl Position {
         Self { version: block.version, offset: block.end_offset(), bytes }
     }
 
-    const fn before(self, block: &ArchivedBlock) -> Self {
+    /// The place before `block`, which ends here.
+    pub(crate) const fn before(self, block: &ArchivedBlock) -> Self {
         let bytes = self.bytes.saturating_sub(block.entry.bytes as u64);
         Self { version: block.version, offset: block.entry.base_offset, bytes }
     }
 }
 
-/// The blocks of the next object.
+/// The blocks of the next span.
 #[derive(Debug, Default)]
-pub(crate) struct ObjectBuilder {
+pub(crate) struct SpanBuilder {
     /// Each with the place after it.
     streams: BTreeMap<StreamId, Vec<(Position, ArchivedBlock)>>,
     bytes: u64,
 }
 
-impl ObjectBuilder {
-    /// Adds a stream's next block, which ends at `end`.
+impl SpanBuilder {
+    /// Adds a stream's next block, which ends at `end`. A gap may precede it.
     pub(crate) fn push(&mut self, end: Position, block: ArchivedBlock) {
         let blocks = self.streams.entry(block.entry.stream).or_default();
         let expected: Option<Offset> = blocks.last().map(|(end, _)| end.offset);
         assert!(
-            expected.is_none_or(|at| at == block.entry.base_offset),
+            expected.is_none_or(|at| at <= block.entry.base_offset),
             "I12: {block:?} after {expected:?}"
         );
         self.bytes += stored_bytes(&block);
@@ -224,39 +229,57 @@ impl ObjectBuilder {
         self.bytes
     }
 
-    /// The object and its row, still without a name. `None` if there is no block.
-    pub(crate) fn encode(&self, object_bytes: u64) -> Option<(Bytes, ObjectRow)> {
-        let mut object = Vec::with_capacity(self.bytes as usize + self.bytes as usize / 16);
-        object.extend_from_slice(MAGIC);
-        let mut chunks = Vec::new();
-        for mut rest in self.streams.values().map(Vec::as_slice) {
-            while !rest.is_empty() {
-                let mut bytes = 0;
-                let is_full = |(_, block): &(Position, ArchivedBlock)| {
-                    bytes += stored_bytes(block);
-                    bytes >= CHUNK_BYTES.min(object_bytes / CHUNKS_PER_OBJECT)
-                };
-                let (blocks, later) =
-                    rest.split_at(rest.iter().position(is_full).map_or(rest.len(), |at| at + 1));
-                chunks.push(append_chunk(&mut object, blocks));
-                rest = later;
+    /// The objects and their rows, still without names.
+    pub(crate) fn encode(&self, span_bytes: u64) -> impl Iterator<Item = (Bytes, ObjectRow)> {
+        let mut objects = Vec::<(u64, Vec<&[_]>)>::new();
+        for blocks in self.streams.values() {
+            let added: u64 = blocks.iter().map(|(_, block)| stored_bytes(block)).sum();
+            match objects.last_mut() {
+                Some((bytes, streams)) if *bytes + added <= span_bytes / OBJECTS_PER_SPAN => {
+                    *bytes += added;
+                    streams.push(blocks);
+                }
+                _ => objects.push((added, vec![blocks])),
             }
         }
-        let head = Vec::from_iter(chunks.chunks(PAGE_CHUNKS).map(|page| DirectoryPage {
-            first_stream: page[0].stream,
-            last_stream: page[page.len() - 1].stream,
-            extent: Extent::append(&mut object, &encode(&page.to_vec())),
-        }));
-        let row = ObjectRow {
-            after: chunks.iter().map(|chunk| chunk.start.version).min()?.minus_saturating(1),
-            through: chunks.iter().map(|chunk| chunk.end.version).max()?,
-            head: Extent::append(&mut object, &encode(&head)),
-            times: chunks.iter().map(|chunk| chunk.times).reduce(Times::union)?,
-            streams: StreamFilter::of(self.streams.keys().copied()),
-            ..ObjectRow::default()
-        };
-        Some((object.into(), row))
+        let chunk_bytes = CHUNK_BYTES.min(span_bytes / CHUNKS_PER_SPAN);
+        objects
+            .into_iter()
+            .filter_map(move |(bytes, streams)| encode_object(&streams, bytes, chunk_bytes))
     }
+}
+
+fn encode_object(
+    streams: &[&[(Position, ArchivedBlock)]],
+    block_bytes: u64,
+    chunk_bytes: u64,
+) -> Option<(Bytes, ObjectRow)> {
+    let mut object = Vec::with_capacity((block_bytes + block_bytes / 16) as usize);
+    object.extend_from_slice(MAGIC);
+    let mut chunks = Vec::new();
+    for blocks in streams {
+        let mut bytes = 0;
+        let runs = blocks.chunk_by(|(end, block), (_, next)| {
+            bytes += stored_bytes(block);
+            let continues = bytes < chunk_bytes && end.offset == next.entry.base_offset;
+            bytes = if continues { bytes } else { 0 };
+            continues
+        });
+        chunks.extend(runs.map(|blocks| append_chunk(&mut object, blocks)));
+    }
+    let head = Vec::from_iter(chunks.chunks(PAGE_CHUNKS).map(|page| DirectoryPage {
+        first_stream: page[0].stream,
+        last_stream: page[page.len() - 1].stream,
+        extent: Extent::append(&mut object, &encode(&page.to_vec())),
+    }));
+    let scope = Scope {
+        after: chunks.iter().map(|chunk| chunk.start.version).min()?.minus_saturating(1),
+        through: chunks.iter().map(|chunk| chunk.end.version).max()?,
+        times: chunks.iter().map(|chunk| chunk.times).reduce(Times::union)?,
+        streams: chunks.iter().map(|chunk| chunk.stream).collect(),
+    };
+    let head = Extent::append(&mut object, &encode(&head));
+    Some((object.into(), ObjectRow { scope, head, ..ObjectRow::default() }))
 }
 
 fn stored_bytes(block: &ArchivedBlock) -> u64 {

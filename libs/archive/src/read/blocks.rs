@@ -1,22 +1,23 @@
 //! Reads whole versions of some streams, in order.
 //!
-//! An object is sorted by stream, so a response takes the chunks that begin first, and ends before the first
+//! A span is grouped by stream, so a response takes the chunks that begin first, and ends before the first
 //! chunk that it has left out.
 
+use std::rc::Rc;
+
 use common::archive::{ArchivedBlock, Read, Request, Response};
-use common::message::CopiedTrim;
 use common::{LogBug, StreamId, Version};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 
-use super::Reader;
-use super::objects::Object;
-use crate::format::manifest::StreamRow;
+use super::{Reader, trimmed};
+use crate::format::index::{Span, Summary};
 use crate::format::object::Chunk;
+use crate::index::Query;
 use crate::snapshot::Snapshot;
-use crate::{ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 
-/// The objects that one response searches. If they have no block, it only advances the watermark.
-const OBJECTS_MAX: usize = 8;
+/// The spans that one response searches. If they have no block, it only advances the watermark.
+const SPANS_MAX: usize = 8;
 /// Read-ahead covers this many responses.
 const RESPONSES_AHEAD: u64 = 4;
 /// A response counts this for a block's entry, as a log server does.
@@ -24,6 +25,8 @@ const ENTRY_BYTES: u64 = 32;
 
 /// The streams of a read that have blocks left, each with the version after which they are wanted.
 struct Wanted<'a> {
+    reader: &'a Reader,
+    snapshot: &'a Snapshot,
     read: &'a Read,
     streams: Vec<StreamId>,
     starts: Vec<Version>,
@@ -34,12 +37,15 @@ impl Reader {
     pub async fn read_ahead(&self, request: &Request, through: Version) {
         let Request::Read(read @ Read { needs: Some(_), .. }) = request else { return };
         let snapshot = self.snapshot();
-        let wanted = Wanted::new(&snapshot, read, through);
+        let wanted = Wanted::new(self, &snapshot, read, through);
         let mut room_bytes = read.bytes_max * RESPONSES_AHEAD;
-        for object in self.objects_for(&snapshot, &wanted).take(2) {
-            let Ok(chunks) = wanted.chunks_in(object).await else { return };
+        for span in wanted.spans(2).await.unwrap_or_default() {
+            let Ok(chunks) = wanted.chunks_in(&span).await else { return };
             let (chunks, through) = wanted.select(chunks, room_bytes);
-            let is_fetched = object.fetch(chunks.iter().map(Chunk::range).collect()).await.is_ok();
+            let objects = self.objects_with(&snapshot, &span, &chunks);
+            let fetches = objects
+                .map(|(object, chunks)| object.fetch(chunks.iter().map(Chunk::range).collect()));
+            let is_fetched = try_join_all(fetches).await.is_ok();
             room_bytes = room_bytes.saturating_sub(chunks.iter().map(Chunk::body_bytes).sum());
             if !is_fetched || through.is_some() || room_bytes == 0 {
                 return;
@@ -48,84 +54,90 @@ impl Reader {
     }
 
     pub(crate) async fn read(&self, snapshot: &Snapshot, read: &Read) -> Result<Response> {
-        let mut removed =
-            read.starts.iter().map(|(stream, after)| (*stream, *after, snapshot.stream(*stream)));
-        let is_missed =
-            |after: Version, row: &StreamRow| after < row.removed.through.min(row.end.version);
-        if let Some((stream, _, row)) = removed.find(|(_, after, row)| is_missed(*after, row)) {
-            let (through, first_offset) = (row.removed.through, row.removed.first_offset);
-            return Ok(Response::Trimmed(CopiedTrim { stream, through, first_offset }));
+        if let Some(response) = lacking_blocks(snapshot, read) {
+            return Ok(response);
         }
-        let wanted = Wanted::new(snapshot, read, Version::ZERO);
-        let mut objects = Vec::from_iter(self.objects_for(snapshot, &wanted).take(OBJECTS_MAX + 1));
+        let wanted = Wanted::new(self, snapshot, read, Version::ZERO);
+        let mut spans = wanted.spans(SPANS_MAX + 1).await?;
         let mut through = read.through.min(snapshot.manifest.version);
-        if objects.len() > OBJECTS_MAX {
-            through = objects.pop().expect("there are some").row.after;
+        if spans.len() > SPANS_MAX {
+            through = spans.pop().expect("there are some").after();
         }
         // A read of many streams needs a chunk of each for several responses.
-        let largest_bytes = objects.iter().map(|object| object.row.bytes()).max().unwrap_or(0);
+        let largest_bytes = spans.iter().map(|span| span.summary.bytes).max().unwrap_or(0);
         self.0.cache.borrow_mut().grow_to(2 * largest_bytes);
         // Directories are read together, because those of a sparse stream have little.
-        let (mut blocks, mut room_bytes) = (Vec::new(), read.bytes_max);
-        let count = if objects.first().is_some_and(|first| first.row.bytes() > room_bytes) {
-            2
-        } else {
-            OBJECTS_MAX
-        };
-        'objects: for objects in objects.chunks(count) {
-            let directories =
-                join_all(objects.iter().map(|object| wanted.chunks_in(*object))).await;
-            for (object, chunks) in objects.iter().zip(directories) {
-                let chunks = match chunks {
-                    Err(error) if error.kind == ErrorKind::Missing && self.has_bug() => continue,
-                    chunks => chunks?,
-                };
-                let end = wanted.take(*object, chunks, &mut room_bytes, &mut blocks).await?;
+        let mut blocks = Vec::new();
+        let mut room_bytes = read.bytes_max;
+        let is_large = spans.first().is_some_and(|first| first.summary.bytes > room_bytes);
+        'spans: for spans in spans.chunks(if is_large { 2 } else { SPANS_MAX }) {
+            let directories = join_all(spans.iter().map(|span| wanted.chunks_in(span))).await;
+            for (span, chunks) in spans.iter().zip(directories) {
+                let is_missing =
+                    chunks.as_ref().is_err_and(|error| error.kind == ErrorKind::Missing);
+                if is_missing && self.has_bug(LogBug::MissingObjectSkipped) {
+                    continue;
+                }
+                let end = wanted.take(span, chunks?, &mut room_bytes, &mut blocks).await?;
                 if let Some(end) =
-                    end.or((room_bytes <= read.bytes_max / 2).then_some(object.row.through))
+                    end.or((room_bytes <= read.bytes_max / 2).then_some(span.through()))
                 {
                     through = through.min(end);
-                    break 'objects;
+                    break 'spans;
                 }
             }
         }
         Ok(Response::Blocks(through, blocks))
     }
+}
 
-    fn objects_for<'a>(
-        &'a self,
-        snapshot: &'a Snapshot,
-        wanted: &'a Wanted<'_>,
-    ) -> impl Iterator<Item = Object<'a>> {
-        let after = wanted.starts.iter().copied().min().unwrap_or(Version::MAX);
-        let rows = snapshot.objects_in(after, wanted.read.through).filter(|row| {
-            let mut streams = wanted.streams.iter().zip(&wanted.starts);
-            streams.any(|(stream, start)| row.streams.may_have(*stream) && *start < row.through)
-        });
-        let rows =
-            rows.filter(|row| wanted.read.time_range.is_none_or(|range| row.times.overlaps(range)));
-        rows.map(|row| self.object(snapshot, row))
-    }
-
-    fn has_bug(&self) -> bool {
-        self.bugs().is_active_in_log(LogBug::MissingObjectSkipped)
-    }
+/// The response to a read of blocks that were purged, or are in a gap.
+fn lacking_blocks(snapshot: &Snapshot, read: &Read) -> Option<Response> {
+    let starts = snapshot.unbroken_starts(read.through);
+    read.starts.iter().find_map(|&(stream, after)| {
+        let row = snapshot.stream(stream);
+        let start = starts(&row);
+        (after < start.through.min(row.end.version)).then(|| trimmed(stream, start))
+    })
 }
 
 impl<'a> Wanted<'a> {
-    fn new(snapshot: &Snapshot, read: &'a Read, after: Version) -> Self {
+    fn new(reader: &'a Reader, snapshot: &'a Snapshot, read: &'a Read, after: Version) -> Self {
         let starts = read.starts.iter().map(|(stream, start)| (*stream, after.max(*start)));
         let (streams, starts) =
             starts.filter(|(stream, start)| *start < snapshot.stream(*stream).end.version).unzip();
-        Self { read, streams, starts }
+        Self { reader, snapshot, read, streams, starts }
+    }
+
+    /// The first spans that have wanted blocks.
+    async fn spans(&self, count: usize) -> Result<Vec<Rc<Span>>> {
+        let is_wanted = |Summary { scope, .. }: &Summary| {
+            let mut streams = self.streams.iter().zip(&self.starts);
+            self.read.time_range.is_none_or(|range| scope.times.overlaps(range))
+                && streams.any(|(stream, start)| {
+                    *start < scope.through && scope.streams.may_have(*stream)
+                })
+        };
+        let after = self.starts.iter().copied().min().unwrap_or(Version::MAX);
+        let query = Query::oldest(count, after, self.read.through);
+        self.snapshot.index.find(self.reader, query, &is_wanted).await
     }
 
     fn start_of(&self, stream: StreamId) -> Version {
         self.starts[self.streams.binary_search(&stream).expect("only its streams are read")]
     }
 
-    async fn chunks_in(&self, object: Object<'_>) -> Result<Vec<Chunk>> {
-        let mut chunks = object.chunks_of(&self.streams).await?;
+    async fn chunks_in(&self, span: &Span) -> Result<Vec<Chunk>> {
+        // An object whose blocks are all trimmed may be lost, so it is not read.
+        let has_blocks = |stream: &StreamId| {
+            let mut scopes = span.objects.iter().map(|row| &row.scope);
+            scopes.any(|scope| {
+                scope.streams.may_have(*stream)
+                    && scope.overlaps(self.start_of(*stream), self.read.through)
+            })
+        };
+        let streams = Vec::from_iter(self.streams.iter().copied().filter(has_blocks));
+        let mut chunks = self.reader.chunks_in(self.snapshot, span, &streams).await?;
         chunks.retain(|chunk| {
             chunk.end.version > self.start_of(chunk.stream)
                 && chunk.start.version <= self.read.through
@@ -153,35 +165,40 @@ impl<'a> Wanted<'a> {
         (chunks, through)
     }
 
-    /// Appends the whole versions of one object that fit `room_bytes`, and at least one to an empty response.
-    /// Returns the watermark if the object has more.
+    /// Appends the whole versions of one span that fit `room_bytes`, and at least one to an empty response.
+    /// Returns the watermark if the span has more.
     async fn take(
         &self,
-        object: Object<'_>,
+        span: &Span,
         chunks: Vec<Chunk>,
         room_bytes: &mut u64,
         blocks: &mut Vec<ArchivedBlock>,
     ) -> Result<Option<Version>> {
         let (chunks, mut through) = self.select(chunks, *room_bytes);
-        let (limit, mut found) =
-            (through.unwrap_or(Version::MAX).min(self.read.through), Vec::new());
-        let keep = |_, block: ArchivedBlock| {
-            if block.version > self.start_of(block.entry.stream) && block.version <= limit {
-                found.push(block);
-            }
-        };
-        object.visit(&chunks, keep).await?;
-        found.sort_by_key(|block| block.version);
-        for version in found.chunk_by(|one, next| one.version == next.version) {
+        let limit = through.unwrap_or(Version::MAX).min(self.read.through);
+        let objects = self.reader.objects_with(self.snapshot, span, &chunks);
+        let parts = objects.map(|(object, chunks)| async move {
+            let mut found = Vec::new();
+            let keep = |_, block: ArchivedBlock| {
+                if block.version > self.start_of(block.entry.stream) && block.version <= limit {
+                    found.push((object, block));
+                }
+            };
+            object.visit(chunks, keep).await?;
+            Ok::<_, Error>(found)
+        });
+        let mut found = Vec::from_iter(try_join_all(parts).await?.into_iter().flatten());
+        found.sort_by_key(|(_, block)| (block.version, block.entry.stream));
+        for version in found.chunk_by(|(_, one), (_, next)| one.version == next.version) {
             let bytes: u64 =
-                version.iter().map(|block| u64::from(block.entry.bytes) + ENTRY_BYTES).sum();
+                version.iter().map(|(_, block)| u64::from(block.entry.bytes) + ENTRY_BYTES).sum();
             if bytes > *room_bytes && !blocks.is_empty() {
-                through = Some(version[0].version.minus_saturating(1));
+                through = Some(version[0].1.version.minus_saturating(1));
                 break;
             }
-            version.iter().try_for_each(|block| object.check(block))?;
+            version.iter().try_for_each(|(object, block)| object.check(block))?;
             *room_bytes = room_bytes.saturating_sub(bytes);
-            blocks.extend_from_slice(version);
+            blocks.extend(version.iter().map(|(_, block)| block.clone()));
         }
         Ok(through)
     }

@@ -7,13 +7,16 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::objects::READS_MAX;
 use super::{ATTEMPTS_MAX, Reader};
-use crate::format::decode;
+use crate::format::index::{Format1Row, Span};
 use crate::format::manifest::{MANIFESTS, Manifest, PageRef};
+use crate::index::Index;
 use crate::snapshot::{Page, Row, Snapshot, Table};
 use crate::{Error, ErrorKind, Result};
 
 /// A reader that is further behind lists the manifests, which costs as much as a dozen reads.
 const FOLLOWED_MAX: u64 = 8;
+/// After so many looks without a next manifest it lists them too, because that one may be lost.
+const MISSES_MAX: u32 = 100;
 
 impl Reader {
     /// The newest snapshot as of this call.
@@ -42,7 +45,13 @@ impl Reader {
                 Err(error) => return Err(error),
             }
         }
-        Err(ErrorKind::Unavailable.with("manifests were replaced faster than they were read"))
+        Err(Error::outpaced())
+    }
+
+    /// Like [`Reader::refresh_snapshot`], but never stops at a lost manifest, whose number a writer would take.
+    pub(crate) async fn listed_snapshot(&self) -> Result<Rc<Snapshot>> {
+        self.0.misses.set(MISSES_MAX);
+        self.refresh_snapshot().await
     }
 
     pub(crate) async fn manifest(&self, number: u64) -> Result<Option<Manifest>> {
@@ -52,26 +61,62 @@ impl Reader {
 
     /// Reads the pages of `manifest` that `known` does not have.
     pub(crate) async fn load(&self, manifest: Manifest, known: &Snapshot) -> Result<Snapshot> {
-        let streams = self.load_table(&manifest.stream_pages, &known.streams).await?;
-        let objects = self.load_table(&manifest.object_pages, &known.objects).await?;
-        Ok(Snapshot { manifest, streams, objects })
+        let mut streams = self.load_table(&manifest.stream_pages, &known.streams).await?;
+        let gaps = self.load_table(&manifest.gap_pages, &known.gaps).await?;
+        let index = match manifest.object_pages.first().copied() {
+            _ if !manifest.has_index => {
+                // The next commit gives each page its second copy.
+                streams.mark_changed();
+                Index::of(&self.format_1_spans(&manifest).await?)
+            }
+            Some(root) if known.index.stored == Some(root) => known.index.clone(),
+            Some(root) => Index {
+                root: Rc::new(self.page(root).await?),
+                stored: Some(root),
+                dropped: Vec::new(),
+            },
+            None => Index::default(),
+        };
+        Ok(Snapshot { manifest, streams, gaps, index })
+    }
+
+    pub(crate) async fn format_1_spans(&self, manifest: &Manifest) -> Result<Vec<Rc<Span>>> {
+        let pages =
+            stream::iter(&manifest.object_pages).map(|page| self.page::<Vec<Format1Row>>(*page));
+        let rows = pages.buffered(READS_MAX).try_concat().await?;
+        Ok(rows.into_iter().map(|row| Rc::new(row.into())).collect())
+    }
+
+    /// The number of the newest manifest; 0 if there is none.
+    pub(crate) async fn newest_number(&self) -> Result<u64> {
+        // A directory can have an empty folder, after a write that failed.
+        for folder in self.numbers_in(MANIFESTS.to_owned()).await?.into_values().rev() {
+            if let Some((number, _)) = self.numbers_in(folder).await?.pop_last() {
+                return Ok(number);
+            }
+        }
+        Ok(0)
+    }
+
+    pub(crate) async fn listed_manifest(&self, number: u64) -> Result<Manifest> {
+        self.manifest(number).await?.ok_or_else(|| Error::missing(Manifest::name(number)))
     }
 
     async fn newest_after(&self, known: u64) -> Result<Option<Manifest>> {
-        let mut newest = None;
-        if known > 0 {
+        let misses = &self.0.misses;
+        if known > 0 && misses.get() < MISSES_MAX {
+            let mut newest = None;
             for number in known + 1..=known + FOLLOWED_MAX {
-                let Some(next) = self.manifest(number).await? else { return Ok(newest) };
-                newest = Some(next);
+                let Some(bytes) = self.bucket().read(Manifest::name(number), None).await? else {
+                    misses.set(if newest.is_some() { 0 } else { misses.get() + 1 });
+                    return newest.transpose();
+                };
+                newest = Some(Manifest::decode(number, &bytes));
             }
         }
-        // A directory can have an empty folder, after a write that failed.
-        for folder in self.numbers_in(MANIFESTS.to_owned()).await?.into_values().rev() {
-            if let Some((number, name)) = self.numbers_in(folder).await?.pop_last() {
-                return self.manifest(number).await?.ok_or_else(|| Error::missing(name)).map(Some);
-            }
-        }
-        Ok(newest)
+        let number = self.newest_number().await?;
+        misses.set(0);
+        if number > known { self.listed_manifest(number).await.map(Some) } else { Ok(None) }
     }
 
     /// The entries of a folder whose names are numbers.
@@ -88,12 +133,10 @@ impl Reader {
             if let Some(known) = known.get(&page.name) {
                 return Ok(Page::clone(known));
             }
-            let bytes = self.bucket().read(page.name.to_string(), None).await?;
-            let rows =
-                decode::<Vec<R>>(&bytes.ok_or_else(|| Error::missing(page.name))?, page.checksum);
-            let rows = rows.filter(|rows| !rows.is_empty());
-            let rows =
-                rows.ok_or_else(|| Error::damaged(page.name, "the page fails its checksum"))?;
+            let rows: Vec<R> = self.page(*page).await?;
+            if rows.is_empty() {
+                return Err(Error::damaged(page.name, "the page is empty"));
+            }
             Ok::<_, Error>(Page { rows: Rc::new(rows), stored: Some(*page) })
         };
         Ok(Table { pages: stream::iter(listed).map(load).buffered(READS_MAX).try_collect().await? })

@@ -1,18 +1,18 @@
-//! Finds a place in a stream: for seeks, for trims, and to check an eviction.
+//! Finds a place in a stream, for seeks and for trims.
 
-use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use common::archive::{ArchivedBlock, Eviction};
 use common::message::Place;
 use common::{Offset, StreamId, Version};
-use futures_util::future::try_join_all;
 
 use super::Reader;
-use super::objects::READS_MAX;
-use crate::format::manifest::{ObjectRow, Position};
+use crate::Result;
+use crate::format::index::{Span, Summary};
+use crate::format::manifest::Position;
 use crate::format::object::Chunk;
+use crate::index::Query;
 use crate::snapshot::Snapshot;
-use crate::{Error, Result};
 
 /// The blocks of one stream in `(start.version, through]`.
 #[derive(Clone, Copy)]
@@ -36,6 +36,45 @@ impl Reader {
         self.search(snapshot, stream, start, through).last().await
     }
 
+    /// Like [`Reader::last_through`], but also if that block is lost: a trim is how an operator gives it up.
+    pub(super) async fn last_for_trim(
+        &self,
+        snapshot: &Snapshot,
+        eviction: &Eviction,
+        start: (Version, Offset),
+        through: Version,
+    ) -> Result<Position> {
+        match self.last_through(snapshot, eviction.stream, start, through).await {
+            Err(error) if error.is_damage() => {
+                let next = self.first_after(snapshot, eviction.stream, through).await?;
+                next.map(|next| Position { version: through, ..next }).ok_or(error)
+            }
+            found => found,
+        }
+    }
+
+    /// The place before the stream's first block above a version.
+    pub(crate) async fn first_after(
+        &self,
+        snapshot: &Snapshot,
+        stream: StreamId,
+        after: Version,
+    ) -> Result<Option<Position>> {
+        let search = self.search(snapshot, stream, (after, Offset::ZERO), Version::MAX);
+        let mut query = Query::oldest(1, after, snapshot.stream(stream).end.version);
+        while let Some(span) = search.span(query).await? {
+            match search.chunks_in(&span).await?.first() {
+                Some(chunk) if chunk.start.version > after => return Ok(Some(chunk.start)),
+                Some(chunk) => {
+                    let blocks = search.blocks_of(&span, chunk).await?;
+                    return Ok(blocks.first().map(|(end, block)| end.before(block)));
+                }
+                None => query.after = span.through(),
+            }
+        }
+        Ok(None)
+    }
+
     /// The place after the last evicted block before a seek target.
     pub(super) async fn locate(
         &self,
@@ -53,15 +92,16 @@ impl Reader {
             }
             // Like a log server, it stops at the first later time, because a clock may have been set back.
             Place::Time(time) => {
-                let mut objects = search.objects();
-                let Some(row) = objects.find(|row| row.times.last_commit >= time) else {
+                let is_later = |summary: &Summary| summary.scope.times.last_commit >= time;
+                let query = Query::oldest(1, search.start.version, search.through);
+                let Some(span) = snapshot.index.find(self, query, &is_later).await?.pop() else {
                     return search.last().await;
                 };
-                let chunks = search.chunks_in(row).await?;
-                let mut through = row.through;
+                let chunks = search.chunks_in(&span).await?;
+                let mut through = span.through();
                 if let Some(chunk) = chunks.iter().find(|chunk| chunk.times.last_commit >= time) {
                     let later = search
-                        .blocks_of(row, chunk)
+                        .blocks_of(&span, chunk)
                         .await?
                         .into_iter()
                         .find(|(_, of)| of.commit_time >= time);
@@ -73,54 +113,6 @@ impl Reader {
         }
     }
 
-    /// Those of the evictions whose last block the archive has (I23). A pinned stream is left out, and so is
-    /// one that the archive knows to be trimmed further.
-    pub(super) async fn check(
-        &self,
-        snapshot: &Snapshot,
-        evictions: &[Eviction],
-    ) -> Result<Vec<Eviction>> {
-        let differs = |of: &Eviction| {
-            Error::diverged(format!(
-                "{} ends at {} in {} here, but not there",
-                of.stream, of.end_offset, of.last
-            ))
-        };
-        let mut by_object = BTreeMap::<Version, (&ObjectRow, Vec<Eviction>)>::new();
-        for mut eviction in evictions.iter().copied() {
-            let row = snapshot.stream(eviction.stream);
-            if row.is_pinned
-                || eviction.last > snapshot.manifest.version
-                || eviction.last <= row.removed.through
-            {
-                continue;
-            }
-            let object =
-                snapshot.objects_in(eviction.last.minus_saturating(1), eviction.last).next();
-            let object = object.ok_or_else(|| differs(&eviction))?;
-            eviction.archive = snapshot.manifest.archive;
-            by_object.entry(object.through).or_insert((object, Vec::new())).1.push(eviction);
-        }
-        for (row, evictions) in by_object.values() {
-            let streams = Vec::from_iter(evictions.iter().map(|eviction| eviction.stream));
-            let chunks = self.object(snapshot, row).chunks_of(&streams).await?;
-            if let Some(absent) = evictions.iter().find(|eviction| !has_end(&chunks, eviction)) {
-                return Err(differs(absent));
-            }
-        }
-        let checked = Vec::from_iter(by_object.into_values().flat_map(|(_, evictions)| evictions));
-        // Reading every last block would download most of the archive again. Another history has other
-        // versions from some point on, so the newest block tells.
-        if let Some(newest) = checked.iter().max_by_key(|eviction| eviction.last) {
-            let start = (newest.last.minus_saturating(1), Offset::ZERO);
-            let found = self.last_through(snapshot, newest.stream, start, newest.last).await?;
-            if (found.version, found.offset) != (newest.last, newest.end_offset) {
-                return Err(differs(newest));
-            }
-        }
-        Ok(checked)
-    }
-
     fn search<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -128,20 +120,18 @@ impl Reader {
         (version, offset): (Version, Offset),
         through: Version,
     ) -> Search<'a> {
-        let removed = snapshot.stream(stream).removed.position();
-        let start =
-            if removed.offset > offset { removed } else { Position { version, offset, bytes: 0 } };
+        let start = Position { version, offset, bytes: 0 };
         Search { reader: self, snapshot, stream, start, through }
     }
 }
 
-impl<'a> Search<'a> {
+impl Search<'_> {
     /// The place after the last block, or the start if there is none.
     async fn last(self) -> Result<Position> {
-        let Some((row, chunks)) = self.last_chunks(self.through).await? else {
+        let Some((span, chunks)) = self.last_chunks(self.through).await? else {
             return Ok(self.start);
         };
-        self.last_in(row, &chunks, |_| true).await
+        self.last_in(&span, &chunks, |_| true).await
     }
 
     /// Like [`Search::last`], among the blocks whose ends satisfy `is_before`. These must come first.
@@ -149,54 +139,45 @@ impl<'a> Search<'a> {
         let (mut found, mut low, mut high) = (self.start, self.start.version, self.through);
         while low < high {
             let middle = low.plus(high.since(low).div_ceil(2));
-            // The whole object at the middle, so that every step rules out at least one.
-            let Some(next) =
-                self.snapshot.objects_in(middle.minus_saturating(1), Version::MAX).next()
+            // The whole span at the middle, so that every step rules out at least one.
+            let Some(next) = self.span(Query::oldest(1, middle.minus_saturating(1), high)).await?
             else {
                 high = middle.minus_saturating(1);
                 continue;
             };
             let rest = Self { start: Position { version: low, ..found }, ..self };
-            let Some((row, chunks)) = rest.last_chunks(next.through.min(high)).await? else {
-                low = next.through;
+            let Some((span, chunks)) = rest.last_chunks(next.through().min(high)).await? else {
+                low = next.through();
                 continue;
             };
-            let last = rest.last_in(row, &chunks, &is_before).await?;
+            let last = rest.last_in(&span, &chunks, &is_before).await?;
             if last == chunks[chunks.len() - 1].end {
-                (found, low) = (last, next.through);
+                found = last;
+                low = next.through();
             } else if last != rest.start {
                 return Ok(last);
             } else {
-                high = row.after;
+                high = span.after();
             }
         }
         Ok(found)
     }
 
-    fn objects(self) -> impl Iterator<Item = &'a ObjectRow> {
-        self.snapshot.objects_in(self.start.version, self.through)
+    /// The span of the query that may have the stream.
+    async fn span(self, query: Query) -> Result<Option<Rc<Span>>> {
+        let has_stream = |summary: &Summary| summary.scope.streams.may_have(self.stream);
+        Ok(self.snapshot.index.find(self.reader, query, &has_stream).await?.pop())
     }
 
-    /// The last object with chunks that begin at or below `through`, and those chunks.
-    async fn last_chunks(self, through: Version) -> Result<Option<(&'a ObjectRow, Vec<Chunk>)>> {
-        let through = through.min(self.snapshot.stream(self.stream).end.version);
-        let within =
-            self.snapshot.objects.from(through.0).next().map_or(through, |row| row.through);
-        let rows = self.snapshot.objects.down_from(within.0);
-        let rows = rows.take_while(|row| row.through > self.start.version);
-        let mut rows = rows.filter(|row| row.after < through && row.streams.may_have(self.stream));
-        // The first object usually has the stream. If it is sparse, many may not.
-        let mut count = 1;
-        while let some @ [_, ..] = &Vec::from_iter(rows.by_ref().take(count))[..] {
-            let found =
-                try_join_all(some.iter().map(|row| Self { through, ..self }.chunks_in(row)))
-                    .await?;
-            if let Some(last) =
-                some.iter().copied().zip(found).find(|(_, chunks)| !chunks.is_empty())
-            {
-                return Ok(Some(last));
+    /// The last span with chunks that begin at or below `through`, and those chunks.
+    async fn last_chunks(self, through: Version) -> Result<Option<(Rc<Span>, Vec<Chunk>)>> {
+        let mut through = through.min(self.snapshot.stream(self.stream).end.version);
+        while let Some(span) = self.span(Query::newest(1, self.start.version, through)).await? {
+            let chunks = Self { through, ..self }.chunks_in(&span).await?;
+            if !chunks.is_empty() {
+                return Ok(Some((span, chunks)));
             }
-            count = READS_MAX.min(count * 2);
+            through = span.after();
         }
         Ok(None)
     }
@@ -204,7 +185,7 @@ impl<'a> Search<'a> {
     /// The last end within these chunks that satisfies `is_before`, or the start if there is none.
     async fn last_in(
         self,
-        row: &ObjectRow,
+        span: &Span,
         chunks: &[Chunk],
         is_before: impl Fn(&Position) -> bool,
     ) -> Result<Position> {
@@ -212,14 +193,20 @@ impl<'a> Search<'a> {
         let (whole, rest) = chunks.split_at(chunks.partition_point(|chunk| is_before(&chunk.end)));
         let mut last = whole.last().map(|chunk| chunk.end);
         if let Some(chunk) = rest.first().filter(|chunk| is_before(&chunk.start)) {
-            let ends = self.blocks_of(row, chunk).await?.into_iter().map(|(end, _)| end);
+            let ends = self.blocks_of(span, chunk).await?.into_iter().map(|(end, _)| end);
             last = ends.take_while(is_before).last().or(last);
         }
         Ok(last.filter(|last| last.version > self.start.version).unwrap_or(self.start))
     }
 
-    async fn chunks_in(self, row: &ObjectRow) -> Result<Vec<Chunk>> {
-        let mut chunks = self.reader.object(self.snapshot, row).chunks_of(&[self.stream]).await?;
+    async fn chunks_in(self, span: &Span) -> Result<Vec<Chunk>> {
+        let mut scopes = span.objects.iter().map(|row| &row.scope);
+        if !scopes.any(|scope| {
+            scope.streams.may_have(self.stream) && scope.overlaps(self.start.version, self.through)
+        }) {
+            return Ok(Vec::new());
+        }
+        let mut chunks = self.reader.chunks_in(self.snapshot, span, &[self.stream]).await?;
         chunks.retain(|chunk| {
             chunk.end.version > self.start.version && chunk.start.version <= self.through
         });
@@ -227,29 +214,14 @@ impl<'a> Search<'a> {
     }
 
     /// Without those that the start has passed.
-    async fn blocks_of(
-        self,
-        row: &ObjectRow,
-        chunk: &Chunk,
-    ) -> Result<Vec<(Position, ArchivedBlock)>> {
+    async fn blocks_of(self, span: &Span, chunk: &Chunk) -> Result<Vec<(Position, ArchivedBlock)>> {
         let mut blocks = Vec::new();
-        let object = self.reader.object(self.snapshot, row);
-        object.visit(core::slice::from_ref(chunk), |end, block| blocks.push((end, block))).await?;
+        for (object, chunks) in
+            self.reader.objects_with(self.snapshot, span, core::slice::from_ref(chunk))
+        {
+            object.visit(chunks, |end, block| blocks.push((end, block))).await?;
+        }
         blocks.retain(|(end, _)| end.version > self.start.version);
         Ok(blocks)
     }
-}
-
-/// Whether an object's directory agrees with the end of an eviction.
-fn has_end(chunks: &[Chunk], eviction: &Eviction) -> bool {
-    let key = (eviction.stream, eviction.last);
-    chunks.get(chunks.partition_point(|chunk| (chunk.stream, chunk.end.version) < key)).is_some_and(
-        |chunk| {
-            chunk.stream == eviction.stream
-                && chunk.start.version <= eviction.last
-                && chunk.start.offset < eviction.end_offset
-                && chunk.end.offset.cmp(&eviction.end_offset)
-                    == chunk.end.version.cmp(&eviction.last)
-        },
-    )
 }

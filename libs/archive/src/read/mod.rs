@@ -1,28 +1,43 @@
 //! Answers a log server's requests from the newest manifest that it has seen.
 //!
-//! The archiver deletes an object as soon as a manifest has dropped it. So a missing object is an error only
-//! if no newer manifest exists.
+//! That manifest may be outdated, so a missing object is an error only if the newest one lists it too.
 
 mod blocks;
 mod cache;
+mod damage;
+mod evictions;
 mod load;
 mod locate;
 mod objects;
+mod pages;
+mod scan;
 
 use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use common::archive::{ArchiveId, Request, Response};
-use common::{InjectedBugs, Version, WallTime};
+use common::archive::{ArchiveId, Eviction, Request, Response};
+use common::message::CopiedTrim;
+use common::{InjectedBugs, LogBug, StreamId, Version, WallTime};
 
 use self::cache::Cache;
-use crate::format::manifest::{Manifest, Position};
+pub use self::damage::Checked;
+pub(crate) use self::damage::Depth;
+use self::damage::Findings;
+use self::pages::PageCache;
+pub(crate) use self::scan::Ranges;
+use crate::bucket::Retrying;
+use crate::format::manifest::{Manifest, Position, Trim};
+use crate::index::PAGE_ENTRIES_MAX;
+use crate::members::Members;
 use crate::snapshot::Snapshot;
 use crate::{Bucket, Error, ErrorKind, Result};
 
 /// How often one request starts over with a newer manifest.
 const ATTEMPTS_MAX: usize = 8;
+/// Lets a check read each directory with one request.
+const CHECK_CACHE_BYTES: u64 = 1 << 20;
+const SOURCE_CACHE_BYTES: u64 = 64 << 20;
 
 /// Reads an archive. Clones share the manifest and the cache.
 #[derive(Clone)]
@@ -30,11 +45,19 @@ pub struct Reader(Rc<Shared>);
 
 struct Shared {
     bucket: Rc<dyn Bucket>,
-    origins: RefCell<BTreeMap<String, Rc<dyn Bucket>>>,
+    origins: Rc<RefCell<BTreeMap<String, Rc<dyn Bucket>>>>,
+    /// Reads the archive from which this one was forked.
+    source: RefCell<Option<Reader>>,
     /// Its manifest has the number 0 until one is found.
     snapshot: RefCell<Rc<Snapshot>>,
     cache: RefCell<Cache>,
+    pages: RefCell<PageCache>,
+    /// The looks for a next manifest since the last one was found.
+    misses: Cell<u32>,
+    findings: RefCell<Findings>,
+    members: RefCell<Rc<Members>>,
     bugs: Cell<InjectedBugs>,
+    page_entries_max: Cell<usize>,
 }
 
 /// The state of the archive, according to the newest manifest that was read.
@@ -51,22 +74,15 @@ pub struct Status {
     pub objects: u64,
     /// Their size.
     pub bytes: u64,
-    /// The part of that size which is still to be copied from the archive of a restore.
+    /// The part of that size which is still to be copied after a restore or a move.
     pub bytes_to_copy: u64,
 }
 
 impl Reader {
-    /// A reader that keeps up to `cache_bytes` of objects in memory, or two objects if those are larger.
+    /// A reader that keeps up to `cache_bytes` of objects in memory, or two spans if those are larger.
     #[must_use]
     pub fn new(bucket: Rc<dyn Bucket>, cache_bytes: u64) -> Self {
-        let (origins, snapshot, bugs) = Default::default();
-        Self(Rc::new(Shared {
-            bucket,
-            origins,
-            snapshot,
-            cache: Cache::new(cache_bytes).into(),
-            bugs,
-        }))
+        Self(Rc::new(Shared::new(bucket, cache_bytes)))
     }
 
     /// Activates injected bugs, here and in an archiver that uses this reader.
@@ -78,18 +94,22 @@ impl Reader {
 
     /// Carries out a request.
     pub async fn respond(&self, request: &Request) -> Result<Response> {
+        let mut earlier = None;
         for _ in 0..ATTEMPTS_MAX {
-            let snapshot = self.snapshot_for(request).await?;
-            match self.respond_from(&snapshot, request).await {
-                Err(error) if error.kind == ErrorKind::Missing => {
-                    if self.refresh_snapshot().await?.manifest.number == snapshot.manifest.number {
-                        return Err(error);
-                    }
+            let (reader, snapshot) = self.snapshot_for(request).await?;
+            match reader.respond_from(&snapshot, request).await {
+                Err(error) if error.is_damage() && earlier.as_ref() != Some(&error) => {
+                    earlier = Some(error);
+                    reader.refresh().await?;
                 }
-                result => return result,
+                Err(error) => {
+                    reader.note_damage(&error);
+                    return Err(unless_on_disk(request, error));
+                }
+                response => return response,
             }
         }
-        Err(ErrorKind::Unavailable.with("objects were replaced faster than they were read"))
+        Err(Error::outpaced())
     }
 
     /// Looks for a newer manifest.
@@ -103,41 +123,67 @@ impl Reader {
         self.snapshot().manifest.number
     }
 
-    /// The state of the archive. It visits the row of every object.
+    /// The state of the archive.
     #[must_use]
     pub fn status(&self) -> Status {
         let snapshot = self.snapshot();
-        let (manifest, version, time) = (
-            snapshot.manifest.number,
-            snapshot.manifest.version,
-            snapshot.manifest.consistent_time,
-        );
-        let mut status = Status { manifest, version, time, ..Status::default() };
-        for object in snapshot.objects.iter() {
-            status.objects += 1;
-            status.bytes += object.bytes();
-            status.bytes_to_copy += if object.origin > 0 { object.bytes() } else { 0 };
+        let summary = snapshot.index.summary();
+        Status {
+            manifest: snapshot.manifest.number,
+            version: snapshot.manifest.version,
+            time: snapshot.manifest.consistent_time,
+            objects: summary.objects,
+            bytes: summary.bytes,
+            bytes_to_copy: summary.bytes_to_copy,
         }
-        status
     }
 
     /// The version that a restore has by default. It is below [`Status::version`] while trims overtake the
     /// archiver.
     pub async fn consistent_version(&self) -> Result<Version> {
-        Ok(self.consistent_manifest(&self.snapshot()).await?.version)
+        Ok(self.consistent_manifest(&self.snapshot().manifest).await?.version)
     }
 
-    pub(crate) async fn consistent_manifest(&self, newest: &Snapshot) -> Result<Manifest> {
-        let number = newest.manifest.consistent;
-        self.manifest(number).await?.ok_or_else(|| Error::missing(Manifest::name(number)))
+    /// It is empty if the archive has not been consistent since its move.
+    pub(crate) async fn consistent_manifest(&self, newest: &Manifest) -> Result<Manifest> {
+        match newest.consistent {
+            0 if newest.number > 0 => Ok(Manifest::default()),
+            number => self.listed_manifest(number).await,
+        }
     }
 
     pub(crate) fn bucket(&self) -> &dyn Bucket {
         &*self.0.bucket
     }
 
-    pub(crate) fn bugs(&self) -> InjectedBugs {
-        self.0.bugs.get()
+    pub(crate) fn retrying_bucket(&self) -> Retrying {
+        Retrying(self.0.bucket.clone())
+    }
+
+    /// A reader that sees what the bucket has now, for one check.
+    pub(crate) fn uncached(&self) -> Self {
+        let shared = Shared::new(Rc::new(self.retrying_bucket()), CHECK_CACHE_BYTES);
+        Self(Rc::new(Shared { origins: self.0.origins.clone(), ..shared }))
+    }
+
+    pub(crate) fn has_bug(&self, bug: LogBug) -> bool {
+        self.0.bugs.get().is_active_in_log(bug)
+    }
+
+    pub(crate) fn members(&self) -> Rc<Members> {
+        self.0.members.borrow().clone()
+    }
+
+    pub(crate) fn set_members(&self, members: Members) {
+        self.0.members.replace(Rc::new(members));
+    }
+
+    pub(crate) fn page_entries_max(&self) -> usize {
+        self.0.page_entries_max.get()
+    }
+
+    pub(crate) fn set_page_entries_max(&self, count: usize) {
+        self.0.page_entries_max.set(count);
     }
 
     pub(crate) fn snapshot(&self) -> Rc<Snapshot> {
@@ -148,30 +194,47 @@ impl Reader {
     pub(crate) fn install(&self, snapshot: Rc<Snapshot>) {
         let mut known = self.0.snapshot.borrow_mut();
         if snapshot.manifest.number > known.manifest.number {
+            self.0.source.borrow_mut().take_if(|_| snapshot.manifest.source.is_empty());
             *known = snapshot;
         }
     }
 
     async fn respond_from(&self, snapshot: &Snapshot, request: &Request) -> Result<Response> {
         let located = |position: Position| Response::Located(position.version, position.offset);
-        match request {
-            Request::Read(read) => self.read(snapshot, read).await,
+        let kept = |eviction: &Eviction| {
+            snapshot.unbroken_starts(eviction.last)(&snapshot.stream(eviction.stream))
+        };
+        match *request {
+            Request::Read(ref read) => self.read(snapshot, read).await,
             Request::Locate { eviction, start, place } => {
-                self.locate(snapshot, eviction, *start, *place).await.map(located)
+                let kept = kept(&eviction);
+                if start.1 < kept.first_offset {
+                    return Ok(trimmed(eviction.stream, kept));
+                }
+                self.locate(snapshot, &eviction, start, place).await.map(located)
             }
-            Request::LastThrough { eviction, start, through } => {
-                self.last_through(snapshot, eviction.stream, *start, *through).await.map(located)
+            Request::LastThrough { eviction, mut start, through } => {
+                let kept = kept(&eviction);
+                if start.1 < kept.first_offset {
+                    if through < kept.through {
+                        return Ok(trimmed(eviction.stream, kept));
+                    }
+                    start = (kept.through, kept.first_offset);
+                }
+                self.last_for_trim(snapshot, &eviction, start, through).await.map(located)
             }
-            Request::Check(evictions) => Ok(Response::Checked(
-                snapshot.manifest.version,
-                self.check(snapshot, evictions).await?,
-            )),
-            other => unreachable!("{other:?} is a new kind of request"),
+            Request::Check(ref evictions) => {
+                let last_blocks =
+                    evictions.iter().map(|eviction| (eviction.last.minus_saturating(1), *eviction));
+                self.verify(snapshot, &Vec::from_iter(last_blocks)).await
+            }
+            Request::Verify(ref planned) => self.verify(snapshot, planned).await,
+            ref other => unreachable!("{other:?} is a new kind of request"),
         }
     }
 
-    /// A snapshot of the archive that has the evicted blocks of a request.
-    async fn snapshot_for(&self, request: &Request) -> Result<Rc<Snapshot>> {
+    /// The archive that has the evicted blocks of a request, and a snapshot of it.
+    async fn snapshot_for(&self, request: &Request) -> Result<(Self, Rc<Snapshot>)> {
         let needs: Option<(ArchiveId, Version)> = match request {
             Request::Read(read) => read.needs,
             Request::Locate { eviction, .. } | Request::LastThrough { eviction, .. } => {
@@ -189,19 +252,87 @@ impl Reader {
         if snapshot.manifest.version < wanted {
             snapshot = self.refresh_snapshot().await?;
         }
-        let Some((archive, version)) = needs else { return Ok(snapshot) };
-        let (location, manifest) = (self.bucket().location(), &snapshot.manifest);
+        let Some((archive, version)) = needs else { return Ok((self.clone(), snapshot)) };
+        let location = self.bucket().location();
+        let manifest = &snapshot.manifest;
         if manifest.number == 0 {
             Err(ErrorKind::NotFound
                 .with(format!("records were evicted, but {location} has no archive")))
-        } else if manifest.archive != archive {
-            Err(Error::diverged(format!("records were evicted to another archive than {location}")))
-        } else if manifest.version < version {
-            Err(Error::missing(format!("a manifest for {version} in {location}")))
+        } else if !manifest.continues(archive, version) {
+            Err(self.other_archive())
+        } else if manifest.version >= version {
+            Ok((self.clone(), snapshot))
+        } else if manifest.source.is_empty() || manifest.archive == archive {
+            let what =
+                format!("{version} was evicted, but {location} ends at {}", manifest.version);
+            Err(ErrorKind::Missing.with(what))
         } else {
-            Ok(snapshot)
+            let bucket = self.origin(&manifest.source)?;
+            let open = || Self::new(bucket, SOURCE_CACHE_BYTES);
+            let source = self.0.source.borrow_mut().get_or_insert_with(open).clone();
+            if source.manifest_number() == 0 {
+                source.refresh().await?;
+            }
+            // A copy of this archive in its source's place would refer to itself.
+            if source.snapshot().manifest.continues(manifest.archive, Version::ZERO) {
+                return Err(source.other_archive());
+            }
+            Box::pin(source.snapshot_for(request)).await
         }
     }
+
+    fn origin(&self, location: &str) -> Result<Rc<dyn Bucket>> {
+        let mut origins = self.0.origins.borrow_mut();
+        if !origins.contains_key(location) {
+            origins.insert(location.to_owned(), self.bucket().open(location)?);
+        }
+        Ok(origins[location].clone())
+    }
+
+    pub(crate) fn not_found(&self) -> Error {
+        ErrorKind::NotFound.with(format!("{} has no archive", self.bucket().location()))
+    }
+
+    pub(crate) fn other_archive(&self) -> Error {
+        Error::diverged(format!(
+            "records were evicted to another archive than {}",
+            self.bucket().location()
+        ))
+    }
+}
+
+impl Shared {
+    fn new(bucket: Rc<dyn Bucket>, cache_bytes: u64) -> Self {
+        Self {
+            bucket,
+            origins: Rc::default(),
+            source: RefCell::default(),
+            snapshot: RefCell::default(),
+            cache: Cache::new(cache_bytes).into(),
+            pages: RefCell::default(),
+            misses: Cell::default(),
+            findings: RefCell::default(),
+            members: RefCell::default(),
+            bugs: Cell::default(),
+            page_entries_max: PAGE_ENTRIES_MAX.into(),
+        }
+    }
+}
+
+/// A read that lacks only blocks which are not evicted waits for their repair.
+fn unless_on_disk(request: &Request, error: Error) -> Error {
+    let (Request::Read(read), Some(scope)) = (request, &error.scope) else { return error };
+    let is_lost = |&(stream, last): &(StreamId, Version)| {
+        scope.after < last && scope.streams.may_have(stream)
+    };
+    if read.evicted.is_empty() || read.evicted.iter().any(is_lost) {
+        return error;
+    }
+    ErrorKind::Unavailable.with(format!("{}, and waits for its repair", error.detail))
+}
+
+const fn trimmed(stream: StreamId, Trim { through, first_offset, .. }: Trim) -> Response {
+    Response::Trimmed(CopiedTrim { stream, through, first_offset })
 }
 
 impl From<Error> for Response {

@@ -1,16 +1,18 @@
-//! Reads the directory and the chunks of one object. Nearby parts share one request.
+//! Reads the directory and the chunks of an object, or of a span's objects. Nearby parts share one request.
 
 use core::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use common::StreamId;
 use common::archive::ArchivedBlock;
+use common::{StreamId, Version};
+use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use super::Reader;
 use super::cache::Download;
-use crate::format::manifest::{ObjectRow, Position};
+use crate::format::index::{ObjectRow, Scope, Span};
+use crate::format::manifest::Position;
 use crate::format::object::{Chunk, DirectoryPage, Extent};
 use crate::format::{Codec, decode};
 use crate::snapshot::Snapshot;
@@ -37,17 +39,43 @@ impl Reader {
     pub(crate) fn object<'a>(&'a self, snapshot: &'a Snapshot, row: &'a ObjectRow) -> Object<'a> {
         Object { reader: self, origins: &snapshot.manifest.origins, row }
     }
+
+    /// The chunks of these streams, which ascend, by object, by stream and then by version.
+    pub(crate) async fn chunks_in(
+        &self,
+        snapshot: &Snapshot,
+        span: &Span,
+        streams: &[StreamId],
+    ) -> Result<Vec<Chunk>> {
+        let directories =
+            span.objects.iter().map(|row| self.object(snapshot, row).chunks_of(streams));
+        Ok(try_join_all(directories).await?.concat())
+    }
+
+    /// The objects of a span that have these chunks, each with its own.
+    pub(crate) fn objects_with<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        span: &'a Span,
+        mut chunks: &'a [Chunk],
+    ) -> impl Iterator<Item = (Object<'a>, &'a [Chunk])> {
+        span.objects.iter().filter_map(move |row| {
+            let count =
+                chunks.iter().take_while(|chunk| row.scope.streams.may_have(chunk.stream)).count();
+            let own = chunks.split_off(..count).filter(|own| !own.is_empty())?;
+            Some((self.object(snapshot, row), own))
+        })
+    }
 }
 
 impl Object<'_> {
-    /// The chunks of these streams, which ascend, by stream and then by version.
-    pub(crate) async fn chunks_of(self, streams: &[StreamId]) -> Result<Vec<Chunk>> {
+    async fn chunks_of(self, streams: &[StreamId]) -> Result<Vec<Chunk>> {
         let has_any = |first: StreamId, last: StreamId| {
             streams
                 .get(streams.partition_point(|stream| *stream < first))
                 .is_some_and(|next| *next <= last)
         };
-        if !streams.iter().any(|stream| self.row.streams.may_have(*stream)) {
+        if !streams.iter().any(|stream| self.row.scope.streams.may_have(*stream)) {
             return Ok(Vec::new());
         }
         let mut chunks =
@@ -72,6 +100,8 @@ impl Object<'_> {
         for (page, bytes) in pages.iter().zip(fetched) {
             chunks.append(&mut self.decode(page.extent, &bytes)?);
         }
+        // A repair may have moved some streams to other objects.
+        chunks.retain(|chunk: &Chunk| self.row.scope.streams.may_have(chunk.stream));
         Ok(chunks)
     }
 
@@ -84,9 +114,7 @@ impl Object<'_> {
     ) -> Result<()> {
         let fetched = self.fetch(chunks.iter().map(Chunk::range).collect()).await?;
         for (chunk, bytes) in chunks.iter().zip(&fetched) {
-            let blocks = chunk
-                .blocks(bytes)
-                .ok_or_else(|| self.damaged(&format!("a chunk of {}", chunk.stream)))?;
+            let blocks = chunk.blocks(bytes).ok_or_else(|| self.damaged_chunk(chunk))?;
             blocks.for_each(|(end, block)| visit(end, block));
         }
         Ok(())
@@ -96,7 +124,16 @@ impl Object<'_> {
         if crc32c::crc32c(&block.body) == block.entry.checksum {
             return Ok(());
         }
-        Err(self.damaged(&format!("the block of {} at {}", block.entry.stream, block.version)))
+        let stream = block.entry.stream;
+        Err(self.damaged_in(
+            stream,
+            block.version,
+            &format!("the block of {stream} at {}", block.version),
+        ))
+    }
+
+    pub(super) fn damaged_chunk(self, chunk: &Chunk) -> Error {
+        self.damaged_in(chunk.stream, chunk.start.version, &format!("a chunk of {}", chunk.stream))
     }
 
     /// The bytes of ranges that ascend.
@@ -104,7 +141,10 @@ impl Object<'_> {
         let (downloads, indexes) = self.plan(&ranges)?;
         let starts = Vec::from_iter(downloads.iter().map(|(start, _)| *start));
         let fetched = stream::iter(downloads).map(|(_, download)| download).buffered(READS_MAX);
-        let fetched: Vec<Bytes> = fetched.try_collect().await.inspect_err(|_| self.forget())?;
+        let fetched: Vec<Bytes> = fetched.try_collect().await.map_err(|error: Error| {
+            self.forget();
+            error.within(&self.row.scope)
+        })?;
         let part = |(range, index): (&Range<u64>, usize)| {
             fetched[index]
                 .slice((range.start - starts[index]) as usize..(range.end - starts[index]) as usize)
@@ -167,11 +207,7 @@ impl Object<'_> {
             .origins
             .get(index as usize)
             .ok_or_else(|| Error::missing("the origin of an object"))?;
-        let mut origins = shared.origins.borrow_mut();
-        if !origins.contains_key(location) {
-            origins.insert(location.clone(), shared.bucket.open(location)?);
-        }
-        Ok(origins[location].clone())
+        self.reader.origin(location)
     }
 
     fn decode<T: Codec>(self, extent: Extent, bytes: &[u8]) -> Result<T> {
@@ -181,7 +217,17 @@ impl Object<'_> {
     /// The damage may have happened in transit, so the next request reads the object again.
     fn damaged(self, part: &str) -> Error {
         self.forget();
-        Error::damaged(self.row.name, format!("{part} fails its checksum"))
+        Error::damaged(self.row.name, format!("{part} fails its checksum")).within(&self.row.scope)
+    }
+
+    /// The scope ends where the object does, which is how a repair finds that object.
+    fn damaged_in(self, stream: StreamId, first: Version, part: &str) -> Error {
+        let streams = [stream].into_iter().collect();
+        self.damaged(part).within(&Scope {
+            after: first.minus_saturating(1),
+            streams,
+            ..self.row.scope
+        })
     }
 
     fn forget(self) {

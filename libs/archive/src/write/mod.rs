@@ -1,16 +1,19 @@
 //! The archiver: a client of the cluster that copies its history to the bucket.
 //!
 //! ```text
-//! on duty --> compare the histories --> claim a term --.
+//! on duty --> check owner, history  --> claim a term --.
 //!   .--------------------------------------------------'
 //!   v
-//! capture --object full, or interval over--> commit --> one step of maintenance --> capture
+//! capture ---span full, or interval over--> commit --> one step of maintenance --> capture
 //! ```
 //!
 //! It only reads from the cluster, so commits and trims never wait for it.
 
-mod capture;
 mod maintain;
+mod pending;
+mod purge;
+mod repair;
+mod term;
 mod writer;
 
 use core::time::Duration;
@@ -18,11 +21,11 @@ use std::rc::Rc;
 
 use client::handle::SessionHandle;
 
-use self::capture::Capture;
-pub(crate) use self::capture::is_expiring;
 pub(crate) use self::maintain::rewrite;
-pub(crate) use self::writer::Writer;
-use crate::{Error, ErrorKind, Reader, Result, Runtime};
+use self::term::Term;
+pub(crate) use self::writer::{Writer, probe};
+use crate::upkeep::{Upkeep, UpkeepState};
+use crate::{ErrorKind, Reader, Result, Runtime, hold};
 
 /// The longest pause between two looks at the cluster, for each request that describes its streams.
 const POLL_MAX: Duration = Duration::from_secs(1);
@@ -31,13 +34,13 @@ const POLL_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The time between two commits while no object fills up.
+    /// The time between two commits while no span fills up.
     pub interval: Duration,
-    /// The time between two purges. Trimmed records stay for one to two of these.
+    /// The grace period. Trimmed records can be restored for this long, and are deleted within three.
     pub purge_interval: Duration,
-    /// The size at which an object is closed.
+    /// The size at which a span is closed. Its objects have about this size together.
     pub object_bytes: u64,
-    /// How many small objects are merged into one.
+    /// How many small spans are merged into one.
     pub merge_count: usize,
     /// The most streams in one request to the cluster.
     pub streams_max: usize,
@@ -65,19 +68,20 @@ impl Settings {
 
 /// Copies a cluster's history to its archive.
 pub struct Archiver {
-    session: SessionHandle,
-    reader: Reader,
-    runtime: Rc<dyn Runtime>,
-    settings: Settings,
+    cx: Context,
     term: Option<Term>,
+    holds: Vec<String>,
+    /// Both are created on first use. A shell may take the upkeep, to run it beside the steps.
+    upkeep_state: Option<Rc<UpkeepState>>,
+    upkeep: Option<Upkeep>,
 }
 
-/// The state of an archiver that has taken over.
-struct Term {
-    writer: Writer,
-    capture: Capture,
-    committed_at: Duration,
-    maintenance: maintain::Maintenance,
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) session: SessionHandle,
+    pub(crate) reader: Reader,
+    pub(crate) runtime: Rc<dyn Runtime>,
+    pub(crate) settings: Settings,
 }
 
 impl Archiver {
@@ -89,75 +93,79 @@ impl Archiver {
         runtime: Rc<dyn Runtime>,
         settings: Settings,
     ) -> Self {
-        Self { session, reader, runtime, settings, term: None }
+        let cx = Context { session, reader, runtime, settings };
+        Self { cx, term: None, holds: Vec::new(), upkeep_state: None, upkeep: None }
     }
 
     /// Takes over if it has not, and does a bounded amount of work. Returns how long to pause before the next
     /// step. After an error, call it again a while later.
     pub async fn step(&mut self) -> Result<Duration> {
-        let mut term = match self.term.take() {
-            Some(term) => term,
-            None => self.take_over().await?,
-        };
-        let result = self.work(&mut term).await;
-        let has_ended =
-            |error: &Error| matches!(error.kind, ErrorKind::Fenced | ErrorKind::Diverged);
-        self.term = (!result.as_ref().is_err_and(has_ended)).then_some(term);
-        result
+        match self.step_in_term().await {
+            Ok(pause) => match &mut self.upkeep {
+                Some(upkeep) => Ok(upkeep.step().await?.min(pause)),
+                None => Ok(pause),
+            },
+            Err(error) => {
+                self.cx.reader.note_damage(&error);
+                if matches!(error.kind, ErrorKind::Fenced | ErrorKind::Diverged) {
+                    self.resign();
+                }
+                if error.kind == ErrorKind::Diverged {
+                    hold::hold_diverged(&self.cx.reader).await?;
+                }
+                Err(error)
+            }
+        }
     }
 
     /// The names of the holds that keep it from deleting objects.
     #[must_use]
     pub fn holds(&self) -> &[String] {
-        self.term.as_ref().map_or(&[], |term| &term.writer.holds)
+        &self.holds
     }
 
     /// Ends its term, because another node is on duty. That node pulls the uncommitted blocks again.
     pub fn resign(&mut self) {
         self.term = None;
+        self.holds.clear();
+        self.upkeep_state().term.set(None);
     }
 
-    /// The comparison comes first, so that a node of another cluster cannot fence the right archiver.
-    async fn take_over(&self) -> Result<Term> {
-        let snapshot = self.reader.refresh_snapshot().await?;
-        let capture = Capture::resume(&self.session, &self.settings, &snapshot).await?;
-        let writer = Writer::claim(&self.reader, &self.runtime, snapshot, capture.history).await?;
-        let maintenance = maintain::Maintenance::default();
-        Ok(Term { writer, capture, committed_at: self.runtime.now(), maintenance })
+    pub(crate) fn take_upkeep(&mut self) -> Option<Upkeep> {
+        self.upkeep_state();
+        self.upkeep.take()
     }
 
-    async fn work(&self, term: &mut Term) -> Result<Duration> {
-        let Term { writer, capture, committed_at, maintenance } = term;
-        let (settings, now) = (&self.settings, self.runtime.now());
-        writer.finish_commit().await?;
-        // Its failure must not stop the capture: the credentials may not allow deletions.
-        let deleted = writer.delete_uncommitted().await;
-        let is_due = now >= *committed_at + settings.interval;
-        let snapshot = writer.snapshot();
-        let captured =
-            capture.advance(&self.session, settings, &snapshot, self.runtime.wall()).await;
-        // What was captured before an error is as good.
-        if (is_due || capture.full_object_count(settings) > 0)
-            && !captured.as_ref().is_err_and(|of| !of.is_transient())
-        {
-            let mut next = capture.upload(writer, settings).await?;
-            maintenance.begin_purge_if_due(
-                &mut next,
-                settings,
-                self.runtime.wall(),
-                self.reader.bugs(),
-            );
-            writer.begin_commit(next, Vec::new()).await?;
-            capture.clear();
-            *committed_at = now;
-            writer.finish_commit().await?;
-        }
-        let is_behind = captured? == capture::Progress::Behind;
-        deleted?;
-        if maintenance.step(writer, settings).await? == maintain::Work::Done && !is_behind {
-            let requests = 1 + snapshot.streams.iter().count() / settings.streams_max;
-            return Ok(settings.interval.min(settings.poll_interval() * requests as u32));
-        }
-        Ok(Duration::ZERO)
+    async fn step_in_term(&mut self) -> Result<Duration> {
+        let state = self.upkeep_state();
+        // It is taken, so that a step that is cancelled ends the term.
+        let mut term = match self.term.take() {
+            Some(term) => term,
+            None => {
+                let term = Term::take_over(&self.cx).await?;
+                state.position.set(term.writer.upkeep);
+                state.term.set(Some(term.writer.snapshot().manifest.term));
+                term
+            }
+        };
+        term.writer.upkeep = state.position.get();
+        let result = match term.step(&self.cx).await {
+            Err(error) if error.kind == ErrorKind::Missing => {
+                Err(term.writer.unless_fenced(error).await)
+            }
+            result => result,
+        };
+        self.holds.clone_from(&state.holds.borrow());
+        self.term = Some(term);
+        result
+    }
+
+    fn upkeep_state(&mut self) -> Rc<UpkeepState> {
+        let create = || {
+            let state = Rc::default();
+            self.upkeep = Some(Upkeep::new(self.cx.clone(), Rc::clone(&state)));
+            state
+        };
+        self.upkeep_state.get_or_insert_with(create).clone()
     }
 }

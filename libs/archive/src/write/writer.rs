@@ -9,33 +9,36 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use common::LogBug;
 use common::archive::ArchiveId;
-use common::{LogBug, Version};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::format::encode;
-use crate::format::manifest::{HOLDS, History, Manifest, Name, OBJECTS, ObjectRow, PageRef};
-use crate::format::object::ObjectBuilder;
+use crate::format::index::ObjectRow;
+use crate::format::manifest::{History, Manifest, Name, PROBE, PageRef, UpkeepPosition};
+use crate::format::object::SpanBuilder;
+use crate::format::{Codec, encode};
 use crate::snapshot::{Page, Row, Snapshot, Table};
-use crate::{Error, ErrorKind, Reader, Result, Runtime};
+use crate::{Bucket, Error, ErrorKind, Reader, Result, Runtime};
 
-/// Pages that are written at once.
-const WRITES_MAX: usize = 8;
-/// Further objects that no manifest lists are left for [`Writer::delete_unlisted`].
-const GARBAGE_MAX: usize = 10_000;
+/// The pages of a table, or the objects of a span, that are written at once.
+const WRITES_MAX: usize = 4;
+/// The failed uploads that one manifest lists for deletion.
+const ABANDONED_MAX: usize = 10_000;
 
 pub(crate) struct Writer {
     pub(crate) reader: Reader,
+    /// For the next manifest.
+    pub(super) upkeep: UpkeepPosition,
     runtime: Rc<dyn Runtime>,
     term: u64,
     committed: Rc<Snapshot>,
-    /// A manifest whose creation may or may not have happened, and what it drops.
-    undecided: Option<(Rc<Snapshot>, Vec<Name>)>,
-    garbage: Vec<Name>,
+    /// A manifest whose creation may or may not have happened.
+    undecided: Option<Rc<Snapshot>>,
     /// What was written for a commit that has not begun.
     uncommitted: RefCell<Vec<Name>>,
-    /// As of the last attempt to delete objects.
-    pub(super) holds: Vec<String>,
+    /// What was written for commits that failed. Such a write can still take effect after its deletion.
+    abandoned: Vec<Name>,
 }
 
 impl Writer {
@@ -47,19 +50,12 @@ impl Writer {
         history: History,
     ) -> Result<Self> {
         let mut next = Snapshot::clone(&committed);
+        if next.manifest.number == 0 {
+            next.manifest = Manifest::first(ArchiveId::new(runtime.random()), runtime.wall());
+        }
         next.manifest.history = history;
         let mut writer = Self::new(reader, runtime, committed).await?;
-        if next.manifest.number == 0 {
-            let (archive, time) = (ArchiveId::new(runtime.random()), runtime.wall());
-            next.manifest = Manifest {
-                archive,
-                time,
-                purged_at: time,
-                purge_after: Version::MAX,
-                ..next.manifest
-            };
-        }
-        writer.commit(next, Vec::new()).await?;
+        writer.commit(next).await?;
         Ok(writer)
     }
 
@@ -69,75 +65,96 @@ impl Writer {
         runtime: &Rc<dyn Runtime>,
         committed: Rc<Snapshot>,
     ) -> Result<Self> {
-        let (reader, runtime, term) =
-            (reader.clone(), runtime.clone(), committed.manifest.number + 1);
-        let (garbage, uncommitted, holds) = Default::default();
-        let mut writer =
-            Self { reader, runtime, term, committed, undecided: None, garbage, uncommitted, holds };
-        let probe = writer.put(Bytes::from_static(b"first")).await?;
-        writer.garbage.push(probe);
-        if writer.create(probe.to_string(), &Bytes::from_static(b"second")).await? == Stored::Same {
-            let what =
-                "the server ignores If-None-Match, so two archivers could overwrite each other";
-            return Err(writer.unless_fenced(ErrorKind::Location.with(what)).await);
+        probe(&reader.retrying_bucket(), &**runtime).await?;
+        let Manifest { number, has_index, mut upkeep, .. } = committed.manifest;
+        if !has_index {
+            upkeep.collected = number;
         }
-        Ok(writer)
+        Ok(Self {
+            reader: reader.clone(),
+            upkeep,
+            runtime: runtime.clone(),
+            term: number + 1,
+            committed,
+            undecided: None,
+            uncommitted: RefCell::default(),
+            abandoned: Vec::new(),
+        })
     }
 
     pub(crate) fn snapshot(&self) -> Rc<Snapshot> {
         self.committed.clone()
     }
 
-    /// Stores a data object, unless it has no block.
-    pub(crate) async fn put_object(
+    /// Stores the objects of a span.
+    pub(crate) async fn put_objects(
         &self,
-        builder: &ObjectBuilder,
-        object_bytes: u64,
-    ) -> Result<Option<ObjectRow>> {
-        let Some((bytes, row)) = builder.encode(object_bytes) else { return Ok(None) };
-        Ok(Some(ObjectRow { name: self.put(bytes).await?, ..row }))
+        builder: &SpanBuilder,
+        span_bytes: u64,
+    ) -> Result<Vec<ObjectRow>> {
+        let put = async |(bytes, row)| {
+            let name = self.new_name();
+            self.put(name, &bytes).await.map(|()| ObjectRow { name, ..row })
+        };
+        stream::iter(builder.encode(span_bytes)).map(put).buffered(WRITES_MAX).try_collect().await
     }
 
-    /// Commits `next`, which drops these data objects.
-    pub(crate) async fn commit(&mut self, next: Snapshot, dropped: Vec<Name>) -> Result<()> {
-        self.begin_commit(next, dropped).await?;
+    /// Stores both copies of a page.
+    pub(crate) async fn put_page(&self, content: &impl Codec) -> Result<PageRef> {
+        let bytes = Bytes::from(encode(content));
+        let page = PageRef { name: self.new_name(), checksum: crc32c::crc32c(&bytes) };
+        try_join_all(page.names().map(|name| self.put(name, &bytes))).await?;
+        Ok(page)
+    }
+
+    pub(crate) async fn commit(&mut self, next: Snapshot) -> Result<()> {
+        self.begin_commit(next).await?;
         self.finish_commit().await
     }
 
     /// Stores the changed pages. Afterwards only [`Writer::finish_commit`] may follow, until it succeeds.
-    pub(super) async fn begin_commit(
-        &mut self,
-        mut next: Snapshot,
-        mut dropped: Vec<Name>,
-    ) -> Result<()> {
+    pub(super) async fn begin_commit(&mut self, mut next: Snapshot) -> Result<Rc<Snapshot>> {
         assert!(self.undecided.is_none(), "I22: one manifest is created at a time");
-        // An emptied or unmounted location would accept the next manifest as well.
-        let last = &self.committed.manifest;
-        if last.number > 0 && self.reader.manifest(last.number).await?.is_none() {
-            return Err(Error::missing(Manifest::name(last.number)));
+        self.check_location().await?;
+        let Snapshot { manifest, streams, gaps, index } = &mut next;
+        manifest.stream_pages = self.put_pages(streams).await?;
+        manifest.gap_pages = self.put_pages(gaps).await?;
+        if index.stored.is_none() {
+            index.store_children(self).await?;
+            index.stored = Some(self.put_page(&*index.root).await?);
         }
-        next.manifest.stream_pages = self.put_pages(&mut next.streams).await?;
-        next.manifest.object_pages = self.put_pages(&mut next.objects).await?;
-        let manifest = &mut next.manifest;
-        (manifest.number, manifest.term) = (self.committed.manifest.number + 1, self.term);
+        manifest.object_pages = Vec::from_iter(index.stored);
+        manifest.has_index = true;
+        manifest.number = self.committed.manifest.number + 1;
+        manifest.term = self.term;
         manifest.writer = self.runtime.random();
+        manifest.written_at = self.runtime.wall();
+        manifest.previous_writer = self.committed.manifest.writer;
+        manifest.previous_version = self.committed.manifest.version;
+        manifest.upkeep = self.upkeep;
         if manifest.is_consistent() {
-            (manifest.consistent, manifest.consistent_time) = (manifest.number, manifest.time);
+            manifest.consistent = manifest.number;
+            manifest.consistent_time = manifest.time;
         }
-        let kept = BTreeSet::from_iter(next.page_names());
-        dropped.extend(self.committed.page_names().filter(|name| !kept.contains(name)));
-        self.uncommitted.take();
-        self.undecided = Some((Rc::new(next), dropped));
-        Ok(())
+        if manifest.history.log_id != 0 {
+            self.reader.members().add_to_owners(manifest);
+        }
+        let kept = BTreeSet::from_iter(manifest.pages().map(|page| page.name));
+        let replaced = self.committed.manifest.pages().filter(|page| !kept.contains(&page.name));
+        manifest.dropped = replaced.flat_map(PageRef::names).collect();
+        manifest.dropped.append(&mut index.dropped);
+        manifest.dropped.append(&mut self.abandoned);
+        manifest.added = self.uncommitted.take();
+        Ok(self.undecided.insert(Rc::new(next)).clone())
     }
 
     /// Creates the manifest, if one is pending. After an error, the next call finds out whether it exists.
     pub(super) async fn finish_commit(&mut self) -> Result<()> {
-        let Some((next, _)) = &self.undecided else { return Ok(()) };
+        let Some(next) = &self.undecided else { return Ok(()) };
         let name = Manifest::name(next.manifest.number);
         match self.create(name.clone(), &next.manifest.encode()).await? {
             Stored::Same => {}
-            Stored::Other if self.reader.bugs().is_active_in_log(LogBug::ArchiverUnfenced) => {}
+            Stored::Other if self.reader.has_bug(LogBug::ArchiverUnfenced) => {}
             Stored::Other => {
                 return Err(ErrorKind::Fenced.with(format!("another archiver has written {name}")));
             }
@@ -145,23 +162,21 @@ impl Writer {
                 return Err(ErrorKind::Unavailable.with(format!("{name} was not stored")));
             }
         }
-        let (next, dropped) = self.undecided.take().expect("it was pending");
-        self.garbage.extend(dropped);
-        self.garbage.truncate(GARBAGE_MAX);
+        let next = self.undecided.take().expect("it was pending");
         self.reader.install(next.clone());
         self.committed = next;
         Ok(())
     }
 
     /// Deletes what a failed commit has written, so that its repetitions do not fill the bucket.
-    pub(super) async fn delete_uncommitted(&mut self) -> Result<()> {
-        self.uncommitted.get_mut().truncate(GARBAGE_MAX);
-        let names = Vec::from_iter(self.uncommitted.get_mut().iter().map(Name::to_string));
+    pub(super) async fn abandon_uncommitted(&mut self) {
+        let names = self.uncommitted.take();
         if !names.is_empty() {
-            self.reader.bucket().delete(names).await?;
-            self.uncommitted.take();
+            let _collected_later =
+                self.reader.bucket().delete(names.iter().map(Name::to_string).collect()).await;
+            self.abandoned.extend(names);
+            self.abandoned.truncate(ABANDONED_MAX);
         }
-        Ok(())
     }
 
     /// Replaces an error that a later term can cause by deleting an object, if there is such a term.
@@ -176,40 +191,21 @@ impl Writer {
         }
     }
 
-    /// Deletes what this term's manifests have dropped, unless there is a hold.
-    pub(super) async fn delete_garbage(&mut self) -> Result<()> {
-        assert!(self.committed.manifest.is_consistent(), "an earlier manifest is still needed");
-        self.holds = self.reader.bucket().list(HOLDS.to_owned()).await?;
-        if self.garbage.is_empty() || !self.holds.is_empty() {
+    /// An emptied or unmounted location would accept the next manifest as well. A single lost manifest is
+    /// stored again.
+    async fn check_location(&self) -> Result<()> {
+        let last = &self.committed.manifest;
+        let bucket = self.reader.retrying_bucket();
+        let exists = async |number| {
+            Ok::<_, Error>(bucket.read(Manifest::name(number), None).await?.is_some())
+        };
+        if last.number == 0 || exists(last.number).await? {
             return Ok(());
         }
-        self.reader
-            .bucket()
-            .delete(self.garbage.drain(..).map(|name| name.to_string()).collect())
-            .await
-    }
-
-    /// Deletes what failed writes and ended terms have left. No later manifest can list an object of this or
-    /// an earlier term that this one does not list.
-    pub(super) async fn delete_unlisted(&self) -> Result<()> {
-        let snapshot = &self.committed;
-        assert!(
-            snapshot.manifest.is_consistent() && self.undecided.is_none(),
-            "I22: objects are needed"
-        );
-        let own = snapshot.objects.iter().filter(|row| row.origin == 0).map(|row| row.name);
-        let listed = BTreeSet::from_iter(own.chain(snapshot.page_names()));
-        for (_, folder) in self.reader.numbers_in(OBJECTS.to_owned()).await?.range(..=self.term) {
-            let mut names = self.reader.bucket().list(folder.clone()).await?;
-            // An interrupted write to a directory leaves `NAME#1`.
-            names.retain(|name| {
-                name.contains('#') || Name::parse(name).is_some_and(|name| !listed.contains(&name))
-            });
-            if !names.is_empty() {
-                self.reader.bucket().delete(names).await?;
-            }
+        if last.has_index && exists(last.number - 1).await? {
+            return bucket.create(Manifest::name(last.number), last.encode()).await;
         }
-        Ok(())
+        Err(Error::missing(Manifest::name(last.number)))
     }
 
     async fn put_pages<R: Row>(&self, table: &mut Table<R>) -> Result<Vec<PageRef>> {
@@ -217,20 +213,21 @@ impl Writer {
             if let Some(stored) = page.stored {
                 return Ok(stored);
             }
-            let bytes = Bytes::from(encode(&*page.rows));
-            let checksum = crc32c::crc32c(&bytes);
-            Ok(*page.stored.insert(PageRef { name: self.put(bytes).await?, checksum }))
+            Ok(*page.stored.insert(self.put_page(&*page.rows).await?))
         };
         stream::iter(&mut table.pages).map(put).buffered(WRITES_MAX).try_collect().await
     }
 
-    async fn put(&self, bytes: Bytes) -> Result<Name> {
-        let name = Name { term: self.term, random: self.runtime.random() };
+    fn new_name(&self) -> Name {
+        Name { folder: self.committed.manifest.number + 1, random: self.runtime.random() }
+    }
+
+    async fn put(&self, name: Name, bytes: &Bytes) -> Result<()> {
         self.uncommitted.borrow_mut().push(name);
-        let is_unverified = self.reader.bugs().is_active_in_log(LogBug::ArchiveUnverified);
-        match self.create(name.to_string(), &bytes).await? {
-            Stored::Same => Ok(name),
-            _ if is_unverified => Ok(name),
+        let is_unverified = self.reader.has_bug(LogBug::ArchiveUnverified);
+        match self.create(name.to_string(), bytes).await? {
+            Stored::Same => Ok(()),
+            _ if is_unverified => Ok(()),
             _ => {
                 Err(ErrorKind::Unavailable
                     .with(format!("{name} does not read back as it was written")))
@@ -239,13 +236,28 @@ impl Writer {
     }
 
     async fn create(&self, name: String, bytes: &Bytes) -> Result<Stored> {
-        self.reader.bucket().create(name.clone(), bytes.clone()).await?;
-        Ok(match self.reader.bucket().read(name, None).await? {
+        let bucket = self.reader.retrying_bucket();
+        bucket.create(name.clone(), bytes.clone()).await?;
+        Ok(match bucket.read(name, None).await? {
             Some(found) if found == bytes => Stored::Same,
             Some(_) => Stored::Other,
             None => Stored::Nothing,
         })
     }
+}
+
+/// Checks that the server accepts writes, and refuses to replace an object.
+pub(crate) async fn probe(bucket: &dyn Bucket, runtime: &dyn Runtime) -> Result<()> {
+    let second = Bytes::from(encode(&runtime.random()));
+    bucket.create(PROBE.to_owned(), Bytes::from_static(b"first")).await?;
+    bucket.create(PROBE.to_owned(), second.clone()).await?;
+    if bucket.read(PROBE.to_owned(), None).await? == Some(second) {
+        return Err(ErrorKind::Location.with(format!(
+            "the server of {} ignores If-None-Match, so two archivers could overwrite each other",
+            bucket.location()
+        )));
+    }
+    Ok(())
 }
 
 /// What a name holds after a write.

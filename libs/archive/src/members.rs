@@ -1,0 +1,116 @@
+//! What the nodes of a cluster tell each other about the archive, and the rules that follow from it.
+//!
+//! # Invariants
+//! - I24: only the archive's owner writes to it or evicts. It evicts only versions that every live node sees
+//!   in the same archive.
+
+use common::Version;
+use common::archive::ArchiveId;
+
+use crate::format::Codec;
+use crate::format::manifest::Manifest;
+use crate::{ErrorKind, Result};
+
+/// A manifest remembers the homes that were seen last.
+const OWNERS_MAX: usize = 32;
+
+/// Tells a node from a copy of it. No file has it, because a copy would have that file too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Home {
+    /// Identifies the data directory in its file system.
+    pub directory: u64,
+    /// A hash of the node's address in its cluster. Zero in an owner matches any.
+    pub address: u64,
+}
+
+/// One live node.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Member {
+    /// `None` if it runs without an archive, or has not reported yet.
+    pub home: Option<Home>,
+    /// The archive at its location.
+    pub archive: Option<ArchiveId>,
+    /// The version of the newest manifest that it has read there.
+    pub archived: Version,
+    /// The version of its newest evicted block.
+    pub evicted: Version,
+    /// It is stopping, and waits for this version to be archived.
+    pub awaited: Version,
+    /// The last version of each object that it has found missing or damaged.
+    pub damaged: Vec<Version>,
+}
+
+/// The live nodes, this one first. A program that embeds the archiver has none, and no rule applies to it.
+#[derive(Debug, Default)]
+pub(crate) struct Members(pub(crate) Vec<Member>);
+
+impl Members {
+    /// Whether the manifest names one of them as an owner.
+    pub(crate) fn own(&self, manifest: &Manifest) -> bool {
+        let is_owner = |home: Home| {
+            [home, Home { address: 0, ..home }].iter().any(|home| manifest.owners.contains(home))
+        };
+        self.homes().any(is_owner)
+    }
+
+    /// An archive without an owner goes to the first cluster whose history it has.
+    pub(crate) fn check_owner(&self, manifest: &Manifest, location: &str) -> Result<()> {
+        match self.homes().next() {
+            Some(home) if !manifest.owners.is_empty() && !self.own(manifest) => {
+                Err(ErrorKind::Owner.with(format!(
+                    "{location} belongs to another copy of this cluster. If this is the original in a new \
+                    place, run `millrace archive transfer {location} --to {:016x}`. Otherwise give it its \
+                    own archive with `millrace archive fork`",
+                    home.directory
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a manifest, which was read after these reports, has all that the nodes rely on.
+    pub(crate) fn check_location(&self, manifest: &Manifest, location: &str) -> Result<()> {
+        let evicted = self.0.iter().map(|member| member.evicted).max().unwrap_or_default();
+        let has_archive = self.0.iter().any(|member| member.archive.is_some());
+        if manifest.number == 0 && (has_archive || evicted > Version::ZERO) {
+            let what = format!("the cluster has an archive, but {location} is empty on this node");
+            return Err(ErrorKind::NotFound.with(what));
+        }
+        if manifest.version < evicted && manifest.source.is_empty() {
+            let end = manifest.version;
+            let what = format!("{evicted} was evicted, but {location} ends at {end}");
+            return Err(ErrorKind::Missing.with(what));
+        }
+        Ok(())
+    }
+
+    /// The version through which every node can read this archive.
+    pub(crate) fn shared_version(&self, manifest: &Manifest) -> Version {
+        let seen = |member: &Member| {
+            if member.archive == Some(manifest.archive) { member.archived } else { Version::ZERO }
+        };
+        self.0.iter().skip(1).map(seen).fold(manifest.version, Version::min)
+    }
+
+    /// Adds the nodes to the owners, so that ownership outlasts the replacement of each.
+    pub(crate) fn add_to_owners(&self, manifest: &mut Manifest) {
+        manifest.owners.retain(|owner| self.homes().all(|home| home.directory != owner.directory));
+        manifest.owners.splice(..0, self.homes());
+        manifest.owners.truncate(OWNERS_MAX);
+    }
+
+    pub(crate) fn homes(&self) -> impl Iterator<Item = Home> {
+        self.0.iter().filter_map(|member| member.home)
+    }
+}
+
+impl Codec for Home {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.directory.put(out);
+        self.address.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some(Self { directory: u64::take(input)?, address: u64::take(input)? })
+    }
+}
