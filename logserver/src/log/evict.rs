@@ -8,7 +8,7 @@
 //! The indexes, the segments and the meta's trims take an eviction for a trim. Everything that a client or
 //! another replica learns of trims comes from [`Log::trim_of`] instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::Eviction;
 use common::message::LogState;
@@ -22,6 +22,8 @@ use crate::format::meta::{RELEASED, StreamTrim};
 
 /// The approximate limit on the stream summaries that one round of evictions covers.
 const SUMMARIES_MAX: usize = 200_000;
+/// The same for its bytes, which are downloaded from the archive and verified first.
+const ROUND_BYTES_MAX: u64 = 512 << 20;
 
 impl Log {
     /// The real trim of a stream; `None` if this log has never held it.
@@ -62,14 +64,24 @@ impl Log {
         self.evictions.iter().map(Evicted::bytes).sum()
     }
 
+    pub(crate) fn newest_eviction(&self) -> Option<Eviction> {
+        self.evictions.iter().map(|evicted| evicted.eviction).max_by_key(|eviction| eviction.last)
+    }
+
     /// The size of the segments and history files.
     pub(crate) fn file_bytes(&self) -> u64 {
         self.segments.starting_at(SegmentId::ZERO).map(|(_, segment)| segment.file_bytes).sum()
     }
 
     /// The evictions that empty the oldest files until the rest fit `budget_bytes`, as far as the versions
-    /// through `archived` allow. A full log halves its size, whatever the budget.
-    pub(crate) fn plan_evictions(&self, budget_bytes: u64, archived: Version) -> Vec<Eviction> {
+    /// through `archived` allow. A full log halves its size, whatever the budget. System streams and those in
+    /// `kept` stay.
+    pub(crate) fn plan_evictions(
+        &self,
+        budget_bytes: u64,
+        archived: Version,
+        kept: &BTreeSet<StreamId>,
+    ) -> Vec<Eviction> {
         let used_bytes = self.file_bytes();
         let kept_bytes = if self.state() == LogState::Full { used_bytes / 2 } else { u64::MAX };
         let mut excess_bytes = used_bytes.saturating_sub(budget_bytes.min(kept_bytes));
@@ -80,33 +92,37 @@ impl Log {
         let mut files: Vec<(&SegmentId, &Segment)> = on_disk.collect();
         files.sort_by_key(|(_, file)| file.end);
         let (mut evictions, mut summary_count) = (BTreeMap::new(), 0);
+        let mut round_bytes = 0;
         for (id, file) in files.into_iter().take_while(|(_, file)| file.end <= archived) {
-            if excess_bytes == 0 || summary_count > SUMMARIES_MAX {
+            if excess_bytes == 0 || summary_count > SUMMARIES_MAX || round_bytes > ROUND_BYTES_MAX {
                 break;
             }
             if file.live_streams == 0 {
                 excess_bytes = excess_bytes.saturating_sub(file.file_bytes);
                 continue;
             }
-            let (count_before, mut system_bytes) = (summary_count, 0);
+            let count_before = summary_count;
+            let mut staying_bytes = 0;
             for summary in self.segment_index(*id).contents.summaries() {
                 let stream = summary.stream;
                 let is_live = summary.last > self.live_after(*id, stream);
-                system_bytes += if is_live && stream.is_system() { summary.bytes } else { 0 };
-                if !is_live || stream.is_system() || self.freed_through(stream) == RELEASED {
+                let stays = stream.is_system() || kept.contains(&stream);
+                staying_bytes += if is_live && stays { summary.bytes } else { 0 };
+                if !is_live || stays || self.freed_through(stream) == RELEASED {
                     continue;
                 }
                 summary_count += 1;
+                round_bytes += summary.bytes;
                 let eviction =
                     evictions.entry(stream).or_insert_with(|| self.eviction_so_far(stream));
                 eviction.bytes += summary.bytes_from(eviction.end_offset);
                 (eviction.last, eviction.end_offset) = (summary.last, summary.end_offset);
                 eviction.commit_time = eviction.commit_time.max(file.last.commit_time);
             }
-            // A compaction will free all but the system streams, unless it has done so.
+            // A compaction will free all but the streams that stay, unless it has done so.
             if summary_count > count_before || file.edition == Edition::FIRST {
                 excess_bytes =
-                    excess_bytes.saturating_sub(file.file_bytes.saturating_sub(system_bytes));
+                    excess_bytes.saturating_sub(file.file_bytes.saturating_sub(staying_bytes));
             }
         }
         evictions.into_values().collect()

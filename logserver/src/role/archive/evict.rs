@@ -1,11 +1,11 @@
 //! Keeps the log within its disk budget.
 //!
 //! ```text
-//! timer --> the oldest files' blocks --Check--> those that the archive has --> meta --persisted--> freed
+//! timer --> the oldest files' blocks --Verify--> those that are intact there --> meta --persisted--> freed
 //! ```
 //!
 //! # Invariants
-//! - I23: a block is evicted only after this server, or the replica that it copies, has found it in the
+//! - I23: a block is evicted only after this server, or the replica that it copies, has read it back from the
 //!   archive. Without a budget, this server starts no eviction.
 
 use core::time::Duration;
@@ -27,17 +27,30 @@ impl LogServer {
             return;
         }
         if cx.knobs.plants.is_active_in_log(LogBug::EvictedUnarchived) {
-            let evictions = self.log.plan_evictions(budget_bytes, Version::MAX);
+            let evictions =
+                self.log.plan_evictions(budget_bytes, Version::MAX, &self.archive.declined);
             return self.begin_evictions(Version::ZERO, evictions);
         }
+        let archive = &mut self.archive;
+        let evictions = self.log.plan_evictions(budget_bytes, archive.archived, &archive.declined);
+        if evictions.is_empty() {
+            archive.declined.clear();
+        }
+        archive.planned = evictions.iter().map(|eviction| eviction.stream).collect();
+        let with_start = |eviction: Eviction| (self.log.freed_through(eviction.stream), eviction);
         // The response to an empty list still has the archived version.
-        let evictions = self.log.plan_evictions(budget_bytes, self.archive.archived);
-        self.ask_archive(cx, Request::Check(evictions), Then::Evict);
+        self.ask_archive(
+            cx,
+            Request::Verify(evictions.into_iter().map(with_start).collect()),
+            Then::Evict,
+        );
     }
 
     pub(super) fn begin_evictions(&mut self, archived: Version, evictions: Vec<Eviction>) {
         self.archive.archived = archived;
+        self.archive.declined.append(&mut self.archive.planned);
         for eviction in evictions {
+            self.archive.declined.remove(&eviction.stream);
             if self.may_evict() && eviction.last > self.log.freed_through(eviction.stream) {
                 let ticket = self.log.persist_eviction(eviction);
                 self.trims.push_eviction(ticket, eviction);

@@ -12,9 +12,9 @@
 mod evict;
 mod read;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use common::archive::{REQUESTS_MAX, Request, Response};
+use common::archive::{Eviction, REQUESTS_MAX, Request, Response};
 use common::message::{Locate, Pull};
 use common::{Code, Cx, Endpoint, Epoch, Peer, RequestId, StreamId, Version};
 
@@ -36,6 +36,8 @@ pub struct EvictionStatus {
     pub local_bytes: u64,
     /// The estimated size of the evicted blocks.
     pub evicted_bytes: u64,
+    /// The eviction with the newest block.
+    pub newest: Option<Eviction>,
 }
 
 /// The settings, and the requests that have no response yet.
@@ -45,6 +47,10 @@ pub(super) struct Archive {
     budget_bytes: Option<u64>,
     /// The archive has every version through this one.
     archived: Version,
+    /// The streams of the evictions that are being verified.
+    planned: BTreeSet<StreamId>,
+    /// Streams that had to stay, such as tables. They are left out until nothing else is to be evicted.
+    declined: BTreeSet<StreamId>,
     queued: VecDeque<(Request, Then)>,
     /// `None` if the response is not wanted any more.
     running: BTreeMap<ArchiveRequestId, Option<Then>>,
@@ -139,10 +145,8 @@ impl LogServer {
             (Then::Pull(from, pull), Response::Blocks(through, blocks)) => {
                 server.answer_from_archive(cx, from, pull, through, blocks);
             }
-            (Then::Pull(from, pull), Response::Trimmed(trim)) => {
-                server.refuse_removed(cx, from, &pull, trim);
-            }
-            // The archive knows of a trim that this server has not reached.
+            (then, Response::Trimmed(trim)) => server.refuse_removed(cx, &then, trim),
+            // A recovery may have lowered the served limit meanwhile.
             (then @ Then::Locate(..), Response::Located(version, _))
                 if version > server.served_limit() =>
             {
@@ -156,8 +160,8 @@ impl LogServer {
             (Then::Locate(from, locate), Response::Located(version, offset)) => {
                 server.answer_locate(cx, from, locate, Some((version, offset)));
             }
-            (Then::Trim { asker, epoch, stream, through }, Response::Located(version, offset)) => {
-                server.trim_evicted(cx, (asker, epoch), stream, through.max(version), offset);
+            (Then::Trim { asker, epoch, stream, through }, Response::Located(_, offset)) => {
+                server.trim_evicted(cx, (asker, epoch), stream, through, offset);
             }
             (then, Response::Failed(refusal)) => {
                 server.refuse_asker(cx, &then, refusal.code(), refusal.detail)
@@ -172,6 +176,7 @@ impl LogServer {
         EvictionStatus {
             local_bytes: self.log.file_bytes(),
             evicted_bytes: self.log.evicted_bytes(),
+            newest: self.log.newest_eviction(),
         }
     }
 

@@ -33,6 +33,8 @@ impl LogServer {
         let through = last.last.min(self.served_limit());
         let mut read = Read::new(starts.collect(), through, bytes_max_of(cx, &pull));
         (read.needs, read.time_range) = (Some((last.archive, last.last)), pull.filter.time_range());
+        let evictions = self.log.evicted_after(&pull.streams, pull.after);
+        read.evicted = evictions.map(|eviction| (eviction.stream, eviction.last)).collect();
         self.ask_archive(cx, Request::Read(read), Then::Pull(from, pull));
     }
 
@@ -73,25 +75,28 @@ impl LogServer {
         self.answer_read(cx, from, pull, ahead::Read::new(answer, bodies));
     }
 
-    /// Refuses a pull whose blocks the archive has removed, and adopts the trim that this server has missed.
-    pub(super) fn refuse_removed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        pull: &Pull,
-        trim: CopiedTrim,
-    ) {
+    /// Refuses a request whose blocks the archive lacks. Only this server's own trims count (I25): the
+    /// archive's may be those of a copy of the cluster.
+    pub(super) fn refuse_removed(&self, cx: &mut Cx<'_>, then: &Then, trim: CopiedTrim) {
         let CopiedTrim { stream, through, first_offset } = trim;
-        if stream.is_trimmed_by_clients() {
-            self.trim_evicted(cx, (None, self.epoch()), stream, through, first_offset);
-        }
-        self.refuse(
-            cx,
-            from,
-            pull.request,
-            Code::Trimmed,
-            format!("{stream} is trimmed through {through}"),
-        );
+        let (code, detail) = match self
+            .log
+            .trim_of(stream)
+            .filter(|own| own.first_offset >= first_offset)
+        {
+            // The repeated request finds that trim.
+            Some(own) => (
+                Code::Overloaded,
+                format!("{stream} was trimmed through {} meanwhile", own.through),
+            ),
+            None => (
+                Code::Corrupt,
+                format!(
+                    "archive_missing: {stream} is trimmed through {through} in the archive, but not here"
+                ),
+            ),
+        };
+        self.refuse_asker(cx, then, code, detail);
     }
 
     /// Passes a seek to the archive if its target may be among the evicted blocks. Returns whether it did.
