@@ -17,6 +17,9 @@ use crate::handle::SessionHandle;
 
 /// A table that keeps failing is tried every 2^this passes: each attempt's chunks stay until one succeeds.
 const DOUBLINGS_MAX: u32 = 9;
+/// See [`TableCompactor::lag_max`].
+const LAG_UNIT_BYTES: u64 = 16 << 20;
+const LAG_FACTOR_MAX: u64 = 24;
 
 /// Settings, and what is known of each table.
 #[derive(Debug)]
@@ -27,6 +30,9 @@ pub struct TableCompactor {
     pub trim_delay: Duration,
     /// How long snapshots keep deletes at least, for Kafka consumers in the middle of one. Default: an hour.
     pub tombstone_retention: Duration,
+    /// A table is also compacted once a record has been outside its snapshot for this long, so that replaced
+    /// values leave a quiet one. A table of N times 16 MiB waits N times as long, up to 24. Default: none.
+    pub lag_max: Option<Duration>,
     tables: BTreeMap<StreamId, Progress>,
 }
 
@@ -34,6 +40,10 @@ pub struct TableCompactor {
 struct Progress {
     /// The newest snapshot known; another client may have written a later one.
     snapshot: Snapshot,
+    /// The table's last version when it was first seen to have records after that snapshot.
+    dirty_since: Version,
+    /// A snapshot below this version is too old.
+    overdue: Version,
     reader_offset: Option<Offset>,
     failures: u32,
     passes_to_skip: u32,
@@ -45,6 +55,7 @@ impl Default for TableCompactor {
             dirty_bytes_min: 256 << 10,
             trim_delay: Duration::from_mins(1),
             tombstone_retention: Duration::from_hours(1),
+            lag_max: None,
             tables: BTreeMap::new(),
         }
     }
@@ -100,6 +111,9 @@ impl TableCompactor {
             for state in handle.describe_at(some.to_vec(), Version::ZERO).await? {
                 let progress = self.tables.entry(state.stream).or_default();
                 progress.reader_offset = reader_offset(state.stream);
+                if let Some(lag_max) = self.lag_max {
+                    progress.note_lag(&state, ages, lag_max);
+                }
                 if progress.passes_to_skip > 0 {
                     progress.passes_to_skip -= 1;
                 } else if let Err(error) = progress
@@ -117,6 +131,16 @@ impl TableCompactor {
 }
 
 impl Progress {
+    fn note_lag(&mut self, state: &StreamState, ages: &VersionAges, lag_max: Duration) {
+        if self.dirty_since <= self.snapshot.through {
+            self.dirty_since = state.last_version;
+        }
+        let factor = (self.snapshot.bytes / LAG_UNIT_BYTES).clamp(1, LAG_FACTOR_MAX);
+        if self.dirty_since <= ages.older_than(lag_max.saturating_mul(factor as u32)) {
+            self.overdue = self.dirty_since;
+        }
+    }
+
     async fn advance(
         &mut self,
         handle: &SessionHandle,
@@ -128,6 +152,7 @@ impl Progress {
         let table = state.stream;
         let is_due = |snapshot: &Snapshot| {
             bytes_from(state, snapshot.end_offset) > dirty_bytes_min.max(snapshot.bytes)
+                || (snapshot.through < self.overdue && snapshot.end_offset < state.next_offset)
         };
         if is_due(&self.snapshot) {
             self.snapshot = Snapshot::latest(handle, table).await?.unwrap_or_default();
