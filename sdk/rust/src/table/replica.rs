@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use client::handle::{Reader, SessionHandle};
+use client::snapshot::Snapshot;
 use client::{Batch, Error, PullFrom, Pulled, View, ViewLoader, snapshot};
 use common::catalog::{Entry, priority_name};
-use common::{Code, StreamId, Version};
+use common::{Code, Offset, StreamId, Version};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
@@ -215,6 +216,19 @@ impl Source {
     async fn load_snapshot(&self) -> Result<(ViewLoader, Version), Error> {
         let Self { session, table, .. } = self;
         let state = session.describe_at(vec![table.id], session.read_version().await?).await?[0];
+        // Loading again would not help: a restore or salvage has lost those rows.
+        if state.first_offset > Offset::ZERO {
+            let latest = Snapshot::latest(session, table.id).await?;
+            if !latest
+                .is_some_and(|latest| latest.is_complete() && latest.covers(state.first_offset))
+            {
+                let detail = format!(
+                    "table {:?} lacks its records before {}",
+                    table.name, state.first_offset
+                );
+                return Err(Error::new(Code::Corrupt, detail));
+            }
+        }
         let estimate = snapshot::view_bytes(session, &state).await?;
         if estimate > self.load_bytes_max.load(Ordering::Relaxed) as u64 {
             let detail = format!("table {:?} needs about {estimate} bytes", table.name);
