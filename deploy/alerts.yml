@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} is behind, and the disks fill up."
-          description: "See archive in the status of the node with proxy 0."
+          description: "See archive in the status of the node with is_archiver."
 
       - alert: MillraceArchiveFailing
         expr: increase(millrace_archive_failures_total[5m]) > 0

@@ -95,6 +95,9 @@ impl Exit {
             "stopped" => Self::Done,
             "register_behind" => Self::Corrupt,
             "identity_clash" | "unknown_format" => Self::Refused,
+            "archive_not_found" | "archive_diverged" | "archive_missing" | "archive_location" => {
+                Self::Refused
+            }
             "corrupt_log" | "corrupt_register" | "corrupt_meta" | "foreign_log" => Self::Corrupt,
             _ => Self::Failed,
         }

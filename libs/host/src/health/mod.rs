@@ -193,7 +193,7 @@ impl Overview {
     }
 
     /// The links to all nodes except removed ones that hold no placement slot any more.
-    fn expected_links(&self) -> impl Iterator<Item = &Link> {
+    pub(crate) fn expected_links(&self) -> impl Iterator<Item = &Link> {
         let has_slot = |node| self.plan().is_some_and(|plan| plan.slots().any(|of| of == node));
         let links = self.own.links().iter();
         links.filter(move |link| !self.is_removed(&link.node) || has_slot(&link.node))
@@ -209,7 +209,7 @@ impl Overview {
     }
 
     /// Whether every linked node has sent a summary.
-    fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.own.links().iter().filter(|link| link.is_up()).count() == self.peers.len()
     }
 }

@@ -13,6 +13,8 @@ pub(super) const DISK_FULL: &str = "disk_full";
 pub(super) const POLICY_DIFFERS: &str = "policy_differs";
 /// Problems in one status; the most severe are kept.
 const PROBLEMS_MAX: usize = 100;
+/// A node has found its archive this long after its start.
+const ARCHIVE_START_MS: u64 = 10_000;
 /// A certificate is a problem from this long before it expires.
 const CERTIFICATE_WARNING_SECONDS: i64 = 14 * DAY_SECONDS;
 const DAY_SECONDS: i64 = 86_400;
@@ -252,16 +254,36 @@ impl Problems<'_> {
                 );
             }
         }
+        if let Some(damage) = self.cluster.live().find_map(|node| node.archive.damage.clone()) {
+            let action = "It is uploaded again if a disk still has its records. Otherwise put a copy back, or \
+                trim those records. `millrace backup verify` lists all such objects.";
+            self.add(Level::Warning, "archive_damaged", damage, action);
+        }
+        let settled = |node: &&Summary| {
+            node.archive.enabled && node.archive.error.is_none() && node.up_ms > ARCHIVE_START_MS
+        };
+        if let Some(first) =
+            self.cluster.live().filter(settled).find(|node| node.archive.id.is_some())
+            && let Some(other) =
+                self.cluster.live().filter(settled).find(|node| node.archive.id != first.archive.id)
+        {
+            let what = format!("{} does not see the archive that {} sees", other.node, first.node);
+            let action = "Give every node the same release and --archive, and mount a directory on all of \
+                them. Until then no node frees archived records.";
+            self.add(Level::Warning, "archive_mismatch", what, action);
+        }
         if let Some(hold) = self.cluster.live().find_map(|of| of.archive.holds.first()) {
-            let what = format!("a restore holds the archive, so nothing is deleted there: {hold}");
-            let action = "Let the restore finish. If it was abandoned, delete that object.";
+            let what = format!(
+                "a restore or another cluster holds the archive, so nothing is deleted there: {hold}"
+            );
+            let action = "Let it finish copying. If it was abandoned, delete that object.";
             self.add(Level::Warning, "archive_held", what, action);
         }
         let lagging = self.cluster.live().filter(|of| of.archive.is_lagging);
         if let Some(Summary { node, archive, .. }) = lagging.max_by_key(|of| of.archive.lag_ms) {
             let what =
                 format!("the archive is {} s behind, as {node} sees it", archive.lag_ms / 1000);
-            let action = "See `archive` in the status of the node with proxy 0. The disks fill up meanwhile.";
+            let action = "See `archive` in the status of the node with `is_archiver`. The disks fill up meanwhile.";
             self.add(Level::Warning, "archive_lagging", what, action);
         }
     }

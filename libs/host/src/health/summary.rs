@@ -55,6 +55,16 @@ pub(crate) struct Connectivity {
 #[serde(default)]
 pub(crate) struct Archive {
     pub(crate) enabled: bool,
+    pub(crate) id: Option<String>,
+    /// `None` without an archive, and from 0.3.0.
+    pub(crate) directory_id: Option<String>,
+    pub(crate) address_hash: u64,
+    pub(crate) can_archive: bool,
+    pub(crate) version: u64,
+    pub(crate) awaited_version: u64,
+    pub(crate) evicted_version: u64,
+    pub(crate) damaged_versions: Vec<u64>,
+    pub(crate) damage: Option<String>,
     pub(crate) lag_ms: u64,
     pub(crate) is_lagging: bool,
     pub(crate) evicted_bytes: u64,

@@ -58,6 +58,8 @@ pub(super) struct EnforcerOptions {
     /// Between two passes.
     pub(super) pass: Duration,
     pub(super) pull_streams_max: u64,
+    /// With an archive, its grace period.
+    pub(super) compaction_lag_max: Option<Duration>,
     pub(super) ages: AgesFile,
     pub(super) audit: AuditRetention,
 }
@@ -143,7 +145,12 @@ async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
             None => match connect(options).await {
                 Ok(connected) => {
                     let (groups, duty) = (Rc::clone(&done.groups), done.duty.subscribe());
-                    tokio::task::spawn_local(tables::compact(connected.clone(), groups, duty));
+                    tokio::task::spawn_local(tables::compact(
+                        connected.clone(),
+                        groups,
+                        duty,
+                        options.compaction_lag_max,
+                    ));
                     tokio::task::spawn_local(tables::expire(
                         connected.clone(),
                         done.duty.subscribe(),

@@ -259,6 +259,7 @@ impl Host {
     ) -> Halt {
         let mut stop = std::pin::pin!(stop);
         let (mut stop_by, mut serving) = (None, Some(serving));
+        let mut is_stopping = false;
         self.recognize_members();
         self.listen_on_tcp();
         self.with_node(|node, s| node.start(s));
@@ -278,12 +279,17 @@ impl Host {
                 self.close(&halt).await;
                 return halt;
             }
-            if serving.is_some() && self.node.serving_epoch().is_some() {
+            if serving.is_some() && self.node.serving_epoch().is_some() && self.poll_archive_start()
+            {
                 self.start_gateway();
                 self.table_reads.until_serving = None;
-                self.archive.iter_mut().for_each(ArchiveThreads::start_archiver);
                 self.announce(serving.take());
                 self.start_enforcer();
+            }
+            if is_stopping && stop_by.is_none() && self.poll_archive_stop() {
+                stop_by = Some(Instant::now() + STOP_DEADLINE);
+                self.with_node(|node, s| node.shut_down(s));
+                continue;
             }
             self.dial_nodes();
             let idle_since = Instant::now();
@@ -297,10 +303,7 @@ impl Host {
             let next = timer.into_iter().chain(dial).chain(delayed).chain([self.next_tick]).min();
             tokio::select! {
                 biased;
-                () = &mut stop, if stop_by.is_none() => {
-                    stop_by = Some(Instant::now() + STOP_DEADLINE);
-                    self.with_node(|node, s| node.shut_down(s));
-                }
+                () = &mut stop, if !is_stopping => is_stopping = true,
                 () = sleep_until(stop_by), if stop_by.is_some() => {
                     let detail = "shutdown timed out".to_owned();
                     return Halt { reason: "stop_timed_out", detail };
@@ -311,9 +314,7 @@ impl Host {
                 Some(request) = self.requests.recv() => request.answer(self.report()),
                 names = guard::next_names(&mut self.peers.guard) => self.handle_names(names),
                 Some(rows) = self.table_reads.responses.recv() => self.send_rows(rows),
-                Some((id, response)) = archive::next_response(&mut self.archive) => {
-                    self.handle_archive_response(id, response);
-                }
+                Some(event) = archive::next_event(&mut self.archive) => self.handle_archive_event(event),
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.disk.completed() => {}
                 () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}

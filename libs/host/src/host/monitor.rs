@@ -31,7 +31,7 @@ pub(super) struct Monitor {
     /// This node's summary, encoded once for all peers.
     encoded: Option<String>,
     sampled: Option<Instant>,
-    /// An epoch has begun since the last observation.
+    /// The next observation does not wait for its interval.
     is_outdated: bool,
     events: Events,
     history: History,
@@ -76,9 +76,14 @@ impl Monitor {
     /// A new epoch is observed at the next tick, so that short ones are seen too.
     pub(super) fn note(&mut self, note: &Note) {
         if matches!(note, Note::Serving { .. }) {
-            self.is_outdated = true;
-            self.polled.clear();
+            self.refresh_soon();
         }
+    }
+
+    /// The next tick observes, and asks the other nodes.
+    pub(super) fn refresh_soon(&mut self) {
+        self.is_outdated = true;
+        self.polled.clear();
     }
 
     pub(super) fn encoded_summary(&self) -> Option<String> {
@@ -96,12 +101,6 @@ impl Monitor {
         let up = own.links().iter().filter(|link| link.is_up());
         let ids = up.filter_map(|link| link.node.strip_prefix('n')?.parse().ok()).map(NodeId);
         self.polled = ids.map(|id| (id, self.polled.get(&id).copied().flatten())).collect();
-    }
-
-    /// Whether a live node runs without `--archive`.
-    pub(super) fn sees_node_without_archive(&self) -> bool {
-        let snapshot = self.snapshots.borrow();
-        snapshot.iter().flat_map(|of| of.cluster.live()).any(|node| !node.archive.enabled)
     }
 
     /// Those that have waited longest come first.
@@ -138,9 +137,10 @@ impl Host {
         }
     }
 
-    fn observe(&mut self, now: Instant) {
+    pub(super) fn observe(&mut self, now: Instant) {
         let report = self.local_report();
         let Some(cluster) = self.monitor.overview(&report) else { return };
+        self.archive.iter().for_each(|archive| archive.note_nodes(&cluster));
         let (monitor, health) = (&mut self.monitor, cluster.health());
         monitor.take_links(&cluster.own);
         monitor.encoded = serde_json::to_string(cluster.own.as_ref()).ok();

@@ -103,6 +103,7 @@ impl Host {
             cluster: own_client.clone(),
             pass: options.retention_pass,
             pull_streams_max: options.knobs.pull_streams_max,
+            compaction_lag_max: serve.archive.as_ref().map(|archive| archive.purge_interval),
             ages,
             audit: AuditRetention::new(peer.node, &options.knobs),
         });
@@ -115,8 +116,7 @@ impl Host {
             (new_node(peer, place, directory, proxy_threads.count())?, None);
         if let Some(given) = &serve.archive {
             node = node.with_archive(given.budget_bytes);
-            archive =
-                Some(ArchiveThreads::start(peer.node, given, &options.knobs, own_client.clone())?);
+            archive = Some(ArchiveThreads::start(peer.node, given, options, own_client.clone())?);
         }
         Ok(Self {
             node,

@@ -556,6 +556,13 @@ impl Host {
             **request =
                 common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
         }
+        if self.refuses_commits_for_archive()
+            && let Some(request) = envelope.message.commit_request()
+            && !request.sections.is_empty()
+        {
+            let refusal = Refusal::new(Code::Overloaded, "the node is stopping");
+            envelope.message = common::transaction::refused(request, &refusal).into();
+        }
         if let Message::ReadRows(read) = &envelope.message {
             return self.handle_read_rows(envelope.from, read);
         }

@@ -37,9 +37,15 @@ struct LargeCompactions {
     running: [Rc<Mutex<()>>; 2],
 }
 
-pub(super) async fn compact(client: Client, groups: Rc<Groups>, duty: watch::Receiver<Duty>) {
+pub(super) async fn compact(
+    client: Client,
+    groups: Rc<Groups>,
+    duty: watch::Receiver<Duty>,
+    lag_max: Option<Duration>,
+) {
     let mut large = LargeCompactions::default();
     let (mut compactor, mut knew_groups) = (TableCompactor::default(), true);
+    compactor.lag_max = lag_max;
     loop {
         tokio::time::sleep(PASS_INTERVAL).await;
         let Some(ages) = duty.borrow().clone() else {

@@ -1,24 +1,34 @@
 //! Connects a node to its archive. One thread answers the log server's requests, and another one runs the
-//! archiver while this node has the first proxy.
+//! archiver while this node is on duty.
+
+mod archiver;
+mod identity;
+mod nodes;
+mod reads;
+mod state;
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use archive::{Archiver, ErrorKind, Reader, Runtime, Settings, Status};
+use archive::internal::Home;
+use archive::{Reader, Runtime, Settings};
 use backup::{S3Options, Store};
-use client::{Client, ConnectOptions};
-use common::archive::{REQUESTS_MAX, Request, Response};
+use client::ConnectOptions;
+use common::archive::{Eviction, REQUESTS_MAX, Request, Response};
 use common::wire::ARCHIVE_PROTOCOL;
-use common::{Knobs, NodeId, WallTime};
-use futures_util::{StreamExt, stream};
+use common::{Halt, NodeId, WallTime};
 use node::ArchiveRequestId;
 use ring::rand::{SystemRandom, generate};
-use serde_json::{Value, json};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{Host, wall};
+use self::archiver::Duty;
+use self::identity::IdFile;
+use self::nodes::Nodes;
+use self::reads::Reads;
+use self::state::SharedState;
+use super::{Host, HostOptions, wall};
+use crate::health::Overview;
 use crate::worker::Worker;
 
 /// The parts of objects that the log server's reads keep in memory.
@@ -27,10 +37,10 @@ const CACHE_BYTES: u64 = 256 << 20;
 const ARCHIVER_CACHE_BYTES: u64 = 8 << 20;
 /// The pause after an error.
 const RETRY: Duration = Duration::from_secs(1);
-/// An error is a problem of the node for this long, and is logged once in that time.
-const ERROR_LIFE: Duration = Duration::from_secs(30);
-/// The archive lags once it is this much more than two intervals behind.
-const LAG_MARGIN: Duration = Duration::from_mins(1);
+/// How long a start waits for the check of the location. A later refusal is only reported.
+const CHECK_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a stop waits for the last commits to be archived.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The `--archive` options of a node.
 #[derive(Clone, Debug)]
@@ -53,229 +63,204 @@ pub struct SystemRuntime(Instant);
 
 pub(super) struct ArchiveThreads {
     requests: mpsc::Sender<(ArchiveRequestId, Request)>,
-    responses: mpsc::Receiver<(ArchiveRequestId, Response)>,
-    /// Dropping it lets the archiver connect.
+    events: mpsc::Receiver<Event>,
+    phase: Phase,
+    /// Starts the check of the location, with the log's newest eviction.
+    check: Option<oneshot::Sender<Option<Eviction>>>,
+    /// Dropping these lets the archiver connect, and archive the last commits.
     until_serving: Option<oneshot::Sender<()>>,
+    until_stopping: Option<oneshot::Sender<()>>,
+    home: Home,
     options: ArchiveOptions,
-    report: SharedReport,
+    state: SharedState,
     _workers: [Worker; 2],
 }
 
-#[derive(Clone, Default)]
-struct SharedReport(Arc<Mutex<Report>>);
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Starting,
+    Checking { until: Instant },
+    Running,
+    Flushing { until: Instant },
+    Flushed,
+}
 
-#[derive(Default)]
-struct Report {
-    status: Status,
-    is_archiver: bool,
-    holds: Vec<String>,
-    reads: u64,
-    failures: u64,
-    last_error: Option<(Instant, String)>,
-    logged_at: Option<Instant>,
+/// What the threads tell the node.
+pub(super) enum Event {
+    Response(ArchiveRequestId, Response),
+    /// With the reason if the location is wrong.
+    Checked(Option<archive::Error>),
+    Flushed(archive::Result<()>),
 }
 
 impl ArchiveThreads {
     pub(super) fn start(
         node: NodeId,
         options: &ArchiveOptions,
-        knobs: &Knobs,
+        host: &HostOptions,
         cluster: (Vec<String>, ConnectOptions),
     ) -> Result<Self> {
-        let mut settings = Settings::default();
-        (settings.interval, settings.purge_interval) = (options.interval, options.purge_interval);
-        (settings.object_bytes, settings.streams_max) =
-            (knobs.segment_bytes, knobs.pull_streams_max as usize);
-        let ((requests, queue), (respond, responses)) =
-            (mpsc::channel(REQUESTS_MAX), mpsc::channel(REQUESTS_MAX));
-        let (report, (until_serving, serving)) = (SharedReport::default(), oneshot::channel());
+        let address = host.place.as_ref().and_then(|place| Some(&*place.known(node)?.address));
+        let home = identity::home(&host.directory, address)?;
+        let file = IdFile::read(&host.directory, &options.bucket().location())?;
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
+        let (sender, events) = mpsc::channel(REQUESTS_MAX);
+        let (check, newest) = oneshot::channel();
+        let (until_serving, serving) = oneshot::channel();
+        let (until_stopping, stopping) = oneshot::channel();
+        let state = SharedState::default();
         // Until a manifest is read, the lag counts from the start.
-        report.lock().status.time = wall();
+        state.lock().status.time = wall();
 
-        let (own, shared, poll_interval) =
-            (options.clone(), report.clone(), settings.poll_interval());
+        let for_reads = (options.clone(), options.settings(host), state.clone(), sender);
+        let for_archiver = for_reads.clone();
         let reads = Worker::start("archive reads", async move || {
-            let reader = own.reader(CACHE_BYTES);
-            tokio::join!(
-                follow(&reader, &shared, poll_interval),
-                answer(&reader, &shared, queue, respond)
-            );
+            let (options, settings, state, events) = for_reads;
+            let reader = Reader::new(options.bucket(), CACHE_BYTES);
+            Reads { reader, settings, state, events, refusal: None.into() }
+                .run(queue, newest, file)
+                .await;
         })?;
-        let (own, shared) = (options.clone(), report.clone());
         let archiver = Worker::start("archiver", async move || {
+            let (options, settings, state, events) = for_archiver;
             let _dropped = serving.await;
-            let client = connect(&cluster).await;
-            let (session, reader) = (client.handle().clone(), own.reader(ARCHIVER_CACHE_BYTES));
-            archive(
-                Archiver::new(session, reader, SystemRuntime::new(), settings),
-                &client,
-                node,
-                &shared,
-            )
-            .await;
+            let client = archiver::connect(&cluster).await;
+            let reader = Reader::new(options.bucket(), ARCHIVER_CACHE_BYTES);
+            Duty { node, client, reader, state, wake: Notify::new() }
+                .run(settings, stopping, events)
+                .await;
         })?;
-        let (options, until_serving) = (options.clone(), Some(until_serving));
         Ok(Self {
             requests,
-            responses,
-            until_serving,
-            options,
-            report,
+            events,
+            phase: Phase::Starting,
+            check: Some(check),
+            until_serving: Some(until_serving),
+            until_stopping: Some(until_stopping),
+            home,
+            options: options.clone(),
+            state,
             _workers: [reads, archiver],
         })
     }
 
-    pub(super) fn start_archiver(&mut self) {
-        self.until_serving = None;
+    pub(super) fn note_nodes(&self, cluster: &Overview) {
+        self.state.lock().nodes = Nodes::of(cluster);
+    }
+
+    fn end_flush(&mut self, failure: Option<String>) {
+        self.phase = Phase::Flushed;
+        if let Some(why) = failure {
+            let archived = self.state.lock().status.version;
+            tracing::warn!(
+                code = "archive_incomplete",
+                "the archive may lack commits after {archived}: {why}"
+            );
+        }
     }
 }
 
 impl Host {
+    /// Has the location checked, and then starts the archiver. Returns whether that is done.
+    pub(super) fn poll_archive_start(&mut self) -> bool {
+        let Some(archive) = &mut self.archive else { return true };
+        if let Some(check) = archive.check.take_if(|_| archive.phase == Phase::Starting) {
+            let _stopped = check.send(self.node.log_server().eviction_status().newest);
+            archive.phase = Phase::Checking { until: Instant::now() + CHECK_DEADLINE };
+        }
+        if !matches!(archive.phase, Phase::Checking { until } if until <= Instant::now()) {
+            return false;
+        }
+        archive.phase = Phase::Running;
+        let until_serving = archive.until_serving.take();
+        // The archiver must know of this node's evictions.
+        self.observe(Instant::now());
+        drop(until_serving);
+        true
+    }
+
+    /// Has the last commits archived. Returns whether the node may shut down.
+    pub(super) fn poll_archive_stop(&mut self) -> bool {
+        let Some(archive) = &mut self.archive else { return true };
+        match archive.phase {
+            Phase::Running if self.node.serving_epoch().is_none() => {
+                archive.end_flush(Some("the cluster does not serve".to_owned()));
+            }
+            Phase::Running => {
+                archive.until_stopping = None;
+                archive.phase = Phase::Flushing { until: Instant::now() + FLUSH_DEADLINE };
+            }
+            Phase::Flushing { until } if until <= Instant::now() => {
+                archive
+                    .end_flush(Some(format!("they were not archived within {FLUSH_DEADLINE:?}")));
+            }
+            Phase::Flushing { .. } => self.monitor.refresh_soon(),
+            _ => archive.phase = Phase::Flushed,
+        }
+        archive.phase == Phase::Flushed
+    }
+
+    /// Whether a commit would come too late to be archived.
+    pub(super) fn refuses_commits_for_archive(&self) -> bool {
+        self.archive.as_ref().is_some_and(|archive| {
+            archive.until_stopping.is_none() && archive.state.lock().nodes.are_others_stopping()
+        })
+    }
+
     /// Passes the log server's requests on. It has no more of them than the queue holds.
     pub(super) fn send_archive_requests(&mut self) {
         let Some(archive) = &self.archive else { return };
         while let Some(request) = self.node.take_archive_request() {
             if archive.requests.try_send(request).is_err() {
                 let detail = "the thread that reads the archive has stopped".to_owned();
-                self.halt.get_or_insert(common::Halt { reason: "archive_ended", detail });
+                self.halt.get_or_insert(Halt { reason: "archive_ended", detail });
             }
         }
     }
 
-    pub(super) fn handle_archive_response(&mut self, id: ArchiveRequestId, mut response: Response) {
-        // A node without the archive could not copy or serve a stream with evictions.
-        if let Response::Checked(_, evictions) = &mut response
-            && (self.peers.node_below(ARCHIVE_PROTOCOL).is_some()
-                || self.monitor.sees_node_without_archive())
-        {
-            evictions.clear();
+    pub(super) fn handle_archive_event(&mut self, event: Event) {
+        let Some(archive) = &mut self.archive else { return };
+        match (event, archive.phase) {
+            (Event::Response(id, mut response), _) => {
+                // Such a node could not copy or serve a stream with evictions.
+                if let Response::Checked(_, evictions) = &mut response
+                    && self.peers.node_below(ARCHIVE_PROTOCOL).is_some()
+                {
+                    evictions.clear();
+                }
+                self.with_node(|node, s| node.handle_archive_response(s, id, response));
+            }
+            (Event::Checked(Some(error)), Phase::Checking { .. }) => {
+                self.halt.get_or_insert(Halt { reason: error.kind.name(), detail: error.detail });
+            }
+            (Event::Checked(None), Phase::Checking { .. }) => {
+                archive.phase = Phase::Checking { until: Instant::now() }
+            }
+            (Event::Flushed(result), Phase::Flushing { .. }) => {
+                archive.end_flush(result.err().map(|error| error.detail))
+            }
+            (Event::Checked(_) | Event::Flushed(_), _) => {}
         }
-        self.with_node(|node, s| node.handle_archive_response(s, id, response));
-    }
-
-    pub(super) fn archive_report(&self) -> Value {
-        let log = self.node.log_server().eviction_status();
-        let threads = self.archive.as_ref();
-        let shared = threads.map(|of| of.report.clone()).unwrap_or_default();
-        let Report { status, is_archiver, holds, reads, failures, last_error, .. } =
-            &*shared.lock();
-        let lag =
-            Duration::from_micros(threads.map_or(0, |_| wall().0.saturating_sub(status.time.0)));
-        json!({
-            "enabled": threads.is_some(),
-            "is_archiver": is_archiver,
-            "version": status.version.0,
-            "lag_ms": lag.as_millis() as u64,
-            "is_lagging": threads.is_some_and(|of| lag > 2 * of.options.interval + LAG_MARGIN),
-            "manifest": status.manifest,
-            "objects": status.objects,
-            "bytes": status.bytes,
-            // An operator deletes the source of a restore at 0, so an unknown number must not look like it.
-            "bytes_to_copy": (status.version.0 > 0).then_some(status.bytes_to_copy),
-            "holds": holds,
-            "disk_budget_bytes": threads.and_then(|of| of.options.budget_bytes),
-            "local_bytes": log.local_bytes,
-            "evicted_bytes": log.evicted_bytes,
-            "reads": reads,
-            "failures": failures,
-            "error": last_error.as_ref().filter(|(at, _)| at.elapsed() < ERROR_LIFE).map(|(_, text)| text),
-        })
     }
 }
 
-/// The next response for the log server; never, without an archive.
-pub(super) async fn next_response(
-    archive: &mut Option<ArchiveThreads>,
-) -> Option<(ArchiveRequestId, Response)> {
-    archive.as_mut()?.responses.recv().await
-}
-
-async fn answer(
-    reader: &Reader,
-    report: &SharedReport,
-    mut queue: mpsc::Receiver<(ArchiveRequestId, Request)>,
-    respond: mpsc::Sender<(ArchiveRequestId, Response)>,
-) {
-    let read_aheads = Semaphore::new(REQUESTS_MAX);
-    let handle = async |(id, request): (ArchiveRequestId, Request)| {
-        let response = reader.respond(&request).await.inspect_err(|error| report.note(error));
-        let response = response.unwrap_or_else(Response::from);
-        let read_through =
-            if let Response::Blocks(through, _) = response { Some(through) } else { None };
-        report.lock().reads += u64::from(read_through.is_some());
-        let _stopping = respond.send((id, response)).await;
-        if let (Some(through), Ok(_permit)) = (read_through, read_aheads.try_acquire()) {
-            reader.read_ahead(&request, through).await;
-        }
-    };
-    stream::poll_fn(|cx| queue.poll_recv(cx)).for_each_concurrent(None, handle).await;
-}
-
-async fn follow(reader: &Reader, report: &SharedReport, poll_interval: Duration) {
-    loop {
-        reader.refresh().await.unwrap_or_else(|error| report.note(&error));
-        if reader.manifest_number() > report.lock().status.manifest {
-            let status = reader.status();
-            report.lock().status = status;
-        }
-        tokio::time::sleep(poll_interval).await;
-    }
-}
-
-async fn archive(mut archiver: Archiver, client: &Client, node: NodeId, report: &SharedReport) {
-    loop {
-        let view = client
-            .handle()
-            .with(|session, _| session.view().map(|view| view.proxies.first().copied()));
-        // During a recovery no node has a proxy, and the term goes on.
-        if let Ok(Some(Some(proxy))) = view.await {
-            report.lock().is_archiver = proxy.node == node;
-        }
-        let is_archiver = report.lock().is_archiver;
-        let pause = if is_archiver {
-            archiver.step().await.inspect_err(|error| report.note(error)).unwrap_or(RETRY)
-        } else {
-            archiver.resign();
-            RETRY
-        };
-        report.lock().holds = archiver.holds().to_vec();
-        tokio::time::sleep(pause).await;
-    }
-}
-
-async fn connect((addresses, options): &(Vec<String>, ConnectOptions)) -> Client {
-    loop {
-        match Client::connect(addresses.clone(), options.clone()).await {
-            Ok(client) => return client,
-            Err(error) => tracing::info!("the archiver cannot connect to its cluster: {error}"),
-        }
-        tokio::time::sleep(RETRY).await;
-    }
+/// The next event of the threads; none, without an archive.
+pub(super) async fn next_event(archive: &mut Option<ArchiveThreads>) -> Option<Event> {
+    archive.as_mut()?.events.recv().await
 }
 
 impl ArchiveOptions {
-    fn reader(&self, cache_bytes: u64) -> Reader {
-        Reader::new(self.store.clone().into_bucket(&self.s3), cache_bytes)
-    }
-}
-
-impl SharedReport {
-    fn lock(&self) -> MutexGuard<'_, Report> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn bucket(&self) -> Rc<dyn archive::Bucket> {
+        self.store.clone().into_bucket(&self.s3)
     }
 
-    fn note(&self, error: &archive::Error) {
-        // Every failover causes these. If they last, the lag shows it.
-        if matches!(error.kind, ErrorKind::Cluster | ErrorKind::Fenced) {
-            return tracing::info!("the archiver starts over: {error}");
-        }
-        let mut report = self.lock();
-        if report.logged_at.is_none_or(|at| at.elapsed() >= ERROR_LIFE) {
-            tracing::warn!(code = error.kind.name(), "{}", error.detail);
-            report.logged_at = Some(Instant::now());
-        }
-        report.failures += 1;
-        report.last_error = Some((Instant::now(), error.to_string()));
+    fn settings(&self, host: &HostOptions) -> Settings {
+        let mut settings = Settings::default();
+        settings.interval = self.interval;
+        settings.purge_interval = self.purge_interval;
+        settings.object_bytes = host.knobs.segment_bytes;
+        settings.streams_max = host.knobs.pull_streams_max as usize;
+        settings
     }
 }
 

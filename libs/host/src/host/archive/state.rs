@@ -1,0 +1,147 @@
+//! What the node and its two archive threads share, and the status that is made of it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use archive::internal::Location;
+use archive::{Error, ErrorKind, Status};
+use common::Version;
+use common::archive::ArchiveId;
+use serde_json::{Value, json};
+
+use super::nodes::Nodes;
+use crate::host::{Host, wall};
+
+/// A node whose requests have failed for this long leaves the archiving to another.
+pub(super) const FAILURE_PATIENCE: Duration = Duration::from_secs(5);
+/// An error is a problem of the node for this long, and is logged once in that time.
+const ERROR_LIFE: Duration = Duration::from_secs(30);
+/// The archive lags once it is this much more than two intervals behind.
+const LAG_MARGIN: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Default)]
+pub(super) struct SharedState(Arc<Mutex<State>>);
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) nodes: Nodes,
+    /// Whether the location has passed the check at the start.
+    pub(super) is_checked: bool,
+    /// An archive of format 1 has no owner.
+    pub(super) is_owned: bool,
+    pub(super) id: Option<ArchiveId>,
+    pub(super) status: Status,
+    pub(super) sources: Vec<String>,
+    pub(super) is_archiver: bool,
+    pub(super) holds: Vec<String>,
+    pub(super) awaited: Version,
+    pub(super) read_damage: Damage,
+    pub(super) archiver_damage: Damage,
+    pub(super) write_failed_at: Option<Instant>,
+    pub(super) reads: u64,
+    refresh_failing_since: Option<Instant>,
+    failures: u64,
+    last_error: Option<(Instant, String)>,
+    logged_at: Option<Instant>,
+}
+
+/// What one thread has found missing or damaged.
+#[derive(Default)]
+pub(super) struct Damage {
+    versions: Vec<Version>,
+    first: Option<Error>,
+}
+
+impl Host {
+    pub(in crate::host) fn archive_report(&self) -> Value {
+        let log = self.node.log_server().eviction_status();
+        let threads = self.archive.as_ref();
+        let shared = threads.map(|threads| threads.state.clone()).unwrap_or_default();
+        let state = &*shared.lock();
+        let status = &state.status;
+        let lag =
+            Duration::from_micros(threads.map_or(0, |_| wall().0.saturating_sub(status.time.0)));
+        let damage = [&state.read_damage, &state.archiver_damage];
+        let damaged = damage.iter().flat_map(|found| &found.versions).map(|version| version.0);
+        // An operator deletes the source at 0, so an unknown number must not look like it.
+        let is_known =
+            status.version.0 > 0 && (status.bytes_to_copy > 0 || state.sources.is_empty());
+        let error = state.last_error.as_ref().filter(|(at, _)| at.elapsed() < ERROR_LIFE);
+        json!({
+            "enabled": threads.is_some(),
+            "id": state.id.map(|id| format!("{:016x}", id.0)),
+            "directory_id": threads.map(|threads| format!("{:016x}", threads.home.directory)),
+            "address_hash": threads.map_or(0, |threads| threads.home.address),
+            "can_archive": threads.is_some() && state.can_archive(),
+            "is_archiver": state.is_archiver,
+            "version": status.version.0,
+            "awaited_version": state.awaited.0,
+            "lag_ms": lag.as_millis() as u64,
+            "is_lagging": threads.is_some_and(|threads| lag > 2 * threads.options.interval + LAG_MARGIN),
+            "manifest": status.manifest,
+            "objects": status.objects,
+            "bytes": status.bytes,
+            "bytes_to_copy": is_known.then_some(status.bytes_to_copy),
+            "sources": state.sources,
+            "holds": state.holds,
+            "disk_budget_bytes": threads.and_then(|threads| threads.options.budget_bytes),
+            "local_bytes": log.local_bytes,
+            "evicted_bytes": log.evicted_bytes,
+            "evicted_version": log.newest.map_or(0, |eviction| eviction.last.0),
+            "damaged_versions": BTreeSet::from_iter(damaged),
+            "damage": damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string),
+            "reads": state.reads,
+            "failures": state.failures,
+            "error": error.map(|(_, text)| text),
+        })
+    }
+}
+
+impl SharedState {
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives a reader the latest reports of the nodes.
+    pub(super) fn tell(&self, location: Location<'_>) {
+        let state = self.lock();
+        let mut members =
+            if state.is_checked { state.nodes.members.clone() } else { Nodes::default().members };
+        members[0].awaited = state.awaited;
+        location.set_members(members);
+    }
+
+    pub(super) fn note_refresh(&self, began: Instant, result: &archive::Result<()>) {
+        let has_failed = result.as_ref().inspect_err(|error| self.note(error)).is_err();
+        let since = &mut self.lock().refresh_failing_since;
+        *since = has_failed.then(|| since.unwrap_or(began));
+    }
+
+    pub(super) fn note(&self, error: &Error) {
+        // Every failover causes these. If they last, the lag shows it.
+        if matches!(error.kind, ErrorKind::Cluster | ErrorKind::Fenced) {
+            return tracing::info!("the archiver starts over: {error}");
+        }
+        let mut state = self.lock();
+        if state.logged_at.is_none_or(|at| at.elapsed() >= ERROR_LIFE) {
+            tracing::warn!(code = error.kind.name(), "{}", error.detail);
+            state.logged_at = Some(Instant::now());
+        }
+        state.failures += 1;
+        state.last_error = Some((Instant::now(), error.to_string()));
+    }
+}
+
+impl State {
+    pub(super) fn can_archive(&self) -> bool {
+        self.write_failed_at.is_none()
+            && self.refresh_failing_since.is_none_or(|since| since.elapsed() < FAILURE_PATIENCE)
+    }
+}
+
+impl From<Location<'_>> for Damage {
+    fn from(location: Location<'_>) -> Self {
+        Self { versions: location.member().damaged, first: location.damage() }
+    }
+}
