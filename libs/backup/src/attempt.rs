@@ -165,3 +165,8 @@ async fn delete_abandoned(
     }
     Ok(())
 }
+
+/// Programs spawn a backup on a runtime with several threads.
+const _: fn(&Client, &Store) = |client, store| {
+    let _: &dyn Send = &back_up(client, store, Duration::ZERO);
+};

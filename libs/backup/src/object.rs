@@ -7,6 +7,7 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use common::archive::ArchivedBlock;
 use common::message::PulledBlock;
 use common::{Offset, StreamId, Version, WallTime};
 use object_store::PutPayload;
@@ -30,6 +31,18 @@ pub struct Batch {
     pub commit_time: WallTime,
     /// Entries and bodies, by stream.
     pub blocks: Vec<(PulledBlock, Bytes)>,
+}
+
+impl Batch {
+    /// The versions of blocks that are in order.
+    pub(crate) fn all_of(blocks: &[ArchivedBlock]) -> Vec<Self> {
+        let batch = |blocks: &[ArchivedBlock]| Self {
+            version: blocks[0].version,
+            commit_time: blocks[0].commit_time,
+            blocks: blocks.iter().map(|block| (block.entry, block.body.clone())).collect(),
+        };
+        blocks.chunk_by(|one, next| one.version == next.version).map(batch).collect()
+    }
 }
 
 /// An object that is being filled.

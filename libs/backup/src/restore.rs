@@ -6,17 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::archive::ArchivedBlock;
-use common::catalog::{self, Catalog, Fork};
+use archive::internal::{EPOCH_MARGIN, early_ends, list_names};
+use common::catalog::{Catalog, Fork};
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use crate::replay::Replay;
 use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
-
-/// Epochs that the lost cluster may have used after its last backup.
-const EPOCH_MARGIN: u64 = 1000;
-
-const NAMED_STREAMS_MAX: usize = 5;
 
 /// What a restore produces.
 #[derive(Clone, Debug)]
@@ -214,12 +209,7 @@ impl Restore {
         let first = self.next_offset(StreamId::CATALOG);
         let blocks =
             fork.blocks(std::mem::take(&mut self.catalog), stream, first, self.commit_time);
-        let batch = |ArchivedBlock { version, commit_time, entry, body, .. }| Batch {
-            version,
-            commit_time,
-            blocks: vec![(entry, body)],
-        };
-        blocks.map(batch).into()
+        Batch::all_of(&blocks)
     }
 }
 
@@ -266,43 +256,25 @@ fn trims_of(manifest: &Manifest) -> BTreeMap<StreamId, Trim> {
         .collect()
 }
 
-/// Streams with a gap before `version`, and those that must not be ahead of them: their snapshots and import
-/// positions, the stream that import positions describe, and the retention stream, whose floors may rely on a
-/// missing snapshot.
+/// Streams with a gap before `version`, and those that must not be ahead of them.
 fn cut_streams(manifest: &Manifest, version: Version) -> BTreeMap<StreamId, CutStream> {
-    let mut by_name: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for (id, stream) in &manifest.streams {
-        by_name.entry(&stream.name).or_default().push(*id);
+    let names = manifest.streams.iter().map(|(id, stream)| (StreamId(*id), stream.name.as_str()));
+    let mut first_gaps = BTreeMap::new();
+    for gap in manifest.record_gaps() {
+        first_gaps.entry(StreamId(gap.stream)).or_insert(Version(gap.after));
     }
-    let ids =
-        |name: String| by_name.get(name.as_str()).into_iter().flatten().map(|id| StreamId(*id));
-    let streams = manifest.streams.keys().map(|id| StreamId(*id));
-    let importers: BTreeMap<StreamId, StreamId> = streams
-        .flat_map(|stream| ids(catalog::import_name(stream)).map(move |import| (import, stream)))
-        .collect();
-    let gaps = manifest.record_gaps().filter(|gap| gap.after < version.0);
-    let mut pending = Vec::from_iter(gaps.map(|gap| (StreamId(gap.stream), Version(gap.after))));
-    let mut cut: BTreeMap<StreamId, CutStream> = BTreeMap::new();
-    while let Some((stream, through)) = pending.pop() {
-        if cut.get(&stream).is_some_and(|known| known.through <= through) {
-            continue;
-        }
-        cut.insert(stream, CutStream { name: manifest.stream_name(stream.0).to_owned(), through });
-        let companions =
-            ids(catalog::snapshot_name(stream)).chain(ids(catalog::import_name(stream)));
-        let others = importers.get(&stream).copied().into_iter().chain([StreamId::RETENTION]);
-        pending.extend(companions.chain(others).map(|other| (other, through)));
-    }
-    cut
+    let gap_before =
+        |stream, version| first_gaps.get(&stream).copied().filter(|after| *after < version);
+    let cut = |(stream, through): (StreamId, _)| {
+        (stream, CutStream { name: manifest.stream_name(stream.0).to_owned(), through })
+    };
+    early_ends(&names.collect(), version, gap_before).into_iter().map(cut).collect()
 }
 
 fn gap_error(manifest: &Manifest, version: Version) -> Error {
     let gaps = manifest.record_gaps().filter(|gap| gap.after < version.0);
     let names = BTreeSet::from_iter(gaps.map(|gap| manifest.stream_name(gap.stream)));
-    let mut listed = Vec::from_iter(names.iter().copied().take(NAMED_STREAMS_MAX)).join(", ");
-    if names.len() > NAMED_STREAMS_MAX {
-        listed += &format!(" and {} more", names.len() - NAMED_STREAMS_MAX);
-    }
+    let listed = list_names(names.into_iter());
     let earlier = match manifest.complete_through() {
         Version::ZERO => String::new(),
         earlier => format!("{earlier} or "),
