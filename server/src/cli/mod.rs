@@ -121,6 +121,12 @@ enum Verb {
     Backup(backup::BackupArgs),
     /// Restores a backup or an archive as the data directory of a standalone node.
     Restore(backup::RestoreArgs),
+    /// Moves an archive, forks it, or changes its owner.
+    #[command(
+        subcommand,
+        after_help = "Example:\n  millrace archive move /mnt/history s3://history/orders"
+    )]
+    Archive(backup::ArchiveVerb),
     /// Runs benchmarks.
     #[command(subcommand, after_help = "Example:\n  millrace bench append --clients 1,64")]
     Bench(bench::BenchVerb),
@@ -211,6 +217,7 @@ fn dispatch(verb: &Verb, output: Output, hangups: Option<Hangups>) -> anyhow::Re
         Verb::Import(args) => import::run(args, output),
         Verb::Backup(args) => backup::run(args, output),
         Verb::Restore(args) => backup::restore(args, output),
+        Verb::Archive(verb) => backup::manage_archive(verb, output),
         Verb::Bench(verb) => bench::run(verb, cluster::local::create, output),
         Verb::Knobs => knobs(output),
         Verb::Generate(verb) => generate::run(verb, command()),

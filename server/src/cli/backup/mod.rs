@@ -1,5 +1,7 @@
-//! `millrace backup` and `millrace restore`.
+//! `millrace backup`, `millrace restore` and `millrace archive`.
 
+mod manage_archive;
+mod new_node;
 mod restore;
 mod restore_archive;
 
@@ -7,12 +9,14 @@ use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use archive::Reader;
 use backup::{Chain, ErrorKind, Manifest, Pruned, S3Options, Store};
 use clap::{Args, Subcommand};
 use cli_support::process::peak_rss_bytes;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
+pub(super) use self::manage_archive::{ArchiveVerb, run as manage_archive};
 pub(super) use self::restore::{RestoreArgs, run as restore};
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
@@ -20,6 +24,8 @@ use super::output::Output;
 
 /// Gaps that text output lists for one backup; JSON has all.
 const GAPS_SHOWN_MAX: usize = 10;
+/// For the directories of an archive's objects, which a restore reads for each stream.
+const CACHE_BYTES: u64 = 32 << 20;
 
 /// The cluster to back up, and the target.
 #[derive(Args, Debug)]
@@ -51,7 +57,7 @@ enum BackupVerb {
     /// Lists the backups, with their versions and gaps. Needs no cluster.
     #[command(after_help = "Example:\n  millrace backup list ./backups -o json")]
     List(SourceArgs),
-    /// Reads all backups and checks their checksums and offsets. Needs no cluster.
+    /// Reads and checks all backups and the archive at a location. Needs no cluster.
     #[command(after_help = "Example:\n  millrace backup verify ./backups")]
     Verify(SourceArgs),
     /// Removes the oldest backups, and the records that only they need. Needs no cluster.
@@ -104,7 +110,7 @@ pub(super) fn run(args: &BackupArgs, output: Output) -> Result<Exit> {
                     .into())
             }
             (Some(BackupVerb::List(source)), None) => list(&source.open()?, output).await,
-            (Some(BackupVerb::Verify(source)), None) => verify(&source.open()?, output).await,
+            (Some(BackupVerb::Verify(source)), None) => verify(source, output).await,
             (Some(BackupVerb::Prune { source, keep }), None) => {
                 prune(&source.open()?, *keep, output).await
             }
@@ -133,13 +139,19 @@ async fn list(store: &Store, output: Output) -> Result<()> {
     warn_of_incomplete(store).await.map(drop)
 }
 
-async fn verify(store: &Store, output: Output) -> Result<()> {
+async fn verify(source: &SourceArgs, output: Output) -> Result<()> {
+    let store = &source.open()?;
     let report = |manifest: &Manifest| {
         // The exit code must tell the result even if nobody reads stdout.
         let _ = output.print(&json(manifest), || format!("verified {}", text(manifest)));
     };
-    backup::verify(store, report).await?;
-    warn_of_incomplete(store).await.map(drop)
+    let no_backup = match backup::verify(store, report).await {
+        Ok(_) => warn_of_incomplete(store).await.map(|_| None)?,
+        Err(error) if error.kind() == Some(ErrorKind::NotFound) => Some(error),
+        Err(error) => return Err(error.into()),
+    };
+    let has_archive = manage_archive::verify(&source.reader()?, output).await?;
+    no_backup.filter(|_| !has_archive).map_or(Ok(()), |error| Err(error.into()))
 }
 
 async fn prune(store: &Store, keep: NonZeroU64, output: Output) -> Result<()> {
@@ -168,6 +180,10 @@ async fn warn_of_incomplete(store: &Store) -> Result<Option<u64>> {
 }
 
 impl SourceArgs {
+    fn reader(&self) -> Result<Reader> {
+        Ok(Reader::new(self.open()?.into_bucket(&self.s3.options()), CACHE_BYTES))
+    }
+
     fn open(&self) -> Result<Store> {
         Ok(Store::open(&self.source, &self.s3.options())?)
     }

@@ -8,24 +8,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow};
-use backup::{ErrorKind, RESTORE_MARKER, Restore, RestorePoint};
+use anyhow::{Context, Result};
+use backup::{Batch, ErrorKind, RESTORE_MARKER, Restore, RestorePoint};
 use clap::Args;
+use common::Version;
+use common::archive::ArchivedBlock;
 use common::durable::{create_dir_all, sync_parent};
-use common::register::{Generation, RegisterState};
-use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Version, WallTime};
 use logserver::format::meta::StreamTrim;
-use logserver::open_read_only;
-use logserver::salvage::{RestoredLog, Target};
 use serde_json::{Value, json};
-use tokio::runtime::Handle;
 
+use super::new_node::{LogEnd, LogSource, write_node};
 use super::{SourceArgs, restore_archive, warn_of_incomplete, with_costs, with_exit_code};
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Output;
-use crate::host::create_identity;
-use crate::register::{RegisterOptions, replace};
 
 /// The backup or archive to restore, and the new data directory.
 #[derive(Args, Debug)]
@@ -41,8 +37,9 @@ pub(crate) struct RestoreArgs {
     /// Restores the commits through this version (default: the last one of the backups or the archive).
     #[arg(long, value_name = "VERSION", value_parser = version)]
     pub(super) to_version: Option<Version>,
-    /// Restores --to-version although the source lacks records that were trimmed later.
-    #[arg(long, requires = "to_version")]
+    /// Restores what the source has, and lists the streams that lack records: those that were trimmed after
+    /// --to-version, or were in a lost object of an archive.
+    #[arg(long)]
     pub(super) accept_loss: bool,
     /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.
     #[arg(long)]
@@ -84,7 +81,7 @@ async fn restore(args: &RestoreArgs, output: Output) -> Result<(Value, String)> 
         opened => opened,
     };
     let backed_up = backup.as_ref().ok().map(|of| of.point.version);
-    if let Some(reader) = restore_archive::open_if_preferred(args, &store, backed_up).await? {
+    if let Some(reader) = restore_archive::open_if_preferred(args, backed_up).await? {
         return restore_archive::restore(args, &reader, output).await;
     }
     let incomplete = warn_of_incomplete(&store).await?;
@@ -107,11 +104,7 @@ async fn restore_backup(
     if !args.reuse_kafka_offsets {
         restore.shift_kafka_offsets(now);
     }
-    let (node, runtime) = (NewNode::create(&args.dir)?, Handle::current());
-    // On a thread of its own, so that downloads continue while a segment is written.
-    let write = move || write_log(&mut restore, &node, &runtime).map(|end| (restore, node, end));
-    let (restore, node, end) = tokio::task::spawn_blocking(write).await??;
-    node.write_register(restore.point.epoch, end).await?;
+    write_node(&args.dir, restore.point.epoch, &mut restore).await?;
 
     let Restore { point: RestorePoint { version, backup, cut, .. }, records, bytes, .. } = restore;
     let cut = Vec::from_iter(cut.iter().filter(|(_, cut)| !cut.name.is_empty()));
@@ -133,77 +126,27 @@ async fn restore_backup(
     Ok((json, text))
 }
 
-/// Returns the last version of the new log.
-fn write_log(restore: &mut Restore, node: &NewNode, runtime: &Handle) -> Result<Version> {
-    let mut log = RestoredLog::new(&node.target, restore.point.epoch);
-    while let Some(batches) = runtime.block_on(restore.next())? {
-        for batch in batches {
-            log.append(batch.version, batch.commit_time, batch.blocks)
-                .with_context(|| node.failed())?;
-        }
-    }
-    let trims = restore.trims.iter().map(|(stream, trim)| StreamTrim {
-        stream: *stream,
-        through: trim.through,
-        first_offset: trim.first_offset,
-        last_gone: trim.last_trimmed,
-    });
-    node.finish_log(log, trims.collect(), restore.point.version, restore.point.served_at)
-}
-
-/// The data directory that a restore writes.
-pub(super) struct NewNode {
-    directory: PathBuf,
-    pub(super) target: Target,
-}
-
-impl NewNode {
-    pub(super) fn create(directory: &Path) -> Result<Self> {
-        let target = Target { node: create_identity(directory)?, path: directory.join("log") };
-        let node = Self { directory: directory.to_owned(), target };
-        create_dir_all(&node.target.path).with_context(|| node.failed())?;
-        Ok(node)
+impl LogSource for Restore {
+    async fn next_blocks(&mut self) -> Result<Option<Vec<ArchivedBlock>>> {
+        let blocks = |batch: Batch| {
+            let block = move |(entry, body)| {
+                ArchivedBlock::new(batch.version, batch.commit_time, entry, body)
+            };
+            batch.blocks.into_iter().map(block)
+        };
+        Ok(self.next().await?.map(|batches| batches.into_iter().flat_map(blocks).collect()))
     }
 
-    pub(super) fn failed(&self) -> String {
-        format!("restore_failed: {}", self.target.path.display())
+    fn end(&self) -> LogEnd {
+        let trims = self.trims.iter().map(|(stream, trim)| StreamTrim {
+            stream: *stream,
+            through: trim.through,
+            first_offset: trim.first_offset,
+            last_gone: trim.last_trimmed,
+        });
+        let RestorePoint { version, served_at, .. } = self.point;
+        LogEnd { version, served_at, trims: trims.collect(), evictions: Vec::new() }
     }
-
-    /// Completes the log, checks that it opens, and returns its last version.
-    pub(super) fn finish_log(
-        &self,
-        log: RestoredLog<'_>,
-        trims: Vec<StreamTrim>,
-        version: Version,
-        served_at: WallTime,
-    ) -> Result<Version> {
-        let end = log.finish(trims, version, served_at).with_context(|| self.failed())?;
-        let opened = open_read_only(&self.target.path, self.target.node);
-        opened.map_err(|halt| anyhow!(halt.detail)).with_context(|| self.failed())?;
-        Ok(end)
-    }
-
-    pub(super) async fn write_register(&self, epoch: Epoch, end: Version) -> Result<()> {
-        let state = register(self.target.node, epoch, end).encode();
-        replace(&RegisterOptions::default(), &self.directory, state)
-            .await
-            .context("restore_failed")?;
-        Ok(())
-    }
-}
-
-/// A register from which the first recovery keeps everything through `end`.
-fn register(node: NodeId, epoch: Epoch, end: Version) -> RegisterState {
-    let generation = Generation {
-        epoch,
-        first_epoch: epoch,
-        begin: end.minus_saturating(FENCE_JUMP_VERSIONS),
-        end: None,
-        log_servers: vec![node],
-        absent: Vec::new(),
-        replication: 1,
-    };
-    RegisterState { epoch, generations: vec![generation], ..RegisterState::empty() }
 }
 
 /// Marks the directory and locks it against another restore.

@@ -1,36 +1,36 @@
-//! Writes the log of a standalone node from an archive.
+//! An archive as the source of a restore.
 
+use std::convert::Infallible;
 use std::rc::Rc;
 
-use anyhow::{Context, Result};
-use archive::{Bucket, Hold, Reader, Restore, RestoreOptions};
+use anyhow::Result;
+use archive::internal::{Lease, Shortfall, restorable_version};
+use archive::{Bucket, ErrorKind, Reader, Restore, RestoreOptions};
 use backup::Store;
-use common::Version;
 use common::archive::ArchivedBlock;
+use common::{StreamId, Version};
 use logserver::format::meta::StreamTrim;
-use logserver::salvage::RestoredLog;
-use millrace_host::host::SystemRuntime;
+use millrace_host::host::{SystemRuntime, wall};
 use serde_json::{Value, json};
 
-use super::restore::{NewNode, RestoreArgs};
+use super::manage_archive::warn_unheld;
+use super::new_node::{LogEnd, LogSource, write_node};
+use super::restore::RestoreArgs;
+use crate::cli::exit::Failure;
 use crate::cli::output::Output;
-
-/// A wide read needs one whole object, and a directory beside it.
-const CACHE_BYTES: u64 = 128 << 20;
+use crate::cli::serve::stop_signal;
 
 /// The source as an archive, unless it has none, or its backup at `backed_up` is newer or was asked for.
 pub(super) async fn open_if_preferred(
     args: &RestoreArgs,
-    store: &Store,
     backed_up: Option<Version>,
 ) -> Result<Option<Reader>> {
     if args.archive.is_none() && args.to_version.is_some() && backed_up >= args.to_version {
         return Ok(None);
     }
-    let reader = Reader::new(store.clone().into_bucket(&args.source.s3.options()), CACHE_BYTES);
-    reader.refresh().await?;
-    let is_preferred = reader.manifest_number() > 0
-        && (args.to_version.is_some() || backed_up <= Some(reader.consistent_version().await?));
+    let reader = args.source.reader()?;
+    let archived = restorable_version(&reader, args.to_version).await?;
+    let is_preferred = archived.is_some() && (args.to_version.is_some() || backed_up <= archived);
     Ok(is_preferred.then_some(reader))
 }
 
@@ -40,80 +40,125 @@ pub(super) async fn restore(
     reader: &Reader,
     output: Output,
 ) -> Result<(Value, String)> {
-    let hold = Hold::create(reader, &*SystemRuntime::new()).await;
-    if let Some(error) = &hold.failure {
-        tracing::warn!(
-            code = "archive_unheld",
-            "the source's cluster must stay stopped, or it deletes objects that are needed: {error}"
-        );
-    }
     if args.archive.is_none() {
-        output.say(&format!(
-            "downloading up to {} bytes; --archive would leave them there",
-            reader.status().bytes
-        ));
+        output.say("downloading all records; --archive would leave them there");
     }
-    let report = write_node(args, &hold).await;
+    let lease = Lease::new(reader, &*SystemRuntime::new());
+    let report = tokio::select! {
+        biased;
+        () = stop_signal() => Err(Failure::unavailable("restore_failed: interrupted").into()),
+        report = restore_held(args, &lease) => report,
+    };
     if report.is_err() || args.archive.is_none() {
-        hold.release().await;
+        // A second signal leaves the hold to expire.
+        tokio::select! {
+            biased;
+            () = lease.0.release() => {}
+            () = stop_signal() => {}
+        }
     }
-    report
+    report.map_err(with_advice)
 }
 
-async fn write_node(args: &RestoreArgs, hold: &Hold) -> Result<(Value, String)> {
+async fn restore_held(args: &RestoreArgs, lease: &Lease) -> Result<(Value, String)> {
+    let is_held = lease.renew(wall()).await.inspect_err(warn_unheld).is_ok();
+    let write = async {
+        let mut restore = Restore::open(&lease.0, SystemRuntime::new(), options(args)?).await?;
+        let bytes = write_node(&args.dir, restore.epoch, &mut restore).await?;
+        anyhow::Ok((restore, bytes))
+    };
+    let (restore, bytes) = tokio::select! {
+        biased;
+        written = write => written?,
+        never = keep_renewing(lease) => match never {},
+    };
+    if args.archive.is_some() {
+        // The warning above covers a read-only source.
+        lease.keep().await.or_else(|error| if is_held { Err(error) } else { Ok(()) })?;
+    }
+    restore.create_archive().await?;
+    Ok(report(args, &restore, bytes))
+}
+
+async fn keep_renewing(lease: &Lease) -> Infallible {
+    loop {
+        tokio::time::sleep(Lease::RENEWAL).await;
+        lease.renew(wall()).await.unwrap_or_else(|error| warn_unheld(&error));
+    }
+}
+
+fn options(args: &RestoreArgs) -> Result<RestoreOptions> {
     let s3 = args.source.s3.options();
     let open = |location: &String| -> Result<Rc<dyn Bucket>> {
         Ok(Store::create(location, &s3)?.into_bucket(&s3))
     };
     let mut options = RestoreOptions::default();
-    (options.version, options.accept_loss) = (args.to_version, args.accept_loss);
+    options.version = args.to_version;
+    options.accept_loss = args.accept_loss;
     options.reuse_kafka_offsets = args.reuse_kafka_offsets;
     options.new_archive = args.archive.as_ref().map(open).transpose()?;
-    let mut restore = Restore::open(hold, SystemRuntime::new(), options).await?;
-
-    let node = NewNode::create(&args.dir)?;
-    let (mut log, mut bytes) = (RestoredLog::new(&node.target, restore.epoch), 0);
-    while let Some(blocks) = restore.next().await? {
-        for version in blocks.chunk_by(|one, next| one.version == next.version) {
-            let ArchivedBlock { version: number, commit_time, .. } = version[0];
-            bytes += version.iter().map(|block| block.body.len()).sum::<usize>();
-            let blocks = version.iter().map(|block| (block.entry, block.body.clone())).collect();
-            log.append(number, commit_time, blocks).with_context(|| node.failed())?;
-        }
-    }
-    log.set_evictions(restore.evictions());
-    let trims = restore.trims().map(|trim| StreamTrim {
-        stream: trim.stream,
-        through: trim.through,
-        first_offset: trim.first_offset,
-        last_gone: trim.last_trimmed,
-    });
-    let end = node.finish_log(log, trims.collect(), restore.version, restore.served_at)?;
-    node.write_register(restore.epoch, end).await?;
-    restore.create_archive().await?;
-    Ok(report(args, &restore, bytes))
+    Ok(options)
 }
 
-fn report(args: &RestoreArgs, restore: &Restore, bytes: usize) -> (Value, String) {
-    let (version, archived, records) = (restore.version, restore.archived, restore.records());
-    let lost = restore.lost.iter().map(|(stream, name)| json!({"stream": stream.0, "name": name}));
+impl LogSource for Restore {
+    async fn next_blocks(&mut self) -> Result<Option<Vec<ArchivedBlock>>> {
+        Ok(self.next().await?)
+    }
+
+    fn end(&self) -> LogEnd {
+        let trims = self.trims().map(|trim| StreamTrim {
+            stream: trim.stream,
+            through: trim.through,
+            first_offset: trim.first_offset,
+            last_gone: trim.last_trimmed,
+        });
+        LogEnd {
+            version: self.version,
+            served_at: self.served_at,
+            trims: trims.collect(),
+            evictions: self.evictions(),
+        }
+    }
+}
+
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<archive::Error>() {
+        Some(archive::Error {
+            kind: kind @ (ErrorKind::Missing | ErrorKind::Damaged),
+            detail,
+            ..
+        }) => kind
+            .with(format!("{detail}. --accept-loss without --archive restores what is intact"))
+            .into(),
+        _ => error,
+    }
+}
+
+fn report(args: &RestoreArgs, restore: &Restore, bytes: u64) -> (Value, String) {
+    let Restore { version, archived, .. } = *restore;
+    let Shortfall { fallback, damage, losses } = Shortfall::of(restore);
+    let records = restore.records();
+    let lost = |(stream, name): (&StreamId, _)| json!({"stream": stream.0, "name": name, "detail": losses[stream]});
     let json = json!({
         "version": version.0,
         "archived_version": archived.0,
         "records": records,
         "bytes": bytes,
-        "lost": Vec::from_iter(lost),
+        "lost": Vec::from_iter(restore.lost.iter().map(lost)),
+        "damage": Vec::from_iter(damage.iter().map(ToString::to_string)),
+        "fallback": fallback.as_ref().map(ToString::to_string),
     });
-    let mut text = format!(
-        "restored {version} to {}: {records} records, {bytes} bytes downloaded",
-        args.dir.display()
-    );
-    text.extend(
-        restore
-            .lost
-            .values()
-            .map(|name| format!("\n  {name} lacks records that were trimmed later")),
-    );
+    if let Some(error) = fallback {
+        tracing::warn!(
+            code = "restore_fallback",
+            "{version} is restored from an older manifest: {error}"
+        );
+    }
+    let directory = args.dir.display();
+    let mut text =
+        format!("restored {version} to {directory}: {records} records, {bytes} bytes downloaded");
+    text.extend(damage.iter().map(|error| format!("\n  {error}")));
+    text.extend(restore.lost.iter().map(|(stream, name)| format!("\n  {name} {}", losses[stream])));
     if args.to_version.is_none() && archived > version {
         text += &format!(
             "\nthe archive ends at {archived}, which needs --to-version and --accept-loss"

@@ -25,7 +25,8 @@ pub(super) struct ArchiveArgs {
     /// Longest time until a commit is archived, unless the archive is down or too slow.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = interval)]
     archive_interval: Duration,
-    /// Trimmed and deleted records leave the archive within two of these intervals.
+    /// The grace period: trimmed and deleted records can be restored for this long, and leave the archive
+    /// within about three times as long.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = interval)]
     archive_purge_interval: Duration,
     #[command(flatten)]
