@@ -29,6 +29,8 @@ pub(crate) struct Server {
     /// The share of requests with a fault, until the run is calm.
     pub(crate) fault_percent: u64,
     pub(crate) down_until: Moment,
+    /// This node sees an empty location.
+    pub(crate) unmounted: Option<NodeId>,
     now: Moment,
     steps: BTreeMap<(Moment, u64), Step>,
     step_count: u64,
@@ -57,6 +59,7 @@ impl Server {
             prng,
             fault_percent: 0,
             down_until: Moment::ZERO,
+            unmounted: None,
             now: Moment::ZERO,
             steps: BTreeMap::new(),
             step_count: 0,
@@ -75,6 +78,40 @@ impl Server {
 
     pub(crate) fn take_unscheduled(&mut self) -> Vec<Moment> {
         core::mem::take(&mut self.unscheduled)
+    }
+
+    pub(super) fn unmount(&mut self, node: NodeId, ms: u64) {
+        self.unmounted = Some(node);
+        self.after(ms * MS, Box::new(|server| server.unmounted.take().and(None)));
+    }
+
+    /// Removes an object, or flips one of its bits.
+    pub(super) fn damage(&mut self, name: &str) {
+        let Some(intact) = self.objects.remove(name).filter(|_| self.prng.chance(1, 2)) else {
+            return;
+        };
+        let mut bytes = Vec::from(intact);
+        let at = self.prng.below(bytes.len() as u64) as usize;
+        bytes[at] ^= 1;
+        self.objects.insert(name.to_owned(), bytes.into());
+    }
+
+    /// Damages any one data object or page of a location.
+    pub(super) fn damage_any(&mut self, location: &str) {
+        let prefix = format!("{location}/archive/objects/");
+        let names = Vec::from_iter(self.objects.keys().filter(|name| name.starts_with(&prefix)));
+        let name = (*self.prng.pick(&names)).clone();
+        self.damage(&name);
+    }
+
+    /// Copies a folder of the cluster's archive to another location.
+    pub(super) fn copy(&mut self, folder: &str, location: &str) {
+        let prefix = format!("{LOCATION}/{folder}");
+        let copy = |(name, bytes): (&String, &Bytes)| {
+            Some((format!("{location}/{folder}{}", name.strip_prefix(&prefix)?), bytes.clone()))
+        };
+        let copies = Vec::from_iter(self.objects.iter().filter_map(copy));
+        self.objects.extend(copies);
     }
 
     fn after(&mut self, delay_ns: u64, step: Step) {
@@ -142,7 +179,8 @@ impl Connection {
     }
 
     fn full_name(&self, name: &str) -> String {
-        format!("{}/{name}", self.location)
+        let is_mounted = self.server.borrow().unmounted != Some(self.node);
+        format!("{}/{name}", if is_mounted { &self.location } else { "local" })
     }
 }
 

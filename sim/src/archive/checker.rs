@@ -2,10 +2,10 @@
 //! cluster, from the archive, and from restores.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use archive::{ErrorKind, Hold, Reader, Restore, RestoreOptions};
+use archive::Reader;
+use archive::internal::{Checked, Location, verify_archive};
 use client::handle::SessionHandle;
 use client::{Error, PullFrom, Pulled};
 use common::archive::{ArchivedBlock, Read, Request, Response};
@@ -14,15 +14,15 @@ use common::{Code, Offset, StreamId, Version, WallTime};
 use futures_util::future::try_join_all;
 
 use super::bucket::LOCATION;
-use super::claims::{Blocks, Claim, Fact};
+use super::claims::{Claim, Fact};
+use super::restores::Loss;
 use super::{Archive, CHECKER};
 use crate::tasks::Executor;
 
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-const CACHE_BYTES: u64 = 10 << 20;
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(100);
+pub(super) const CACHE_BYTES: u64 = 10 << 20;
 /// Each attempt reads from the start, which counts as progress, so their number needs a limit of its own.
 const LAST_CHECK_FAILURES_MAX: u32 = 20;
-const RESTORE_COUNT: u64 = 3;
 
 pub(super) struct Checker {
     pub(super) archive: Rc<Archive>,
@@ -44,6 +44,7 @@ impl Checker {
             self.executor.pause(PAUSE_MAX).await;
         };
         self.wait_until_archived(version).await;
+        self.wait_until_repaired().await;
         let mut failure_count = 0;
         while let Err(error) = self.check_archive(version, &states).await {
             self.archive.judge(&error);
@@ -176,12 +177,38 @@ impl Checker {
             if (Version(1)..version).contains(&consistent)
                 && !core::mem::replace(&mut has_restored, true)
             {
-                self.hold_and_restore(&reader, None).await?;
+                self.hold_and_restore(&reader, None, Loss::None).await?;
             }
             Ok(consistent >= version)
         };
         while !is_archived().await.inspect_err(|error| self.archive.judge(error)).unwrap_or(false) {
             self.executor.pause(PAUSE_MAX).await;
+        }
+    }
+
+    /// Reports damaged objects as a node does, because the scrub may be far from them.
+    async fn wait_until_repaired(&self) {
+        let reader = self.archive.reader(CHECKER, LOCATION, CACHE_BYTES);
+        let mut furthest = Version::ZERO;
+        loop {
+            let mut is_whole = true;
+            let note = |span: Checked| {
+                span.damage.iter().for_each(|error| self.archive.judge(error));
+                is_whole &= span.damage.is_empty();
+                if is_whole && furthest < span.through {
+                    furthest = span.through;
+                    self.archive.read_count.update(|count| count + 1);
+                }
+            };
+            let verified =
+                verify_archive(&reader, note).await.inspect_err(|error| self.archive.judge(error));
+            if verified.is_ok() && is_whole {
+                self.archive.members.borrow_mut().remove(&CHECKER);
+                return;
+            }
+            let member = Location(&reader).member();
+            self.archive.members.borrow_mut().insert(CHECKER, member);
+            self.executor.sleep(self.archive.settings.interval).await;
         }
     }
 
@@ -192,22 +219,11 @@ impl Checker {
             self.read_all(&reader, state.stream, state.trimmed_through, version, "I21.archived")
                 .await?;
         }
-        for count in 0..RESTORE_COUNT {
-            let newest = states.iter().map(|state| state.last_version).max().unwrap_or(version);
-            let earlier = newest.minus_saturating(self.below(1 << 22));
-            match self.hold_and_restore(&reader, Some(earlier).filter(|_| count > 0)).await {
-                Err(error)
-                    if count > 0 && matches!(error.kind, ErrorKind::Gap | ErrorKind::Version) =>
-                {
-                    self.archive.count("archive.restore_refused");
-                }
-                restored => restored?,
-            }
-        }
-        Ok(())
+        let newest = states.iter().map(|state| state.last_version).max().unwrap_or(version);
+        self.check_restores(&reader, newest).await
     }
 
-    async fn read_all(
+    pub(super) async fn read_all(
         &self,
         reader: &Reader,
         stream: StreamId,
@@ -231,6 +247,7 @@ impl Checker {
                 // it.
                 Response::Trimmed(trim) => {
                     self.claim(rule, stream, Fact::Position(trim.through, trim.first_offset));
+                    self.check_trimmed(stream, trim.first_offset).await?;
                     after = trim.through;
                 }
                 other => panic!("a read got {other:?}"),
@@ -239,64 +256,20 @@ impl Checker {
         Ok(())
     }
 
-    async fn hold_and_restore(
-        &self,
-        reader: &Reader,
-        version: Option<Version>,
-    ) -> archive::Result<()> {
-        let hold = Hold::create(reader, &*self.executor).await;
-        hold.failure.clone().map_or(Ok(()), Err)?;
-        let restored = self.restore(&hold, version).await;
-        hold.release().await;
-        restored
-    }
-
-    async fn restore(&self, hold: &Hold, version: Option<Version>) -> archive::Result<()> {
-        let location = format!("restored-{}", self.executor.random());
-        let mut options = RestoreOptions::default();
-        options.version = version;
-        options.new_archive = (self.below(2) == 0).then(|| self.archive.bucket(CHECKER, &location));
-        let mut restore = Restore::open(hold, self.executor.clone(), options).await?;
-        // The archiver may replace objects meanwhile.
-        self.executor.pause(PAUSE_MAX * 5).await;
-        let (version, mut streams) = (restore.version, BTreeMap::<StreamId, Blocks>::new());
-        while let Some(blocks) = restore.next().await? {
-            for block in blocks.iter().filter(|block| block.version <= version) {
-                streams.entry(block.entry.stream).or_default().extend([entry_of(block)]);
+    /// Fails unless some replica has a trim that the archive has.
+    async fn check_trimmed(&self, stream: StreamId, first_offset: Offset) -> Result<(), Error> {
+        let replication =
+            self.session.with(|session, _| session.view().map(|view| view.replication)).await?;
+        for replica in 0..replication.unwrap_or(1) {
+            let states =
+                self.session.describe_replica(vec![stream], Version::ZERO, replica.into()).await?;
+            if states[0].first_offset >= first_offset {
+                return Ok(());
             }
         }
-        let trims = BTreeMap::from_iter(restore.trims().map(|trim| (trim.stream, trim)));
-        let start = |stream| trims.get(&stream).map_or(Version::ZERO, |trim| trim.through);
-        for trim in trims.values().filter(|trim| !trim.stream.is_system() && trim.through < version)
-        {
-            self.claim(
-                "archive.restored",
-                trim.stream,
-                Fact::Position(trim.through, trim.first_offset),
-            );
-        }
-        for (stream, blocks) in streams {
-            self.claim("archive.restored", stream, Fact::Blocks(start(stream), version, blocks));
-        }
-        let new = self.archive.reader(CHECKER, &location, CACHE_BYTES);
-        restore.create_archive().await?;
-        for eviction in restore.evictions() {
-            new.refresh().await?;
-            self.claim(
-                "archive.restored",
-                eviction.stream,
-                Fact::Position(version, eviction.end_offset),
-            );
-            self.read_all(
-                &new,
-                eviction.stream,
-                start(eviction.stream),
-                version,
-                "archive.restored",
-            )
-            .await?;
-        }
-        self.archive.count("archive.restored");
+        // The only replica with the trim may have lost its disk since.
+        let floor = self.session.retention(stream).await?.floor;
+        self.claim("I24.purged", stream, Fact::Reaches(floor, first_offset));
         Ok(())
     }
 
@@ -308,15 +281,15 @@ impl Checker {
         }
     }
 
-    fn claim(&self, rule: &'static str, stream: StreamId, fact: Fact) {
+    pub(super) fn claim(&self, rule: &'static str, stream: StreamId, fact: Fact) {
         self.archive.claims.borrow_mut().push(Claim { rule, stream, fact });
     }
 
-    fn below(&self, bound: u64) -> u64 {
+    pub(super) fn below(&self, bound: u64) -> u64 {
         self.executor.rng.borrow_mut().below(bound)
     }
 }
 
-const fn entry_of(block: &ArchivedBlock) -> (Version, (Offset, u32)) {
+pub(super) const fn entry_of(block: &ArchivedBlock) -> (Version, (Offset, u32)) {
     (block.version, (block.entry.base_offset, block.entry.record_count))
 }

@@ -24,6 +24,8 @@ pub(super) enum Fact {
     Blocks(Version, Version, Blocks),
     /// The records after this version start at this offset.
     Position(Version, Offset),
+    /// The records through this version reach at least this offset.
+    Reaches(Version, Offset),
     /// The block that has the first offset starts at the second.
     Seek(Offset, Offset),
 }
@@ -39,6 +41,9 @@ impl Claim {
             Fact::Position(version, offset) => {
                 log.range(..=version).next_back().map_or(Offset::ZERO, |(_, block)| end(block))
                     == *offset
+            }
+            Fact::Reaches(version, offset) => {
+                log.range(..=version).any(|(_, block)| end(block) >= *offset)
             }
             Fact::Seek(asked, found) => {
                 log.values().find(|block| end(block) > *asked).is_some_and(|of| of.0 == *found)

@@ -9,19 +9,26 @@
 mod bucket;
 mod checker;
 mod claims;
+mod mistakes;
+mod reads;
 mod reads_key;
+mod restores;
 
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use archive::internal::{Home, Location, Member, Upkeep};
 use archive::{Archiver, Bucket, ErrorKind, Reader, Runtime, Settings};
-use common::archive::{Eviction, Request, Response};
-use common::{InjectedBugs, Knobs, Message, NodeId, Prng, WallTime};
-use node::{ArchiveRequestId, Node, Surroundings};
+use client::handle::SessionHandle;
+use common::archive::Eviction;
+use common::{InjectedBugs, Knobs, NodeId, Prng, WallTime};
 
 use self::bucket::{Connection, LOCATION, Server};
 pub(crate) use self::claims::Claim;
+use self::mistakes::Mistakes;
+pub(crate) use self::reads::Reads;
 pub(crate) use self::reads_key::ReadsKey;
 use crate::oracle::Violation;
 use crate::random::log_uniform;
@@ -30,6 +37,9 @@ use crate::workload::FIRST_CLIENT;
 
 pub(crate) const ARCHIVERS: [NodeId; 2] = [NodeId(FIRST_CLIENT + 91), NodeId(FIRST_CLIENT + 92)];
 pub(crate) const CHECKER: NodeId = NodeId(FIRST_CLIENT + 93);
+pub(crate) const CLONE: NodeId = NodeId(FIRST_CLIENT + 94);
+/// That of all processes of the original cluster.
+const HOME: Option<Home> = Some(Home { directory: 1, address: 0 });
 
 /// What the run and its processes share.
 pub(crate) struct Archive {
@@ -37,6 +47,10 @@ pub(crate) struct Archive {
     settings: Settings,
     bugs: InjectedBugs,
     may_rot: bool,
+    page_entries_max: usize,
+    pub(crate) mistakes: Mistakes,
+    /// The last report of each live node, and the checker's at the end.
+    members: RefCell<BTreeMap<NodeId, Member>>,
     /// Whether each archiver takes itself to be on duty.
     pub(crate) duties: Cell<[bool; 2]>,
     /// Set when the workload has ended, and the checker should finish.
@@ -48,14 +62,6 @@ pub(crate) struct Archive {
     pub(crate) evictions: RefCell<Vec<(NodeId, Eviction)>>,
     pub(crate) claims: RefCell<Vec<Claim>>,
     pub(crate) violation: RefCell<Option<Violation>>,
-}
-
-/// The part of a node's shell that carries out requests to the archive.
-pub(crate) struct Reads {
-    archive: Rc<Archive>,
-    executor: Rc<Executor>,
-    reader: Reader,
-    responses: Rc<RefCell<Vec<(ArchiveRequestId, Response)>>>,
 }
 
 impl Archive {
@@ -74,6 +80,9 @@ impl Archive {
             settings,
             bugs,
             may_rot,
+            page_entries_max: *prng.pick(&[3, 8, 64]),
+            mistakes: Mistakes::draw(prng),
+            members: RefCell::default(),
             duties,
             is_due,
             is_checked,
@@ -84,36 +93,73 @@ impl Archive {
         })
     }
 
-    /// The tasks of `node`, if it is an archiver or the checker.
+    /// The tasks of `node`, if it is an archiver, the clone or the checker.
     pub(crate) fn start_process(self: Rc<Self>, node: NodeId, rng: &mut Prng) -> Option<Tasks> {
         let index = ARCHIVERS.iter().position(|archiver| *archiver == node);
-        if index.is_none() && node != CHECKER {
+        if index.is_none() && ![CHECKER, CLONE].contains(&node) {
             return None;
         }
-        let (tasks, session) = Tasks::new(rng);
+        let (mut tasks, session) = Tasks::new(rng);
         let executor = tasks.executor.clone();
-        let Some(index) = index else {
+        if let Some(index) = index {
+            tasks.executor.spawn(Box::pin(self.archive(index, session, executor)));
+        } else if node == CLONE {
+            self.start_clone(&mut tasks, session);
+        } else {
+            executor.spawn(Box::pin(self.clone().damage_objects(executor.clone())));
+            executor.spawn(Box::pin(self.clone().copy_with_lag(executor.clone())));
             tasks
                 .executor
                 .spawn(Box::pin(checker::Checker { archive: self, session, executor }.run()));
-            return Some(tasks);
-        };
-        let reader = self.reader(node, LOCATION, rng.below(1 << 20));
-        let mut archiver = Archiver::new(session, reader, executor.clone(), self.settings.clone());
-        tasks.executor.spawn(Box::pin(async move {
+        }
+        Some(tasks)
+    }
+
+    async fn archive(self: Rc<Self>, index: usize, session: SessionHandle, executor: Rc<Executor>) {
+        let reader = self.reader(ARCHIVERS[index], LOCATION, executor.random() % (1 << 20));
+        Location(&reader).set_page_entries_max(self.page_entries_max);
+        let mut archiver =
+            Archiver::new(session, reader.clone(), executor.clone(), self.settings.clone());
+        let idle = self.settings.poll_interval();
+        // A node runs it beside the archiver, and an embedding program within its steps.
+        let upkeep =
+            (!executor.random().is_multiple_of(4)).then(|| Upkeep::take_from(&mut archiver));
+        let keep_up = async {
+            let Some(mut upkeep) = upkeep else { return };
             loop {
-                let mut pause = self.settings.poll_interval();
-                if !self.duties.get()[index] {
+                executor
+                    .sleep(
+                        upkeep.step().await.inspect_err(|error| self.judge(error)).unwrap_or(idle),
+                    )
+                    .await;
+            }
+        };
+        let archive = async {
+            loop {
+                let mut pause = idle;
+                if self.duties.get()[index] {
+                    self.tell_members(ARCHIVERS[index], &reader);
+                    pause = archiver
+                        .step()
+                        .await
+                        .inspect_err(|error| self.judge(error))
+                        .unwrap_or(idle);
+                } else {
                     archiver.resign();
-                } else if let Ok(wanted) =
-                    archiver.step().await.inspect_err(|error| self.judge(error))
-                {
-                    pause = wanted;
                 }
                 executor.sleep(pause).await;
             }
-        }));
-        Some(tasks)
+        };
+        futures_util::future::join(keep_up, archive).await;
+    }
+
+    fn tell_members(&self, node: NodeId, reader: &Reader) {
+        let mut members = vec![Member { home: HOME, ..Member::default() }];
+        let all = self.members.borrow();
+        members.extend(
+            all.iter().filter(|(other, _)| **other != node).map(|(_, member)| member.clone()),
+        );
+        Location(reader).set_members(members);
     }
 
     fn bucket(&self, node: NodeId, location: &str) -> Rc<dyn Bucket> {
@@ -124,10 +170,11 @@ impl Archive {
         Reader::new(self.bucket(node, location), cache_bytes).with_bugs(self.bugs)
     }
 
-    /// No fault of the bucket may leave an error that lasts.
+    /// No fault of the bucket may leave an error that lasts. Objects that were damaged on purpose must be
+    /// repaired by the end.
     fn judge(&self, error: &archive::Error) {
         let rule = match error.kind {
-            _ if error.is_transient() => return,
+            _ if error.is_transient() || self.mistakes.explain(error) => return,
             ErrorKind::Diverged => "I21.diverged",
             _ => "I22.unreadable",
         };
@@ -140,77 +187,6 @@ impl Archive {
 
     fn count(&self, what: &'static str) {
         *self.server.borrow_mut().counts.entry(what).or_default() += 1;
-    }
-}
-
-impl Reads {
-    pub(crate) fn new(archive: Rc<Archive>, node: NodeId, rng: &mut Prng) -> Self {
-        let reader = archive.reader(node, LOCATION, *rng.pick(&[0, 100 << 10, 10 << 20]));
-        Self {
-            archive,
-            executor: Rc::new(Executor::new(Prng::new(rng.next()))),
-            reader,
-            responses: Rc::default(),
-        }
-    }
-
-    /// Notes the evictions that a node may adopt from a message.
-    pub(crate) fn note_message(&self, node: NodeId, message: &Message) {
-        if let Message::CopiedWithEvictions(copied) = message {
-            self.archive
-                .evictions
-                .borrow_mut()
-                .extend(copied.evictions.iter().map(|eviction| (node, *eviction)));
-        }
-    }
-
-    /// Passes requests and responses on until all wait.
-    pub(crate) fn run(&self, node: &mut Node, s: &mut Surroundings<'_>) {
-        loop {
-            while let Some((id, request)) = node.take_archive_request() {
-                self.start(id, request);
-            }
-            self.executor.run(s.now, s.wall);
-            let responses = self.responses.take();
-            if responses.is_empty() {
-                return;
-            }
-            for (id, response) in responses {
-                if let Response::Checked(_, evictions) = &response {
-                    self.archive
-                        .evictions
-                        .borrow_mut()
-                        .extend(evictions.iter().map(|of| (node.peer().node, *of)));
-                }
-                node.handle_archive_response(s, id, response);
-            }
-        }
-    }
-
-    fn start(&self, id: ArchiveRequestId, request: Request) {
-        let (archive, reader, responses) =
-            (self.archive.clone(), self.reader.clone(), self.responses.clone());
-        // Instead of a poll. The reader's manifest is often outdated.
-        let refreshes =
-            matches!(request, Request::Check(_)) && self.executor.random().is_multiple_of(2);
-        self.executor.spawn(Box::pin(async move {
-            if refreshes {
-                reader.refresh().await.unwrap_or_else(|error| archive.judge(&error));
-            }
-            let response = reader.respond(&request).await.inspect_err(|error| archive.judge(error));
-            let through =
-                if let Ok(Response::Blocks(through, _)) = response { Some(through) } else { None };
-            responses.borrow_mut().push((id, response.unwrap_or_else(Response::from)));
-            if let Some(through) = through {
-                reader.read_ahead(&request, through).await;
-            }
-        }));
-    }
-}
-
-impl Drop for Reads {
-    fn drop(&mut self) {
-        self.executor.stop();
     }
 }
 
@@ -231,11 +207,5 @@ impl Runtime for Executor {
 impl core::fmt::Debug for Archive {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "{:?}", self.settings)
-    }
-}
-
-impl core::fmt::Debug for Reads {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "reads of manifest {}", self.reader.manifest_number())
     }
 }

@@ -39,9 +39,11 @@ const TABLE_COUNTS: [&str; 12] = [
     "tables.unknown_outcomes",
 ];
 /// Some of these are marks.
-const ARCHIVE_COUNTS: [&str; 11] = [
+const ARCHIVE_COUNTS: [&str; 17] = [
     "archive.duties",
     "archive.restored",
+    "archive.restored_after_fallback",
+    "archive.restored_with_loss",
     "bucket.deleted",
     "bucket.late",
     "bucket.outage",
@@ -51,6 +53,10 @@ const ARCHIVE_COUNTS: [&str; 11] = [
     "logserver.evicted",
     "logserver.eviction_adopted",
     "logserver.trimmed_in_archive",
+    "mistake.clone",
+    "mistake.damage",
+    "mistake.lagging_copy",
+    "mistake.unmounted",
 ];
 const KAFKA_COUNTS: [&str; 12] = [
     "kafka.conditional_losses",

@@ -6,7 +6,7 @@ use common::Prng;
 
 use super::async_clients::{run_async, tables_phases};
 use super::{LIVENESS_MS, MS, Options, Outcome, Run, Turn, run_with};
-use crate::archive::{ARCHIVERS, Archive, CHECKER};
+use crate::archive::{ARCHIVERS, Archive, CHECKER, CLONE};
 use crate::clock::Moment;
 use crate::faults::Fault;
 use crate::oracle::{Violation, demand};
@@ -62,8 +62,9 @@ impl Run {
         let archive = Archive::draw(prng, &self.config.knobs, self.config.rates.may_rot());
         self.world.say(|| format!("archive: {archive:?}"));
         self.shared.borrow_mut().archive = Some(archive.clone());
+        let clone = archive.mistakes.has_clone.then_some(CLONE);
         self.archive = Some(archive);
-        ARCHIVERS.into_iter().chain([CHECKER]).for_each(|node| self.world.start(node));
+        ARCHIVERS.into_iter().chain([CHECKER]).chain(clone).for_each(|node| self.world.start(node));
     }
 
     /// Plans the archive's faults, from now on.
@@ -139,6 +140,12 @@ impl Run {
                 "I23.unarchived",
                 eviction.last <= archived,
                 "{node}: {eviction:?}, archived is {archived}"
+            );
+            let unmounted = archive.server.borrow().unmounted;
+            demand!(
+                "I24.unshared",
+                unmounted.is_none(),
+                "{node}: {eviction:?}, but {unmounted:?} has another location"
             );
             self.oracles.allow_eviction(node, eviction.stream, eviction.last);
         }

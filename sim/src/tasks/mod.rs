@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::handle::{Jobs, Responder, SessionHandle};
-use client::session::{CallId, Completion, Session};
+use client::session::{Answer, CallId, Completion, Session};
 use common::{Cx, Epoch, Output, Prng, Role, Time, Timer};
 use futures_util::{FutureExt, StreamExt};
 
@@ -22,6 +22,8 @@ const ROUNDS_MAX: u32 = 10_000;
 /// The tasks of one process. They end with it.
 pub(crate) struct Tasks {
     pub(crate) executor: Rc<Executor>,
+    /// Changes each result before its task gets it.
+    pub(crate) alter: fn(&mut Answer),
     jobs: Jobs,
     calls: BTreeMap<CallId, Responder>,
     last_call: CallId,
@@ -33,7 +35,14 @@ impl Tasks {
         let executor = Rc::new(Executor::new(Prng::new(rng.next())));
         let (session, jobs) = SessionHandle::new();
         (
-            Self { executor, jobs, calls: BTreeMap::new(), last_call: CallId(0), armed: None },
+            Self {
+                executor,
+                alter: |_| {},
+                jobs,
+                calls: BTreeMap::new(),
+                last_call: CallId(0),
+                armed: None,
+            },
             session,
         )
     }
@@ -42,7 +51,8 @@ impl Tasks {
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>, session: &mut Session, on_call: impl Fn()) {
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "tasks call their session in a busy loop");
-            for Completion { call, result } in session.drain() {
+            for Completion { call, mut result } in session.drain() {
+                result.iter_mut().for_each(self.alter);
                 self.calls.remove(&call).expect("a call completes once").respond(result);
                 on_call();
             }
