@@ -178,6 +178,12 @@ def archive(results: list[Json]) -> Rows:
     for run in (run for run in results if "streams" in run):
         result = f"{run['puts_per_minute']:.0f} PUT and {run['others_per_minute']:.0f} others a minute"
         yield f"requests with {run['streams']:,} streams | {result}"
+    for _, (*runs,) in groupby((run for run in results if "scale_mib" in run), itemgetter("scale_mib")):
+        objects, gets, start_ms, rss = (
+            median(run[name] for run in runs) for name in ("objects", "gets", "start_ms", "rss_bytes")
+        )
+        result = f"{gets:.0f} requests for a sparse read; a start takes {start_ms:.0f} ms and {rss / 1e6:.0f} MB"
+        yield f"{objects:,.0f} objects | {result}"
     raw, pull, idle, busy = (
         median(run[name] for run in results if name in run)
         for name in ("raw_mb_per_s", "pull_mb_per_s", "idle_p99_us", "busy_p99_us")

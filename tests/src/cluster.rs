@@ -196,8 +196,13 @@ impl Cluster {
 
     /// Starts a node; does not wait.
     pub fn start(&mut self, id: u64) {
+        self.start_with_more(id, &[]);
+    }
+
+    /// Starts a node with options of its own; does not wait.
+    pub fn start_with_more(&mut self, id: u64, options: &[&str]) {
         let definition = self.definition();
-        self.start_with(id, &["--cluster", definition.to_str().unwrap()]);
+        self.start_with(id, &[&["--cluster", definition.to_str().unwrap()], options].concat());
     }
 
     /// Starts a node with these options instead of the definition.

@@ -11,23 +11,44 @@ use crate::fixtures::{EXPECTED_FILE, extract, pack};
 use crate::mixed_versions::old_binary;
 use crate::model::{ALL, BULK, Model};
 
-/// Archive format 1, and meta format 4.
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/archive/archive1-meta4.tar.zst");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/archive");
 const BUDGET_BYTES: u64 = 512 << 10;
 const OPTIONS: &[&str] = &["--archive=history", "--disk-budget=512KiB", "--archive-interval=200ms"];
 const KNOBS: &[&str] = &["tail_bytes_max=65_536", "condense_ms=20", "id_life_versions=5_000_000"];
 
 #[test]
-fn the_stored_archive_is_read_continued_and_restored() {
-    let data = extract(Path::new(FIXTURE));
+fn the_first_stored_archive_opens() {
+    read_continue_and_restore("archive1-meta4");
+}
+
+#[test]
+fn the_stored_archive_of_release_0_3_opens() {
+    read_continue_and_restore("archive1-0.3.0");
+}
+
+#[test]
+fn the_stored_archive_of_format_2_opens() {
+    read_continue_and_restore("archive2");
+}
+
+fn read_continue_and_restore(name: &str) {
+    let data = extract(&Path::new(FIXTURES).join(format!("{name}.tar.zst")));
     let mut model: Model =
         serde_json::from_slice(&fs::read(data.path().join(EXPECTED_FILE)).unwrap()).unwrap();
     let nodes = &mut Deployment::restore(1, data.path());
     copy(&data.path().join("history"), &nodes.root().join("history"));
     nodes.verify();
+    model.assert_exact(&mut restore(nodes));
     start(nodes);
     model.assert_exact(nodes);
     assert_ne!(nodes.status(1).unwrap()["archive"]["reads"], 0);
+    if !name.starts_with("archive1") {
+        let id = nodes.status(1).unwrap()["archive"]["directory_id"].take();
+        let mut transfer =
+            nodes.command(&["archive", "transfer", "history", "--to", id.as_str().unwrap()]);
+        transfer.current_dir(nodes.root());
+        nodes.run(transfer, "").unwrap();
+    }
     write_and_evict(nodes, &mut model, 30);
     model.assert_exact(&mut destroy_and_restore(nodes));
 }
@@ -61,7 +82,7 @@ fn create() {
     let data = nodes.save();
     copy(&nodes.root().join("history"), &data.path().join("history"));
     fs::write(data.path().join(EXPECTED_FILE), serde_json::to_vec(&model).unwrap()).unwrap();
-    pack(data.path(), Path::new(FIXTURE));
+    pack(data.path(), &Path::new(FIXTURES).join("new.tar.zst"));
 }
 
 fn start(nodes: &mut Deployment) {
@@ -81,11 +102,15 @@ fn write_and_evict(nodes: &mut Deployment, model: &mut Model, commit_count: u64)
     }
 }
 
-/// Returns a node that serves before the history is copied.
 fn destroy_and_restore(nodes: &mut Deployment) -> Deployment {
     nodes.stop_all(Stop::Kill);
     remove(&nodes.register());
     nodes.nodes().into_iter().for_each(|id| remove(&nodes.directory(id)));
+    restore(nodes)
+}
+
+/// Returns a node that serves before the history is copied.
+fn restore(nodes: &Deployment) -> Deployment {
     let mut restored = Deployment::new(1);
     let mut restore = restored.command(&["restore", "--dir=node-1", "--archive=history"]);
     restore.arg(nodes.root().join("history")).current_dir(restored.root());

@@ -148,6 +148,66 @@ fn catch_up() {
     }
 }
 
+#[test]
+#[ignore = "a benchmark; run by scripts/bench"]
+fn object_count() {
+    for megabytes in [1, 10].map(|factor| factor * setting("MILLRACE_MEGABYTES", 1000) / 40) {
+        let scratch = Scratch::new();
+        let server = RegisterServer::s3();
+        let gets = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&gets);
+        let endpoint = faulty_s3::start(server.port(), move |head| {
+            counted.fetch_add(
+                (head.starts_with("GET") && head.contains("/objects/")).into(),
+                Ordering::Relaxed,
+            );
+            None
+        });
+        let options = ["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET];
+        let node = scratch.start("node", &options);
+        block_on(fill_around_rare(&node, megabytes));
+        node.stop();
+        let mut node = Node::start(&scratch.path("node"), &[TINY_FILES, &options].concat());
+        for _ in 0..ROUNDS {
+            node.kill();
+            let start_ms = node.start_again().as_secs_f64() * 1000.0;
+            // Between two steps of the scrub, and after the archiver has taken over.
+            thread::sleep(Duration::from_secs(2));
+            let before = node.cli(&["status"]).one_json();
+            gets.store(0, Ordering::Relaxed);
+            assert_eq!(node.cli(&["pull", "rare"]).json().len(), 2);
+            report_figures(&json!({
+                "scale_mib": megabytes, "objects": before["archive"]["objects"], "start_ms": start_ms,
+                "rss_bytes": before["process"]["rss_bytes"], "gets": gets.load(Ordering::Relaxed),
+            }));
+        }
+    }
+}
+
+/// Writes to 300 streams, and to `rare` at the start and near the end. Returns when that is evicted.
+async fn fill_around_rare(node: &Node, megabytes: u64) {
+    let client = node.client().await;
+    let mut busy = Vec::new();
+    for number in 0..300 {
+        busy.push(client.create_stream(&format!("busy-{number}")).await.unwrap());
+    }
+    let rare = client.create_stream("rare").await.unwrap();
+    let mut prng = Prng::new(1);
+    let count = 100 + megabytes * MIB / (300 * 160);
+    let mut version = Version::ZERO;
+    for number in 0..=count {
+        let mut transaction = Transaction::new();
+        for stream in busy.iter().chain([0, count - 100].contains(&number).then_some(&rare)) {
+            transaction
+                .append(*stream, Vec::from_iter((0..20).flat_map(|_| prng.next().to_le_bytes())));
+        }
+        version = client.commit(transaction).await.unwrap().position.version;
+    }
+    while !is_within(&status(node), version, 2) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Without the time limit of [`run`].
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)

@@ -1,8 +1,11 @@
 //! `serve --archive`, and restores from an archive.
 
+mod damage;
 #[cfg(feature = "s3")]
 mod figures;
+mod grace;
 mod node;
+mod owner;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;
@@ -73,6 +76,19 @@ impl Scratch {
         (node, history)
     }
 
+    /// The end of a node that must refuse this archive.
+    fn refusal(&self, name: &str, archive: &str) -> Ended {
+        let started = Node::try_start(
+            &self.path(name),
+            &[TINY_FILES, &["--archive", &self.text(archive)]].concat(),
+        );
+        started.map(drop).unwrap_err().with_code(3)
+    }
+
+    fn archive(&self, verb: &str, old: &str, new: &str) -> Ended {
+        millrace(&["archive", verb, &self.text(old), &self.text(new)])
+    }
+
     fn restore(&self, archive: &str, name: &str, options: &[&str]) -> Ended {
         millrace(
             &[&["restore", &self.text(archive), "--dir", &self.text(name), "-o=json"], options]
@@ -128,6 +144,11 @@ impl History {
         self.records.last().unwrap().position.version
     }
 
+    /// The same records, of which the checks pull one stream.
+    fn only(&self, index: usize) -> Self {
+        Self { streams: vec![self.streams[index]], records: self.records.clone() }
+    }
+
     /// Pulls all streams together, and each alone.
     async fn check(&self, client: &Client) {
         for streams in self.streams.chunks(1).chain([&self.streams[..]]) {
@@ -160,6 +181,21 @@ fn is_evicted(status: &Value, history: &History) -> bool {
 
 fn wait_until_evicted(node: &Node, history: &History) {
     wait_until(|| is_evicted(&status(node), history));
+}
+
+fn wait_for_error(node: &Node, part: &str) {
+    wait_until(|| status(node)["error"].as_str().is_some_and(|text| text.contains(part)));
+}
+
+fn wait_for_problem(node: &Node, part: &str) {
+    wait_until(|| {
+        node.cli(&["status"]).one_json()["health"]["problems"].to_string().contains(part)
+    });
+}
+
+fn wait_for_manifests(node: &Node, count: u64) {
+    let first = number(&status(node), "manifest");
+    wait_until(|| number(&status(node), "manifest") >= first + count);
 }
 
 /// The files below a directory.

@@ -76,7 +76,7 @@ fn a_history_of_twenty_budgets_is_read_by_version_offset_and_time_and_by_kafka()
 }
 
 #[test]
-fn tables_and_compacted_topics_are_read_from_the_archive() {
+fn tables_stay_on_the_disk() {
     let scratch = Scratch::new();
     let mut node = scratch.start_with_archive("old", "archive", &["--kafka=127.0.0.1:0"]);
     node.cli(&["table", "create", "t"]);
@@ -95,7 +95,7 @@ fn tables_and_compacted_topics_are_read_from_the_archive() {
         Wire::connect(&node).read_all("t"),
         rows.map(|(at, key, value)| (at, Record::put(key, value)))
     );
-    assert!(number(&status(&node), "reads") > 0);
+    assert_eq!(status(&node)["reads"], 0);
     node.cli(&["stream", "compact", "t"]);
     let scanned = node.cli(&["table", "scan", "t"]).json();
     assert_eq!(
@@ -107,10 +107,20 @@ fn tables_and_compacted_topics_are_read_from_the_archive() {
 #[test]
 fn trims_retention_and_deletion_free_the_archive() {
     let scratch = Scratch::new();
-    let (node, history) =
-        scratch.start_filled(&["--archive-purge-interval=300ms", "--retention-seconds=1"]);
-    let interrupted = scratch.path("archive/archive/objects/0000000001/0123456789abcdef#1");
-    fs::write(interrupted, &history.records[0].value).unwrap();
+    let (node, history) = scratch.start_filled(&[]);
+    node.stop();
+    // What a killed archiver leaves of its next commit.
+    let next = paths_in(&scratch.path("archive/archive/manifests")).len() + 1;
+    let folder = scratch.path(&format!("archive/archive/objects/{next:010}"));
+    fs::create_dir_all(&folder).unwrap();
+    for name in ["0123456789abcdef#1", "0123456789abcdee"] {
+        fs::write(folder.join(name), &history.records[0].value).unwrap();
+    }
+    let node = scratch.start_with_archive(
+        "old",
+        "archive",
+        &["--archive-purge-interval=300ms", "--retention-seconds=1"],
+    );
     let (archive, last) = (scratch.path("archive"), 4 * BUDGET_COMMITS - 1);
     let copies = |stream: usize, offset: u64| {
         paths_with(&archive, &history.records[offset as usize * NAMES.len() + stream].value).len()
@@ -165,19 +175,32 @@ fn a_slice_by_event_time_has_the_late_and_the_early_records() {
 #[test]
 fn a_purge_skips_a_lost_object_until_it_is_put_back() {
     let scratch = Scratch::new();
-    let (node, history) = scratch.start_filled(&["--archive-purge-interval=300ms"]);
-    let paths_of = |offset: usize| {
-        paths_with(&scratch.path("archive"), &history.records[offset * NAMES.len()].value)
-    };
-    let lost = paths_of(20).remove(0);
+    // The streams share their objects, so the lost one has records that are not trimmed.
+    let node = scratch.start("old", &[]);
+    let secret = "a trimmed record in an object that is lost";
+    for (name, value) in [("trimmed", secret), ("kept", "a record")] {
+        node.cli(&["stream", "create", name]);
+        node.cli(&["append", name, value]);
+    }
+    let history = run(async { History::create(&node.client().await, 4 * BUDGET_COMMITS).await });
+    node.stop();
+    let node = scratch.start_with_archive("old", "archive", &[]);
+    wait_until_evicted(&node, &history);
+    node.stop();
+    let paths_of = |value| paths_with(&scratch.path("archive"), value);
+    let lost = paths_of(secret).remove(0);
     fs::rename(&lost, scratch.path("lost")).unwrap();
-    node.cli(&["stream", "trim", "a", "--through", &history.version(60).0.to_string()]);
-    wait_until(|| paths_of(60).is_empty());
-    assert!(status(&node)["error"].to_string().contains("archive_missing"));
+    let node = scratch.start_with_archive("old", "archive", &["--archive-purge-interval=300ms"]);
+    for name in ["trimmed", "a"] {
+        node.cli(&["stream", "trim", name, "--through", &history.version(60).0.to_string()]);
+    }
+    wait_until(|| paths_of(&history.records[60 * NAMES.len()].value).is_empty());
+    wait_for_error(&node, "archive_missing");
     let failures = number(&status(&node), "failures");
     wait_until(|| number(&status(&node), "failures") > failures + 2);
     fs::rename(scratch.path("lost"), lost).unwrap();
-    wait_until(|| paths_of(20).is_empty());
+    wait_until(|| paths_of(secret).is_empty());
+    assert_eq!(node.cli(&["pull", "kept"]).one_json()["value"], "a record");
 }
 
 #[test]
@@ -212,8 +235,10 @@ fn evicted_records_are_never_skipped_when_the_archive_is_absent_wrong_or_damaged
         node.stop();
     };
     assert_pull_fails(scratch.start("old", &[]), "runs without --archive");
-    assert_pull_fails(scratch.start_with_archive("old", "foreign", &[]), "archive_diverged");
-    let object = paths_with(&scratch.path("archive"), &history.records[0].value).remove(0);
+    assert_failed(&scratch.refusal("old", "foreign"), "archive_diverged");
+    // Earlier copies stay for the grace period after a merge.
+    let object =
+        paths_with(&scratch.path("archive"), &history.records[0].value).into_iter().max().unwrap();
     let intact = fs::read(&object).unwrap();
     let mut damaged = intact.clone();
     let start = &history.records[0].value.as_bytes()[..32];

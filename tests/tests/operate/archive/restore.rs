@@ -48,10 +48,9 @@ fn a_running_cluster_keeps_what_a_restore_needs_until_that_is_copied() {
     for name in NAMES {
         old.cli(&["stream", "delete", name]);
     }
-    wait_until(|| number(&status(&old), "bytes") < BUDGET_BYTES);
-    wait_until(|| {
-        old.cli(&["status"]).one_json()["health"]["problems"].to_string().contains("archive_held")
-    });
+    wait_for_problem(&old, "archive_held");
+    wait_until(|| status(&old)["evicted_bytes"] == 0);
+    wait_for_manifests(&old, 10);
 
     let new = scratch.start_with_archive("new", "second", &[]);
     history.check_on(&new);

@@ -1,7 +1,7 @@
 //! Clusters whose archive is in an S3 server.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use common::record::Record;
 use tests::faulty_s3::{self, Fault};
@@ -120,8 +120,11 @@ fn a_gateway_that_starts_during_an_outage_serves_what_is_on_the_disk() {
         "old",
         &["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET, "--kafka=127.0.0.1:0"],
     );
-    node.cli(&["table", "create", "compacted"]);
-    node.cli(&["table", "put", "compacted", "k", "v"]);
+    node.cli(&["stream", "create", "compacted"]);
+    assert_eq!(
+        Wire::connect(&node).produce("compacted", batch(&[Record::put("k", "v")], None)),
+        Ok(0)
+    );
     node.cli(&["stream", "compact", "compacted"]);
     node.cli(&["stream", "create", "recent"]);
     assert_eq!(Wire::connect(&node).commit_offset("recent", 0), 0);
@@ -147,6 +150,40 @@ fn a_gateway_that_starts_during_an_outage_serves_what_is_on_the_disk() {
     is_down.store(false, Ordering::Relaxed);
     wait_until(|| wire.fetch("compacted", 0).error_code == 0);
     assert_eq!(wire.read_all("compacted"), [(0, record)]);
+}
+
+#[test]
+fn an_archiver_whose_uploads_are_denied_hands_over() {
+    let scratch = Scratch::new();
+    let server = RegisterServer::s3();
+    let denied = Arc::new(AtomicU64::new(0));
+    let mut site = Site::loopback(scratch.0.path(), 3);
+    site.options = [TINY_FILES, QUICK, &["--archive", LOCATION]]
+        .concat()
+        .into_iter()
+        .map(String::from)
+        .collect();
+    let mut cluster = Cluster::at(scratch.0.path(), Roles::all(3), site);
+    for id in 1..=3 {
+        let denied = Arc::clone(&denied);
+        let endpoint = faulty_s3::start(server.port(), move |request| {
+            let is_denied = request.starts_with("PUT") && denied.load(Ordering::Relaxed) == id;
+            is_denied.then_some(Fault::Refuse(403, "AccessDenied"))
+        });
+        cluster.start_with_more(id, &["--s3-endpoint", &endpoint]);
+    }
+    (1..=3).for_each(|id| cluster.wait_until_serving(id));
+    let mut history = run(async { History::create(&cluster.client(&[1]).await, 1).await });
+    cluster.wait_for(1, "archived", |status| is_evicted(&status["archive"], &history));
+    let archives = |id: &u64| {
+        cluster.try_status(*id).is_some_and(|status| status["archive"]["is_archiver"] == true)
+    };
+    wait_until(|| {
+        (1..=3).find(archives).inspect(|id| denied.store(*id, Ordering::Relaxed)).is_some()
+    });
+    run(async { history.write(&cluster.client(&[1]).await, 1).await });
+    cluster
+        .wait_for(1, "archived by another node", |status| is_evicted(&status["archive"], &history));
 }
 
 pub(super) fn start_cluster(directory: &Path, endpoint: &str, options: &[&str]) -> Cluster {
