@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use millrace_client::gateway::incomplete_topic_warning;
 use millrace_client::{
     self as sdk, Config, Offset, PullOptions, Retention, SubscribeOptions, Version,
 };
@@ -141,6 +142,13 @@ impl Database {
         self.0.call(|db| async move { Ok(db.delete(&stream.0).await?) })
     }
 
+    fn check_topics(&self, streams: Vec<Source>) -> Result<Call> {
+        self.0.call(|db| async move {
+            let topics = db.incomplete_topics(&borrowed(&streams)).await?;
+            Ok(Vec::from_iter(topics.iter().map(|topic| incomplete_topic_warning(topic))))
+        })
+    }
+
     fn pull(
         &self,
         streams: Vec<Source>,
@@ -155,8 +163,8 @@ impl Database {
         let connection = self.0.connection().clone();
         self.0.call(|db| async move {
             let pull = db.pull(&borrowed(&streams), options).await?;
-            let is_trimmed = !pull.trimmed_streams().is_empty();
-            Ok((Reader::pull(&connection, pull), is_trimmed))
+            let trimmed = Vec::from_iter(pull.trimmed_streams().iter().map(|id| id.0));
+            Ok((Reader::pull(&connection, pull), trimmed))
         })
     }
 
@@ -182,11 +190,13 @@ impl Database {
             let checkpointer = Checkpointer(connection.handle(subscription.checkpointer()));
             let streams = Vec::from_iter(subscription.streams().iter().cloned().map(Stream));
             let whole_after = subscription.whole_after().0;
+            let trimmed = Vec::from_iter(subscription.trimmed_streams().iter().map(|id| id.0));
             Ok((
                 Reader::subscription(&connection, subscription),
                 checkpointer,
                 streams,
                 whole_after,
+                trimmed,
             ))
         })
     }

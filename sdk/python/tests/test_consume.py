@@ -208,6 +208,26 @@ def test_a_batch_says_whether_a_trim_may_have_made_it_partial(db, stream):
     assert [(len(batch.records), batch.may_be_partial) for batch in db.pull(both)] == [(1, True), (2, False)]
 
 
+def test_a_new_reader_learns_that_records_are_gone(db, stream):
+    for value in "ab":
+        db.append(stream, value)
+    assert db.pull(stream).trimmed_streams == ()
+    db.trim(stream, before=1)
+    assert db.pull(stream).trimmed_streams == (stream.name,)
+    for expected in [(stream.name,), ()]:
+        with db.subscribe("late", stream) as late:
+            assert late.trimmed_streams == expected
+
+
+def test_reading_only_partition_0_warns(db):
+    partitions = [db.stream("clicks"), db.stream("clicks/1")]
+    for read in [db.pull, lambda some: db.subscribe("c", some), lambda some: db.service("s", some, 0)[1]]:
+        with pytest.warns(RuntimeWarning, match="clicks is only partition 0"):
+            read(partitions[0]).close()
+        read(partitions).close()
+    db.subscribe("c", partitions[0], prefix="clicks/").close()
+
+
 def test_a_time_slice_of_a_trimmed_stream_warns(db, stream, recwarn):
     for time_us, value in enumerate("ab"):
         db.append(stream, value, event_time=time_us)

@@ -9,6 +9,7 @@ use common::catalog::{Catalog, Kind, check_name};
 use common::message::{ReadRows, Rows};
 use futures_util::future::BoxFuture;
 
+pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
 pub use crate::transaction::ReadRange;
 use crate::{Clock, Code, Database, Error, Result, Stream, StreamId, Table, lock};
 

@@ -12,6 +12,7 @@ use client::{Client, Delivered, PullFrom};
 use common::message::StreamState;
 use common::{Filter, Offset, StreamId, TimeKind, TimeRange, Version};
 use ingest::import::parse_time_us;
+use millrace_client::gateway::{incomplete_topic_warning, incomplete_topics};
 use serde_json::json;
 
 use self::by_offset::Start;
@@ -190,6 +191,13 @@ async fn look_up<'a>(
     for name in &args.streams {
         names.entry(find_stream(client, name).await?).or_insert(name.as_str());
     }
+    let ids = names.keys().copied().collect();
+    let topics =
+        client.handle().with(move |session, _| incomplete_topics(session.known_catalog(), &ids));
+    // Looking up a name has brought the catalog up to date.
+    for topic in topics.await? {
+        tracing::warn!("{}", incomplete_topic_warning(&topic));
+    }
     Ok((names, if args.follow { Version::MAX } else { client.read_version().await? }))
 }
 
@@ -242,6 +250,11 @@ fn warn_of_trims(args: &PullArgs, names: &BTreeMap<StreamId, &str>, states: &[St
         } else if Some(through) > earliest {
             tracing::warn!(
                 "{name} is trimmed through {through}, so earlier transactions may be partial"
+            );
+        } else {
+            let first = state.first_offset.0;
+            tracing::warn!(
+                "{name} is trimmed through {through}, so the records before offset {first} are gone"
             );
         }
     }

@@ -266,9 +266,34 @@ fn transactions_that_a_trim_has_made_partial_are_flagged() {
         let stderr = |args: &[&str]| node.cli(args).stderr;
         assert!(stderr(&["pull", "kept", "short"]).contains("transactions may be partial"));
         assert!(stderr(&["pull", "short", "--since", "2000-01-01"]).contains("may lack records"));
+        assert!(stderr(&["pull", "short"]).contains("records before offset 1 are gone"));
         assert_eq!(
-            stderr(&["pull", "short"]) + &stderr(&["pull", "kept", "--since", "2000-01-01"]),
+            stderr(&["pull", "late"]) + &stderr(&["pull", "kept", "--since", "2000-01-01"]),
             ""
         );
+
+        for expected in [vec![both[1].id()], Vec::new()] {
+            let all = [both[0], both[1], &late];
+            let subscription = db.subscribe("new", &all, Start::Oldest).await.unwrap();
+            assert_eq!(subscription.trimmed_streams(), expected);
+        }
+    });
+}
+
+#[test]
+fn a_topic_is_incomplete_with_partition_0_and_without_another() {
+    with_node(async |node, db| {
+        let mut all = Vec::new();
+        for name in ["clicks", "clicks/1", "clicks/2", "logs", "logs/2024", "clicks/1/1"] {
+            all.push(db.stream(name).await.unwrap());
+        }
+        for (range, is_incomplete) in [(0..1, true), (0..2, true), (0..4, false), (1..2, false)] {
+            let streams = Vec::from_iter(&all[range]);
+            let topics = db.incomplete_topics(&streams).await.unwrap();
+            assert_eq!(topics, is_incomplete.then_some("clicks").as_slice());
+            let mut args = vec!["pull"];
+            args.extend(streams.iter().map(|stream| stream.name()));
+            assert_eq!(node.cli(&args).stderr.contains("only partition 0"), is_incomplete);
+        }
     });
 }

@@ -119,6 +119,10 @@ class Pull(_Closing, Iterator[Batch]):
 
     _inner: aio.Pull
 
+    def __init__(self, inner: aio.Pull) -> None:
+        super().__init__(inner)
+        self.trimmed_streams = inner.trimmed_streams
+
     # These repeat `aio.Pull`'s handlers, which must be in the outermost frame.
     def next_batch(self, timeout: float | None = None) -> Batch | None:
         taken: list[_native._Batch] = []

@@ -12,6 +12,7 @@ mod service;
 mod snapshots;
 mod subscribe;
 mod subscription;
+pub(crate) mod topics;
 
 pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
@@ -58,7 +59,8 @@ impl Batch {
 pub enum Start {
     /// At each stream's oldest retained record, so the first batches [may be partial](Batch::may_be_partial).
     /// If compaction has trimmed a stream, a subscription begins with its snapshot, and a pull fails with
-    /// [`Trimmed`](crate::Code::Trimmed).
+    /// [`Trimmed`](crate::Code::Trimmed). [`Pull::trimmed_streams`] and [`Subscription::trimmed_streams`]
+    /// name the streams whose earlier records are gone.
     #[default]
     Oldest,
     /// After every commit acknowledged so far.

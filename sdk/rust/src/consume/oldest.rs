@@ -49,6 +49,21 @@ pub(super) async fn find(
     Ok(found)
 }
 
+/// The streams that have lost records before the oldest ones that were found.
+pub(super) async fn trimmed_streams(
+    db: &Database,
+    found: &BTreeMap<StreamId, Oldest>,
+) -> Result<Vec<StreamId>> {
+    let floors = BTreeMap::from_iter(found.iter().filter_map(|(id, oldest)| match oldest {
+        Oldest::After(floor) if *floor > Version::ZERO => Some((*id, *floor)),
+        _ => None,
+    }));
+    if floors.is_empty() {
+        return Ok(Vec::new());
+    }
+    db.trimmed_streams(&floors, db.latest_version().await?).await
+}
+
 async fn of_compacted(
     db: &Database,
     id: StreamId,

@@ -44,6 +44,7 @@ impl Database {
     /// ```
     pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
         let Resolved { mut starts, latest } = resolve(self, streams, options.start).await?;
+        self.warn_of_incomplete_topics(streams).await?;
         // With several streams, the version may come from another one.
         if let (Start::After(version), [stream]) = (options.start, streams) {
             self.retrying(|| self.0.session.check_not_replaced(vec![stream.id], version)).await?;
@@ -68,11 +69,15 @@ impl Database {
         };
         let follower = Follower::new(self, starts, options.filter);
         let end = (!options.follows).then_some(latest);
-        Ok(Pull { trimmed_streams, ..Pull::new(follower, options.offset.unwrap_or_default(), end) })
+        Ok(Pull::new(follower, options.offset.unwrap_or_default(), end, trimmed_streams))
     }
 
     /// The streams that had records at or below their floors.
-    async fn trimmed_streams(&self, floors: &Starts, latest: Version) -> Result<Vec<StreamId>> {
+    pub(super) async fn trimmed_streams(
+        &self,
+        floors: &Starts,
+        latest: Version,
+    ) -> Result<Vec<StreamId>> {
         let raised = Vec::from_iter(floors.keys().copied().filter(|id| floors[id] > Version::ZERO));
         if raised.is_empty() {
             return Ok(raised);
@@ -111,7 +116,12 @@ impl Pull {
         &self.trimmed_streams
     }
 
-    fn new(follower: Follower, first: Offset, end: Option<Version>) -> Self {
+    fn new(
+        follower: Follower,
+        first: Offset,
+        end: Option<Version>,
+        trimmed_streams: Vec<StreamId>,
+    ) -> Self {
         let last = end.unwrap_or(Version::MAX);
         let pulls = stream::try_unfold(follower, move |mut follower| async move {
             if follower.through >= last {
@@ -124,13 +134,14 @@ impl Pull {
             });
             Ok(Some((stream::iter(batches).map(Ok), follower)))
         });
-        Self::of(pulls.try_flatten())
+        Self::of(pulls.try_flatten(), trimmed_streams)
     }
 
     pub(super) fn of(
         batches: impl futures_util::Stream<Item = Result<Batch>> + Send + 'static,
+        trimmed_streams: Vec<StreamId>,
     ) -> Self {
-        Self { batches: batches.fuse().boxed().into(), trimmed_streams: Vec::new() }
+        Self { batches: batches.fuse().boxed().into(), trimmed_streams }
     }
 }
 

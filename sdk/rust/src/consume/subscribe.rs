@@ -8,7 +8,7 @@ use super::deleted::check_deleted;
 use super::delivery::Delivery;
 use super::follower::{Resolved, resolve};
 use super::oldest::{self, Oldest};
-use super::{Start, Subscription};
+use super::{Pull, Start, Subscription};
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
 /// Each watermark costs a read version and a pull.
@@ -65,10 +65,11 @@ impl Database {
         streams: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<Subscription> {
-        Ok(self
+        let (subscription, _) = self
             .open_subscription(Some(consumer), streams, options, EarlierCursors::Advance)
-            .await?
-            .0)
+            .await?;
+        self.warn_of_incomplete_topics(&Vec::from_iter(subscription.streams())).await?;
+        Ok(subscription)
     }
 
     /// A subscription that advances no cursor, and has none without a consumer. Two of them with equal
@@ -122,7 +123,7 @@ impl Database {
             Some(prefix) => check_deleted(&cursors, prefix, start, skip_deleted_through).await?,
             None => None,
         };
-        let mut positions =
+        let (mut positions, trimmed_streams) =
             open_cursors(&cursors, start, earlier, resolved.latest, &matching, resumed).await?;
         positions.skip_through(given);
         let numbers = positions.numbers();
@@ -134,7 +135,8 @@ impl Database {
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let batches = Delivery::start(cursors.clone(), positions, after, prefix, watermarks);
         let streams = streams.into_values().collect();
-        Ok((Subscription::new(cursors, streams, (after, whole_after), batches), numbers))
+        let pull = Pull::of(batches, trimmed_streams);
+        Ok((Subscription::new(cursors, streams, (after, whole_after), pull), numbers))
     }
 }
 
@@ -169,7 +171,8 @@ impl SubscribeOptions {
     }
 }
 
-/// Starts over while trims and compactions overtake the oldest records that it has found.
+/// Starts over while trims and compactions overtake the oldest records that it has found. Also returns
+/// [`Subscription::trimmed_streams`].
 async fn open_cursors(
     cursors: &Cursors,
     start: Start,
@@ -177,11 +180,13 @@ async fn open_cursors(
     latest: Version,
     matching: &[Stream],
     resumed: Option<Version>,
-) -> Result<Positions> {
+) -> Result<(Positions, Vec<StreamId>)> {
     let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
     let (deadline, mut found, mut checkpoint) =
         (db.deadline(db.0.limits.timeout), BTreeMap::new(), None);
     loop {
+        // Before the cursors exist: a caller that tries again after an error would no longer be new.
+        let trimmed_streams = oldest::trimmed_streams(db, &found).await?;
         let opened =
             cursors.open_each(|id, Stored { position, snapshot }| match (start, position) {
                 (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
@@ -209,7 +214,7 @@ async fn open_cursors(
             });
         let trimmed = match opened.await {
             Err(error) if error.code() == Code::Trimmed && start == Start::Oldest => error,
-            opened => return opened,
+            opened => return Ok((opened?, trimmed_streams)),
         };
         let stored = cursors.stored().await?;
         checkpoint = stored.values().filter_map(|stored| stored.position).min().or(resumed);

@@ -147,6 +147,13 @@ impl Subscription {
         &self.streams
     }
 
+    /// With [`Start::Oldest`](super::Start::Oldest), the streams in which the consumer had no cursor, and
+    /// whose oldest records are gone. A stream that begins with its snapshot is not among them.
+    #[must_use]
+    pub fn trimmed_streams(&self) -> &[StreamId] {
+        self.pull.trimmed_streams()
+    }
+
     /// Only batches through this version [may be partial](Batch::may_be_partial). Together they give each
     /// table's rows at this version.
     #[must_use]
@@ -158,10 +165,10 @@ impl Subscription {
         cursors: Cursors,
         streams: Vec<Stream>,
         (after, whole_after): (Version, Version),
-        batches: impl futures_util::Stream<Item = Result<Batch>> + Send + 'static,
+        pull: Pull,
     ) -> Self {
         let checkpointer = Checkpointer { cursors, delivered: Arc::new(after.into()) };
-        Self { pull: Pull::of(batches), checkpointer, streams, whole_after }
+        Self { pull, checkpointer, streams, whole_after }
     }
 }
 

@@ -14,13 +14,17 @@ from ._transaction import Runner
 
 
 class Pull(Closing, AsyncIterator[Batch]):
-    """An iterator over whole versions. It waits through failovers and outages."""
+    """An iterator over whole versions. It waits through failovers and outages.
+
+    After a start at the oldest records, `trimmed_streams` names the streams whose earlier records are gone.
+    """
 
     # A signal handler can raise after any call. So the outermost frame of each read holds the batch in
     # `taken` and puts it back on any exception, and a batch moves between the lists without a call.
 
-    def __init__(self, reader: _native.Reader, decode: Decoder) -> None:
+    def __init__(self, reader: _native.Reader, decode: Decoder, trimmed: tuple[str, ...] = ()) -> None:
         self._reader, self._decode = reader, decode
+        self.trimmed_streams = trimmed
         self._unread: list[_native._Batch] = []
 
     async def __anext__(self) -> Batch:
@@ -58,12 +62,18 @@ class Subscription(Pull):
     """An endless pull that resumes after its last checkpoint.
 
     Only batches through the version `whole_after` may be partial. Together they give each table's rows at it.
+    `trimmed_streams` omits the streams that begin with a snapshot, or at a cursor that the consumer had.
     """
 
     def __init__(
-        self, reader: _native.Reader, checkpointer: _native.Checkpointer, decode: Decoder, whole_after: int
+        self,
+        reader: _native.Reader,
+        checkpointer: _native.Checkpointer,
+        decode: Decoder,
+        whole_after: int,
+        trimmed: tuple[str, ...] = (),
     ) -> None:
-        super().__init__(reader, decode)
+        super().__init__(reader, decode, trimmed)
         self._checkpointer, self.whole_after = checkpointer, whole_after
 
     async def checkpoint(self, version: int) -> None:

@@ -140,10 +140,11 @@ class Database(Runner, Closing):
         sources, position = stream_list(streams), start_position(start, after, offset)
         if offset is not None and len(sources) == 1:
             await self._check_offset(sources[0], offset)
-        reader, is_trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms))
-        if is_trimmed and (since is not None or until is not None):
+        await self._check_topics(sources)
+        reader, trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms))
+        if trimmed and (since is not None or until is not None):
             _warn("a stream is trimmed, so this time slice may lack records; after=0 makes that an error")
-        return Pull(reader, Decoder(sources))
+        return Pull(reader, Decoder(sources), _names(sources, trimmed))
 
     async def subscribe(
         self,
@@ -163,11 +164,15 @@ class Database(Runner, Closing):
         A deleted stream under the prefix is an error if it had unread records after `skip_deleted_through`.
         """
         sources, position = stream_list(streams), start_position(start, after)
+        # A prefix that covers a topic's further partitions reads all of them.
+        await self._check_topics(
+            [stream for stream in sources if prefix is None or not f"{stream.name}/".startswith(prefix)]
+        )
         opening = self._handle.subscribe(
             consumer, sources, position, prefix, watermarks, skip_deleted_through
         )
-        reader, checkpointer, found, whole_after = await wait(opening)
-        return Subscription(reader, checkpointer, Decoder(found), whole_after)
+        reader, checkpointer, found, whole_after, trimmed = await wait(opening)
+        return Subscription(reader, checkpointer, Decoder(found), whole_after, _names(found, trimmed))
 
     async def streams_with_prefix(self, prefix: str) -> list[Stream]:
         """The streams whose names start with `prefix`, those of tables included."""
@@ -191,6 +196,7 @@ class Database(Runner, Closing):
         `name` is its cursor, so each copy of the database needs its own.
         """
         sources = stream_list(streams)
+        await self._check_topics(sources)
         service, feed = await wait(self._handle.service(name, sources, mark))
         return Service(service), Feed(feed, Decoder(sources))
 
@@ -229,6 +235,10 @@ class Database(Runner, Closing):
         if warning := await wait(self._handle.check_offset(stream, offset)):
             _warn(warning)
 
+    async def _check_topics(self, streams: list[Stream | Table]) -> None:
+        for warning in await wait(self._handle.check_topics(streams)):
+            _warn(warning)
+
     async def delete(self, stream: Stream | Table) -> None:
         """Deletes a stream or a table with its records and cursors, and frees the name."""
         await wait(self._handle.delete(stream))
@@ -257,6 +267,11 @@ def _cluster(
 
 
 connect = with_mode(open_database, is_blocking=False)
+
+
+def _names(streams: Iterable[Stream | Table], ids: list[int]) -> tuple[str, ...]:
+    names = {stream.id: stream.name for stream in streams}
+    return tuple(names[id] for id in ids)
 
 
 def _warn(message: str) -> None:
