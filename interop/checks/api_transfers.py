@@ -111,6 +111,7 @@ def transfer_over_kill(current: Round, clients: Clients, cluster: Millrace, vict
 
 def check_journal(curl: Curl, transfers: list[Transfer]) -> None:
     responses = curl.lines("pull", {"streams": [JOURNAL]})
+    expect(responses[-1]["done"], "the pull of the journal was interrupted")
     journal = [(record["value"], int(each["version"])) for each in responses for record in each["records"]]
     committed = {transfer.id: transfer for transfer in transfers if transfer.committed}
     expect_same("the journal's ids", sorted(name for name, _ in journal), sorted(committed))

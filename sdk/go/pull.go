@@ -17,6 +17,7 @@ const defaultWatermark = time.Second
 
 // Pull yields whole versions in commit order, each record once, and continues on another node after a
 // failure. The first response and watermarks have no records. An error ends the sequence.
+// TrimmedStreams and IncompleteTopics name the streams and topics that the pull does not read in full.
 func (c *Client) Pull(ctx context.Context, request *pb.PullRequest) iter.Seq2[*pb.PullResponse, error] {
 	return func(yield func(*pb.PullResponse, error) bool) {
 		p := pull{client: c, request: proto.CloneOf(request), announced: map[uint64]bool{}, yield: yield}
@@ -42,9 +43,13 @@ type pull struct {
 	request *pb.PullRequest
 	// The ids of the streams so far.
 	announced map[uint64]bool
-	started   bool
-	retry     retries
-	yield     func(*pb.PullResponse, error) bool
+	// The incomplete topics so far.
+	topics  []string
+	started bool
+	// Whether the call may end after its latest response.
+	mayEnd bool
+	retry  retries
+	yield  func(*pb.PullResponse, error) bool
 }
 
 type responses = grpc.ServerStreamingClient[pb.PullResponse]
@@ -65,6 +70,7 @@ func (p *pull) attempt(ctx context.Context, node stub) (failure *Error) {
 	if err != nil {
 		return classify(err, nil, p.request)
 	}
+	p.mayEnd = false
 	for isRepeat := p.started; ; isRepeat = false {
 		whole, failure := p.receiveVersion(stream, timer)
 		// The caller may take any time.
@@ -75,7 +81,7 @@ func (p *pull) attempt(ctx context.Context, node stub) (failure *Error) {
 		p.started, p.request.ResumeToken = true, whole.ResumeToken
 		p.dropAnnounced(whole)
 		// A resumed call begins with its start and its streams again, which is no progress.
-		if !isRepeat || len(whole.Added)+len(whole.Records) > 0 {
+		if !isRepeat || len(whole.Added)+len(whole.Records)+len(whole.IncompleteTopics) > 0 {
 			if !p.yield(whole, nil) {
 				return nil
 			}
@@ -92,11 +98,13 @@ func (p *pull) receiveVersion(stream responses, timer *time.Timer) (*pb.PullResp
 	var added []*pb.Stream
 	for size, limit := 0, p.client.options.VersionBytesMax; ; {
 		part, err := stream.Recv()
-		if err == io.EOF && size == 0 && !p.request.Follow {
+		if err == io.EOF && p.mayEnd {
 			return nil, nil
 		} else if err != nil {
 			return nil, fromStatus(err, stream.Trailer())
 		}
+		// An older node does not set Done.
+		p.mayEnd = part.GetDone() || part.Done == nil && !part.More && !p.request.Follow
 		if size += proto.Size(part); size > limit {
 			return nil, newError("limit_exceeded", "v%d exceeds VersionBytesMax (%d)", part.Version, limit)
 		}
@@ -116,6 +124,10 @@ func (p *pull) dropAnnounced(response *pb.PullResponse) {
 	for _, stream := range response.Added {
 		p.announced[stream.Id] = true
 	}
+	response.IncompleteTopics = slices.DeleteFunc(response.IncompleteTopics, func(topic string) bool {
+		return slices.Contains(p.topics, topic)
+	})
+	p.topics = append(p.topics, response.IncompleteTopics...)
 }
 
 // idleTime is how long a healthy node may send nothing.

@@ -3,6 +3,7 @@ package millrace_test
 import (
 	"context"
 	"io"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,7 +32,7 @@ func TestPullDeliversAnInterruptedVersionWholeAndOnce(t *testing.T) {
 		"hang":  func(ctx context.Context) error { <-ctx.Done(); return status.FromContextError(ctx.Err()).Err() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			stream := &faultyStream{fault: fault}
+			stream := &faultyStream{fault: fault, after: (*pb.PullResponse).GetMore}
 			faulty := n.connect(millrace.Options{
 				AttemptTimeout: 500 * time.Millisecond,
 				DialOptions:    []grpc.DialOption{grpc.WithStreamInterceptor(stream.open)},
@@ -47,6 +48,46 @@ func TestPullDeliversAnInterruptedVersionWholeAndOnce(t *testing.T) {
 			equal(t, stream.fault == nil, true)
 		})
 	}
+}
+
+func TestPullResumesUnlessItIsDone(t *testing.T) {
+	n, client := setUp(t)
+	for _, value := range []string{"a", "b"} {
+		must(client.Append(t.Context(), appendOf(value)))
+	}
+	end := func(context.Context) error { return io.EOF }
+	hasRecords := func(response *pb.PullResponse) bool { return len(response.Records) > 0 }
+	for name, stream := range map[string]*faultyStream{
+		"no response": {fault: end, after: hasRecords, isDue: true},
+		"one version": {fault: end, after: hasRecords},
+		"older node":  {after: func(response *pb.PullResponse) bool { response.Done = nil; return false }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			options := []grpc.DialOption{grpc.WithStreamInterceptor(stream.open)}
+			equal(t, storedEvents(t, n.connect(millrace.Options{DialOptions: options})), []string{"a", "b"})
+		})
+	}
+}
+
+func TestPullNamesMissingRecordsOnce(t *testing.T) {
+	n, client := setUp(t)
+	version := must(client.Append(t.Context(), appendOf("lost"))).Version
+	trim := []string{"stream", "trim", events, "--through", strconv.FormatUint(version, 10)}
+	must(exec.Command(binary(t), append(trim, n.options...)...).Output())
+	must(client.CreateStream(t.Context(), events+"/1"))
+	stream := &faultyStream{
+		fault: func(context.Context) error { return errReset },
+		after: func(*pb.PullResponse) bool { return true },
+	}
+	faulty := n.connect(millrace.Options{DialOptions: []grpc.DialOption{grpc.WithStreamInterceptor(stream.open)}})
+	var trimmed, topics []string
+	for response, err := range faulty.Pull(t.Context(), &pb.PullRequest{Streams: []string{events}}) {
+		succeeds(t, err)
+		trimmed = append(trimmed, response.TrimmedStreams...)
+		topics = append(topics, response.IncompleteTopics...)
+	}
+	equal(t, trimmed, []string{events})
+	equal(t, topics, []string{events})
 }
 
 func TestPullFollowsNewStreamsOverRestarts(t *testing.T) {
@@ -124,11 +165,12 @@ func TestPullDoesNotResumeAfterADeletion(t *testing.T) {
 	}
 }
 
-// faultyStream fails once, between two parts of a version.
+// faultyStream fails once, after the first response that `after` accepts.
 type faultyStream struct {
 	grpc.ClientStream
-	fault     func(context.Context) error
-	inVersion bool
+	fault func(context.Context) error
+	after func(*pb.PullResponse) bool
+	isDue bool
 }
 
 func (s *faultyStream) open(
@@ -140,12 +182,12 @@ func (s *faultyStream) open(
 }
 
 func (s *faultyStream) RecvMsg(message any) error {
-	if fault := s.fault; fault != nil && s.inVersion {
+	if fault := s.fault; fault != nil && s.isDue {
 		s.fault = nil
 		return fault(s.Context())
 	}
 	err := s.ClientStream.RecvMsg(message)
-	s.inVersion = message.(*pb.PullResponse).More
+	s.isDue = s.after(message.(*pb.PullResponse))
 	return err
 }
 

@@ -6,11 +6,12 @@
 //! first, and skips what it has delivered.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use millrace_client::gateway::incomplete_topics;
 use millrace_client::{
     Code, Database, Delivered, Error, Op, Result, Start, StreamId, SubscribeOptions, Subscription,
     Version,
@@ -27,12 +28,17 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// While a pull skips what it has delivered, clients must not take its node for dead.
 const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
 const DEFAULT_WATERMARK_MS: u32 = 1000;
+/// How often a pull that follows looks for new partitions of its topics.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Pull {
     db: Database,
     caller: Arc<dyn Caller>,
     subscription: Subscription,
     names: BTreeMap<StreamId, String>,
+    prefix: Option<String>,
+    reported_topics: BTreeSet<String>,
+    next_topic_check: Duration,
     /// Zero while the cluster has no stream.
     log_id: u64,
     /// Under the prefix, when the pull was opened.
@@ -112,11 +118,15 @@ impl Gateway {
         let version = token.map_or(subscription.position(), |token| token.version);
         let latest = self.db.latest_at_least(version.max(subscription.whole_after())).await?;
         let added = subscription.streams().iter().map(describe).collect();
+        let topics = self.db.incomplete_topics(&Vec::from_iter(subscription.streams())).await?;
         let mut pull = Pull {
             db: self.db.clone(),
             caller,
             subscription,
             names: BTreeMap::new(),
+            prefix: request.prefix,
+            reported_topics: BTreeSet::new(),
+            next_topic_check: self.db.clock().now() + TOPIC_CHECK_INTERVAL,
             log_id,
             highest_deleted,
             starts_hash,
@@ -125,9 +135,17 @@ impl Gateway {
             commit_time_us: 0,
             records: Vec::new().into_iter(),
         };
-        let first = pull.respond(added)?;
+        let mut first = pull.respond(added)?;
+        let trimmed = pull.subscription.trimmed_streams();
+        first.trimmed_streams = trimmed.iter().map(|id| pull.names[id].clone()).collect();
+        first.incomplete_topics = pull.report_once(topics);
         let rest = stream::try_unfold(Box::new(pull), |mut pull| async move {
-            Ok(pull.next().await?.map(|response| (response, pull)))
+            let Some(mut response) = pull.next().await? else { return Ok(None) };
+            // Clients keep the other fields of a version's last part.
+            if !response.more {
+                response.incomplete_topics = pull.check_topics().await?;
+            }
+            Ok(Some((response, pull)))
         });
         Ok(stream::iter([Ok(first)]).chain(rest).boxed())
     }
@@ -168,6 +186,31 @@ impl Pull {
         Ok(None)
     }
 
+    /// The topics that have become incomplete since the last check.
+    async fn check_topics(&mut self) -> Result<Vec<String>> {
+        if self.last < Version::MAX || self.db.clock().now() < self.next_topic_check {
+            return Ok(Vec::new());
+        }
+        let ids = self.names.keys().copied().collect();
+        let topics =
+            self.db.session().catalog(move |catalog| incomplete_topics(catalog, &ids)).await;
+        self.next_topic_check = self.db.clock().now() + TOPIC_CHECK_INTERVAL;
+        match topics {
+            // A pull outlasts an outage.
+            Err(error) if error.is_retryable() => Ok(Vec::new()),
+            topics => Ok(self.report_once(topics?)),
+        }
+    }
+
+    fn report_once(&mut self, mut topics: Vec<String>) -> Vec<String> {
+        // The prefix adds a new partition once the pull reaches its creation.
+        if let Some(prefix) = &self.prefix {
+            topics.retain(|topic| !format!("{topic}/").starts_with(prefix));
+        }
+        topics.retain(|topic| self.reported_topics.insert(topic.clone()));
+        topics
+    }
+
     fn respond(&mut self, added: Vec<v1::Stream>) -> Result<PullResponse> {
         self.names.extend(added.iter().map(|stream| (StreamId(stream.id), stream.name.clone())));
         let (mut records, mut bytes, mut checked) = (Vec::new(), 0, None);
@@ -202,6 +245,8 @@ impl Pull {
             partial,
             resume_token,
             added,
+            done: Some(!more && self.version >= self.last),
+            ..PullResponse::default()
         })
     }
 }

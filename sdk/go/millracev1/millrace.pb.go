@@ -1314,9 +1314,18 @@ type PullResponse struct {
 	// Set unless `more` is.
 	ResumeToken string `protobuf:"bytes,6,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
 	// The streams that the pull reads from here on.
-	Added         []*Stream `protobuf:"bytes,7,rep,name=added,proto3" json:"added,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Added []*Stream `protobuf:"bytes,7,rep,name=added,proto3" json:"added,omitempty"`
+	// True in the last response of a pull without `follow`, and false in all others. A pull that ends after
+	// a false one was interrupted: resume it. Older nodes leave it out.
+	Done *bool `protobuf:"varint,8,opt,name=done,proto3,oneof" json:"done,omitempty"`
+	// In the first response of a pull from the oldest records: the streams whose earlier records are gone.
+	// It omits those that begin with their snapshot, or at a cursor that the consumer already had.
+	TrimmedStreams []string `protobuf:"bytes,9,rep,name=trimmed_streams,json=trimmedStreams,proto3" json:"trimmed_streams,omitempty"`
+	// Kafka topics of which the pull reads partition 0 (the stream `orders`), but not all others (`orders/1`
+	// and so on). Set in the first response, and within seconds if a topic gains partitions later.
+	IncompleteTopics []string `protobuf:"bytes,10,rep,name=incomplete_topics,json=incompleteTopics,proto3" json:"incomplete_topics,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PullResponse) Reset() {
@@ -1394,6 +1403,27 @@ func (x *PullResponse) GetResumeToken() string {
 func (x *PullResponse) GetAdded() []*Stream {
 	if x != nil {
 		return x.Added
+	}
+	return nil
+}
+
+func (x *PullResponse) GetDone() bool {
+	if x != nil && x.Done != nil {
+		return *x.Done
+	}
+	return false
+}
+
+func (x *PullResponse) GetTrimmedStreams() []string {
+	if x != nil {
+		return x.TrimmedStreams
+	}
+	return nil
+}
+
+func (x *PullResponse) GetIncompleteTopics() []string {
+	if x != nil {
+		return x.IncompleteTopics
 	}
 	return nil
 }
@@ -2232,7 +2262,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x14skip_deleted_through\x18\t \x01(\x04R\x12skipDeletedThroughB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
-	"\r_watermark_ms\"\xf9\x01\n" +
+	"\r_watermark_ms\"\xf1\x02\n" +
 	"\fPullResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12$\n" +
 	"\x0ecommit_time_us\x18\x02 \x01(\x03R\fcommitTimeUs\x12-\n" +
@@ -2240,7 +2270,12 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x18\n" +
 	"\apartial\x18\x05 \x01(\bR\apartial\x12!\n" +
 	"\fresume_token\x18\x06 \x01(\tR\vresumeToken\x12)\n" +
-	"\x05added\x18\a \x03(\v2\x13.millrace.v1.StreamR\x05added\"\x87\x02\n" +
+	"\x05added\x18\a \x03(\v2\x13.millrace.v1.StreamR\x05added\x12\x17\n" +
+	"\x04done\x18\b \x01(\bH\x00R\x04done\x88\x01\x01\x12'\n" +
+	"\x0ftrimmed_streams\x18\t \x03(\tR\x0etrimmedStreams\x12+\n" +
+	"\x11incomplete_topics\x18\n" +
+	" \x03(\tR\x10incompleteTopicsB\a\n" +
+	"\x05_done\"\x87\x02\n" +
 	"\x06Record\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x1a\n" +
@@ -2426,6 +2461,7 @@ func file_millrace_v1_millrace_proto_init() {
 	file_millrace_v1_millrace_proto_msgTypes[11].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[12].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[15].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[16].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[17].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}

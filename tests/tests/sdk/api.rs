@@ -144,6 +144,59 @@ fn a_pull_from_cursors_skips_a_deleted_stream_only_on_request() {
 }
 
 #[test]
+fn only_the_last_response_of_a_pull_is_done() {
+    with_table(async |node, db, _| {
+        let stream = db.stream("s").await.unwrap();
+        let large = "x".repeat(600_000);
+        for count in [0, 1, 5] {
+            db.run(async |tx| (0..count).try_for_each(|_| tx.append(&stream, &large)))
+                .await
+                .unwrap();
+            for newest in [false, true] {
+                let mut responses = pull(node, json!({"streams": ["s"], "newest": newest}));
+                assert_eq!(responses.pop().unwrap()["done"], true);
+                assert!(responses.iter().all(|response| response["done"] == false));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_replay_names_the_streams_whose_records_are_gone() {
+    with_table(async |node, db, table| {
+        let stream = db.stream("s").await.unwrap();
+        put(&db, &table, "k", "row").await;
+        let version = db.append(&stream, "lost").await.unwrap().version;
+        node.client().await.compact_stream(table.stream().id()).await.unwrap();
+        let trimmed = |request| call(node, "pull", request)["trimmed_streams"].take();
+        assert_eq!(trimmed(json!({"prefix": ""})), json!([]));
+        db.mark_applied("first", &[&stream], db.latest_version().await.unwrap()).await.unwrap();
+        node.client().await.trim(stream.id(), version).await.unwrap();
+        for (request, expected) in [
+            (json!({"streams": ["s", "t"]}), json!(["s"])),
+            (json!({"prefix": ""}), json!(["s"])),
+            (json!({"streams": ["s"], "consumer": "second"}), json!(["s"])),
+            (json!({"streams": ["s"], "consumer": "first"}), json!([])),
+            (json!({"streams": ["s"], "newest": true}), json!([])),
+        ] {
+            assert_eq!(trimmed(request.clone()), expected, "{request}");
+        }
+    });
+}
+
+#[test]
+fn a_pull_names_the_topics_that_it_reads_in_part() {
+    with_table(async |node, db, _| {
+        db.stream("s/1").await.unwrap();
+        db.stream("t/1").await.unwrap();
+        let topics = |request| call(node, "pull", request)["incomplete_topics"].take();
+        assert_eq!(topics(json!({"streams": ["s", "t"]})), json!(["s"]));
+        assert_eq!(topics(json!({"streams": ["s", "s/1"]})), json!([]));
+        assert_eq!(topics(json!({"streams": ["s"], "prefix": "s/"})), json!([]));
+    });
+}
+
+#[test]
 fn only_advancing_moves_a_cursor() {
     with_table(async |node, _, _| {
         let append =

@@ -304,6 +304,13 @@ pub struct PullResponse {
     pub resume_token: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "7")]
     pub added: ::prost::alloc::vec::Vec<Stream>,
+    #[prost(bool, optional, tag = "8")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub done: ::core::option::Option<bool>,
+    #[prost(string, repeated, tag = "9")]
+    pub trimmed_streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "10")]
+    pub incomplete_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -14,6 +14,8 @@ public final class Pull implements AutoCloseable {
     private volatile PullCall call;
     private volatile boolean isClosed;
     private boolean hasEnded;
+    // Whether the call may end after its latest response.
+    private boolean mayEnd;
     // Kept until a call gets past its first response, so that one that always fails there times out.
     private Retries retries;
 
@@ -27,6 +29,7 @@ public final class Pull implements AutoCloseable {
     /**
      * Waits for the next version, or returns null at the end of a pull that does not follow. A response
      * without records is a watermark. The first one on each connection lists all streams as added.
+     * A response also names any trimmed streams and incomplete topics, which the pull does not read in full.
      * After an exception, another call continues at the same position.
      */
     public PullResponse next() {
@@ -34,6 +37,7 @@ public final class Pull implements AutoCloseable {
             boolean isFirst = call == null;
             if (isFirst) {
                 call = new PullCall(nodes.current(), request.build());
+                mayEnd = false;
             }
             try {
                 var version = join();
@@ -69,11 +73,13 @@ public final class Pull implements AutoCloseable {
         do {
             var part = call.next(waitMs);
             if (part == null) {
-                if (joined.getMore() || request.getFollow()) {
+                if (!mayEnd) {
                     throw MillraceException.retryable("transport", "the node ended the pull early");
                 }
                 return null;
             }
+            // An older node does not set the field.
+            mayEnd = part.hasDone() ? part.getDone() : !part.getMore() && !request.getFollow();
             bytes += part.getSerializedSize();
             if (bytes > versionBytesMax) {
                 throw MillraceException.permanent("limit_exceeded",

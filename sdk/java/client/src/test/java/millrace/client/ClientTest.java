@@ -179,6 +179,20 @@ class ClientTest {
     }
 
     @Test
+    void aPullResumesUnlessItIsDone() throws IOException {
+        client.createStream("ended");
+        client.append(events("ended", "a"));
+        client.append(events("ended", "b"));
+        for (int count : List.of(0, 2)) {
+            try (var proxy = new FaultyProxy(node.address());
+                    var both = Client.builder(proxy.address(), node.address()).build()) {
+                proxy.responsesMax = count;
+                assertEquals(List.of(List.of("a"), List.of("b")), versions(both, "ended"));
+            }
+        }
+    }
+
+    @Test
     void aPullContinuesAfterARestart() throws IOException {
         client.createStream("followed");
         var pull = client.pull(PullRequest.newBuilder().addStreams("followed").setFollow(true).build());

@@ -19,6 +19,8 @@ import millrace.v1.WriteResponse;
 /** Forwards calls to a node, but loses the response of each append, and ends a pull inside a version. */
 final class FaultyProxy extends MillraceGrpc.MillraceImplBase implements AutoCloseable {
     final AtomicInteger faults = new AtomicInteger();
+    /** If not negative, a pull instead ends with success after so many responses. */
+    volatile int responsesMax = -1;
     private final ManagedChannel node;
     private final Server server;
 
@@ -41,6 +43,13 @@ final class FaultyProxy extends MillraceGrpc.MillraceImplBase implements AutoClo
     @Override
     public void pull(PullRequest request, StreamObserver<PullResponse> out) {
         var responses = MillraceGrpc.newBlockingStub(node).pull(request);
+        if (responsesMax >= 0) {
+            for (int i = 0; i < responsesMax; i++) {
+                out.onNext(responses.next());
+            }
+            out.onCompleted();
+            return;
+        }
         PullResponse response;
         do {
             response = responses.next();
