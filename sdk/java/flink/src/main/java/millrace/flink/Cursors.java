@@ -43,11 +43,24 @@ final class Cursors {
     /** The records before an earlier job's cursor may be trimmed, and a new job would silently lack them. */
     void checkUnused(List<Stream> streams) {
         for (var stream : streams) {
-            for (var cursor : client.describeStream(stream.getName()).getCursorsList()) {
-                checkState(!cursor.getConsumer().equals(consumer),
-                        "scan.consumer (%s) already has a cursor in %s: restore its job, set scan.start to "
-                        + "cursor, or drop the cursor", consumer, stream.getName());
-            }
+            checkState(!hasCursor(stream.getName()),
+                    "scan.consumer (%s) already has a cursor in %s: restore its job, set scan.start to "
+                    + "cursor, or drop the cursor", consumer, stream.getName());
+        }
+    }
+
+    /** The streams that this request would report as trimmed. It creates no cursor. */
+    List<String> trimmedWithoutCursor(PullRequest request) {
+        var names = new HashSet<>(request.getStreamsList());
+        if (request.hasPrefix()) {
+            client.listStreams(request.getPrefix()).forEach(stream -> names.add(stream.getName()));
+        }
+        names.removeIf(this::hasCursor);
+        if (names.isEmpty()) {
+            return List.of();
+        }
+        try (var pull = client.pull(PullRequest.newBuilder().addAllStreams(names).build())) {
+            return pull.next().getTrimmedStreamsList();
         }
     }
 
@@ -75,6 +88,11 @@ final class Cursors {
             Thread.currentThread().interrupt();
         }
         background.shutdownNow();
+    }
+
+    private boolean hasCursor(String stream) {
+        var all = client.describeStream(stream).getCursorsList();
+        return all.stream().anyMatch(cursor -> cursor.getConsumer().equals(consumer));
     }
 
     private void advanceOrWarn() {

@@ -34,6 +34,8 @@ public final class MillraceOptions {
     public static final ConfigOption<Boolean> BOUNDED = flag("scan.bounded");
     public static final ConfigOption<List<String>> INSERT_ONLY = list("scan.insert-only");
     public static final ConfigOption<Boolean> ACCEPT_PARTIAL = flag("scan.accept-partial-rows");
+    public static final ConfigOption<Boolean> ACCEPT_TRIMMED = flag("scan.accept-trimmed-streams");
+    public static final ConfigOption<Boolean> ACCEPT_INCOMPLETE = flag("scan.accept-incomplete-topics");
     public static final ConfigOption<Duration> IDLE_LAG =
             ConfigOptions.key("scan.idle-watermark-lag").durationType().noDefaultValue();
     public static final ConfigOption<MemorySize> VERSION_BYTES_MAX = size("scan.version-bytes-max", 128);
@@ -49,8 +51,9 @@ public final class MillraceOptions {
 
     static final Set<ConfigOption<?>> OPTIONAL = Set.of(
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
-            PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, IDLE_LAG,
-            VERSION_BYTES_MAX, SINK_NAME, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
+            PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, ACCEPT_TRIMMED,
+            ACCEPT_INCOMPLETE, IDLE_LAG, VERSION_BYTES_MAX,
+            SINK_NAME, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
 
     /** Where a source without restored state starts. */
     public enum Start { OLDEST, NEWEST, CURSOR }

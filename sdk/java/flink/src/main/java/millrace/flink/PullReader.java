@@ -1,5 +1,7 @@
 package millrace.flink;
 
+import static millrace.flink.MillraceOptions.ACCEPT_INCOMPLETE;
+import static millrace.flink.MillraceOptions.ACCEPT_TRIMMED;
 import static millrace.flink.MillraceOptions.BOUNDED;
 import static millrace.flink.MillraceOptions.CONSUMER;
 import static millrace.flink.MillraceOptions.IDLE_LAG;
@@ -72,6 +74,10 @@ final class PullReader implements SourceReader<LogRecord, Position> {
 
     @Override
     public void start() {
+        if (!hasPosition() && !request.getConsumer().isEmpty() && !options.get(ACCEPT_TRIMMED)) {
+            // The pull creates the missing cursors, so a restarted job would pass a later check.
+            checkNotTrimmed(cursors.trimmedWithoutCursor(request.build()));
+        }
         var first = request.clone();
         if (!hasPosition() && !options.get(REMOVED).isEmpty()) {
             // A job that starts at its cursors has no state that names the deleted streams.
@@ -99,6 +105,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         }
         if (!hasPosition()) {
             checkNewJob(response.getAddedList());
+            checkNotTrimmed(response.getTrimmedStreamsList());
         }
         if (!hasResponse) {
             removeMissing(response.getAddedList());
@@ -170,6 +177,21 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         }
     }
 
+    private void checkNotTrimmed(List<String> trimmed) {
+        checkState(trimmed.isEmpty() || options.get(ACCEPT_TRIMMED),
+                "the streams %s are trimmed, so this job would lack their oldest records. To read the rest, "
+                + "set scan.accept-trimmed-streams", trimmed);
+    }
+
+    private void checkTopics(List<String> incomplete) {
+        for (String topic : incomplete) {
+            checkState(options.get(ACCEPT_INCOMPLETE),
+                    "%s is only partition 0 of its topic. Start a job without state that has the other "
+                    + "partitions (%s/1 and so on) in streams or under scan.prefix, or set "
+                    + "scan.accept-incomplete-topics", topic, topic);
+        }
+    }
+
     /** A deleted stream may have had unread records, so only the user can let the job continue. */
     private void removeMissing(List<Stream> found) {
         var missing = Position.withoutRemoved(streams);
@@ -196,6 +218,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     }
 
     private void emit(PullResponse response, ReaderOutput<LogRecord> output) {
+        checkTopics(response.getIncompleteTopicsList());
         addStreams(response.getAddedList());
         long timeMs = Math.max(response.getCommitTimeUs() / 1000, watermarkMs + 1);
         for (var record : response.getRecordsList()) {

@@ -1,6 +1,7 @@
 package millrace.flink;
 
 import static millrace.flink.MillraceOptions.ACCEPT_PARTIAL;
+import static millrace.flink.MillraceOptions.ACCEPT_TRIMMED;
 import static millrace.flink.MillraceOptions.BOUNDED;
 import static millrace.flink.MillraceOptions.INSERT_ONLY;
 import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
@@ -127,7 +128,8 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     /** A format such as debezium-json has the old rows itself, and its tombstones add nothing. */
     private DataStream<Change> envelopes(StreamExecutionEnvironment flink) {
-        var withHistory = options.clone().set(NEEDS_HISTORY, !options.get(ACCEPT_PARTIAL));
+        var withHistory = options.clone().set(NEEDS_HISTORY, !options.get(ACCEPT_PARTIAL))
+                .set(ACCEPT_TRIMMED, options.get(ACCEPT_PARTIAL));
         return MillraceSource.pull(flink, withHistory, false)
                 .filter(record -> record.op() != LogRecord.Op.DELETE).forceNonParallel()
                 .keyBy(LogRecord::stream).flatMap(new FoldRows(List.of(FoldRows.ALL_STREAMS), false));

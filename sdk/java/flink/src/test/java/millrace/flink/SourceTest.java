@@ -61,6 +61,42 @@ class SourceTest extends ConnectorTestBase {
     }
 
     @Test
+    void aNewJobNeedsConsentToReadATrimmedStream() throws Exception {
+        long version = commit(event("short", null, "lost"));
+        var state = checkpointAfter(List.of("lost"), List.of(), "streams=short");
+        commit(event("short", null, "kept"));
+        node.cli("stream", "trim", "short", "--through", String.valueOf(version));
+        String consumer = "scan.consumer=second";
+        for (String start : List.of("scan.start=oldest", "scan.start=cursor")) {
+            for (String streams : List.of("streams=short", "scan.prefix=short")) {
+                assertFails("[short] are trimmed", () -> first(List.of(), streams, consumer, start));
+            }
+            assertEquals(List.of("kept"),
+                    first(List.of(), "streams=short", consumer, start, "scan.accept-trimmed-streams=true"));
+        }
+        assertEquals(List.of("kept"), first(List.of(), "streams=short", consumer, "scan.start=cursor"));
+        assertEquals(List.of("kept"), first(state, "streams=short"));
+    }
+
+    @Test
+    void aJobNeedsConsentToReadPartOfATopic() throws Exception {
+        String topic = "streams=clicks";
+        commit(event("clicks", null, "a"));
+        var state = checkpointAfter(List.of("a"), List.of(), topic);
+        try (var part = reader(List.of(), topic);
+                var whole = reader(List.of(), topic, "scan.prefix=clicks/")) {
+            assertEquals(nextRecords(part), nextRecords(whole));
+            commit(event("clicks/1", null, "b"));
+            assertFails("only partition 0", () -> nextRecords(part));
+            assertEquals(List.of("b"), nextRecords(whole));
+        }
+        assertFails("only partition 0", () -> first(List.of(), topic));
+        assertFails("only partition 0", () -> first(state, topic));
+        assertEquals(List.of("a"), first(List.of(), topic + ";clicks/1"));
+        assertEquals(List.of("a"), first(List.of(), topic, "scan.accept-incomplete-topics=true"));
+    }
+
+    @Test
     void aRestoreRefusesOtherStreams() throws Exception {
         commit(event("replaced", null, "old"));
         var state = checkpointAfter(List.of("old"), List.of(), "streams=replaced");
@@ -168,11 +204,11 @@ class SourceTest extends ConnectorTestBase {
             if (!state.isEmpty()) {
                 reader.addSplits(state);
             }
+            reader.start();
         } catch (IllegalStateException refusal) {
             reader.close();
             throw refusal;
         }
-        reader.start();
         return reader;
     }
 
