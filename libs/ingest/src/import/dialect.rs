@@ -9,6 +9,8 @@ use super::rows::is_same_name;
 
 const DELIMITERS: &[u8] = b",;\t|";
 const SAMPLE_ROWS_MAX: usize = 200;
+/// With fewer rows, a column may have only numbers or dates by chance.
+const TYPED_ROWS_MIN: usize = 3;
 
 #[derive(Clone, Copy)]
 pub(super) struct Dialect {
@@ -53,7 +55,19 @@ pub(super) fn detect(sample: &[u8], import: &Import) -> Result<Dialect, Refusal>
         [best, ..] => best,
     };
     let Sampled { start, line, .. } = *best.header();
-    if let Some(doubt) = best.doubt().filter(|_| import.header_line.is_none() && !best.is_named) {
+    let is_guess = import.header_line.is_none() && !best.is_named;
+    if let Some(single) = candidates.iter().find(|candidate| candidate.has_one_column())
+        && is_guess
+        && best.may_skip_header()
+    {
+        return Err(ambiguous(format!(
+            "line {line} may not be the header, because the file may have one column whose values contain \
+             {:?}; give --header-line {line} if it is, or --delimiter {:?} for one column",
+            char::from(best.delimiter),
+            char::from(single.delimiter)
+        )));
+    }
+    if let Some(doubt) = best.doubt().filter(|_| is_guess) {
         let detail =
             format!("line {line} may not be the header, because {doubt}; give --header-line");
         return Err(ambiguous(detail));
@@ -97,6 +111,23 @@ impl Candidate {
         (!self.is_named, header.width() < 2, 2 * fitting < self.data().len(), header.line)
     }
 
+    fn has_one_column(&self) -> bool {
+        self.rows.iter().all(|row| row.width() == 1)
+    }
+
+    /// Whether nothing shows that the first row is a title, rather than the header of a single column.
+    fn may_skip_header(&self) -> bool {
+        let Some(above) = self.rows[..self.header].last() else { return false };
+        let header = self.header();
+        // A spreadsheet pads a title with delimiters, and `sep=;` has one.
+        let has_delimiter = self.rows[0].cells.len() > 1;
+        let is_set_apart = above.line + 1 < header.line;
+        let has_names_above_values = (is_set_apart || self.data().len() >= TYPED_ROWS_MIN)
+            && !header.cells.iter().any(|cell| is_value(cell))
+            && (0..header.width()).any(|column| has_only_values(self.data(), column));
+        !has_delimiter && !has_names_above_values
+    }
+
     fn doubt(&self) -> Option<String> {
         let header = self.header();
         let is_pair_above =
@@ -133,14 +164,9 @@ impl Candidate {
     /// Whether the first row has only names, unlike the rows below or in another spacing than the header.
     fn is_above_header(&self) -> bool {
         let Some((first, rest)) = self.data().split_first() else { return false };
-        let has_values = |column: usize| {
-            let has_value =
-                |row: &Sampled| row.cells.get(column).is_some_and(|cell| is_value(cell));
-            !rest.is_empty() && rest.iter().all(has_value)
-        };
         first.filled() == first.width()
             && !first.cells.iter().any(|cell| is_value(cell))
-            && ((0..first.width()).any(has_values)
+            && ((0..first.width()).any(|column| has_only_values(rest, column))
                 || (self.header().is_padded() && !first.is_padded()))
     }
 }
@@ -158,6 +184,11 @@ impl Sampled {
     fn filled(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.trim().is_empty()).count()
     }
+}
+
+fn has_only_values(rows: &[Sampled], column: usize) -> bool {
+    let has_value = |row: &Sampled| row.cells.get(column).is_some_and(|cell| is_value(cell));
+    !rows.is_empty() && rows.iter().all(has_value)
 }
 
 /// Names of columns rarely look like numbers, dates, addresses or booleans.

@@ -136,6 +136,30 @@ fn options_settle_what_a_file_does_not() {
 }
 
 #[test]
+fn the_header_of_a_single_column_is_not_taken_for_a_title() {
+    for (text, delimiter) in [
+        ("tags\nred;green\nblue;black\npink;grey\n", ','),
+        ("tags\n\nred|green\nblue|black\n", ','),
+        ("tags\nred\nred\tgreen\nblue\tblack\npink\tgrey\n", ','),
+        ("tags\nred;green\nblue;7\n", ','),
+        ("tags\nSmith, Ann\nJones, Bob\n", ';'),
+    ] {
+        let error = plan(text.as_bytes(), Import::default()).err().expect(text);
+        assert_eq!(error.downcast_ref().map(Refusal::code), Some(Code::AmbiguousInput));
+        assert!(error.to_string().contains(&format!("--delimiter '{delimiter}'")), "{error}");
+        let records = read(text, Import { delimiter: Some(delimiter as u8), ..Import::default() });
+        let lines = text.lines().skip(1).filter(|line| !line.is_empty());
+        assert_eq!(
+            Vec::from_iter(records.into_iter().map(|record| record.value)),
+            Vec::from_iter(lines.map(|line| serde_json::json!({"tags": line}).to_string()))
+        );
+    }
+    for titled in ["Orders;\na;b\nx;1\n", "Orders\n\na;b\nx;1\n", "Orders\na;b\nx;1\ny;2\nz;3\n"] {
+        assert_eq!(read(titled, Import::default())[0].value, r#"{"a":"x","b":"1"}"#);
+    }
+}
+
+#[test]
 fn named_zones_have_daylight_saving_time() {
     let berlin = "Europe/Berlin".parse().ok();
     let utc =
