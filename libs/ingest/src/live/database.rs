@@ -40,6 +40,18 @@ pub(super) trait Database {
         Ok(())
     }
 
+    /// Whether DDL that the feed has not reported may precede this transaction's changes of a table.
+    async fn may_be_outdated(
+        &mut self,
+        _stored: &Definition,
+        _transaction: &Header,
+    ) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Handles [`Event::Described`].
+    fn note_described(&mut self, _stored: &Definition) {}
+
     /// Makes the database send the changes of exactly these tables.
     async fn publish(&mut self, _tables: &[&TableName]) -> Result<()> {
         Ok(())
@@ -110,6 +122,8 @@ pub(super) enum Event {
     Unverified(TableName, &'static str),
     /// DDL changed the table's columns.
     Altered(TableName),
+    /// The database sent the table's columns, as it does after DDL but also for other reasons.
+    Described(Arc<TableName>),
     /// A change cannot be decoded. That is harmless if a snapshot covers it.
     Unreadable(TableName, Error),
     Commit(Point),

@@ -10,13 +10,11 @@ use super::checkpoint::{Checkpoint, Header, Part, Point};
 use super::database::{Database, Event, Feed, diverged, interrupted, missing, unexpected};
 use super::metrics::now_us;
 use super::session::Session;
-use super::socket::within;
+use super::socket::{SILENCE_MAX, within};
 use super::state::TableState;
 
 /// How often an idle checkpoint is stored and confirmed, and ownership and lag are checked.
 const TICK: Duration = Duration::from_secs(1);
-/// Both databases send heartbeats, so a feed that is silent for this long is dead.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// Checks that the feed repeats the history that the log has, up to the checkpoint.
 struct Replay {
@@ -60,6 +58,13 @@ impl<D: Database> Session<'_, '_, D> {
                 while let Some(event) = events.pop_front() {
                     let is_boundary = matches!(event, Event::Reached(_) | Event::Commit(_));
                     if replay.is_new(&event)? {
+                        if let Event::Change(table, change) = &event
+                            && self.needs_index(table, change).await?
+                        {
+                            self.build_index(table, feed).await?;
+                            // The feed was not read meanwhile.
+                            heard = Instant::now();
+                        }
                         self.apply(event).await?;
                         if is_boundary && self.has_reached(until.as_ref()) {
                             return Ok(());
@@ -103,12 +108,11 @@ impl<D: Database> Session<'_, '_, D> {
                 return sink.write(&table, change).await;
             }
             Event::Unsynced(table, reason) if sink.is_synced(&table) => {
-                tracing::warn!("{table} needs a new snapshot: {reason}");
-                sink.set_pending(&table);
+                sink.require_snapshot(&table, reason);
             }
             Event::Unverified(table, reason) => {
                 if let Some(TableState::Synced(definition)) = sink.tables().get(&table)
-                    && *definition != definition.unverified()
+                    && !definition.is_unverified()
                 {
                     tracing::warn!("{table} will be compared with a snapshot: {reason}");
                     sink.set_state(&table, TableState::Synced(definition.unverified()));
@@ -117,6 +121,11 @@ impl<D: Database> Session<'_, '_, D> {
             Event::Altered(table) => {
                 if let Some(TableState::Synced(definition)) = sink.tables().get(&table) {
                     sink.set_state(&table, TableState::altered(definition));
+                }
+            }
+            Event::Described(table) => {
+                if let Some(TableState::Synced(definition)) = sink.tables().get(&table) {
+                    self.database.note_described(definition);
                 }
             }
             Event::Unreadable(table, error) if sink.is_synced(&table) => {

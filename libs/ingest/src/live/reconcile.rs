@@ -27,7 +27,7 @@ use crate::keyed::{Image, KeyedChange};
 const PARTITIONS: u64 = 256;
 /// The expected file bytes in one slice. Short rows take about ten times as much in memory.
 const SLICE_BYTES: u64 = 16 << 20;
-const FILE_ERROR: &str =
+pub(super) const FILE_ERROR: &str =
     "cannot use a temporary file; point TMPDIR to room for the table and its stream";
 
 const ADD: u8 = 0;

@@ -22,8 +22,9 @@ use crate::keyed::KeyedChange;
 
 /// Tables that one error lists.
 const LISTED_MAX: usize = 20;
-const OLD_ROWS_UNKNOWN: &str = "its columns changed, but its stream is trimmed, and Debezium updates need \
-    the old rows. Keep those rows as they are with --ignore-column-changes, or replace all with --resnapshot";
+pub(super) const OLD_ROWS_UNKNOWN: &str = "its columns changed, but its stream is trimmed, and Debezium \
+    updates need the old rows. Keep those rows as they are with --ignore-column-changes, or replace all \
+    with --resnapshot";
 
 pub(super) struct Session<'s, 'a, D> {
     pub(super) database: D,

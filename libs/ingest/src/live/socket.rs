@@ -25,6 +25,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(10);
 const FIRST_REPORT: Duration = Duration::from_secs(5);
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// Both databases send heartbeats, so a feed that is silent for this long is dead.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(120);
 const READ_BYTES: usize = 256 << 10;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}

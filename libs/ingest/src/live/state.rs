@@ -163,6 +163,10 @@ impl Definition {
     pub(super) fn unverified(&self) -> Self {
         Self { relation: Relation { membership: u64::MAX, ..self.relation }, ..self.clone() }
     }
+
+    pub(super) const fn is_unverified(&self) -> bool {
+        self.relation.membership == u64::MAX
+    }
 }
 
 impl Settings {

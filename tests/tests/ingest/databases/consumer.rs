@@ -17,12 +17,18 @@ pub(super) fn rows(stream: Folded, format: &str) -> Vec<Row> {
         stream.rows
     };
     let as_text = |row: Row| {
-        let columns = row.into_iter().filter(|(_, json)| json != "null");
+        let columns = without_nulls(row).into_iter();
         columns.map(|(name, json)| (name, serde_json::from_str(&json).unwrap_or(json))).collect()
     };
     let mut rows: Vec<Row> = rows.into_iter().map(as_text).collect();
     rows.sort();
     rows
+}
+
+/// A missing column counts as NULL.
+fn without_nulls(mut row: Row) -> Row {
+    row.retain(|_, json| json != "null");
+    row
 }
 
 /// The tests never update a row to its own value.
@@ -59,9 +65,11 @@ fn fold_envelopes(records: &[Record]) -> Vec<Row> {
         );
         if let Some((before, identity)) = before {
             let stored = rows.get_mut(&identity).and_then(Vec::pop).expect("the old row exists");
-            // Columns may have been added or dropped since.
-            let agrees = |(name, value)| before.get(name).is_none_or(|old| old == value);
-            assert!(stored.iter().all(agrees), "{stored:?} is not {before:?}");
+            assert_eq!(
+                without_nulls(before),
+                without_nulls(stored),
+                "the stream holds the old row"
+            );
         }
         if let Some((after, identity)) = after {
             let copies = rows.entry(identity).or_default();

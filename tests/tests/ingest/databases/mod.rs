@@ -9,6 +9,11 @@ macro_rules! shared_tests {
         }
 
         #[test]
+        fn old_rows_after_migrations() {
+            $crate::databases::migrations::all(&mut rig());
+        }
+
+        #[test]
         fn random_kills() {
             kills::run(&mut rig());
         }
@@ -25,6 +30,7 @@ mod consumer;
 #[cfg(feature = "postgres")]
 mod drain;
 mod kills;
+mod migrations;
 #[cfg(any(feature = "mysql", feature = "mariadb"))]
 mod mysql;
 #[cfg(feature = "postgres")]

@@ -24,6 +24,11 @@ fn trimmed(rig: &mut Rig) {
     add_column(rig, "debezium");
     rig.assert_fails(&[], 3, &["source_table", "--ignore-column-changes"]);
     assert_eq!(rig.once(&["--ignore-column-changes"]), [0, 0]);
+    rig.sql("UPDATE t SET n = 1");
+    rig.assert_fails(&[], 3, &["source_table", "--ignore-column-changes"]);
+    assert_eq!(rig.records("t"), [], "it stops before a wrong old row");
+    rig.assert_fails(&["--ignore-column-changes"], 0, &["may differ"]);
+    assert_eq!(rig.records("t").len(), 2);
 
     add_column(rig, "rows");
     let operations = || Vec::from_iter(rig.records("t").iter().map(|record| record.op));

@@ -1,6 +1,7 @@
 //! PostgreSQL as a source: a publication, a logical slot with pgoutput, and snapshots from temporary slots.
 
 mod connection;
+mod ddl;
 mod feed;
 mod pgoutput;
 mod server;
@@ -18,16 +19,19 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::message::frontend;
 
 use self::connection::{Connection, field};
+use self::ddl::Comparisons;
 use self::feed::SlotFeed;
 use self::pgoutput::Decoder;
 use self::server::{FAILOVER_VERSION, GENERATED_VERSION, parse_point};
 use self::snapshot::Blockers;
 use super::Metrics;
-use super::checkpoint::{Checkpoint, Point};
-use super::database::{Database, Origin, Synced, Table, history_lost, interrupted, unexpected};
+use super::checkpoint::{Checkpoint, Header, Point};
+use super::database::{
+    Database, Definition, Origin, Synced, Table, history_lost, interrupted, unexpected,
+};
 use super::errors::{invalid_url, refuse, strip_scheme};
 use super::options::{Format, Options};
-use super::socket::{Reader, reporting};
+use super::socket::{Reader, SILENCE_MAX, reporting, within};
 use super::values::{Shape, Values};
 use crate::change::TableName;
 use crate::keyed::Image;
@@ -54,6 +58,7 @@ struct Postgres<'a> {
     origin: Origin,
     format: Format,
     blockers: Blockers,
+    comparisons: Comparisons,
 }
 
 impl PostgresSource {
@@ -109,6 +114,7 @@ impl PostgresSource {
                 origin,
                 format: options.format,
                 blockers: Blockers::default(),
+                comparisons: Comparisons::default(),
             })
         };
         super::run(client, options, metrics, connect).await
@@ -172,14 +178,20 @@ impl Database for Postgres<'_> {
 
     async fn tables(&mut self) -> Result<Vec<Table>> {
         self.has_publication().await?;
-        let sql = include_str!("tables.sql")
-            .replace("$1", &escape_literal(self.publication))
-            .replace("$2", &(self.format == Format::Debezium).to_string())
-            .replace("$3", &self.source.publication.is_none().to_string())
-            .replace("$4", &self.source.ignores_generated_columns.to_string())
-            .replace("$5", &(self.connection.major >= GENERATED_VERSION).to_string());
-        let rows = self.connection.query(&sql).await?;
-        rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected)).collect()
+        self.read_tables(None).await
+    }
+
+    async fn may_be_outdated(&mut self, stored: &Definition, transaction: &Header) -> Result<bool> {
+        let xid = transaction.id.parse()?;
+        if self.comparisons.covers(stored, xid) {
+            return Ok(false);
+        }
+        // Boxed, because this function's future is created for each row.
+        Ok(!Box::pin(within(SILENCE_MAX, self.matches_catalog(stored, xid))).await?)
+    }
+
+    fn note_described(&mut self, stored: &Definition) {
+        self.comparisons.note_described(stored);
     }
 
     async fn publish(&mut self, tables: &[&TableName]) -> Result<()> {
@@ -263,12 +275,26 @@ impl Database for Postgres<'_> {
             return Err(history_lost(format!("the publication {} was dropped", self.publication)));
         }
         let connection = Connection::open(&self.source.settings).await?;
+        self.comparisons = Comparisons::default();
         let decoder = Decoder::new(tables, self.format);
         SlotFeed::open(connection, self.slot, self.publication, checkpoint, decoder).await
     }
 }
 
 impl Postgres<'_> {
+    /// All user tables, or the one with this oid.
+    async fn read_tables(&mut self, oid: Option<u32>) -> Result<Vec<Table>> {
+        let sql = include_str!("tables.sql")
+            .replace("$1", &escape_literal(self.publication))
+            .replace("$2", &(self.format == Format::Debezium).to_string())
+            .replace("$3", &self.source.publication.is_none().to_string())
+            .replace("$4", &self.source.ignores_generated_columns.to_string())
+            .replace("$5", &(self.connection.major >= GENERATED_VERSION).to_string())
+            .replace("$6", &oid.map_or_else(|| "NULL".to_owned(), |oid| format!("{oid}::oid")));
+        let rows = self.connection.query(&sql).await?;
+        rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected)).collect()
+    }
+
     const fn publishes_generated(&self) -> bool {
         self.source.publication.is_none() && self.connection.major >= GENERATED_VERSION
     }

@@ -77,6 +77,7 @@ impl Decoder {
             b'R' => {
                 if let Some(table) = self.tables.get_mut(&message.big_endian(4)?) {
                     table.layout = Layout::read(message, &table.definition, self.format)?;
+                    events.push_back(Event::Described(Arc::clone(&table.name)));
                     if table.layout.as_ref().is_some_and(|layout| layout.is_altered) {
                         events.push_back(Event::Altered(TableName::clone(&table.name)));
                     }

@@ -1,7 +1,7 @@
 -- One JSON object for each user table. $1 is the publication, $2 whether old rows must be complete, $3
 -- whether the ingester maintains the publication, $4 whether generated columns may be left out, and $5
 -- whether the server can publish them. The key is the replica identity's index, or else the primary key
--- unless that is deferrable.
+-- unless that is deferrable. $6 is the oid of the only table to list, or NULL.
 WITH RECURSIVE replicated AS MATERIALIZED (
     -- The values of attgenerated whose columns are in the changes.
     SELECT CASE WHEN $5 AND ($3 OR EXISTS (
@@ -117,4 +117,5 @@ CROSS JOIN LATERAL (
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated::text = ANY (kinds)
 ) a
 WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema')
+    AND ($6 IS NULL OR c.oid = $6)
 ORDER BY n.nspname, c.relname

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
 use anyhow::Result;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use common::StreamId;
 use common::record::Record;
 
@@ -174,6 +174,12 @@ impl Batcher {
             Some(count) => *count += 1,
             None => drop(open.added.insert(table.clone(), 1)),
         }
+    }
+
+    /// The open transaction's encoded records for this stream that are in no closed batch.
+    pub(super) fn open_section(&self, stream: StreamId) -> Bytes {
+        let section = self.open.as_ref().and_then(|open| open.batch.sections.get(&stream));
+        section.cloned().unwrap_or_default().freeze()
     }
 
     /// Closes all batches with records of this stream, even if that splits the open transaction.

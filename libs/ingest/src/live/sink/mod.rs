@@ -6,7 +6,7 @@ mod tables;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use anyhow::{Error, Result};
+use anyhow::{Context, Error, Result};
 use client::Transaction;
 use client::async_client::Client;
 use common::{Code, Knobs, StreamId};
@@ -20,6 +20,8 @@ use super::database::{BinlogPosition, Synced};
 use super::debezium::{Envelopes, Logged};
 use super::metrics::now_us;
 use super::options::{Format, Options};
+use super::reconcile::FILE_ERROR;
+use super::row_index::RowIndex;
 use super::state::{self, Settings, TableState, state_stream, table_record};
 use crate::change::TableName;
 use crate::ingester::Ingester;
@@ -46,6 +48,8 @@ pub(super) struct Sink<'a> {
     state_stream: StreamId,
     tables: BTreeMap<TableName, TableState>,
     outputs: BTreeMap<TableName, (StreamId, Envelopes)>,
+    /// The rows of the synced tables whose old rows may differ from the database's; `None` if unknown.
+    pub(super) indexes: BTreeMap<TableName, Option<RowIndex>>,
     /// The ordinal of the last submitted position.
     ordinal: u64,
     submitted_at: Instant,
@@ -78,6 +82,7 @@ impl<'a> Sink<'a> {
             state_stream,
             tables: BTreeMap::new(),
             outputs: BTreeMap::new(),
+            indexes: BTreeMap::new(),
             ordinal: 0,
             submitted_at: Instant::now(),
             unreported: VecDeque::new(),
@@ -95,6 +100,7 @@ impl<'a> Sink<'a> {
         self.pipeline.abandon().await?;
         self.report();
         self.unreported.clear();
+        self.indexes.clear();
         self.ordinal = self.commits();
         self.batcher =
             Batcher::new(self.state_stream, self.commit_bytes_max, self.stored().cloned());
@@ -146,12 +152,20 @@ impl<'a> Sink<'a> {
         matches!(self.tables.get(table), Some(TableState::Synced(_)))
     }
 
+    pub(super) fn require_snapshot(&mut self, table: &TableName, reason: &str) {
+        tracing::warn!("{table} needs a new snapshot: {reason}");
+        self.set_pending(table);
+    }
+
     pub(super) fn set_pending(&mut self, table: &TableName) {
         let parents = self.tables.get(table).map(TableState::parents).unwrap_or_default();
         self.set_state(table, TableState::Pending(parents.to_vec()));
     }
 
     pub(super) fn set_state(&mut self, table: &TableName, state: TableState) {
+        if !matches!(state, TableState::Synced(_)) {
+            self.indexes.remove(table);
+        }
         if self.tables.get(table) != Some(&state) {
             self.batcher.add(self.state_stream, &[table_record(table, &state)]);
             self.tables.insert(table.clone(), state);
@@ -163,6 +177,14 @@ impl<'a> Sink<'a> {
         if self.batcher.skip_repeat(table) {
             return Ok(());
         }
+        let applied = match self.indexes.get_mut(table) {
+            Some(Some(index)) => index.apply(change).context(FILE_ERROR)?,
+            _ => Some(change),
+        };
+        let Some(change) = applied else {
+            self.require_snapshot(table, "a change does not match the rows of its stream");
+            return self.submit().await;
+        };
         if !self.outputs.contains_key(table) {
             Box::pin(self.open_output(table)).await?;
         }

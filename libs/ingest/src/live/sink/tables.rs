@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use common::catalog::Kind;
+use common::record::records;
 use common::{Code, StreamId};
+use tokio::task::spawn_blocking;
 
 use super::Sink;
 use crate::change::TableName;
@@ -13,9 +15,13 @@ use crate::live::database::Table;
 use crate::live::debezium::Envelopes;
 use crate::live::errors::refuse;
 use crate::live::options::Format;
-use crate::live::reconcile::Reconciler;
+use crate::live::reconcile::{FILE_ERROR, Reconciler};
+use crate::live::row_index::RowIndex;
 use crate::retry::{client_code, retry};
 use crate::streams::{fold_all, stream_name, target_kind};
+
+/// Each index keeps a file open.
+const INDEXES_MAX: usize = 256;
 
 impl Sink<'_> {
     /// Refuses to continue a table whose stream was deleted: a new stream would lack the earlier rows.
@@ -56,14 +62,7 @@ impl Sink<'_> {
     ) -> Result<Option<Reconciler>> {
         let stream = self.open_output(table).await?;
         self.batcher.close_stream(stream);
-        self.flush().await?;
-        let (client, format) = (self.client, self.options.format);
-        let read =
-            || fold_all(client, stream, move || Reconciler::new(format), Reconciler::add_stored);
-        let rows = match retry(read).await {
-            Err(error) if client_code(&error) == Some(Code::Trimmed) => None,
-            rows => Some(rows?).filter(Reconciler::is_complete),
-        };
+        let rows = self.read_rows(stream).await?;
         let is_empty = rows.as_ref().is_some_and(Reconciler::is_empty);
         if !is_empty && !self.tables.contains_key(table) && !self.options.resnapshot {
             let detail = format!(
@@ -73,6 +72,23 @@ impl Sink<'_> {
             return refuse(Code::SourceMismatch, detail);
         }
         Ok(rows)
+    }
+
+    /// Builds or rebuilds a table's entry in `indexes`.
+    pub(in crate::live) async fn build_index(&mut self, table: &TableName) -> Result<()> {
+        let mut index = match self.indexes.remove(table) {
+            Some(index) => index,
+            None if self.indexes.values().flatten().count() >= INDEXES_MAX => {
+                self.require_snapshot(table, &format!("over {INDEXES_MAX} tables have changed"));
+                return Ok(());
+            }
+            None => self.load_index(table).await?,
+        };
+        if let Some(full) = index.take_if(|index| index.needs_rebuild()) {
+            index = Some(spawn_blocking(move || full.rebuilt()).await?.context(FILE_ERROR)?);
+        }
+        self.indexes.insert(table.clone(), index);
+        Ok(())
     }
 
     pub(in crate::live) fn truncate_unknown_rows(&mut self, table: &TableName) {
@@ -101,5 +117,35 @@ impl Sink<'_> {
         let envelopes = Envelopes::new(&self.options.source.name, &self.settings.origin, table);
         self.outputs.insert(table.clone(), (stream, envelopes));
         Ok(stream)
+    }
+
+    async fn load_index(&mut self, table: &TableName) -> Result<Option<RowIndex>> {
+        tracing::info!("{table} may have been altered: reading its old rows from its stream");
+        let stream = self.open_output(table).await?;
+        let Some(mut rows) = self.read_rows(stream).await? else { return Ok(None) };
+        // Committing these first would split their transaction.
+        for record in records(&self.batcher.open_section(stream)) {
+            rows.add_stored(&record?)?;
+        }
+        let mut index = RowIndex::new().context(FILE_ERROR)?;
+        rows.differences(async |change| match change {
+            KeyedChange::Delete(row) => index.insert(&row).context(FILE_ERROR),
+            _ => unreachable!("without a snapshot's rows, each difference is a delete"),
+        })
+        .await?;
+        Ok(Some(index))
+    }
+
+    /// The rows of a stream, without the open batch.
+    async fn read_rows(&mut self, stream: StreamId) -> Result<Option<Reconciler>> {
+        self.flush().await?;
+        let client = self.client;
+        let format = self.options.format;
+        let read =
+            || fold_all(client, stream, move || Reconciler::new(format), Reconciler::add_stored);
+        match retry(read).await {
+            Err(error) if client_code(&error) == Some(Code::Trimmed) => Ok(None),
+            rows => Ok(Some(rows?).filter(Reconciler::is_complete)),
+        }
     }
 }
