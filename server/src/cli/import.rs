@@ -70,7 +70,7 @@ pub(crate) struct ImportArgs {
     /// Takes every row after the header for data, even one that looks like a header.
     #[arg(long)]
     one_header: bool,
-    /// Imports a last CSV row that has no line end, although it may be cut off.
+    /// Omits the warning about a last CSV row that has no line end.
     #[arg(long)]
     allow_unterminated: bool,
     /// Imports a file that shares rows or its path with an earlier import that it does not continue.

@@ -110,6 +110,22 @@ fn a_file_is_recognized_by_its_rows() {
 }
 
 #[test]
+fn a_last_row_without_a_line_end_is_imported_and_reported_if_it_grows() {
+    let harness = Harness::start();
+    let ended = harness.import("a.csv", csv(0..3).trim_end(), &[]);
+    assert!(ended.stderr.contains("line 4, has no line end"), "{}", ended.stderr);
+    assert_imported(ended, 3);
+
+    let ended = harness.import("a.csv", &(csv(0..3) + "3,108"), &["--allow-unterminated"]);
+    assert!(!ended.stderr.contains("line end"), "{}", ended.stderr);
+    assert_imported(ended, 1);
+    for (name, rows) in [("a.csv", 4), ("renamed.csv", 6)] {
+        assert_refused(harness.import(name, &csv(0..rows), &[]), "in line 5, has grown");
+    }
+    assert_eq!(harness.imported(), [0, 1, 2, 3]);
+}
+
+#[test]
 fn one_shared_row_is_an_overlap_with_and_without_event_times() {
     let harness = Harness::start();
     for (stream, options) in [("plain", &[][..]), ("timed", &OPTIONS[2..])] {

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::io::{BufRead, Read};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Error, Result};
 use common::Refusal;
 
 use super::errors::{ambiguous, malformed};
@@ -50,7 +50,7 @@ pub(super) fn read(
     while splitter.next(&mut fields)? {
         let line = fields.line;
         let mut read_row = || {
-            let mut cells = fields.cells()?;
+            let mut cells = fields.cells().map_err(|error| note_cut(error, &fields))?;
             if width(&cells) == 0 {
                 blank_line = blank_line.or((cells.len() >= header.len()).then_some(line));
                 return Ok(());
@@ -58,7 +58,8 @@ pub(super) fn read(
             if !import.has_one_header && known.is_repeated(&cells, fields.has_mark)? {
                 return Ok(());
             }
-            check_width(&cells, header.len(), header_line)?;
+            check_width(&cells, header.len(), header_line)
+                .map_err(|error| note_cut(error.into(), &fields))?;
             empty_cells.read(&mut cells, &fields.quoted_empty)?;
             unterminated_line = (!fields.has_line_end).then_some(line);
             visit(&builder.build(line, columns.iter().map(|(_, at)| cells[*at]))?)
@@ -69,6 +70,10 @@ pub(super) fn read(
         splitter.evidence().check()?;
     }
     Ok(Format::Csv { header_line, unterminated_line, blank_line })
+}
+
+fn note_cut(error: Error, row: &Fields) -> Error {
+    if row.has_line_end { error } else { error.context("the file may be cut off") }
 }
 
 /// Names and field numbers, sorted by name.

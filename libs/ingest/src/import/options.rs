@@ -42,7 +42,7 @@ pub struct Import {
     pub empty_is_null: Option<bool>,
     /// Takes every row after the header for data, even one that looks like a header.
     pub has_one_header: bool,
-    /// Imports a last CSV row that has no line end, although it may be cut off.
+    /// Omits the warning about a last CSV row that has no line end.
     pub allows_unterminated: bool,
     /// The CSV delimiter. Default: detected.
     pub delimiter: Option<u8>,

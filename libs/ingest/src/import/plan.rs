@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use bytes::{Bytes, BytesMut};
 use common::{Code, Refusal};
 
 use super::TimeFormat;
 use super::digests::{Digest, Pass};
-use super::errors::ambiguous;
 use super::file::{self};
 use super::format::Format;
 use super::options::Import;
@@ -57,6 +56,9 @@ struct Survey {
     resumed: Option<usize>,
     /// Another one that has a row of the rest of the file, and that row's line.
     overlap: Option<(usize, u64)>,
+    /// By the sum of an earlier position without its last row: the line and the fingerprint of the row that
+    /// this file has in that row's place.
+    last_rows: HashMap<u128, Option<(u64, u128)>>,
     line_without_zone: Option<u64>,
     format: Option<Format>,
 }
@@ -69,11 +71,6 @@ impl Plan {
     ) -> Result<Self> {
         let survey = Survey::with_date_order(&mut import, &earlier, report)?;
         let is_terminated = survey.unterminated_line().is_none();
-        if let Some(line) = survey.unterminated_line().filter(|_| !import.allows_unterminated) {
-            bail!(ambiguous(format!(
-                "line {line} has no line end, so it may be cut off; give --allow-unterminated if it is whole"
-            )));
-        }
         let path = match import.spooled {
             Some(_) => PIPE_PATH.to_owned(),
             None => import.path.canonicalize()?.to_string_lossy().into_owned(),
@@ -169,10 +166,14 @@ impl Survey {
         let (mut sums, mut samples) = (HashMap::new(), HashMap::new());
         for (at, Position { first_row, prefix, .. }) in earlier.iter().enumerate() {
             sums.insert(prefix.sum, at);
+            self.last_rows.insert(prefix.sum_before_last(), None);
             samples.extend([*first_row, prefix.least_row, prefix.last_row].map(|row| (row, at)));
         }
         let format = file::read(import, Pass::Record(&mut self.digests), |row| {
             let fingerprint = row.fingerprint();
+            if let Some(last_row) = self.last_rows.get_mut(&self.whole.sum) {
+                *last_row = Some((row.line, fingerprint));
+            }
             self.whole.push(fingerprint);
             if self.whole.rows == 1 {
                 (self.first_row, self.first_event) = (fingerprint, row.event());
@@ -221,16 +222,28 @@ impl Survey {
             (None, Some(old)) if self.resumed.is_none() => (old, "has the same path".to_owned()),
             _ => return Ok(()),
         };
+        let difference = match self.last_rows[&old.prefix.sum_before_last()] {
+            Some((line, row)) if row != old.prefix.last_row => format!(
+                "the last imported row, in line {line}, has grown or changed since, so the stream may have \
+                 it cut off"
+            ),
+            _ => "does not start with those rows: it was edited, or is read with other options"
+                .to_owned(),
+        };
         let detail = format!(
-            "{} rows were imported from {}. This file {sign}, but does not start with those rows: it was \
-             edited, or is read with other options. Put the new or corrected rows in a separate file, or \
-             accept duplicates with --allow-overlap",
+            "{} rows were imported from {}. This file {sign}, but {difference}. Put the new or corrected \
+             rows in a separate file, or accept duplicates with --allow-overlap",
             old.prefix.rows, old.path
         );
         Err(Refusal::new(Code::InputChanged, detail))
     }
 
     fn warn(&self, import: &Import) {
+        if let Some(line) = self.unterminated_line().filter(|_| !import.allows_unterminated) {
+            tracing::warn!(
+                "the last row, in line {line}, has no line end; it is read as a whole row"
+            );
+        }
         if let Some(Format::Csv { blank_line: Some(line), .. }) = self.format {
             tracing::warn!("rows without any value, as in line {line}, are not imported");
         }

@@ -120,4 +120,8 @@ impl Prefix {
         self.sum = self.sum.wrapping_add(row);
         self.last_row = row;
     }
+
+    pub(super) const fn sum_before_last(&self) -> u128 {
+        self.sum.wrapping_sub(self.last_row)
+    }
 }

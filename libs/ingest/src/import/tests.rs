@@ -217,7 +217,9 @@ fn a_refusal_names_the_line_and_the_cause() {
         (b"a\0,\0b\0", "UTF-16 .* --encoding"),
         (b"\xff\xfea\0\n\0\x00\xd8\n\0", "not valid UTF-16LE"),
         (b"PAR1\x15\x04", "Parquet"),
-        (b"a,b\n1,2", "line 2 .* --allow-unterminated"),
+        (b"a,b\n1,2\n3", "line 3: .* cut off .* 1 fields"),
+        (b"a,b\n1,\xc3", "line 2: .* cut off .* not UTF-8"),
+        (b"a,b\n1,\"x", "line 2: .* never closed"),
         (b"a\tb\n1\t\"x\n2\t7\"\n", "line 2 .* --quoting"),
         (b"a\tb\n1\t\"x\t\n2\t7\"\t\n \n", "line 2 .* --quoting"),
         (b"a,b\n1,\"x\n2,7\"\n", "line 2 .* --quoting"),
@@ -306,10 +308,7 @@ fn a_file_that_is_still_being_written_gives_only_whole_rows() {
     for text in texts {
         let whole = read(&text, Import::default());
         for end in 0..text.len() {
-            if let Ok((file, plan)) = plan(
-                &text.as_bytes()[..end],
-                Import { allows_unterminated: true, ..Import::default() },
-            ) {
+            if let Ok((file, plan)) = plan(&text.as_bytes()[..end], Import::default()) {
                 fs::write(&file, &text).unwrap();
                 match records_of(&plan) {
                     Ok(records) => assert!(whole.starts_with(&records), "{:?}", &text[..end]),
@@ -321,10 +320,7 @@ fn a_file_that_is_still_being_written_gives_only_whole_rows() {
             }
         }
     }
-    assert_eq!(
-        read(PLAIN.trim_end(), Import { allows_unterminated: true, ..keyed() }),
-        read(PLAIN, keyed())
-    );
+    assert_eq!(read(PLAIN.trim_end(), keyed()), read(PLAIN, keyed()));
 }
 
 #[test]
