@@ -40,7 +40,8 @@ struct Candidate {
 }
 
 pub(super) fn detect(sample: &[u8], import: &Import) -> Result<Dialect, Refusal> {
-    let delimiters = import.delimiter.as_ref().map_or(DELIMITERS, std::slice::from_ref);
+    let known = import.delimiter.or_else(|| declared_delimiter(sample));
+    let delimiters = known.as_ref().map_or(DELIMITERS, std::slice::from_ref);
     let mut candidates =
         Vec::from_iter(delimiters.iter().filter_map(|of| Candidate::new(sample, *of, import)));
     candidates.sort_by_key(Candidate::rank);
@@ -62,8 +63,9 @@ pub(super) fn detect(sample: &[u8], import: &Import) -> Result<Dialect, Refusal>
     {
         return Err(ambiguous(format!(
             "line {line} may not be the header, because the file may have one column whose values contain \
-             {:?}; give --header-line {line} if it is, or --delimiter {:?} for one column",
+             {:?}; give --header-line {line} if it is, or --header-line {} --delimiter {:?} for one column",
             char::from(best.delimiter),
+            single.header().line,
             char::from(single.delimiter)
         )));
     }
@@ -119,13 +121,13 @@ impl Candidate {
     fn may_skip_header(&self) -> bool {
         let Some(above) = self.rows[..self.header].last() else { return false };
         let header = self.header();
-        // A spreadsheet pads a title with delimiters, and `sep=;` has one.
+        // A spreadsheet pads a title with delimiters.
         let has_delimiter = self.rows[0].cells.len() > 1;
         let is_set_apart = above.line + 1 < header.line;
         let has_names_above_values = (is_set_apart || self.data().len() >= TYPED_ROWS_MIN)
             && !header.cells.iter().any(|cell| is_value(cell))
             && (0..header.width()).any(|column| has_only_values(self.data(), column));
-        !has_delimiter && !has_names_above_values
+        !has_delimiter && !self.rows[0].is_comment() && !has_names_above_values
     }
 
     fn doubt(&self) -> Option<String> {
@@ -134,6 +136,8 @@ impl Candidate {
             |above: &Sampled| above.cells.len() == 2 && above.line + 1 == header.line;
         if let Some(value) = header.cells.iter().find(|cell| is_value(cell)) {
             Some(format!("{} looks like a value", quoted(value)))
+        } else if header.is_comment() {
+            Some("it looks like a comment".to_owned())
         } else if let Some(value) = self.recurring_name() {
             Some(format!("{} is also a value of its column", quoted(value)))
         } else if self.data().first().is_some_and(|next| next.line > header.line + 1) {
@@ -177,12 +181,31 @@ impl Sampled {
         self.cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |last| last + 1)
     }
 
+    /// Such as `# Source: shop`, or a Markdown fence. `# of items` is a name.
+    fn is_comment(&self) -> bool {
+        let text = &self.cells[0];
+        self.width() == 1
+            && (text.starts_with("```") || (text.starts_with('#') && text.contains(':')))
+    }
+
     fn is_padded(&self) -> bool {
         self.cells[1..].iter().all(|cell| cell.starts_with(' '))
     }
 
     fn filled(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.trim().is_empty()).count()
+    }
+}
+
+/// Excel's first line `sep=;`.
+const fn declared_delimiter(sample: &[u8]) -> Option<u8> {
+    match sample {
+        [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..]
+            if !matches!(delimiter, b'"' | b'\r' | b'\n') =>
+        {
+            Some(*delimiter)
+        }
+        _ => None,
     }
 }
 
@@ -203,7 +226,8 @@ fn is_value(cell: &str) -> bool {
 }
 
 fn sample_rows(sample: &[u8], delimiter: u8, import: &Import) -> Vec<Sampled> {
-    let first_line = import.header_line.map_or(1, u64::from);
+    let is_declared = declared_delimiter(sample).is_some();
+    let first_line = import.header_line.map_or(1 + u64::from(is_declared), u64::from);
     let ends_line = |at: &usize| {
         sample[*at] == b'\n' || (sample[*at] == b'\r' && sample.get(at + 1) != Some(&b'\n'))
     };

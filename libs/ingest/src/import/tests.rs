@@ -146,16 +146,38 @@ fn the_header_of_a_single_column_is_not_taken_for_a_title() {
     ] {
         let error = plan(text.as_bytes(), Import::default()).err().expect(text);
         assert_eq!(error.downcast_ref().map(Refusal::code), Some(Code::AmbiguousInput));
-        assert!(error.to_string().contains(&format!("--delimiter '{delimiter}'")), "{error}");
-        let records = read(text, Import { delimiter: Some(delimiter as u8), ..Import::default() });
+        assert!(
+            error.to_string().contains(&format!("--header-line 1 --delimiter '{delimiter}'")),
+            "{error}"
+        );
+        let records = read(
+            text,
+            Import {
+                delimiter: Some(delimiter as u8),
+                header_line: NonZeroU64::new(1),
+                ..Import::default()
+            },
+        );
         let lines = text.lines().skip(1).filter(|line| !line.is_empty());
         assert_eq!(
             Vec::from_iter(records.into_iter().map(|record| record.value)),
             Vec::from_iter(lines.map(|line| serde_json::json!({"tags": line}).to_string()))
         );
     }
-    for titled in ["Orders;\na;b\nx;1\n", "Orders\n\na;b\nx;1\n", "Orders\na;b\nx;1\ny;2\nz;3\n"] {
+    for titled in ["Orders;;\na;b\nx;1\n", "Orders\n\na;b\nx;1\n", "Orders\na;b\nx;1\ny;2\nz;3\n"] {
         assert_eq!(read(titled, Import::default())[0].value, r#"{"a":"x","b":"1"}"#);
+    }
+}
+
+#[test]
+fn a_declared_delimiter_or_a_comment_is_not_a_header() {
+    for (text, value) in [
+        ("sep=;\r\nname\r\nBob, Jr\r\n", r#"{"name":"Bob, Jr"}"#),
+        ("sep=;\na;b\nx;y\n", r#"{"a":"x","b":"y"}"#),
+        ("# Source: shop\na;b\nx;y\n", r#"{"a":"x","b":"y"}"#),
+        ("# of items\n7\n", r##"{"# of items":"7"}"##),
+    ] {
+        assert_eq!(read(text, Import::default())[0].value, value);
     }
 }
 
@@ -231,6 +253,8 @@ fn a_refusal_names_the_line_and_the_cause() {
         (b"Orders,March\nid,n\n1,2\n", "line 1 .* the next line"),
         (b"Ann,Oslo\nBob,Oslo\n", "line 1 .* also a value"),
         (b"Ann,ann@example.org\nBob,\n", "line 1 .* looks like a value"),
+        (b"# Source: shop\nname\nAnn\n", "line 1 .* a comment"),
+        (b"```csv\nname\nAnn\n```\n", "line 1 .* a comment"),
         (b"[{}]", "JSON array"),
         (b"\n", "empty"),
     ];
