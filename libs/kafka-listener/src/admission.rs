@@ -26,6 +26,17 @@ pub trait Admitted {
     /// How long the client's next Produce must wait.
     fn produce_pause(&self) -> Duration;
 
+    /// Waits for the principal's earlier Produce requests. The result is dropped when this one is charged.
+    fn begin_produce(&self) -> Pin<Box<dyn Future<Output = Box<dyn Any>> + '_>> {
+        Box::pin(async { Box::new(()) as Box<dyn Any> })
+    }
+
+    /// Counts a Produce request against the client's rate, before its records are read.
+    fn charge_produce(&self, _bytes: usize) {}
+
+    /// Takes back the charge for a request that was discarded.
+    fn refund_produce(&self, _bytes: usize) {}
+
     /// How long the client's next Fetch must wait.
     fn fetch_pause(&self) -> Duration;
 

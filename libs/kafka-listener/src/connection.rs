@@ -10,12 +10,13 @@ use futures_util::future::{Either, OptionFuture, join, select};
 use kafka::protocol::messages::ApiKey;
 use kafka::wire::{REQUEST_BYTES_MAX, Request};
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use crate::tcp::SharedTcp;
 use crate::{Admitted, Credentials, Server, frames, refuse, sasl};
 
 /// For TLS and SASL together.
@@ -24,8 +25,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// For the requests of a client that has closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
-/// How soon a throttled request notices that its limit was raised.
-const THROTTLE_CHECK: Duration = Duration::from_secs(1);
+/// How soon a throttled request notices a raised limit or a refund.
+const THROTTLE_CHECK: Duration = Duration::from_millis(50);
+/// A Produce request that has waited this long is stored only after a [`probe`].
+const PROBE_AFTER: Duration = Duration::from_secs(1);
+/// The longest round trip at which a probe notices a closed socket.
+const PROBE_WAIT: Duration = Duration::from_millis(50);
+/// The start of the length prefix of every response below 16 MiB.
+const PROBE: &[u8] = &[0];
+const API_KEY_BYTES: u32 = 2;
 /// Requests that are read ahead.
 const QUEUED_MAX: usize = 32;
 /// Smaller requests do not wait for memory, so that heartbeats pass under a load of large ones.
@@ -35,7 +43,11 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
 
-type Frame<'a> = (Bytes, [SemaphorePermit<'a>; 2]);
+struct Frame<'a> {
+    request: Bytes,
+    arrived_at: Instant,
+    _memory: [SemaphorePermit<'a>; 2],
+}
 
 pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
     let Ok(_admitted) = server.connections.try_acquire() else {
@@ -46,8 +58,9 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
     };
     let credentials = server.credentials.borrow().clone();
     let mut software = kafka::Software::default();
+    let tcp = SharedTcp::new(socket);
     let (socket, certificates, user) =
-        timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&credentials, socket, &mut software)))
+        timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&credentials, tcp.clone(), &mut software)))
             .await??;
     let user = user.as_deref();
     let admitted = server.admission.as_ref().map(|admission| {
@@ -72,13 +85,14 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
     tokio::select! {
         biased;
         error = revoked => Err(error),
-        served = serve_requests(server, socket, connection, admitted.as_deref()) => served,
+        served = serve_requests(server, socket, &tcp, connection, admitted.as_deref()) => served,
     }
 }
 
 async fn serve_requests(
     server: &Server,
     socket: Box<dyn Socket>,
+    tcp: &SharedTcp,
     connection: kafka::Connection,
     admitted: Option<&dyn Admitted>,
 ) -> io::Result<()> {
@@ -87,7 +101,7 @@ async fn serve_requests(
     let own_bytes = Semaphore::new(REQUEST_BYTES_MAX);
     let (sender, queue) = mpsc::channel(QUEUED_MAX);
     let read = pin!(read_requests(server, &own_bytes, BufReader::new(reader), sender, admitted));
-    match select(read, pin!(answer(connection, queue, writer, admitted))).await {
+    match select(read, pin!(answer(connection, queue, writer, tcp, admitted))).await {
         // A producer with acks=0 may close right after its last request.
         Either::Left((read, answering)) => timeout(DRAIN_TIMEOUT, answering).await?.and(read),
         Either::Right((answered, _)) => answered,
@@ -96,7 +110,7 @@ async fn serve_requests(
 
 async fn handshake(
     credentials: &Credentials,
-    socket: TcpStream,
+    socket: SharedTcp,
     software: &mut kafka::Software,
 ) -> io::Result<(Box<dyn Socket>, Vec<CertificateDer<'static>>, Option<String>)> {
     let (mut certificates, mut user) = (Vec::new(), None);
@@ -135,31 +149,35 @@ async fn read_requests<'a>(
 ) -> io::Result<()> {
     while let Ok(slot) = queue.reserve().await {
         let bytes = frames::read_length(&mut reader, REQUEST_BYTES_MAX).await?;
-        if let Some(admitted) = admitted {
-            wait_out_throttle(admitted, reader.buffer()).await;
+        let key = frames::read_body(&mut reader, bytes.min(API_KEY_BYTES)).await?;
+        let arrived_at = Instant::now();
+        let producing = admitted.filter(|_| api_key(&key) == Some(ApiKey::Produce));
+        // A throttled request stays in the socket, where it takes no memory from other clients. It is charged
+        // here, or all that arrive during a slow commit would pass.
+        if let Some(admitted) = producing {
+            let _turn = admitted.begin_produce().await;
+            wait_out_throttle(|| admitted.produce_pause()).await;
+            admitted.charge_produce(bytes as usize);
         }
         let own = own_bytes.acquire_many(bytes).await.map_err(io::Error::other)?;
         let shared = server.request_bytes.acquire_many(bytes.saturating_sub(SMALL_BYTES)).await;
-        let permits = [own, shared.map_err(io::Error::other)?];
-        slot.send((frames::read_body(&mut reader, bytes).await?, permits));
+        let _memory = [own, shared.map_err(io::Error::other)?];
+        let request = frames::read_body(&mut (&key[..]).chain(&mut reader), bytes).await;
+        if let Some(admitted) = producing.filter(|_| request.is_err()) {
+            admitted.refund_produce(bytes as usize);
+        }
+        slot.send(Frame { request: request?, arrived_at, _memory });
     }
     Ok(())
 }
 
-/// Leaves a request in the socket while its principal is over a limit. So a new connection does not escape
-/// the limit, and throttled requests take no memory from other clients.
-async fn wait_out_throttle(admitted: &dyn Admitted, request_start: &[u8]) {
-    let pause = || match api_key(request_start) {
-        Some(ApiKey::Produce) => admitted.produce_pause(),
-        Some(ApiKey::Fetch) => admitted.fetch_pause(),
-        Some(_) => Duration::ZERO,
-        None => admitted.produce_pause().max(admitted.fetch_pause()),
-    };
+async fn wait_out_throttle(pause: impl Fn() -> Duration) {
     let mut left = pause();
     while !left.is_zero() {
+        let began = Instant::now();
         sleep(left.min(THROTTLE_CHECK)).await;
         // It never grows, or the principal's other connections could starve this one.
-        left = left.saturating_sub(THROTTLE_CHECK).min(pause());
+        left = left.saturating_sub(began.elapsed()).min(pause());
     }
 }
 
@@ -171,25 +189,53 @@ async fn answer(
     mut connection: kafka::Connection,
     mut queue: mpsc::Receiver<Frame<'_>>,
     mut writer: impl AsyncWrite + Unpin,
+    tcp: &SharedTcp,
     admitted: Option<&dyn Admitted>,
 ) -> io::Result<()> {
     let mut waiting = Vec::new();
-    while !waiting.is_empty()
-        || timeout(IDLE_TIMEOUT, queue.recv_many(&mut waiting, QUEUED_MAX)).await? > 0
-    {
-        let fetching = admitted.filter(|_| api_key(&waiting[0].0) == Some(ApiKey::Fetch));
+    let unwritable = loop {
+        if waiting.is_empty()
+            && timeout(IDLE_TIMEOUT, queue.recv_many(&mut waiting, QUEUED_MAX)).await? == 0
+        {
+            return Ok(());
+        }
+        let sent = match probe(&waiting[0], &mut writer, tcp).await {
+            Ok(sent) => sent,
+            Err(error) => break error,
+        };
+        let fetching = admitted.filter(|_| api_key(&waiting[0].request) == Some(ApiKey::Fetch));
+        wait_out_throttle(|| fetching.map_or(Duration::ZERO, Admitted::fetch_pause)).await;
         let slot = OptionFuture::from(fetching.map(Admitted::begin_fetch)).await;
         let handled = handle(&mut connection, &waiting).await?;
         drop(slot);
-        let written = frames::write(&mut writer, &handled.responses).await;
+        let Some(unsent) = handled.responses.strip_prefix(sent) else {
+            return Err(refuse("the response to a delayed Produce request exceeds 16 MiB"));
+        };
+        let written = frames::write(&mut writer, unsent).await;
         waiting.drain(..handled.frame_count);
-        if written.is_err() {
-            drop(handled);
-            let drained = join(writer.shutdown(), drain(connection, waiting, queue));
-            return timeout(DRAIN_TIMEOUT, Box::pin(drained)).await?.1.and(written);
+        if let Err(error) = written {
+            break error;
         }
+    };
+    let drained = join(writer.shutdown(), drain(connection, waiting, queue, admitted));
+    timeout(DRAIN_TIMEOUT, Box::pin(drained)).await?.1.and(Err(unwritable))
+}
+
+/// Fails if the sender of a delayed Produce request has closed: it has timed out, and will resend it.
+/// Returns the part of the response that was sent.
+///
+/// The client's FIN waits after its unread requests, but a closed socket answers any data with a reset.
+async fn probe(
+    next: &Frame<'_>,
+    writer: &mut (impl AsyncWrite + Unpin),
+    tcp: &SharedTcp,
+) -> io::Result<&'static [u8]> {
+    if !next.is_produce() || next.arrived_at.elapsed() < PROBE_AFTER || !next.expects_response() {
+        return Ok(&[]);
     }
-    Ok(())
+    frames::write(writer, PROBE).await?;
+    sleep(PROBE_WAIT).await;
+    tcp.check_connected().map(|()| PROBE)
 }
 
 /// Stores the remaining requests with `acks=0` of a client that cannot be answered: it will not resend them.
@@ -197,11 +243,14 @@ async fn drain<'a>(
     mut connection: kafka::Connection,
     mut waiting: Vec<Frame<'a>>,
     mut queue: mpsc::Receiver<Frame<'a>>,
+    admitted: Option<&dyn Admitted>,
 ) -> io::Result<()> {
     while !waiting.is_empty() || queue.recv_many(&mut waiting, QUEUED_MAX).await > 0 {
-        waiting.retain(|(frame, _)| {
-            Request::parse(frame.clone()).is_ok_and(|request| !request.expects_response())
-        });
+        for discarded in waiting.extract_if(.., |frame| frame.expects_response()) {
+            if let Some(admitted) = admitted.filter(|_| discarded.is_produce()) {
+                admitted.refund_produce(discarded.request.len());
+            }
+        }
         if !waiting.is_empty() {
             let handled = handle(&mut connection, &waiting).await?;
             waiting.drain(..handled.frame_count);
@@ -214,6 +263,16 @@ async fn handle(
     connection: &mut kafka::Connection,
     waiting: &[Frame<'_>],
 ) -> io::Result<kafka::Handled> {
-    let requests: Vec<Bytes> = waiting.iter().map(|(frame, _)| frame.clone()).collect();
+    let requests: Vec<Bytes> = waiting.iter().map(|frame| frame.request.clone()).collect();
     connection.handle(&requests).await.map_err(refuse)
+}
+
+impl Frame<'_> {
+    fn is_produce(&self) -> bool {
+        api_key(&self.request) == Some(ApiKey::Produce)
+    }
+
+    fn expects_response(&self) -> bool {
+        Request::parse(self.request.clone()).ok().is_none_or(|request| request.expects_response())
+    }
 }

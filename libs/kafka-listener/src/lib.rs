@@ -6,6 +6,7 @@ mod connection;
 mod frames;
 mod runtime;
 mod sasl;
+mod tcp;
 mod users;
 
 use std::io;

@@ -87,6 +87,25 @@ impl Admitted for Client {
         self.account.as_ref().map_or(Duration::ZERO, |account| account.pause(Write))
     }
 
+    fn begin_produce(&self) -> Pin<Box<dyn Future<Output = Box<dyn Any>> + '_>> {
+        Box::pin(async {
+            let Some(account) = &self.account else { return Box::new(()) as Box<dyn Any> };
+            Box::new(account.wait_to_write().await)
+        })
+    }
+
+    fn charge_produce(&self, bytes: usize) {
+        if let Some(account) = &self.account {
+            account.charge(Write, bytes as u64);
+        }
+    }
+
+    fn refund_produce(&self, bytes: usize) {
+        if let Some(account) = &self.account {
+            account.refund(Write, bytes as u64);
+        }
+    }
+
     fn fetch_pause(&self) -> Duration {
         self.account.as_ref().map_or(Duration::ZERO, |account| account.pause(Read))
     }
@@ -146,10 +165,10 @@ impl Authorizer for Connection {
     }
 
     fn throttle(&self, produced_bytes: usize, fetched_bytes: usize) -> Duration {
-        let moved = [(Write, produced_bytes), (Read, fetched_bytes)].into_iter();
-        let moved = moved.filter(|(_, bytes)| *bytes > 0);
-        let pauses = moved.map(|(direction, bytes)| self.account.charge(direction, bytes as u64));
-        pauses.max().unwrap_or_default().min(THROTTLE_MAX)
+        // The listener has charged the Produce requests.
+        let write = (produced_bytes > 0).then(|| self.account.pause(Write));
+        let read = (fetched_bytes > 0).then(|| self.account.charge(Read, fetched_bytes as u64));
+        write.max(read).unwrap_or_default().min(THROTTLE_MAX)
     }
 
     fn quotas(&self) -> Vec<kafka::Quota> {

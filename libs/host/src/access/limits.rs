@@ -90,6 +90,11 @@ impl Bucket {
         self.taken_bytes = (self.taken_bytes - passed.as_secs_f64() * rate).max(0.0) + bytes as f64;
         Duration::from_secs_f64((self.taken_bytes / rate - BURST_SECONDS).max(0.0))
     }
+
+    /// The total stays, because it is a counter in the metrics.
+    pub(super) fn refund(&mut self, bytes: u64) {
+        self.taken_bytes = (self.taken_bytes - bytes as f64).max(0.0);
+    }
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ struct Usage {
     pulls: Slots,
     /// Those who wait for a pull slot take it in turn.
     pull_queue: Arc<tokio::sync::Mutex<()>>,
+    write_queue: Arc<tokio::sync::Mutex<()>>,
     throttled: u64,
     refused: u64,
     logged_at: Option<Instant>,
@@ -118,6 +119,28 @@ impl Account {
             }
             tokio::time::sleep(Duration::from_millis(RETRY_AFTER_MS.into())).await;
         }
+    }
+
+    /// Writers wait out their pauses in turn, so that each sees the charge of the one before.
+    pub(crate) async fn wait_to_write(&self) -> tokio::sync::OwnedMutexGuard<()> {
+        let queue = lock(&self.usage).write_queue.clone();
+        queue.lock_owned().await
+    }
+
+    /// Counts bytes unless [`Account::pause_within`] refuses, and returns the pause from before.
+    pub(crate) fn admit(
+        &self,
+        direction: Direction,
+        bytes: u64,
+        longest: Duration,
+    ) -> Result<Duration, Refusal> {
+        let pause = self.pause_within(direction, longest)?;
+        self.charge(direction, bytes);
+        Ok(pause)
+    }
+
+    pub(crate) fn refund(&self, direction: Direction, bytes: u64) {
+        lock(&self.usage).buckets[direction as usize].refund(bytes);
     }
 
     /// Counts bytes, and returns the resulting [pause](Self::pause).

@@ -72,9 +72,7 @@ impl Throttle {
                 Some(commit) if is_delayed(commit.request) => return Inbound::Ignore,
                 // A fence has no records, and the client needs it to learn an outcome.
                 Some(commit) if commit.kind != CommitKind::Fence => {
-                    self.account.pause_within(Write, DELAY_MAX).map(|_| {
-                        self.account.charge(Write, request_bytes(commit));
-                    })
+                    self.account.admit(Write, request_bytes(commit), DELAY_MAX).map(drop)
                 }
                 _ => Ok(()),
             },
@@ -122,9 +120,7 @@ impl Throttle {
 
     /// Checks the rate again, because one commit may have woken many pulls.
     fn charge_read(&self, bytes: usize) -> Result<Duration, Refusal> {
-        let delay = self.account.pause_within(Read, DELAY_MAX)?;
-        self.account.charge(Read, bytes as u64);
-        Ok(delay)
+        self.account.admit(Read, bytes as u64, DELAY_MAX)
     }
 
     fn admit_pull(&mut self, pull: &mut Pull, knobs: &Knobs) -> Result<(), Refusal> {
