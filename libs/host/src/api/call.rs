@@ -132,9 +132,11 @@ impl Connection {
             .ok_or_else(|| Error::new(Code::Unsupported, format!("there is no call {path:?}")))?;
         let writes = matches!(method, Method::Append | Method::Commit | Method::Transact);
         if writes {
-            throttle(login.as_deref(), Direction::Write, DELAY_MAX).await?;
+            check_rate(login.as_deref(), Direction::Write)?;
         }
-        if matches!(method, Method::Read | Method::Transact) {
+        if method == Method::Read {
+            check_rate(login.as_deref(), Direction::Read)?;
+        } else if method == Method::Transact {
             throttle(login.as_deref(), Direction::Read, DELAY_MAX).await?;
         }
 
@@ -148,7 +150,7 @@ impl Connection {
         };
         let body = response::unframe(encoding, body.map_err(late)??)?;
         charge.try_add(encoding.decoded_bytes(&body)? + REQUEST_COPIES * body.len())?;
-        count(login.as_deref().filter(|_| writes), Direction::Write, &body);
+        admit(login.as_deref().filter(|_| writes), Direction::Write, &body).await?;
 
         let gateway = timeout(DELAY_MAX, self.service.gateway.wait()).await;
         let gateway = gateway.map_err(|_| Error::new(Code::Recovering, "the node is starting"))?;
@@ -167,7 +169,11 @@ impl Connection {
             drop(charge);
             self.budget.check()?;
         }
-        count(login.as_deref(), Direction::Read, &message);
+        if method == Method::Read {
+            admit(login.as_deref(), Direction::Read, &message).await?;
+        } else {
+            count(login.as_deref(), Direction::Read, &message);
+        }
         Ok(response::single(encoding, &self.budget, &message))
     }
 
@@ -242,6 +248,22 @@ impl Connection {
 async fn throttle(login: Option<&Login>, direction: Direction, longest: Duration) -> Result<()> {
     let Some(login) = login else { return Ok(()) };
     let pause = login.account.pause_within(direction, longest).map_err(refused)?;
+    if !pause.is_zero() {
+        sleep(pause).await;
+    }
+    Ok(())
+}
+
+/// Spares the work for a call that [`admit`] would refuse.
+fn check_rate(login: Option<&Login>, direction: Direction) -> Result<()> {
+    let Some(login) = login else { return Ok(()) };
+    login.account.pause_within(direction, DELAY_MAX).map(drop).map_err(refused)
+}
+
+/// Counts a message before it waits for the principal's rate, so that concurrent calls cannot all pass.
+async fn admit(login: Option<&Login>, direction: Direction, message: &[u8]) -> Result<()> {
+    let Some(login) = login else { return Ok(()) };
+    let pause = login.account.admit(direction, message.len() as u64, DELAY_MAX).map_err(refused)?;
     if !pause.is_zero() {
         sleep(pause).await;
     }

@@ -1,5 +1,6 @@
 //! The limits of a principal hold across protocols and connections, and spare the other principals.
 
+use std::io::{BufRead, BufReader, Write};
 use std::time::Duration;
 
 use client::Client;
@@ -43,6 +44,71 @@ fn a_writer_over_its_rate_waits_on_every_connection_until_the_limit_is_lifted() 
     });
     reconnected.receive().unwrap();
     assert_eq!(reconnected.fetch("t", 0).high_watermark, 3);
+}
+
+#[test]
+fn produce_requests_that_queue_up_on_a_busy_connection_keep_to_the_rate() {
+    let rig = start("write_bytes_per_second = 100");
+    let large = produce_request("t", batch(&[Record::append(vec![7; LARGE_BYTES])], None));
+    let mut app = rig.kafka("app");
+    app.send(&fetch_request("t", 0).with_max_wait_ms(1500));
+    app.send(&large);
+    app.send(&large);
+    app.receive().unwrap();
+    app.receive().unwrap();
+    assert_eq!(rig.kafka("other").fetch("t", 0).high_watermark, 1);
+    run(async { reload(&rig, &rig.client("node").await, POLICY).await });
+    app.receive().unwrap();
+    assert_eq!(app.fetch("t", 0).high_watermark, 2);
+}
+
+#[test]
+fn a_throttled_request_of_a_closed_connection_is_stored_only_if_it_will_not_be_resent() {
+    let rig = start("write_bytes_per_second = 100");
+    rig.kafka("app").produce("t", batch(&[Record::append(vec![7; LARGE_BYTES])], None)).unwrap();
+    let request = |value| produce_request("t", batch(&[Record::append(value)], None));
+    let mut impatient = rig.kafka("app");
+    impatient.fetch("t", 0);
+    impatient.send(&request("resent"));
+    impatient.send(&request("sent once").with_acks(0));
+    // The client's request timeout.
+    std::thread::sleep(Duration::from_secs(3));
+    drop(impatient);
+    run(async {
+        let node = rig.client("node").await;
+        reload(&rig, &node, POLICY).await;
+        wait_for_usage(&node, |app| app["connections"] == 0).await;
+    });
+    assert_eq!(rig.kafka("app").produce_with(&request("resent")), Ok(2));
+    assert_eq!(rig.kafka("app").read_all("t")[1], (1, Record::append("sent once")));
+}
+
+#[test]
+fn concurrent_api_calls_keep_to_the_rate() {
+    let rig = start("write_bytes_per_second = 100, read_bytes_per_second = 100");
+    let connect = |name| rig.tls(rig.node.api(), Some(name));
+    let table = json!({"name": "rows", "is_table": true}).to_string();
+    wait_until(|| tests::api::post(connect("other"), "create-stream", "", &table).0 == 200);
+    let write =
+        json!({"writes": [{"table": "rows", "key": "k", "value": "x".repeat(LARGE_BYTES)}]});
+    for (route, body) in [("transact", write), ("read", json!({"reads": [{"table": "rows"}]}))] {
+        let body = body.to_string();
+        let head = format!(
+            "POST /v1/{route} HTTP/1.1\r\nExpect: 100-continue\r\nContent-Type: application/json\r\n\
+             Content-Length: {}\r\n\r\n",
+            body.len()
+        );
+        let mut sockets = [(); 3].map(|()| BufReader::new(connect("app")));
+        let mut send_to_all = |text: &str| {
+            sockets.each_mut().map(|socket| {
+                socket.get_mut().write_all(text.as_bytes()).unwrap();
+                let status = socket.lines().map(Result::unwrap).find(|line| !line.is_empty());
+                status.unwrap()[9..12].to_owned()
+            })
+        };
+        assert_eq!(send_to_all(&head), ["100"; 3]);
+        assert_eq!(send_to_all(&body), ["200", "429", "429"], "{route}");
+    }
 }
 
 #[test]
