@@ -56,6 +56,8 @@ use crate::state::Store;
 
 /// Open pulls of one gateway: one for each waiting fetch, and some for each that reads.
 const PULLERS_MAX: usize = 8192;
+/// How long the manifest of one partition's snapshot may delay the requests for all others.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(2);
 
 /// A gateway's settings.
 #[derive(Clone, Debug)]
@@ -136,6 +138,7 @@ pub struct Gateway {
     copies: transactions::Copies,
     produce_budget: budget::Budget,
     fetch_budget: budget::Budget,
+    isolated_budget: budget::Budget,
 }
 
 impl Gateway {
@@ -143,7 +146,7 @@ impl Gateway {
     pub fn start(config: Config, session: SessionHandle, runtime: Rc<dyn Runtime>) -> Rc<Self> {
         let store = Store::new(session.clone(), runtime.clone());
         let gateway = Rc::new(Self {
-            ranges: fetch::Ranges::new(store.clone(), &config.knobs),
+            ranges: fetch::Ranges::new(store.clone(), &config.knobs, SNAPSHOT_WAIT),
             config,
             runtime,
             session,
@@ -159,6 +162,7 @@ impl Gateway {
             copies: transactions::Copies::default(),
             produce_budget: budget::Budget::new(produce::IN_FLIGHT_BYTES_MAX),
             fetch_budget: budget::Budget::new(fetch::IN_FLIGHT_BYTES_MAX),
+            isolated_budget: budget::Budget::new(fetch::ISOLATED_BYTES_MAX),
         });
         let session = gateway.session.clone();
         gateway.runtime.spawn(Box::pin(async move {

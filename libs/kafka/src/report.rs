@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::error::Failure;
 use crate::fetch::Ranges;
 use crate::offset_map::OffsetMap;
-use crate::state::{State, Store};
+use crate::state::{READ_TIMEOUT, State, Store};
 use crate::{Gateway, Runtime};
 
 /// A consumer group. Its name and protocol type come from clients: escape them for display.
@@ -86,7 +86,7 @@ pub async fn groups(
     runtime: Rc<dyn Runtime>,
 ) -> Result<Vec<GroupReport>, Failure> {
     let store = Store::new(session, runtime);
-    report(&store, &Ranges::new(store.clone(), &Knobs::default()), |_| true).await
+    report(&store, &Ranges::new(store.clone(), &Knobs::default(), READ_TIMEOUT), |_| true).await
 }
 
 impl GroupReport {

@@ -6,31 +6,35 @@
 //!               `------------------------ until min_bytes or max_wait_ms -------------------------'
 //! ```
 //!
-//! Batches in the [cache] need no pull and no encoding.
+//! Batches in the [cache] need no pull and no encoding. Partitions that are slow to read are [isolated].
 
 mod cache;
 mod cursor;
 mod delete_records;
 mod epochs;
+mod isolated;
 mod list_offsets;
 mod part;
 mod ranges;
 mod session;
 
-use core::cell::Cell;
+use core::cell::{Cell, OnceCell};
+use core::pin::pin;
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use common::Time;
 use futures_channel::oneshot;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select};
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 
 pub(crate) use self::cache::{BatchCache, Encoding};
 pub(crate) use self::cursor::Cursors;
 pub(crate) use self::epochs::Epochs;
+pub(crate) use self::isolated::ISOLATED_BYTES_MAX;
+use self::isolated::Isolated;
 pub(crate) use self::list_offsets::ChunkTimes;
 use self::part::Part;
 pub(crate) use self::ranges::{Range, Ranges};
@@ -51,6 +55,8 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const LOOKUPS_MAX: usize = 64;
 /// Concurrent pulls of one fetch.
 const PULLS_MAX: usize = 4;
+/// How long a read may delay the other partitions of its connection.
+const SHARED_READ_TICKS: u32 = 10;
 /// The size of a snapshot chunk, which is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -59,6 +65,8 @@ pub(crate) struct Fetcher {
     id: u64,
     /// Completes when the read-ahead has returned its cursors to the cache.
     reading_ahead: Cell<Option<oneshot::Receiver<()>>>,
+    /// Unset until a fetch has several partitions: a consumer of only one may as well wait for it.
+    isolated: OnceCell<Rc<Isolated>>,
 }
 
 impl Gateway {
@@ -71,12 +79,22 @@ impl Gateway {
         let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
         let deadline = self.runtime.now().plus(wait);
         let mut parts = self.open_parts(&request, version, fetcher).await;
+        if parts.len() > 1 {
+            fetcher.isolated.get_or_init(Rc::default);
+        }
+        let isolated = fetcher.isolated.get().map(Rc::as_ref);
         let bytes_min =
             if parts.iter().any(Result::is_err) { 0 } else { request.min_bytes.max(0) as usize };
         let bytes_max = self.fetch_budget.free_bytes().clamp(BYTES_MIN, BYTES_MAX);
         let bytes_max = bytes_max.min(request.max_bytes.max(0) as usize);
-        self.fill(&mut Vec::from_iter(parts.iter_mut().flatten()), bytes_min, bytes_max, deadline)
-            .await;
+        self.fill(
+            &mut Vec::from_iter(parts.iter_mut().flatten()),
+            isolated,
+            bytes_min,
+            bytes_max,
+            deadline,
+        )
+        .await;
 
         let mut results = parts
             .iter_mut()
@@ -115,8 +133,10 @@ impl Gateway {
         let ((done, reading), gateway, id) = (oneshot::channel(), self.clone(), fetcher.id);
         fetcher.reading_ahead.set(Some(reading));
         let reservation = self.fetch_budget.reserve(held_bytes);
+        let isolated = fetcher.isolated.get().cloned();
         self.runtime.spawn(Box::pin(async move {
-            gateway.read_behind(&mut Vec::from_iter(&mut parts), bytes_max.max(BYTES_MIN)).await;
+            let mut all = Vec::from_iter(&mut parts);
+            gateway.read_or_isolate(&mut all, isolated.as_deref(), bytes_max.max(BYTES_MIN)).await;
             gateway.keep_cursors(parts, id);
             drop((done, reservation));
         }));
@@ -166,14 +186,18 @@ impl Gateway {
     }
 
     async fn fill(
-        &self,
+        self: &Rc<Self>,
         parts: &mut [&mut Part],
+        isolated: Option<&Isolated>,
         bytes_min: usize,
         bytes_max: usize,
         deadline: Time,
     ) {
         let mut bytes = 0;
         loop {
+            if let Some(isolated) = isolated {
+                isolated.update(self, parts);
+            }
             for part in parts.iter_mut() {
                 bytes += part.add_cached(self, bytes, bytes_max);
                 // The first partition with records must start the response: its record may exceed the limits.
@@ -184,18 +208,13 @@ impl Gateway {
             parts.iter_mut().for_each(|part| part.cursor.orient(&part.range));
             let left = deadline.since(self.runtime.now());
             if parts.iter().any(|part| part.is_behind()) {
-                self.read_behind(parts, bytes_max.saturating_sub(bytes).max(BYTES_MIN)).await;
+                let room = bytes_max.saturating_sub(bytes).max(BYTES_MIN);
+                self.read_or_isolate(parts, isolated, room).await;
             } else if bytes < bytes_min
                 && !left.is_zero()
                 && !parts.iter().any(|part| part.has_records())
             {
-                let waiting = parts.iter_mut().take(self.config.knobs.pull_streams_max as usize);
-                self.runtime
-                    .timeout(
-                        left,
-                        self.pull_parts(waiting.map(|part| &mut **part).collect(), BYTES_MIN),
-                    )
-                    .await;
+                self.runtime.timeout(left, self.wait_for_records(parts, isolated)).await;
             }
             for part in parts.iter_mut() {
                 bytes += part.add_pulled(self, bytes, bytes_max);
@@ -206,6 +225,32 @@ impl Gateway {
             let is_due = bytes >= bytes_min || self.runtime.now() >= deadline || parts.is_empty();
             if is_cut || (is_due && !is_owed) {
                 return;
+            }
+        }
+    }
+
+    async fn wait_for_records(&self, parts: &mut [&mut Part], isolated: Option<&Isolated>) {
+        let (slow, mut at_end): (Vec<_>, Vec<_>) =
+            parts.iter_mut().map(|part| &mut **part).partition(|part| part.is_isolated);
+        at_end.truncate(self.config.knobs.pull_streams_max as usize);
+        let pull = pin!(self.pull_parts(at_end, BYTES_MIN));
+        let Some(isolated) = isolated else { return pull.await };
+        select(pull, pin!(isolated.wait_for_result(&slow))).await;
+    }
+
+    async fn read_or_isolate(
+        &self,
+        parts: &mut [&mut Part],
+        isolated: Option<&Isolated>,
+        bytes_max: usize,
+    ) {
+        let Some(isolated) = isolated else { return self.read_behind(parts, bytes_max).await };
+        let limit = self.config.tick * SHARED_READ_TICKS;
+        let is_slow =
+            self.runtime.timeout(limit, self.read_behind(parts, bytes_max)).await.is_none();
+        for part in parts {
+            if part.is_behind() && (is_slow || part.failure.is_some()) {
+                isolated.insert(part, self.runtime.now());
             }
         }
     }
@@ -299,6 +344,6 @@ impl Gateway {
 
 impl Fetcher {
     pub(crate) const fn new(id: u64) -> Self {
-        Self { id, reading_ahead: Cell::new(None) }
+        Self { id, reading_ahead: Cell::new(None), isolated: OnceCell::new() }
     }
 }

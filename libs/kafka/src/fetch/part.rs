@@ -18,6 +18,8 @@ pub(super) struct Part {
     pub(super) cursor: Cursor,
     pub(super) bytes_max: usize,
     pub(super) failure: Option<Failure>,
+    /// It takes no part in shared reads. See [`super::isolated`].
+    pub(super) is_isolated: bool,
     request_version: i16,
     epochs: Epochs,
     encoding: Encoding,
@@ -44,6 +46,7 @@ impl Part {
             cursor,
             bytes_max,
             failure: None,
+            is_isolated: false,
             request_version,
             epochs,
             encoding,
@@ -59,8 +62,9 @@ impl Part {
         self.is_full || self.cursor.has_records()
     }
 
+    /// Whether it needs a shared read.
     pub(super) fn is_behind(&self) -> bool {
-        !self.has_records() && self.cursor.offset < self.range.end
+        !self.is_isolated && !self.has_records() && self.cursor.offset < self.range.end
     }
 
     /// Adds the cached batches that follow. Returns the bytes added.

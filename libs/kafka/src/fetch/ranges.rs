@@ -5,6 +5,7 @@
 //! would silently shorten a client's read to the end.
 
 use core::cell::RefCell;
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -38,6 +39,8 @@ pub(crate) type Round = Rc<BTreeMap<StreamId, Result<Range>>>;
 pub(crate) struct Ranges {
     store: Rc<Store>,
     streams_per_request: usize,
+    /// A snapshot that takes longer to load counts as unreadable until it is loaded.
+    snapshot_wait: Duration,
     plants: InjectedBugs,
     rounds: Rounds<BTreeSet<StreamId>, Round>,
     trimmed: RefCell<BTreeMap<StreamId, Trimmed>>,
@@ -71,11 +74,12 @@ impl Range {
 }
 
 impl Ranges {
-    pub(crate) fn new(store: Rc<Store>, knobs: &Knobs) -> Rc<Self> {
+    pub(crate) fn new(store: Rc<Store>, knobs: &Knobs, snapshot_wait: Duration) -> Rc<Self> {
         let streams_per_request = knobs.pull_streams_max as usize;
         Rc::new(Self {
             store,
             streams_per_request,
+            snapshot_wait,
             plants: knobs.plants,
             unreadable: RefCell::default(),
             rounds: Rounds::new(),
@@ -208,9 +212,10 @@ impl Ranges {
         let has_snapshot = self.store.state().catalog.find(&snapshot_name(stream)).is_some();
         let found = match earlier.or_else(|| failure.clone().filter(|_| has_snapshot)) {
             Some(known) => known,
-            None => match self.load(&state).await {
-                Err(new) => failure.insert(new).clone(),
-                loaded => return loaded,
+            None => match self.store.runtime.timeout(self.snapshot_wait, self.load(&state)).await {
+                Some(Ok(loaded)) => return Ok(loaded),
+                Some(Err(new)) => failure.insert(new).clone(),
+                None => failure.insert(Failure::unavailable()).clone(),
             },
         };
         let retried = Unreadable { failure: found.clone(), is_loading: true };
