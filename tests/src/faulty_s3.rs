@@ -14,6 +14,8 @@ pub enum Fault {
     FailLate,
     /// The request takes effect, and the connection closes within the response.
     CutResponse,
+    /// The request has no effect and no response, and the connection stays open.
+    Hang,
 }
 
 /// Serves until the test ends, and returns its URL. `decide` gets each request's line and headers.
@@ -52,6 +54,7 @@ fn serve(
     };
     client.write_all(&match decide(head) {
         None => pass_on()?,
+        Some(Fault::Hang) => return io::copy(&mut reader, &mut io::sink()).map(drop),
         Some(Fault::Refuse(status, code)) => error(status, code),
         Some(Fault::FailLate) => pass_on().map(|_| error(500, "InternalError"))?,
         Some(Fault::CutResponse) => pass_on().map(|whole| whole[..whole.len() - 5].to_vec())?,

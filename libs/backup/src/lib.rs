@@ -14,6 +14,7 @@ mod capture;
 mod chain;
 mod error;
 mod manifest;
+mod mount;
 mod object;
 mod prune;
 mod replay;
@@ -21,6 +22,7 @@ mod restore;
 mod s3;
 mod source;
 mod store;
+mod timeouts;
 mod upload;
 
 pub use attempt::back_up;

@@ -3,6 +3,9 @@
 //! `object_store` retries with the first attempt's signature, which expires. It does not retry a 409, a 400
 //! `RequestTimeout` or a conditional put without a response. So it only gets a few quick attempts.
 
+mod credentials;
+mod http;
+
 use std::error::Error as StdError;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,12 +19,10 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, PutMode, PutPayload, RetryConfig};
 use tokio::time::Instant;
 
+use crate::Result;
 use crate::error::invalid;
-use crate::{ErrorKind, Result};
 
-/// Long enough for four objects in flight on a link of 1 Mbit/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
-pub(crate) const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
+const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 /// A server that has never responded probably has another address.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Those of `object_store`, which continue a listing or a download where it has failed.
@@ -176,15 +177,14 @@ fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn StdError + 
 }
 
 fn configure(options: &S3Options) -> Result<AmazonS3Builder> {
-    let timeout = format!("{}s", REQUEST_TIMEOUT.as_secs());
     let mut builder = AmazonS3Builder::from_env()
         .with_retry(RetryConfig { max_retries: QUICK_RETRIES_MAX, ..RetryConfig::default() })
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout);
+        .with_http_connector(http::Connector);
     if let Some(region) = &options.region {
         builder = builder.with_region(region);
     }
+    builder = credentials::configure(builder, options)?;
     let setting = |key| builder.get_config_value(&key);
-    check_credentials(setting, options)?;
     let endpoint = options.endpoint.clone().or_else(|| setting(AmazonS3ConfigKey::S3Endpoint));
     if let Some(endpoint) = endpoint.or_else(|| setting(AmazonS3ConfigKey::Endpoint)) {
         let url = reqwest::Url::parse(&endpoint).ok();
@@ -212,27 +212,4 @@ fn build(builder: AmazonS3Builder, prefix: &Path) -> Result<Arc<dyn ObjectStore>
         }
     });
     Ok(Arc::new(PrefixStore::new(built?, prefix.clone())))
-}
-
-/// Without a key, `object_store` would ask the cloud's metadata address.
-fn check_credentials(
-    setting: impl Fn(AmazonS3ConfigKey) -> Option<String>,
-    options: &S3Options,
-) -> Result<()> {
-    let keys = [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::SecretAccessKey];
-    let has_key = keys.iter().all(|key| setting(*key).is_some_and(|value| !value.is_empty()));
-    if !has_key && !options.instance_credentials {
-        let what =
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --s3-instance-credentials";
-        return Err(ErrorKind::Credentials.with(what));
-    }
-    // `object_store` panics on a value that does not fit an HTTP header, such as one from a CRLF file.
-    for key in keys.into_iter().chain([AmazonS3ConfigKey::Token, AmazonS3ConfigKey::Region]) {
-        if setting(key).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-            let name = key.as_ref().to_ascii_uppercase();
-            let what = format!("{name} has a space, a line break or a non-ASCII character");
-            return Err(ErrorKind::Credentials.with(what));
-        }
-    }
-    Ok(())
 }

@@ -93,6 +93,12 @@ impl Store {
             .map_or_else(|_| self.location.clone(), |path| path.display().to_string())
     }
 
+    /// `None` for S3.
+    pub(crate) fn directory(&self) -> Option<&std::path::Path> {
+        let Kind::Directory(directory) = &self.kind else { return None };
+        Some(directory)
+    }
+
     /// For cleaning up, which must not wait out an outage.
     pub(crate) fn without_retries(&self) -> Self {
         let mut store = self.clone();

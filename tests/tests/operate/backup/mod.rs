@@ -1,5 +1,6 @@
 //! Backups and restores.
 
+mod credentials;
 mod damage;
 mod disaster;
 mod history;

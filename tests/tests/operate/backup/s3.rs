@@ -11,9 +11,13 @@ use super::assert_refused;
 /// Runs `millrace` without the host's AWS and proxy settings, and without CA certificates.
 pub(crate) fn millrace(endpoint: &str, key: (&str, &str), args: &[&str]) -> Ended {
     let variables = [("AWS_ACCESS_KEY_ID", key.0), ("AWS_SECRET_ACCESS_KEY", key.1)];
+    millrace_with(endpoint, &variables, args)
+}
+
+pub(super) fn millrace_with(endpoint: &str, variables: &[(&str, &str)], args: &[&str]) -> Ended {
     let output = Command::new(binary())
         .env_clear()
-        .envs(variables.into_iter().filter(|(_, value)| !value.is_empty()))
+        .envs(variables.iter().copied().filter(|(_, value)| !value.is_empty()))
         .envs([("AWS_ENDPOINT_URL", endpoint), ("AWS_METADATA_ENDPOINT", endpoint)])
         .env("SSL_CERT_FILE", "/dev/null")
         .args(args)
