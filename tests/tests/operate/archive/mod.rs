@@ -4,11 +4,14 @@ mod damage;
 #[cfg(feature = "s3")]
 mod figures;
 mod grace;
+#[cfg(feature = "s3")]
+mod kafka_outage;
 mod node;
 mod owner;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;
+mod stalls;
 
 use std::fs;
 use std::path::{Path, PathBuf};
