@@ -1,5 +1,5 @@
-//! Compacts a segment: rewrites it with only its live blocks, so that one stream whose trim lags does not
-//! retain whole segments.
+//! Compacts a segment: rewrites it with only its live blocks, so that neither a stream whose trim lags nor
+//! a few records among empty batches retain whole segments.
 //!
 //! ```text
 //! `segment-7`   | a b c d e f g h |  only c and g are live
@@ -40,6 +40,8 @@ const SMALL_SHARE: u64 = 64;
 const PATIENCE: u32 = 10;
 /// The additional delay after a segment's live blocks could not all be read, in units of `condense_ms`.
 const REST: u32 = 1000;
+/// How long surplus spares are kept for reuse, in units of `condense_ms`.
+const SURPLUS_PATIENCE: u32 = 60;
 
 /// A compacted segment that is encoded, but not in use yet.
 #[derive(Clone, Debug)]
@@ -88,35 +90,64 @@ impl Log {
         }
         let period = Duration::from_millis(cx.knobs.condense_ms.max(1));
         cx.arm_after(COMPACT, period);
-        let newest = self.segments.log.keys().next_back().copied();
-        let is_thin = |id: &SegmentId, of: &Segment| {
-            let is_worth_it = of.live_streams > 0
-                && of.live_bytes * LIVE_SHARE <= of.kept_bytes
-                && of.file_bytes > cx.knobs.segment_bytes / SMALL_SHARE;
-            // Writing a scanned history file anew repairs its footer.
-            let is_scanned = of.segment_index.as_ref().is_some_and(|of| of.index_pages.is_some());
-            (is_worth_it || (id.is_history() && is_scanned))
-                && of.seal == Seal::Sealed
-                && Some(*id) != newest
-        };
+        self.remove_surplus_spare(cx, period * SURPLUS_PATIENCE);
         let before = core::mem::take(&mut self.compactor.thin);
-        let on_disk = self.segments.log.range(..=self.on_disk.0).chain(&self.segments.history);
-        let on_disk = on_disk.filter(|(id, of)| is_thin(id, of));
+        let files = self.segments.starting_at(SegmentId::ZERO);
+        let eligible = files.filter(|(id, segment)| self.is_eligible(cx, *id, segment));
         self.compactor.thin =
-            on_disk.map(|(id, _)| (*id, before.get(id).copied().unwrap_or(cx.now))).collect();
+            eligible.map(|(id, _)| (id, before.get(&id).copied().unwrap_or(cx.now))).collect();
         if self.compactor.is_walking || self.compactor.made.is_some() {
             return;
         }
         let thin = self.compactor.thin.iter();
         let due = thin.filter(|(_, since)| since.plus(period * PATIENCE) <= cx.now);
-        let Some(segment) = due.map(|(id, _)| *id).min_by_key(|id| self.segments[id].live_bytes)
-        else {
+        let due = due.map(|(id, _)| *id);
+        let Some(segment) = due.min_by_key(|id| self.live_bytes_in(*id, &self.segments[id])) else {
             return;
         };
+        if !self.is_indexed_on_disk(segment) {
+            // A quiet log may take years to push these blocks out of the tail.
+            self.tail.drop_through(self.segments[&segment].end);
+            self.index_sealed(cx);
+        }
+        // An earlier segment's footer may still be in flight.
+        if !self.is_indexed_on_disk(segment) {
+            return;
+        }
         self.compactor.is_walking = true;
         let previous_hash = self.segments[&segment].hash_before;
         let builder = SegmentBuilder::new(cx.knobs.segment_bytes, previous_hash);
         self.begin_walk(cx, segment, Goal::Compact(builder));
+    }
+
+    fn is_eligible(&self, cx: &Cx<'_>, id: SegmentId, segment: &Segment) -> bool {
+        if segment.seal != Seal::Sealed || self.segments.log.keys().next_back() == Some(&id) {
+            return false;
+        }
+        let is_worth_it = segment.live_streams > 0
+            && self.live_bytes_in(id, segment) * LIVE_SHARE <= segment.kept_bytes
+            && segment.file_bytes > cx.knobs.segment_bytes / SMALL_SHARE;
+        // Writing a scanned history file anew repairs its footer.
+        let is_scanned =
+            segment.segment_index.as_ref().is_some_and(|index| index.index_pages.is_some());
+        is_worth_it || (id.is_history() && is_scanned)
+    }
+
+    fn is_indexed_on_disk(&self, id: SegmentId) -> bool {
+        id.is_history() || id <= self.on_disk.0
+    }
+
+    /// The estimated bytes of a sealed segment's live blocks.
+    fn live_bytes_in(&self, id: SegmentId, segment: &Segment) -> u64 {
+        if self.is_indexed_on_disk(id) {
+            return segment.live_bytes;
+        }
+        let summaries = segment.segment_index.iter().flat_map(|index| index.contents.summaries());
+        let live = summaries.filter(|summary| summary.last > self.live_after(id, summary.stream));
+        live.filter_map(|summary| {
+            Some(summary.bytes_from(self.index.stream(summary.stream)?.first_offset()))
+        })
+        .sum()
     }
 
     /// Encodes the compacted segment after the walk and creates its file, unless a live block is missing.

@@ -25,7 +25,7 @@ use common::disk::{DiskError, DiskOp, DiskOutput, File, Lane, PAGE_BYTES, padded
 use common::message::LogState;
 use common::{
     Code, Cx, Epoch, InjectedBug, Knobs, Mark, NodeId, Note, Payload, SegmentId, Sequence,
-    StreamId, Version,
+    StreamId, Time, Version,
 };
 
 use super::times::Times;
@@ -155,6 +155,8 @@ pub(super) struct Files {
     /// The spares that old segments are being renamed to.
     recycling: BTreeSet<u32>,
     spare_number: u32,
+    /// Since when there have been more spares than the log needs.
+    surplus_since: Option<Time>,
     /// The next segment id. No file holds data under this id or a higher one: the log's newest segment is
     /// never recycled, and a newer file with such data is removed instead of becoming a spare
     /// (`Opening::used`).
@@ -176,6 +178,7 @@ impl Default for Files {
             creating: None,
             recycling: BTreeSet::new(),
             spare_number: 0,
+            surplus_since: None,
             next_id: SegmentId(1),
             state: LogState::Open,
             free_bytes: 0,
@@ -708,6 +711,18 @@ impl Log {
             (None, _) => return,
         };
         self.request(cx, Lane::Background, Purpose::Remove, DiskOp::Remove { file });
+    }
+
+    /// Removes one spare if there has been a surplus for `patience`. A quiet log frees a segment for each one
+    /// that it fills, so it would never use a surplus up.
+    pub(super) fn remove_surplus_spare(&mut self, cx: &mut Cx<'_>, patience: Duration) {
+        let count = self.files.spares.len() as u64;
+        // With one more than the target, a roll needs no new file.
+        if count <= spares_wanted(cx.knobs) + 1 {
+            self.files.surplus_since = None;
+        } else if self.files.surplus_since.get_or_insert(cx.now).plus(patience) <= cx.now {
+            self.remove_spares_above(cx, count - 1);
+        }
     }
 
     /// Removes spares until at most `count_max` remain.

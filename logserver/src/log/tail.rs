@@ -2,7 +2,7 @@
 //! copy.
 //!
 //! This *tail* is bounded in bytes, and evicts the oldest versions first. It holds all blocks of a version or
-//! none.
+//! none. A compaction evicts the versions through the end of its segment.
 
 use std::collections::BTreeMap;
 

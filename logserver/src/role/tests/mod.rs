@@ -10,6 +10,7 @@ mod loss;
 mod on_disk;
 mod pull;
 mod push;
+mod quiet;
 mod rebuild;
 mod repair;
 mod scrub;
