@@ -25,6 +25,7 @@ use cli_support::exit::Failure;
 use common::register::RegisterState;
 use common::{NodeId, Version};
 use logserver::salvage::Salvage;
+use logserver::salvage::internal::check_evictions;
 use millrace_host::definition::Definition;
 use millrace_host::register::{RegisterOptions, RegisterUrl};
 
@@ -197,7 +198,11 @@ fn salvage(
         true => Salvage::plan_rollback(&surveys, verdict.end, now)?,
         false => Salvage::plan(&surveys)?,
     };
-    plan.check_no_evictions()?;
+    // Only the logs' own evictions show that there is an archive.
+    let has_archive = false;
+    check_evictions(&plan, has_archive, |stream| {
+        layout.holders(stream).iter().map(|node| &inputs.locals[node].survey).collect()
+    })?;
     if !options.reuse_kafka_offsets {
         plan.shift_kafka_offsets(now);
     }

@@ -3,6 +3,7 @@
 //! | stream | after a hole |
 //! |---|---|
 //! | a user's | trimmed through the hole; records keep their offsets and positions (I12) |
+//! | a user's with an eviction | ends before the hole, because a trim would delete the evicted records |
 //! | catalog, retention | all intact records are kept and renumbered: they are state, not history |
 //! | idempotency ids | trimmed completely unless the logs are whole, so that an open outcome is unknown |
 
@@ -16,7 +17,9 @@ use common::catalog::{Catalog, Fork};
 use common::record::Record;
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, StreamId, Version, WallTime};
 
+use super::evictions::check_evictions;
 use super::merge::Merge;
+use super::stream::Stream;
 use super::writer::{Block, Writer};
 use super::{Survey, catalog};
 use crate::format::contents::PageEntry;
@@ -30,9 +33,9 @@ const VERSION_MAX: Version = Version(1 << 62);
 /// The plan of a salvage: the records that can be saved from the replicas of a log.
 #[derive(Debug)]
 pub struct Salvage<'a> {
-    logs: Vec<&'a Survey>,
-    streams: BTreeMap<StreamId, Stream>,
-    catalog: Catalog,
+    pub(super) logs: Vec<&'a Survey>,
+    pub(super) streams: BTreeMap<StreamId, Stream>,
+    pub(super) catalog: Catalog,
     renamed: BTreeSet<StreamId>,
     /// Catalog blocks that are left out although their checksum is right.
     rejected: BTreeSet<Version>,
@@ -54,9 +57,10 @@ pub struct StreamLoss {
     pub is_renamed: bool,
     /// Records that no replica has intact.
     pub lost: Vec<Range<Offset>>,
-    /// Intact records before a hole, which remain only in the old directories.
+    /// Intact records that remain only in the old directories: those before a hole or, in a stream with an
+    /// eviction, after it.
     pub left_behind: Vec<Range<Offset>>,
-    /// Records in the new log.
+    /// Records that the new log serves, including evicted ones.
     pub kept: Range<Offset>,
     /// The trim in the new log.
     pub trimmed_through: Version,
@@ -71,16 +75,6 @@ pub struct Target {
     pub node: NodeId,
     /// An empty directory.
     pub path: PathBuf,
-}
-
-#[derive(Debug, Default)]
-struct Stream {
-    through: Version,
-    last_gone: Version,
-    last_version: Version,
-    kept: Range<Offset>,
-    lost: Vec<Range<Offset>>,
-    left_behind: Vec<Range<Offset>>,
 }
 
 impl<'a> Salvage<'a> {
@@ -118,14 +112,10 @@ impl<'a> Salvage<'a> {
             abandoned_until: None,
             whole_through,
         };
-        for trim in logs.iter().flat_map(|log| &log.trims) {
-            let stream = plan.streams.entry(trim.stream).or_default();
-            if trim.through > stream.through {
-                (stream.through, stream.last_gone) = (trim.through, trim.last_gone);
-                stream.last_version = trim.through;
-                stream.kept = trim.first_offset..trim.first_offset;
-            }
+        for trim in logs.iter().flat_map(|log| log.real_trims()) {
+            plan.streams.entry(trim.stream).or_default().trim(trim);
         }
+        plan.take_evictions(limit);
         let mut merge = Merge::new(logs);
         while let Some((version, blocks)) = merge.next_version()?
             && version <= limit
@@ -172,27 +162,11 @@ impl<'a> Salvage<'a> {
         })
     }
 
-    /// Checks that no log has evictions, which a new log would turn into trims.
-    ///
-    /// # Errors
-    /// `salvage_archived` if one has.
-    pub fn check_no_evictions(&self) -> io::Result<()> {
-        let Some(log) = self.logs.iter().find(|log| !log.meta_trims.evictions.is_empty()) else {
-            return Ok(());
-        };
-        let detail = format!(
-            "salvage_archived: the oldest records of {} are only in the archive, and a salvage would \
-             lose them; use `millrace restore` on the archive",
-            log.node
-        );
-        Err(io::Error::new(io::ErrorKind::Unsupported, detail))
-    }
-
     /// Writes durable logs of generation `epoch`, each with the streams that `holders` assigns to its node.
     /// Returns their common last version, which is above `floor` and every version that the sources name.
     ///
     /// # Errors
-    /// If a file cannot be read or written, or a log has evictions.
+    /// If a file cannot be read or written, or the new logs would lose evicted records.
     pub fn write(
         &self,
         targets: &[Target],
@@ -200,7 +174,7 @@ impl<'a> Salvage<'a> {
         floor: Version,
         holders: impl Fn(StreamId) -> Vec<NodeId>,
     ) -> io::Result<Version> {
-        self.check_no_evictions()?;
+        check_evictions(self, false, |_| self.logs.clone())?;
         let logs = || self.logs.iter();
         let highest = logs().map(|log| log.highest).fold(floor, Version::max);
         if highest > VERSION_MAX {
@@ -211,7 +185,7 @@ impl<'a> Salvage<'a> {
         let placement: BTreeMap<_, _> = self.streams.keys().map(|id| (*id, holders(*id))).collect();
         let holds = |node, stream| placement.get(&stream).is_some_and(|of| of.contains(&node));
         let mut next: BTreeMap<_, _> =
-            self.streams.iter().map(|(id, stream)| (*id, stream.kept.start)).collect();
+            self.streams.iter().map(|(id, stream)| (*id, stream.first_offset_on_disk())).collect();
         let mut append = |version, time, mut blocks: Vec<Block>| {
             for Block { entry, .. } in &mut blocks {
                 let next = next.entry(entry.stream).or_default();
@@ -263,7 +237,9 @@ impl<'a> Salvage<'a> {
                 writer.reset_id_ages();
             }
             let trims = self.trims(last).filter(|trim| holds(target.node, trim.stream));
-            writer.finish(trims.collect(), served_at)?;
+            let evictions = self.streams.values().filter_map(|stream| stream.eviction);
+            let evictions = evictions.filter(|eviction| holds(target.node, eviction.stream));
+            writer.finish(trims, evictions, served_at)?;
         }
         Ok(last)
     }
@@ -283,7 +259,7 @@ impl<'a> Salvage<'a> {
     }
 
     fn take(&mut self, block: &PageEntry, mut body: Option<Bytes>) {
-        let PageEntry { stream: id, version, base_offset, .. } = *block;
+        let PageEntry { stream: id, version, .. } = *block;
         match (id, &body) {
             (StreamId::CATALOG, Some(bytes)) if !catalog::apply(&mut self.catalog, bytes) => {
                 self.rejected.insert(version);
@@ -296,17 +272,7 @@ impl<'a> Salvage<'a> {
             }
             _ => {}
         }
-        let stream = self.streams.entry(id).or_default();
-        if version <= stream.through {
-            return;
-        }
-        if body.is_none() {
-            return stream.lose(id, version, block.end_offset());
-        }
-        if base_offset != stream.kept.end {
-            stream.lose(id, version.minus_saturating(1), base_offset);
-        }
-        (stream.last_version, stream.kept.end) = (version, block.end_offset());
+        self.streams.entry(id).or_default().take(block, body.is_some());
     }
 
     /// Merges the logs again, and passes the kept blocks of each version to `append`.
@@ -323,7 +289,7 @@ impl<'a> Salvage<'a> {
                 let is_kept = match id {
                     StreamId::IDS if !self.keeps_ids() => false,
                     StreamId::CATALOG => !self.rejected.contains(&version),
-                    _ => self.streams.get(&id).is_some_and(|stream| version > stream.through),
+                    _ => self.streams.get(&id).is_some_and(|stream| stream.copies(version)),
                 };
                 if let Some(body) = body.filter(|_| is_kept) {
                     kept.push(Block::new(id, block.base_offset, block.record_count, body));
@@ -348,24 +314,6 @@ impl<'a> Salvage<'a> {
             let trim = StreamTrim { stream, through, first_offset, last_gone };
             (through > Version::ZERO).then_some(trim)
         })
-    }
-}
-
-impl Stream {
-    /// Marks the records before offset `next`, in versions through `through`, as lost. A user stream is also
-    /// trimmed through them.
-    fn lose(&mut self, id: StreamId, through: Version, next: Offset) {
-        if self.kept.end < next {
-            let adjacent = self.lost.pop_if(|last| last.end == self.kept.end);
-            self.lost.push(adjacent.map_or(self.kept.end, |last| last.start)..next);
-        }
-        if !id.is_system() {
-            if !self.kept.is_empty() {
-                self.left_behind.push(self.kept.clone());
-            }
-            (self.through, self.last_gone, self.kept.start) = (through, through, next);
-        }
-        (self.last_version, self.kept.end) = (through, next);
     }
 }
 

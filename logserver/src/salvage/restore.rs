@@ -1,6 +1,5 @@
 //! Writes the log of a standalone node from the blocks of a backup or an archive.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -75,14 +74,7 @@ impl<'a> RestoredLog<'a> {
     ) -> io::Result<Version> {
         assert!(restored < self.last, "the log ends at {}, not after {restored}", self.last);
         self.writer.reset_id_ages();
-        let mut starts = BTreeMap::from_iter(trims.into_iter().map(|trim| (trim.stream, trim)));
-        for eviction in self.evictions {
-            let trim = starts.insert(eviction.stream, StreamTrim::after(&eviction));
-            self.writer
-                .evictions
-                .evict(trim.unwrap_or(StreamTrim::none(eviction.stream)), eviction);
-        }
-        self.writer.finish(starts.into_values().collect(), served_at)?;
+        self.writer.finish(trims, self.evictions, served_at)?;
         Ok(self.last)
     }
 }

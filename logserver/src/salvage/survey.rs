@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
+use common::archive::Eviction;
 use common::disk::{File, PAGE_BYTES};
 use common::{Epoch, Halt, NodeId, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
 
@@ -55,8 +56,9 @@ pub struct Survey {
     pub(super) commit_time: WallTime,
     pub(super) segment_bytes: u64,
     pub(super) files: Vec<SegmentFile>,
-    /// Without those of released streams, and those above the boundary.
-    pub(super) trims: Vec<StreamTrim>,
+    /// Where streams start on the disk, after a trim or an eviction. Without those of released streams, and
+    /// those above the boundary.
+    trims: Vec<StreamTrim>,
     /// All trims and log starts of the meta.
     pub(super) meta_trims: Trims,
     /// Streams that have moved to other logs. Their remaining blocks in this log are ignored.
@@ -119,9 +121,28 @@ impl Survey {
         self.sealed_ends.retain(|_, (version, _)| *version <= boundary);
     }
 
-    /// The version through which each stream is trimmed.
+    /// The version through which each stream is trimmed or evicted.
     pub fn trimmed(&self) -> impl Iterator<Item = (StreamId, Version)> {
         self.trims.iter().map(|trim| (trim.stream, trim.through))
+    }
+
+    /// The trims through the boundary, as clients see them: an eviction is none.
+    pub(super) fn real_trims(&self) -> impl Iterator<Item = StreamTrim> {
+        let starts = self.meta_trims.iter().filter(|start| start.through != RELEASED);
+        let trims = starts.map(|start| {
+            self.meta_trims.evictions.get(start.stream).map_or(*start, |evicted| evicted.trim)
+        });
+        trims.filter(|trim| self.is_within_boundary(trim.through))
+    }
+
+    /// The evictions of the streams that the log serves, including any above the boundary.
+    pub(super) fn evictions(&self) -> impl Iterator<Item = Eviction> {
+        let evictions = self.meta_trims.evictions.iter().map(|evicted| evicted.eviction);
+        evictions.filter(|eviction| self.released.binary_search(&eviction.stream).is_err())
+    }
+
+    pub(super) fn is_within_boundary(&self, version: Version) -> bool {
+        self.boundary.is_none_or(|boundary| version <= boundary)
     }
 
     /// The latest epoch that recruited the log or that it caught up in.

@@ -1,17 +1,18 @@
 //! Writes a new log directory: sealed segments of one epoch, the meta slots and the witness.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::{fs, mem};
 
 use bytes::Bytes;
+use common::archive::Eviction;
 use common::disk::{File, PAGE_BYTES, padded};
 use common::{Epoch, Offset, SegmentId, Sequence, StreamId, Version, WallTime};
 
 use super::Target;
 use crate::format::contents::{Contents, PageEntry, encode_index_pages};
-use crate::format::evictions::Evictions;
 use crate::format::frame::{BlockEntry, FrameHeader, encode_head, frame_bytes, header_hash};
 use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
@@ -47,7 +48,6 @@ pub(super) struct Writer<'a> {
     version: Version,
     /// Versions that do not age idempotency ids.
     skipped: Vec<Range<Version>>,
-    pub(super) evictions: Evictions,
 }
 
 impl Block {
@@ -91,7 +91,6 @@ impl<'a> Writer<'a> {
             hash: 0,
             version: Version::ZERO,
             skipped: Vec::new(),
-            evictions: Evictions::default(),
         }
     }
 
@@ -145,8 +144,19 @@ impl<'a> Writer<'a> {
     }
 
     /// Seals the last segment, and writes the meta and the witness as a clean shutdown would.
-    pub(super) fn finish(mut self, trims: Vec<StreamTrim>, served_at: WallTime) -> io::Result<()> {
+    pub(super) fn finish(
+        mut self,
+        trims: impl IntoIterator<Item = StreamTrim>,
+        evictions: impl IntoIterator<Item = Eviction>,
+        served_at: WallTime,
+    ) -> io::Result<()> {
         self.seal()?;
+        let mut history = HistoryList::default();
+        let mut starts = BTreeMap::from_iter(trims.into_iter().map(|trim| (trim.stream, trim)));
+        for eviction in evictions {
+            let trim = starts.insert(eviction.stream, StreamTrim::after(&eviction));
+            history.evictions.evict(trim.unwrap_or(StreamTrim::none(eviction.stream)), eviction);
+        }
         let witness = Witness { served_at, ..self.witness() };
         let manifest =
             Manifest { witness, skipped: mem::take(&mut self.skipped), ..Manifest::default() };
@@ -155,12 +165,10 @@ impl<'a> Writer<'a> {
             node: self.target.node,
             locked: self.epoch,
             epochs: vec![self.start()],
-            trims,
+            trims: starts.into_values().collect(),
             ends: Vec::new(),
             clean_shutdown: Some(self.sequence),
         };
-        let history =
-            HistoryList { evictions: mem::take(&mut self.evictions), ..HistoryList::default() };
         for generation in [1, 2] {
             meta.generation = generation;
             self.create(File::Meta(meta.slot()), &[&meta.encode_all(&manifest, &history)])?;

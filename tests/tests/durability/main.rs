@@ -6,6 +6,7 @@
 //! | [`scenarios`] | damage that needs a particular sequence of restarts | |
 //! | [`history`] | files of streams that have moved to a log server | |
 //! | [`archive`] | a stored archive, and an earlier client | `scripts/upgrade` |
+//! | [`salvage`] | damaged logs with evictions | |
 //! | [`unknown_format`] | files written by a newer release | |
 //! | [`fixtures`] | stored data directories of earlier releases | `scripts/upgrade-fixture` |
 //! | [`mixed_versions`] | old and new binaries together; not in CI | `scripts/upgrade` |
@@ -22,6 +23,7 @@ mod layout;
 mod mixed_versions;
 mod model;
 mod outcome;
+mod salvage;
 mod scenarios;
 mod table;
 mod template;

@@ -248,9 +248,6 @@ fn evicted_records_are_never_skipped_when_the_archive_is_absent_wrong_or_damaged
     fs::remove_file(&object).unwrap();
     assert_pull_fails(scratch.start_with_archive("old", "archive", &[]), "archive_missing");
     assert_failed(&scratch.restore("archive", "new", &[]), "archive_missing");
-    let salvage =
-        ["cluster", "recover", "--rolled-back", "--accept-loss", "--dir", &scratch.text("old")];
-    assert_failed(&millrace(&salvage), "salvage_archived");
 
     fs::write(&object, intact).unwrap();
     history.check_on(&scratch.start_with_archive("old", "archive", &[]));
