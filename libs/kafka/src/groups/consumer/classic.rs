@@ -98,6 +98,7 @@ impl ConsumerGroup {
             (of.client, of.subscription) = (join.member.clone(), subscription.clone())
         };
         self.step(cx, (&previous_id, id), Some(&owned), &update)?;
+        self.timers.entry(id.clone()).or_default().awaits_sync = true;
         Ok(message!(JoinGroupResponse {
             generation_id: self.members[id].epoch,
             protocol_type: Some(PROTOCOL_TYPE.into()),
@@ -113,6 +114,7 @@ impl ConsumerGroup {
         generation: i32,
     ) -> Outcome<Bytes> {
         self.renew_classic(now, sender, generation)?;
+        self.timers.entry(sender.member_id.to_owned()).or_default().awaits_sync = false;
         Ok(embedded::encode_assignment(&self.row, &self.members[sender.member_id]))
     }
 
@@ -125,6 +127,7 @@ impl ConsumerGroup {
         self.renew_classic(cx.now, sender, generation)?;
         let member = &self.members[sender.member_id];
         let must_join = member.epoch != self.epoch
+            || self.timers[sender.member_id].awaits_sync
             || self.have_topics_changed(cx, member)
             || !self.available(cx, member).is_empty();
         self.await_rebalance(sender.member_id, cx.now, must_join);

@@ -52,6 +52,8 @@ pub(super) struct Timers {
     session: Time,
     /// The member must have revoked its partitions, or joined again, by then.
     pub(super) rebalance: Option<Time>,
+    /// No SyncGroup has followed the member's last JoinGroup, so it may not know its partitions.
+    pub(super) awaits_sync: bool,
 }
 
 pub(in crate::groups) struct Heartbeat<'a> {

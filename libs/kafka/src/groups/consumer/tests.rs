@@ -72,7 +72,7 @@ fn a_classic_member_holds_its_partitions_until_it_joins_again() {
     assert!(ConsumerGroup::from_classic(&at(0), &row).is_none());
     row.protocol_type = "consumer".into();
     let mut group = ConsumerGroup::from_classic(&at(0), &row).unwrap();
-    let join = |group: &mut ConsumerGroup| {
+    let join_only = |group: &mut ConsumerGroup| {
         let join = Join {
             member_id: "old".into(),
             new_id: String::new(),
@@ -82,7 +82,10 @@ fn a_classic_member_holds_its_partitions_until_it_joins_again() {
             member: classic(&OWNING[..13]),
             initial_delay: Duration::ZERO,
         };
-        let generation = group.classic_join(&at(0), join).unwrap().generation_id;
+        group.classic_join(&at(0), join).unwrap().generation_id
+    };
+    let join = |group: &mut ConsumerGroup| {
+        let generation = join_only(group);
         let assignment = group.classic_sync(at(0).now, identity("old"), generation).unwrap();
         (generation, embedded::assignment(&assignment).unwrap().remove(0).1)
     };
@@ -92,6 +95,13 @@ fn a_classic_member_holds_its_partitions_until_it_joins_again() {
         Err(Kafka::RebalanceInProgress)
     );
     assert_eq!(join(&mut group), (9, vec![0]));
+    // A delayed JoinGroup could have given the member partitions that it never hears of.
+    assert_eq!(group.classic_heartbeat(&at(0), identity("old"), 9), Ok(()));
+    assert_eq!(join_only(&mut group), 9);
+    assert_eq!(
+        group.classic_heartbeat(&at(0), identity("old"), 9),
+        Err(Kafka::RebalanceInProgress)
+    );
     assert_eq!(beat(&mut group, 0, "new", 9, &[]), Ok((9, vec![1])));
     beat(&mut group, 0, "new", -1, &[]).unwrap();
     assert_eq!(group.to_classic(), None);
