@@ -255,8 +255,8 @@ impl Problems<'_> {
             }
         }
         if let Some(damage) = self.cluster.live().find_map(|node| node.archive.damage.clone()) {
-            let action = "It is uploaded again if a disk still has its records. Otherwise put a copy back, or \
-                trim those records. `millrace backup verify` lists all such objects.";
+            let action = "It is uploaded again if a disk still has its records. Otherwise put a copy back, \
+                or trim those records. `millrace backup verify` lists all such objects.";
             self.add(Level::Warning, "archive_damaged", damage, action);
         }
         let settled = |node: &&Summary| {
@@ -283,7 +283,8 @@ impl Problems<'_> {
         if let Some(Summary { node, archive, .. }) = lagging.max_by_key(|of| of.archive.lag_ms) {
             let what =
                 format!("the archive is {} s behind, as {node} sees it", archive.lag_ms / 1000);
-            let action = "See `archive` in the status of the node with `is_archiver`. The disks fill up meanwhile.";
+            let action =
+                "See `archive` in the status of the archiver's node. The disks fill up meanwhile.";
             self.add(Level::Warning, "archive_lagging", what, action);
         }
     }

@@ -140,6 +140,12 @@ pub struct HostOptions {
     pub place: Option<Place>,
 }
 
+/// For Millrace's own crates. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use super::archive::has_archive;
+}
+
 /// What `millrace serve` sets besides [`HostOptions`], whose fields are fixed.
 #[derive(Clone, Default)]
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The thread that runs the archiver while this node is on duty, and sees the last commits archived at a stop.
+//! The thread that runs the archiver while this node is on duty, and archives the last commits at a stop.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Ties a data directory to its archive. The file `archive-id` says which archive the node saw at its location:
+//! Ties a data directory to its archive. The file `archive-id` names the one that was at its location:
 //!
 //! ```text
 //! millrace 1
@@ -25,6 +25,12 @@ pub(super) struct IdFile {
     location: u32,
     /// `None` if the file is missing, damaged or of another location.
     pub(super) archive: Option<ArchiveId>,
+}
+
+/// Whether the node of a directory has archived, so that its log may have evictions.
+#[must_use]
+pub fn has_archive(directory: &Path) -> bool {
+    directory.join(FILE).exists()
 }
 
 /// A rename or a remount keeps a directory's creation time, and a copy of its files does not.

@@ -24,6 +24,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::archiver::Duty;
 use self::identity::IdFile;
+pub use self::identity::has_archive;
 use self::nodes::Nodes;
 use self::reads::Reads;
 use self::state::SharedState;

@@ -80,7 +80,10 @@ impl Reads {
         })?;
         match location.probe(&*SystemRuntime::new()).await {
             // A node that cannot write can still read.
-            Err(error) if error.is_transient() => Ok(()),
+            Err(error) if error.is_transient() => {
+                self.state.note(&error);
+                Ok(())
+            }
             probed => probed,
         }
     }
