@@ -109,6 +109,7 @@ impl Bucket for StoreBucket {
 
 fn convert(kind: ErrorKind, error: Error) -> archive::Error {
     match error {
+        Error::Backup(crate::ErrorKind::Location, detail) => ErrorKind::Location.with(detail),
         Error::Backup(_, detail) => kind.with(detail),
         other => kind.with(other),
     }

@@ -173,12 +173,19 @@ impl Store {
                 Err(error @ object_store::Error::AlreadyExists { .. })
                     if s3::status(&error) != Some(409) =>
                 {
-                    Ok(Creation::Exists)
+                    Ok(Ok(Creation::Exists))
                 }
-                result => result.map(|()| Creation::Created),
+                Err(error) if s3::status(&error) == Some(501) => {
+                    let what = s3::describe(&error);
+                    Ok(Err(invalid(format!(
+                        "the server of {} does not support If-None-Match: {what}",
+                        self.location
+                    ))))
+                }
+                result => result.map(|()| Ok(Creation::Created)),
             }
         })
-        .await
+        .await?
     }
 
     /// The names and sizes of the objects under a folder.
@@ -224,7 +231,13 @@ impl Store {
                 ignore_missing(fs::remove_file(directory.join(name)))
                     .map_err(|error| self.failed_io(name, &error))
             };
-            return names.iter().try_for_each(delete);
+            names.iter().try_for_each(delete)?;
+            // An archive has a folder of objects for each manifest.
+            let objects = names.iter().filter(|name| name.starts_with("archive/objects/"));
+            for (folder, _) in objects.filter_map(|name| name.rsplit_once('/')) {
+                let _not_empty = fs::remove_dir(directory.join(folder));
+            }
+            return Ok(());
         }
         let deleted = |result| match result {
             Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),

@@ -36,8 +36,11 @@ fn check_outage(fault: fn(&AtomicBool) -> Option<Fault>) {
         ["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET, "--kafka=127.0.0.1:0"];
     let mut node = scratch.start("old", &options);
     node.cli(&["stream", "create", "recent"]);
-    node.cli(&["table", "create", "compacted"]);
-    node.cli(&["table", "put", "compacted", "k", "v"]);
+    node.cli(&["stream", "create", "compacted"]);
+    assert_eq!(
+        Wire::connect(&node).produce("compacted", batch(&[Record::put("k", "v")], None)),
+        Ok(0)
+    );
     node.cli(&["stream", "compact", "compacted"]);
     let history = run(async { History::create(&node.client().await, 4 * BUDGET_COMMITS).await });
     wait_until_evicted(&node, &history);

@@ -186,6 +186,21 @@ fn an_archiver_whose_uploads_are_denied_hands_over() {
         .wait_for(1, "archived by another node", |status| is_evicted(&status["archive"], &history));
 }
 
+#[test]
+fn a_server_that_refuses_conditional_uploads_is_refused_at_the_start() {
+    let scratch = Scratch::new();
+    let server = RegisterServer::s3();
+    let endpoint = faulty_s3::start(server.port(), |request| {
+        request
+            .to_lowercase()
+            .contains("if-none-match")
+            .then_some(Fault::Refuse(501, "NotImplemented"))
+    });
+    let started =
+        Node::try_start(&scratch.path("old"), &["--archive", LOCATION, "--s3-endpoint", &endpoint]);
+    assert_failed(&started.map(drop).unwrap_err(), "archive_location");
+}
+
 pub(super) fn start_cluster(directory: &Path, endpoint: &str, options: &[&str]) -> Cluster {
     let options = [&["--archive", LOCATION, "--s3-endpoint", endpoint], options].concat();
     let site = Site {
