@@ -171,7 +171,7 @@ knobs! {
     condense_ms = 1000, 1 => 100;
     /// Number of preallocated segments.
     spare_segments = 2, 1 => 2;
-    /// Maximum recycled segments kept in addition; the rest are deleted.
+    /// Maximum recycled segments kept in addition. All but one are deleted after 60 x `condense_ms` unused.
     spare_segments_max = 16, 2 => 4;
     /// Read size for scans and catch-up; a multiple of 4096.
     read_bytes = 2 << 20, 8 << 10 => 64 << 10;

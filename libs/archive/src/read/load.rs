@@ -48,7 +48,7 @@ impl Reader {
         Err(Error::outpaced())
     }
 
-    /// Like [`Reader::refresh_snapshot`], but never stops at a lost manifest, whose number a writer would take.
+    /// Like [`Reader::refresh_snapshot`], but looks past a lost manifest, whose number a writer would take.
     pub(crate) async fn listed_snapshot(&self) -> Result<Rc<Snapshot>> {
         self.0.misses.set(MISSES_MAX);
         self.refresh_snapshot().await

@@ -138,7 +138,10 @@ fn report(args: &RestoreArgs, restore: &Restore, bytes: u64) -> (Value, String) 
     let Restore { version, archived, .. } = *restore;
     let Shortfall { fallback, damage, losses } = Shortfall::of(restore);
     let records = restore.records();
-    let lost = |(stream, name): (&StreamId, _)| json!({"stream": stream.0, "name": name, "detail": losses[stream]});
+    let lost = |(stream, name): (&StreamId, _)| {
+        let detail = &losses[stream];
+        json!({"stream": stream.0, "name": name, "detail": detail})
+    };
     let json = json!({
         "version": version.0,
         "archived_version": archived.0,
