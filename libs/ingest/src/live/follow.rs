@@ -127,6 +127,10 @@ impl<D: Database> Session<'_, '_, D> {
                 if let Some(TableState::Synced(definition)) = sink.tables().get(&table) {
                     self.database.note_described(definition);
                 }
+                // A stream with unknown rows is checked again after each DDL.
+                if let Some(None) = sink.indexes.get(&table) {
+                    sink.indexes.remove(&table);
+                }
             }
             Event::Unreadable(table, error) if sink.is_synced(&table) => {
                 return Err(error.context(format!("table {table}")));

@@ -78,12 +78,12 @@ impl Sink<'_> {
     pub(in crate::live) async fn build_index(&mut self, table: &TableName) -> Result<()> {
         let mut index = match self.indexes.remove(table) {
             Some(index) => index,
-            None if self.indexes.values().flatten().count() >= INDEXES_MAX => {
-                self.require_snapshot(table, &format!("over {INDEXES_MAX} tables have changed"));
-                return Ok(());
-            }
             None => self.load_index(table).await?,
         };
+        if index.is_some() && self.indexes.values().flatten().count() >= INDEXES_MAX {
+            self.require_snapshot(table, &format!("over {INDEXES_MAX} tables have changed"));
+            return Ok(());
+        }
         if let Some(full) = index.take_if(|index| index.needs_rebuild()) {
             index = Some(spawn_blocking(move || full.rebuilt()).await?.context(FILE_ERROR)?);
         }
