@@ -32,13 +32,19 @@ pub fn check_evictions<'a>(
     if newest.is_none() && !has_archive {
         return Ok(());
     }
-    // Only the meta records evictions. A log that is empty or lags cannot tell what a lost replica evicted.
-    let needed = newest.unwrap_or(Version(1));
-    let knows_evictions =
-        |log: &Survey| log.has_meta && log.highest >= needed && log.is_within_boundary(needed);
     let users = plan.streams.range(StreamId::FIRST_USER..);
     for (id, stream) in users.filter(|(id, _)| !plan.catalog.is_deleted(**id)) {
-        if !replicas(*id).into_iter().any(knows_evictions) {
+        // Only the meta records evictions. A log that is empty or lags cannot tell what a lost replica
+        // evicted, nor that a hole is not such an eviction.
+        let logs = replicas(*id);
+        let is_hole_unclear = !stream.lost.is_empty() && logs.iter().any(|log| !log.has_meta);
+        let needed = newest
+            .max(is_hole_unclear.then_some(stream.through))
+            .unwrap_or_default()
+            .max(Version(1));
+        let knows_evictions =
+            |log: &Survey| log.has_meta && log.highest >= needed && log.is_within_boundary(needed);
+        if !logs.into_iter().any(knows_evictions) {
             return refuse(&format!(
                 "the evictions of {id} are unknown, because its logs lag or have lost their meta files"
             ));
