@@ -265,9 +265,24 @@ async fn admit(login: Option<&Login>, direction: Direction, message: &[u8]) -> R
     let Some(login) = login else { return Ok(()) };
     let pause = login.account.admit(direction, message.len() as u64, DELAY_MAX).map_err(refused)?;
     if !pause.is_zero() {
+        let refund = Refund { login, direction, bytes: message.len() as u64 };
         sleep(pause).await;
+        std::mem::forget(refund);
     }
     Ok(())
+}
+
+/// Takes back the charge of a call that is cancelled while it waits, or its retries would never pass.
+struct Refund<'a> {
+    login: &'a Login,
+    direction: Direction,
+    bytes: u64,
+}
+
+impl Drop for Refund<'_> {
+    fn drop(&mut self) {
+        self.login.account.refund(self.direction, self.bytes);
+    }
 }
 
 fn count(login: Option<&Login>, direction: Direction, message: &[u8]) {
