@@ -1,8 +1,10 @@
 //! Append, Transact and Commit.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::PullFrom;
+use futures_util::future::{Either, select};
 use millrace_client::{
     Code, Committed, Offset, Op, Position, Record, Result, RunOptions, StreamId, Transaction,
     Version,
@@ -14,6 +16,9 @@ use crate::v1::{
     AppendRequest, CommitRequest, Event, StreamOffset, TransactRequest, Write, WriteResponse,
 };
 use crate::{Caller, Gateway, Permission, malformed};
+
+/// A repeat is answered without its offsets after this time, as when they are in an archive that is down.
+const OFFSETS_WAIT: Duration = Duration::from_secs(3);
 
 /// An outcome, with its position if an earlier call has stored it.
 type Decided = (WriteResponse, Option<Position>);
@@ -206,7 +211,12 @@ impl Gateway {
         if response.is_repeat {
             let find =
                 || self.find_offsets(streams.iter().map(|stream| stream.id()).collect(), position);
-            found = Box::pin(self.db.retrying(find)).await.unwrap_or_default();
+            let limit = self.db.clock().sleep(OFFSETS_WAIT);
+            if let Either::Left((Ok(offsets), _)) =
+                select(Box::pin(self.db.retrying(find)), limit).await
+            {
+                found = offsets;
+            }
         }
         response.offsets.extend(streams.iter().filter_map(|stream| {
             let offset = committed.offset(stream).or(found.get(&stream.id()).copied())?;

@@ -152,7 +152,7 @@ pub(crate) fn status(error: &object_store::Error) -> Option<u16> {
 
 /// Whether a range starts at or after the end of its object. A directory has no status for that.
 pub(crate) fn is_beyond_end(error: &object_store::Error) -> bool {
-    status(error) == Some(416) || error.to_string().contains("Wanted range starting at")
+    status(error) == Some(416) || describe(error).contains("Wanted range starting at")
 }
 
 /// One line with the root cause, such as a refused connection or certificate.

@@ -37,6 +37,14 @@ pub struct Checked {
     pub damage: Vec<Error>,
 }
 
+impl Checked {
+    /// The streams that one of its errors affects, as far as the index knows them.
+    #[must_use]
+    pub fn streams_of(error: &Error) -> Vec<StreamId> {
+        error.scope.iter().flat_map(|scope| &scope.streams.exact).map(StreamId).collect()
+    }
+}
+
 impl Reader {
     /// Checks the first span that ends above `after`, and notes its damage. `None` if there is none.
     pub(crate) async fn check_next(&self, after: Version, depth: Depth) -> Result<Option<Checked>> {

@@ -184,8 +184,8 @@ impl Plan {
                 self.lose(
                     stream,
                     format!(
-                        "begins at offset {}, because {count} earlier records are lost",
-                        trim.first_offset.0
+                        "lacks all records before offset {}, through {}; {count} of them are lost",
+                        trim.first_offset.0, trim.through
                     ),
                 );
             }

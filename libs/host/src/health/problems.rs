@@ -241,8 +241,8 @@ impl Problems<'_> {
             self.cluster.live().any(|of| of.archive.enabled || of.archive.evicted_bytes > 0);
         for Summary { node, archive, .. } in self.cluster.live() {
             if let Some(error) = &archive.error {
-                let action = "Restore the bucket or the access to it. Meanwhile reads of evicted records \
-                    wait or fail, and the disks fill up.";
+                let action = "Follow the message, or restore the access to the bucket. Meanwhile the disks \
+                    fill up, and reads of evicted records may wait or fail.";
                 self.add(Level::Warning, "archive_failing", format!("{node}: {error}"), action);
             } else if is_used && !archive.enabled {
                 let action = "Give every node the same --archive. Until then no node frees archived records.";

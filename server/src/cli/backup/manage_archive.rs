@@ -83,9 +83,18 @@ pub(super) async fn verify(reader: &Reader, output: Output) -> Result<bool> {
         total.objects += span.objects;
         total.bytes += span.bytes;
         for error in span.damage {
-            let json = json!({"code": error.kind.name(), "detail": error.detail, "through": span.through.0});
+            let through = span.through;
+            let streams = Checked::streams_of(&error);
+            let json = json!({
+                "code": error.kind.name(),
+                "detail": error.detail,
+                "through": through.0,
+                "streams": Vec::from_iter(streams.iter().map(|stream| stream.0)),
+            });
+            let ids = Vec::from_iter(streams.iter().map(ToString::to_string)).join(" ");
             // The exit code must tell the result even if nobody reads stdout.
-            let _ = output.print(&json, || format!("{error}; its records end by {}", span.through));
+            let _ = output
+                .print(&json, || format!("{error}; it has records through {through} of [{ids}]"));
             damaged_count += 1;
             first_error.get_or_insert(error);
         }
@@ -127,7 +136,7 @@ impl NewArchiveArgs {
     fn report(&self, output: Output) -> Result<()> {
         let Self { source: SourceArgs { source, .. }, target } = self;
         output.print(&json!({"archive": target, "source": source}), || {
-            format!("start every node with --archive {target}, and keep {source} until `bytes_to_copy` is 0")
+            format!("start every node with --archive {target}, and keep {source} until they report `bytes_to_copy` 0")
         })
     }
 }

@@ -5,14 +5,17 @@ use tests::copy;
 use super::*;
 
 #[test]
-fn lost_and_flipped_objects_are_uploaded_again_before_their_records_are_evicted() {
+fn lost_flipped_and_truncated_objects_are_uploaded_again_before_their_records_are_evicted() {
     let scratch = Scratch::new();
     let node = scratch.start("old", &["--archive", &scratch.text("archive")]);
     let history = run(async { History::create(&node.client().await, 4 * BUDGET_COMMITS).await });
     node.stop();
     scratch.remove_objects_with(&history.records[30].value);
     scratch.flip(&history.records[100].value);
-    assert_eq!(scratch.verify().with_code(5).json().len(), 2);
+    for path in paths_with(&scratch.path("archive"), &history.records[170].value) {
+        fs::write(path, "").unwrap();
+    }
+    assert_eq!(scratch.verify().with_code(5).json().len(), 3);
 
     let node = scratch.start_with_archive("old", "archive", &[]);
     wait_until_evicted(&node, &history);
@@ -30,7 +33,9 @@ fn the_scrub_reports_damage_that_nobody_reads_until_those_records_are_trimmed() 
     let node = scratch.start_with_archive("old", "archive", &["--archive-purge-interval=1s"]);
     wait_for_problem(&node, "archive_damaged");
     history.only(1).check_on(&node);
-    let through = number(&scratch.verify().with_code(5).one_json(), "through");
+    let found = scratch.verify().with_code(5).one_json();
+    assert_eq!(found["streams"][0], history.streams[0].0);
+    let through = number(&found, "through");
     node.cli(&["stream", "trim", "a", "--through", &through.to_string()]);
     wait_until(|| status(&node)["damage"].is_null() && scratch.verify().code == Some(0));
 }

@@ -70,6 +70,14 @@ fn a_purge_by_the_owner_is_an_error_on_a_clone_and_never_a_trim() {
         assert_failed(&clone.try_cli(pull), "archive_missing");
     }
     assert_eq!(clone.cli(&["stream", "describe", "a"]).one_json()["first_offset"], 0);
+
+    // A fork cannot copy those records either, until the clone gives them up.
+    clone.stop();
+    let _ = scratch.archive("fork", "archive", "late").with_code(0);
+    let clone = scratch.start_with_archive("clone", "late", &[]);
+    wait_for_error(&clone, "but not here");
+    clone.cli(&["stream", "trim", "a", "--through", &history.last_version().0.to_string()]);
+    wait_until(|| status(&clone)["bytes_to_copy"] == 0);
 }
 
 #[test]
@@ -96,6 +104,7 @@ fn the_archive_of_a_running_node_is_moved_and_the_old_one_deleted() {
     let _ = scratch.archive("move", "archive", "new").with_code(0);
     assert_failed(&scratch.archive("move", "archive", "another"), "archive_moved");
     wait_for_error(&node, "archive_moved");
+    wait_until(|| status(&node)["bytes_to_copy"].is_null());
     run(async { history.write(&node.client().await, 2 * BUDGET_COMMITS).await });
     history.check_on(&node);
     node.stop();

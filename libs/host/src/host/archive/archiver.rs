@@ -14,6 +14,8 @@ use super::{Event, RETRY, SystemRuntime};
 
 /// How long a node that has failed to archive leaves that to others.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
+/// So many errors of the cluster in a row are no failover, and are reported.
+const REFUSALS_MAX: u64 = 5;
 const STOP_POLL: Duration = Duration::from_millis(50);
 /// Nodes that are stopping have heard each other's reports after this time.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -47,12 +49,19 @@ impl Duty {
 
     async fn archive(&self, mut archiver: Archiver) {
         let mut worked_at = Instant::now();
+        let mut refused_count = 0;
         loop {
             let mut pause = RETRY;
             if self.is_on_duty().await {
                 self.state.tell(Location(&self.reader));
                 let before = self.reader.manifest_number();
                 let stepped = archiver.step().await.inspect_err(|error| self.state.note(error));
+                let refusal =
+                    stepped.as_ref().err().filter(|error| error.kind == ErrorKind::Cluster);
+                refused_count = refusal.map_or(0, |_| refused_count + 1);
+                if let Some(error) = refusal.filter(|_| refused_count >= REFUSALS_MAX) {
+                    self.state.report(error);
+                }
                 let has_failed = match stepped.as_ref().map_err(|error| error.kind) {
                     Err(ErrorKind::Diverged | ErrorKind::Owner | ErrorKind::Moved) => true,
                     Err(kind)

@@ -145,6 +145,7 @@ impl Reads {
             state.sources = location.sources();
             state.id = location.member().archive;
         }
+        state.is_moved = location.check_current().is_err();
         state.is_owned = location.is_owned();
         state.read_damage = location.into();
     }

@@ -30,6 +30,7 @@ pub(super) struct State {
     pub(super) is_checked: bool,
     /// An archive of format 1 has no owner.
     pub(super) is_owned: bool,
+    pub(super) is_moved: bool,
     pub(super) id: Option<ArchiveId>,
     pub(super) status: Status,
     pub(super) sources: Vec<String>,
@@ -65,8 +66,9 @@ impl Host {
         let damage = [&state.read_damage, &state.archiver_damage];
         let damaged = damage.iter().flat_map(|found| &found.versions).map(|version| version.0);
         // An operator deletes the source at 0, so an unknown number must not look like it.
-        let is_known =
-            status.version.0 > 0 && (status.bytes_to_copy > 0 || state.sources.is_empty());
+        let is_known = status.version.0 > 0
+            && !state.is_moved
+            && (status.bytes_to_copy > 0 || state.sources.is_empty());
         let error = state.last_error.as_ref().filter(|(at, _)| at.elapsed() < ERROR_LIFE);
         json!({
             "enabled": threads.is_some(),
@@ -119,10 +121,14 @@ impl SharedState {
     }
 
     pub(super) fn note(&self, error: &Error) {
-        // Every failover causes these. If they last, the lag shows it.
+        // Every failover causes these.
         if matches!(error.kind, ErrorKind::Cluster | ErrorKind::Fenced) {
             return tracing::info!("the archiver starts over: {error}");
         }
+        self.report(error);
+    }
+
+    pub(super) fn report(&self, error: &Error) {
         let mut state = self.lock();
         if state.logged_at.is_none_or(|at| at.elapsed() >= ERROR_LIFE) {
             tracing::warn!(code = error.kind.name(), "{}", error.detail);
