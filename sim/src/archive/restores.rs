@@ -92,6 +92,7 @@ impl Checker {
         self.executor.pause(PAUSE_MAX * 5).await;
         let (version, mut streams) = (restore.version, BTreeMap::<StreamId, Blocks>::new());
         while let Some(blocks) = restore.next().await? {
+            self.archive.read_count.update(|count| count + u64::from(!blocks.is_empty()));
             for block in blocks.iter().filter(|block| block.version <= version) {
                 streams.entry(block.entry.stream).or_default().extend([entry_of(block)]);
             }
