@@ -107,7 +107,7 @@ impl Workload {
                 self.join(&mut link, member).await?;
             }
             let generation_id = member.generation?;
-            if self.one_in(2) {
+            if self.one_in(2) && (self.is_working() || !self.has_commit_backlog()) {
                 let (workload, id) = (self.clone(), member.id.clone());
                 self.executor.spawn(Box::pin(async move {
                     workload.commit_offset(id, generation_id).await;
@@ -180,6 +180,12 @@ impl Workload {
         self.count("kafka.assignments");
         member.generation = Some(generation);
         Some(())
+    }
+
+    /// On a slow cluster, commits of one offset can arrive faster than they succeed. A client would wait.
+    fn has_commit_backlog(&self) -> bool {
+        let history = self.group.borrow();
+        history.commits.iter().filter(|commit| commit.precedes == usize::MAX).count() >= 2 * MEMBERS
     }
 
     async fn commit_offset(self: &Rc<Self>, member_id: StrBytes, generation: i32) -> Option<()> {
