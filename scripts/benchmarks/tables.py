@@ -178,11 +178,11 @@ def archive(results: list[Json]) -> Rows:
     for run in (run for run in results if "streams" in run):
         result = f"{run['puts_per_minute']:.0f} PUT and {run['others_per_minute']:.0f} others a minute"
         yield f"requests with {run['streams']:,} streams | {result}"
-    for _, (*runs,) in groupby((run for run in results if "scale_mib" in run), itemgetter("scale_mib")):
+    for _, (*runs,) in groupby((run for run in results if "commits" in run), itemgetter("commits")):
         objects, gets, start_ms, rss = (
             median(run[name] for run in runs) for name in ("objects", "gets", "start_ms", "rss_bytes")
         )
-        result = f"{gets:.0f} requests for a sparse read; a start takes {start_ms:.0f} ms and {rss / 1e6:.0f} MB"
+        result = f"{gets:.0f} GETs for a sparse read; a start takes {start_ms:.0f} ms and {rss / 1e6:.0f} MB"
         yield f"{objects:,.0f} objects | {result}"
     raw, pull, idle, busy = (
         median(run[name] for run in results if name in run)

@@ -151,7 +151,7 @@ fn catch_up() {
 #[test]
 #[ignore = "a benchmark; run by scripts/bench"]
 fn object_count() {
-    for megabytes in [1, 10].map(|factor| factor * setting("MILLRACE_MEGABYTES", 1000) / 40) {
+    for commit_count in [200, 2000] {
         let scratch = Scratch::new();
         let server = RegisterServer::s3();
         let gets = Arc::new(AtomicU64::new(0));
@@ -165,7 +165,7 @@ fn object_count() {
         });
         let options = ["--archive", LOCATION, "--s3-endpoint", &endpoint, BUDGET];
         let node = scratch.start("node", &options);
-        block_on(fill_around_rare(&node, megabytes));
+        block_on(fill_around_rare(&node, commit_count));
         node.stop();
         let mut node = Node::start(&scratch.path("node"), &[TINY_FILES, &options].concat());
         for _ in 0..ROUNDS {
@@ -177,7 +177,7 @@ fn object_count() {
             gets.store(0, Ordering::Relaxed);
             assert_eq!(node.cli(&["pull", "rare"]).json().len(), 2);
             report_figures(&json!({
-                "scale_mib": megabytes, "objects": before["archive"]["objects"], "start_ms": start_ms,
+                "commits": commit_count, "objects": before["archive"]["objects"], "start_ms": start_ms,
                 "rss_bytes": before["process"]["rss_bytes"], "gets": gets.load(Ordering::Relaxed),
             }));
         }
@@ -185,7 +185,7 @@ fn object_count() {
 }
 
 /// Writes to 300 streams, and to `rare` at the start and near the end. Returns when that is evicted.
-async fn fill_around_rare(node: &Node, megabytes: u64) {
+async fn fill_around_rare(node: &Node, count: u64) {
     let client = node.client().await;
     let mut busy = Vec::new();
     for number in 0..300 {
@@ -193,7 +193,6 @@ async fn fill_around_rare(node: &Node, megabytes: u64) {
     }
     let rare = client.create_stream("rare").await.unwrap();
     let mut prng = Prng::new(1);
-    let count = 100 + megabytes * MIB / (300 * 160);
     let mut version = Version::ZERO;
     for number in 0..=count {
         let mut transaction = Transaction::new();
