@@ -16,6 +16,7 @@ use crate::clock::Moment;
 use crate::random::log_uniform;
 
 const MS: u64 = 1_000_000;
+const LATENCY_NS_MIN: u64 = MS / 10;
 /// The location of the cluster's archive.
 pub(super) const LOCATION: &str = "main";
 /// Where a manifest has its version.
@@ -55,7 +56,7 @@ impl Server {
     pub(super) fn new(mut prng: Prng) -> Self {
         Self {
             objects: BTreeMap::new(),
-            latency_ns: log_uniform(&mut prng, MS / 10, 10 * MS),
+            latency_ns: log_uniform(&mut prng, LATENCY_NS_MIN, 10 * MS),
             prng,
             fault_percent: 0,
             down_until: Moment::ZERO,
@@ -78,6 +79,10 @@ impl Server {
 
     pub(crate) fn take_unscheduled(&mut self) -> Vec<Moment> {
         core::mem::take(&mut self.unscheduled)
+    }
+
+    pub(crate) const fn use_least_latency(&mut self) {
+        self.latency_ns = LATENCY_NS_MIN;
     }
 
     pub(super) fn unmount(&mut self, node: NodeId, ms: u64) {

@@ -17,6 +17,8 @@ use crate::timeline::Recorder;
 
 /// The most faults of each kind in one run.
 const FAULTS_MAX: u64 = 6;
+/// The bucket becomes fast after this much of the last check, or the idle cluster uses up the run's events.
+const SLOW_CHECK_MS: u64 = 120_000;
 
 /// A fault of the archive.
 #[derive(Clone, Copy, Debug)]
@@ -155,7 +157,11 @@ impl Run {
     fn check_archive(&mut self) -> Result<(), Violation> {
         let archive = self.archive.clone().expect("this mode has one");
         archive.is_due.set(true);
+        let slow_until = self.world.now().plus_ns(SLOW_CHECK_MS * MS);
         while !archive.is_checked.get() {
+            if self.world.now() > slow_until {
+                archive.server.borrow_mut().use_least_latency();
+            }
             let count = archive.read_count.get();
             let has_advanced = || archive.is_checked.get() || archive.read_count.get() > count;
             self.until("the archive", LIVENESS_MS, |_| has_advanced())?;
