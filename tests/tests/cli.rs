@@ -65,7 +65,10 @@ fn every_verb_has_help_with_an_example() {
 
 #[test]
 fn results_are_json_on_stdout_and_nothing_else_is() {
-    let Stage { node, _directory } = Stage::new();
+    let directory = tempfile::tempdir().unwrap();
+    // `inspect` counts trimmed records too, which a compaction would remove between two calls.
+    let options = [SMALL_FILES, &["--knob=condense_ms=0"]].concat();
+    let node = Node::start(&directory.path().join("node"), &options);
     let said = |args: &[&str]| {
         let ended = node.cli(args);
         assert_eq!(ended.stderr, "", "{args:?}");
