@@ -89,6 +89,18 @@ impl Object<'_> {
         self,
         is_wanted: impl Fn(&DirectoryPage) -> bool,
     ) -> Result<Vec<Chunk>> {
+        let mut chunks = self.stored_chunks(is_wanted).await?;
+        chunks.retain(|chunk| self.row.scope.streams.may_have(chunk.stream));
+        Ok(chunks)
+    }
+
+    /// Whether it has streams that a repair has moved to other objects.
+    pub(crate) async fn has_moved_streams(self) -> Result<bool> {
+        let chunks = self.stored_chunks(|_| true).await?;
+        Ok(chunks.iter().any(|chunk| !self.row.scope.streams.may_have(chunk.stream)))
+    }
+
+    async fn stored_chunks(self, is_wanted: impl Fn(&DirectoryPage) -> bool) -> Result<Vec<Chunk>> {
         let (head, end) = (self.row.head, self.row.bytes());
         let start = end.saturating_sub(TAIL_BYTES).min(head.at);
         let tail = self.fetch(core::iter::once(start..end).collect()).await?.remove(0);
@@ -100,8 +112,6 @@ impl Object<'_> {
         for (page, bytes) in pages.iter().zip(fetched) {
             chunks.append(&mut self.decode(page.extent, &bytes)?);
         }
-        // A repair may have moved some streams to other objects.
-        chunks.retain(|chunk: &Chunk| self.row.scope.streams.may_have(chunk.stream));
         Ok(chunks)
     }
 

@@ -6,7 +6,7 @@ use client::MergedPull;
 use common::archive::ArchivedBlock;
 use common::{Code, StreamId, Version};
 
-use super::maintain::Work;
+use super::maintain::{Work, rewrite};
 use super::{Context, Writer};
 use crate::capture::{Capture, blocks_of};
 use crate::format::index::{ObjectRow, Span};
@@ -68,9 +68,17 @@ async fn rebuild(
     next: &mut Snapshot,
     row: &ObjectRow,
 ) -> Result<Option<Vec<ObjectRow>>> {
-    let scanned =
-        cx.reader.uncached().object(next, row).scan(&|stream| next.kept_range(stream)).await?;
-    let Some(damage) = scanned.damage.first().cloned() else { return Ok(None) };
+    let reader = cx.reader.uncached();
+    let scanned = reader.object(next, row).scan(&|stream| next.kept_range(stream)).await?;
+    let Some(damage) = scanned.damage.first().cloned() else {
+        // It was put back after a partial repair, and no purge would look for those streams in it.
+        if reader.object(next, row).has_moved_streams().await? {
+            return rewrite(&reader, writer, next, &[row], cx.settings.object_bytes)
+                .await
+                .map(Some);
+        }
+        return Ok(None);
+    };
     // The blocks before a stream's first damage may be evicted, so they come from the object.
     let mut lost = BTreeMap::<StreamId, Version>::new();
     for scope in scanned.damage.iter().flat_map(|error| &error.scope) {
