@@ -136,7 +136,10 @@ impl NewArchiveArgs {
     fn report(&self, output: Output) -> Result<()> {
         let Self { source: SourceArgs { source, .. }, target } = self;
         output.print(&json!({"archive": target, "source": source}), || {
-            format!("start every node with --archive {target}, and keep {source} until they report `bytes_to_copy` 0")
+            format!(
+                "start every node with --archive {target}, and keep {source} until they report \
+                `bytes_to_copy` 0"
+            )
         })
     }
 }
